@@ -56,17 +56,17 @@ fn sync_ms(data: &Path) -> anyhow::Result<f64> {
     let mut file = tempfile::tempfile_in(data)?;
     let mut times = Vec::new();
     for _ in 0..SYNCS {
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all(&[7; 4096])?;
         file.sync_data()?;
-        times.push(begun.elapsed().as_secs_f64() * 1000.0);
+        times.push(started.elapsed().as_secs_f64() * 1000.0);
     }
     Ok(Figure::median(times).context("nothing was synced")?.told)
 }
 
 pub(crate) fn load_average() -> f64 {
-    let told = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    told.split(' ').next().and_then(|minute| minute.parse().ok()).unwrap_or(0.0)
+    let output = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    output.split(' ').next().and_then(|minute| minute.parse().ok()).unwrap_or(0.0)
 }
 
 /// The current date and time in UTC.

@@ -23,12 +23,12 @@ const WORDS: [&str; 16] = [
 
 /// Generates a message with CRLF line endings.
 pub(crate) fn message(number: u64) -> Vec<u8> {
-    let mut dice = SeedRng::substream(SEED, number);
+    let mut rng = SeedRng::substream(SEED, number);
     let first = number - number % THREAD;
     let mut topic = SeedRng::substream(SEED + 1, first);
     let mut word = || topic.pick(&WORDS).copied().unwrap_or_default();
     let subject = format!("{} {} {first}", word(), word());
-    let sender = dice.below(SENDERS);
+    let sender = rng.below(SENDERS);
     let mut text = format!(
         "Received: from list.example.net by mx.example.org with ESMTP id {number:08X}; {date}\r\n\
          From: Person {sender} <person{sender}@example.net>\r\nTo: Readers <readers@example.org>\r\n\
@@ -37,7 +37,7 @@ pub(crate) fn message(number: u64) -> Vec<u8> {
         re = if number == first { "" } else { "Re: " },
     );
     if number != first {
-        let answered = first + dice.below(number - first);
+        let answered = first + rng.below(number - first);
         // Writing to a string does not fail.
         let _written = write!(
             text,
@@ -45,8 +45,8 @@ pub(crate) fn message(number: u64) -> Vec<u8> {
         );
     }
     text.push_str("MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\r\n");
-    for _ in 0..dice.between(LINES_MIN, LINES_MAX) {
-        let words: Vec<&str> = (0..9).filter_map(|_| dice.pick(&WORDS).copied()).collect();
+    for _ in 0..rng.between(LINES_MIN, LINES_MAX) {
+        let words: Vec<&str> = (0..9).filter_map(|_| rng.pick(&WORDS).copied()).collect();
         text.push_str(&words.join(" "));
         text.push_str("\r\n");
     }

@@ -85,7 +85,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if arguments.list {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
         for axis in &growth::AXES {
-            println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.counts);
+            println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
         }
         return Ok(());
     }

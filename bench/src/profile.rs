@@ -97,14 +97,14 @@ pub(crate) fn page(load: &Load, stores: &Stores, scale: Scale, wanted: &str) -> 
     writeln!(page, "    cargo xtask bench --profile --only {name}")?;
     for step in load.steps.iter().filter(|step| step.name.contains(wanted)) {
         eprintln!("  {}", step.name);
-        let turn = (step.act)(&mut subject).with_context(|| step.name)?;
-        let each = |time: std::time::Duration| time.as_secs_f64() * 1000.0 / turn.operations.max(1) as f64;
-        let (wall, processor) = (each(turn.wall), each(turn.processor));
+        let round = (step.act)(&mut subject).with_context(|| step.name)?;
+        let each = |time: std::time::Duration| time.as_secs_f64() * 1000.0 / round.operations.max(1) as f64;
+        let (wall, processor) = (each(round.wall), each(round.processor));
         writeln!(
             page,
             "\n## {}\n\n{wall:.3} ms, processor {processor:.3} ms. {}",
             step.name,
-            table(&turn.profile)?
+            table(&round.profile)?
         )?;
     }
     Ok(page)

@@ -57,17 +57,17 @@ impl Cost {
     pub(crate) fn summarize(turns: &[RoundResult], observed: Option<&RoundResult>) -> anyhow::Result<Self> {
         let median =
             |of: &dyn Fn(&RoundResult) -> Option<f64>| Figure::median(turns.iter().filter_map(of).collect());
-        let each = |turn: &RoundResult, value: f64| value / turn.operations.max(1) as f64;
+        let each = |round: &RoundResult, value: f64| value / round.operations.max(1) as f64;
         let ms =
-            |turn: &RoundResult, time: std::time::Duration| Some(each(turn, time.as_secs_f64() * 1000.0));
-        let seen = observed.and_then(|turn| Some((turn, turn.seen?)));
+            |round: &RoundResult, time: std::time::Duration| Some(each(round, time.as_secs_f64() * 1000.0));
+        let seen = observed.and_then(|round| Some((round, round.seen?)));
         let call = |of: fn(SyscallCounts) -> u64| {
-            seen.and_then(|(turn, seen)| Some(each(turn, of(seen.calls?) as f64)))
+            seen.and_then(|(round, seen)| Some(each(round, of(seen.calls?) as f64)))
         };
         Ok(Self {
-            wall_ms: median(&|turn| ms(turn, turn.wall)).context("no rounds")?,
-            processor_ms: median(&|turn| ms(turn, turn.processor)).context("no rounds")?,
-            held_kib: median(&|turn| turn.held_kib),
+            wall_ms: median(&|round| ms(round, round.wall)).context("no rounds")?,
+            processor_ms: median(&|round| ms(round, round.processor)).context("no rounds")?,
+            held_kib: median(&|round| round.held_kib),
             syncs: call(|calls| calls.syncs),
             coordination_syncs: call(|calls| calls.coordination_syncs),
             files: call(|calls| calls.files),

@@ -23,10 +23,10 @@ pub(crate) fn measure(
     let stage = (load.stage)(scale);
     let mut subjects = Vec::new();
     for kind in BOTH {
-        let begun = Instant::now();
+        let started = Instant::now();
         let subject = BenchServer::start(kind, &stage, stores, scale);
         subjects.push(subject.with_context(|| format!("cannot start {}", servers::name(kind)))?);
-        eprintln!("  {} is ready after {}", servers::name(kind), seconds(begun.elapsed()));
+        eprintln!("  {} is ready after {}", servers::name(kind), seconds(started.elapsed()));
     }
     let mut timed = Vec::new();
     for steps in load.steps.chunks(load.side_by_side) {

@@ -125,9 +125,9 @@ impl BenchServer {
     ) -> anyhow::Result<RoundResult> {
         let lasting = self.scale.repeated_for;
         self.measure_counted(|_| {
-            let begun = Instant::now();
+            let started = Instant::now();
             let mut done = 0;
-            while done == 0 || begun.elapsed() < lasting {
+            while done == 0 || started.elapsed() < lasting {
                 work(done)?;
                 done += 1;
             }

@@ -79,14 +79,14 @@ impl Trace {
     pub(crate) fn begin(&self, group: u32) -> anyhow::Result<ActiveTrace> {
         let (stopping, peak) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (stop, highest) = (Arc::clone(&stopping), Arc::clone(&peak));
-        let looking = std::thread::spawn(move || {
+        let sampler = std::thread::spawn(move || {
             while !stop.load(Ordering::Acquire) {
                 // The server may be restarting.
                 highest.fetch_max(resident_kib(group).unwrap_or(0), Ordering::Relaxed);
                 std::thread::sleep(SAMPLE_INTERVAL);
             }
         });
-        Ok(ActiveTrace { calls: self.calls.clone(), from: length(&self.calls), stopping, peak, looking })
+        Ok(ActiveTrace { calls: self.calls.clone(), from: length(&self.calls), stopping, peak, sampler })
     }
 }
 
@@ -96,13 +96,13 @@ pub(crate) struct ActiveTrace {
     from: usize,
     stopping: Arc<AtomicBool>,
     peak: Arc<AtomicU64>,
-    looking: JoinHandle<()>,
+    sampler: JoinHandle<()>,
 }
 
 impl ActiveTrace {
     pub(crate) fn end(self, group: u32) -> anyhow::Result<TraceSummary> {
         self.stopping.store(true, Ordering::Release);
-        self.looking.join().map_err(|_| anyhow!("the memory sampling thread panicked"))?;
+        self.sampler.join().map_err(|_| anyhow!("the memory sampling thread panicked"))?;
         let peak_kib = self.peak.load(Ordering::Relaxed).max(resident_kib(group)?);
         let calls = match fs::read(&self.calls) {
             Ok(told) => Some(count(&String::from_utf8_lossy(told.get(self.from..).unwrap_or_default()))),
@@ -117,9 +117,9 @@ fn length(calls: &Path) -> usize {
 }
 
 /// Counts the calls in `strace` output. An interrupted call has a second line, which begins with `<...`.
-fn count(told: &str) -> SyscallCounts {
+fn count(output: &str) -> SyscallCounts {
     let mut calls = SyscallCounts::default();
-    for line in told.lines() {
+    for line in output.lines() {
         let call = line.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == ' ');
         let Some((name, _)) = call.split_once('(') else { continue };
         if SYNCS.contains(&name) {
@@ -137,8 +137,8 @@ pub(crate) fn resident_kib(group: u32) -> anyhow::Result<u64> {
     let mut sum = 0;
     for process in processes(group)?.iter().filter(|process| process.name != STRACE) {
         // The process may have exited.
-        let Ok(told) = fs::read_to_string(format!("/proc/{}/smaps_rollup", process.pid)) else { continue };
-        let line = told.lines().find_map(|line| line.strip_prefix("Pss:")).context("no Pss")?;
+        let Ok(output) = fs::read_to_string(format!("/proc/{}/smaps_rollup", process.pid)) else { continue };
+        let line = output.lines().find_map(|line| line.strip_prefix("Pss:")).context("no Pss")?;
         sum += line.trim().trim_end_matches("kB").trim().parse::<u64>()?;
     }
     Ok(sum)
@@ -164,8 +164,8 @@ mod tests {
 
     #[test]
     fn calls_are_counted_once_and_syncs_separately() {
-        let told = "12 openat(AT_FDCWD, \"a(b\", O_RDONLY) = 3\n12 fsync(3 <unfinished ...>\n7  rename(\"a\", \"b\") = 0\n\
+        let output = "12 openat(AT_FDCWD, \"a(b\", O_RDONLY) = 3\n12 fsync(3 <unfinished ...>\n7  rename(\"a\", \"b\") = 0\n\
                     12 <... fsync resumed>) = 0\n9 fdatasync(4</x/state/raft/log>) = 0\n12 +++ exited with 0 +++\n";
-        assert_eq!(count(told), SyscallCounts { syncs: 2, coordination_syncs: 1, files: 2 });
+        assert_eq!(count(output), SyscallCounts { syncs: 2, coordination_syncs: 1, files: 2 });
     }
 }

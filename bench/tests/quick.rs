@@ -23,9 +23,9 @@ fn measure(load: &str, steps: &[&str]) -> anyhow::Result<()> {
         .arg("--out")
         .arg(&out);
     let output = command.output()?;
-    let told =
+    let reply =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{told}");
+    assert!(output.status.success(), "{reply}");
     let page = std::fs::read_to_string(out.join("README.md"))?;
     for step in steps {
         assert!(page.contains(&format!("| {step} |")), "no {step} in {page}");

@@ -66,8 +66,8 @@ pub fn plan_request(
 }
 
 /// Spools the message bodies of a planned request.
-pub fn spool(spool: &Spool, wish: &PlannedRequest) -> nfs_compat::Result<Vec<Arc<Spooled>>> {
-    let PlannedRequest::Append(_, messages, _) = wish else { return Ok(Vec::new()) };
+pub fn spool(spool: &Spool, request: &PlannedRequest) -> nfs_compat::Result<Vec<Arc<Spooled>>> {
+    let PlannedRequest::Append(_, messages, _) = request else { return Ok(Vec::new()) };
     let put = |octets: &[u8]| {
         let mut incoming = spool.begin();
         incoming.write(octets)?;
@@ -78,8 +78,8 @@ pub fn spool(spool: &Spool, wish: &PlannedRequest) -> nfs_compat::Result<Vec<Arc
 }
 
 /// Builds the request from its spooled bodies.
-pub fn request(wish: PlannedRequest, bodies: Vec<Arc<Spooled>>) -> Request {
-    match wish {
+pub fn request(planned: PlannedRequest, bodies: Vec<Arc<Spooled>>) -> Request {
+    match planned {
         PlannedRequest::Other(request) => request,
         PlannedRequest::Append(append, messages, internal_date) => {
             let message = |(body, (_, flags)): (Arc<Spooled>, (Vec<u8>, BTreeSet<Flag>))| NewMessage {
@@ -103,7 +103,7 @@ pub fn new_message(rng: &mut StdRng, oracle: &mut Oracle, token: MessageSpec) ->
         format!("Subject: {number}{line_end}X-Random: {}{line_end}{line_end}{filler}", rng.random::<u64>());
     let octets = text.into_bytes();
     let wire = to_wire(&octets);
-    let MessageSpec { flags, internal_date, key, mailbox, by_neighbour, asked_at_us } = token;
+    let MessageSpec { flags, internal_date, key, mailbox, by_neighbour, requested_at_us } = token;
     let token = TrackedMessage {
         number,
         wire,
@@ -112,8 +112,8 @@ pub fn new_message(rng: &mut StdRng, oracle: &mut Oracle, token: MessageSpec) ->
         key,
         mailbox,
         by_neighbour,
-        fate: if by_neighbour { StoreOutcome::Unknown } else { StoreOutcome::NotStored },
-        asked_at_us,
+        outcome: if by_neighbour { StoreOutcome::Unknown } else { StoreOutcome::NotStored },
+        requested_at_us,
         messages: BTreeSet::new(),
         entries: BTreeSet::new(),
         copies: 0,
@@ -131,7 +131,7 @@ pub struct MessageSpec {
     pub key: Option<DeliveryKey>,
     pub mailbox: MailboxName,
     pub by_neighbour: bool,
-    pub asked_at_us: u64,
+    pub requested_at_us: u64,
 }
 
 fn to_wire(octets: &[u8]) -> Vec<u8> {
@@ -149,7 +149,7 @@ pub fn deliver(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: 
         key: Some(key),
         mailbox: mailbox.clone(),
         by_neighbour: false,
-        asked_at_us: elapsed_us,
+        requested_at_us: elapsed_us,
     };
     let octets = new_message(rng, oracle, token);
     let delivery = (!keyless).then_some(key);
@@ -160,10 +160,11 @@ pub fn deliver(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: 
 /// Simulates an MTA that got no reply, or lost it, and resends the message with the same queue id.
 fn retry(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: bool) -> PlannedRequest {
     let due = |token: &&TrackedMessage| {
-        token.key.is_some() && elapsed_us.saturating_sub(token.asked_at_us) < RETRY_US
+        token.key.is_some() && elapsed_us.saturating_sub(token.requested_at_us) < RETRY_US
     };
     let tried: Vec<_> = oracle.tokens.iter().filter(|(_, token)| due(token)).collect();
-    let unsure: Vec<_> = tried.iter().filter(|(_, token)| token.fate != StoreOutcome::Acknowledged).collect();
+    let unsure: Vec<_> =
+        tried.iter().filter(|(_, token)| token.outcome != StoreOutcome::Acknowledged).collect();
     let picked = match (unsure.is_empty(), tried.is_empty()) {
         (false, _) => *unsure[rng.random_range(0..unsure.len())],
         (true, false) => tried[rng.random_range(0..tried.len())],
@@ -189,7 +190,7 @@ fn append(rng: &mut StdRng, oracle: &mut Oracle, now_us: u64, elapsed_us: u64) -
             key: None,
             mailbox: mailbox.clone(),
             by_neighbour: false,
-            asked_at_us: elapsed_us,
+            requested_at_us: elapsed_us,
         };
         messages.push((new_message(rng, oracle, token), flags));
     }

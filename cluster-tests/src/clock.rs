@@ -15,17 +15,17 @@ pub struct Clock {
     /// Simulation time at which the clock last started or resumed. `reading_us` was its reading then.
     since_us: u64,
     reading_us: u64,
-    stands: bool,
+    is_frozen: bool,
 }
 
 impl Clock {
     /// Creates a clock that reads `reading_us` now and runs fast by `error_ppm`.
     pub fn new(now_us: u64, reading_us: u64, error_ppm: i64) -> Self {
-        Self { rate: MILLION + i128::from(error_ppm), since_us: now_us, reading_us, stands: false }
+        Self { rate: MILLION + i128::from(error_ppm), since_us: now_us, reading_us, is_frozen: false }
     }
 
     fn read_us(&self, now_us: u64) -> u64 {
-        if self.stands {
+        if self.is_frozen {
             return self.reading_us;
         }
         let ran = i128::from(now_us.saturating_sub(self.since_us)) * self.rate / MILLION;
@@ -38,18 +38,18 @@ impl Clock {
 
     pub fn suspend(&mut self, now_us: u64) {
         self.reading_us = self.read_us(now_us);
-        self.stands = true;
+        self.is_frozen = true;
     }
 
     pub fn resume(&mut self, now_us: u64) {
-        if self.stands {
-            (self.stands, self.since_us) = (false, now_us);
+        if self.is_frozen {
+            (self.is_frozen, self.since_us) = (false, now_us);
         }
     }
 
     /// Returns the simulation time at which the clock reaches `reading`, or `None` while it is suspended.
     pub fn when(&self, reading: Duration) -> Option<u64> {
-        if self.stands {
+        if self.is_frozen {
             return None;
         }
         let more = i128::try_from(reading.as_micros()).unwrap_or(i128::MAX) - i128::from(self.reading_us);

@@ -180,8 +180,8 @@ impl Service {
         }
     }
 
-    pub fn begin_fault(&self, process: u64, trouble: ClusterFault, for_us: u64) {
-        self.inner().begin_fault(process, trouble, for_us);
+    pub fn begin_fault(&self, process: u64, fault: ClusterFault, for_us: u64) {
+        self.inner().begin_fault(process, fault, for_us);
     }
 
     pub fn end_fault(&self, process: u64) {
@@ -474,12 +474,11 @@ impl Inner {
         }
     }
 
-    fn begin_fault(&mut self, process: u64, trouble: ClusterFault, for_us: u64) {
+    fn begin_fault(&mut self, process: u64, fault: ClusterFault, for_us: u64) {
         let now_us = self.now_us;
-        match trouble {
+        match fault {
             ClusterFault::Stopped | ClusterFault::Suspended => {
-                let to =
-                    if trouble == ClusterFault::Stopped { Activity::Stopped } else { Activity::Suspended };
+                let to = if fault == ClusterFault::Stopped { Activity::Stopped } else { Activity::Suspended };
                 if let Some(member) = self.leases.members.get_mut(&process) {
                     member.pause(to, now_us);
                 }
@@ -496,7 +495,7 @@ impl Inner {
             }
             ClusterFault::NoQuorum | ClusterFault::NewLeader => {
                 let live = self.live();
-                let away_us = if trouble == ClusterFault::NoQuorum { for_us } else { 0 };
+                let away_us = if fault == ClusterFault::NoQuorum { for_us } else { 0 };
                 self.leases.elect(&mut self.rng, &live, now_us, away_us);
             }
         }
@@ -528,12 +527,12 @@ impl Witness for SimWitnessClient {
         self.service.inner().read(self.process)
     }
 
-    fn accept(&self, _: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
+    fn accept(&self, _: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
         // The process can be stopped both before it sends the request and before it gets the reply.
         if !self.gate.pass() {
             return Err(WitnessError::Unknown);
         }
-        let answer = self.service.inner().witness(self.process, tenure, witnessed);
+        let answer = self.service.inner().witness(self.process, epoch, witnessed);
         let mutant = self.service.inner().mutant;
         match (self.gate.pass(), mutant) {
             (true, Some(Mutant::AcknowledgedBeforeWitness)) => Ok(()),
@@ -542,10 +541,10 @@ impl Witness for SimWitnessClient {
         }
     }
 
-    fn note(&self, _: AccountId, tenure: Epoch, witnessed: Witnessed) {
+    fn note(&self, _: AccountId, epoch: Epoch, witnessed: Witnessed) {
         if self.gate.pass() {
             // On a private volume, the owner does not wait for the witness (L-CM4).
-            let _noted = self.service.inner().witness(self.process, tenure, witnessed);
+            let _noted = self.service.inner().witness(self.process, epoch, witnessed);
         }
     }
 }

@@ -58,9 +58,9 @@ impl Sim {
 
     /// Injects a random fault into the owning process or the service.
     pub(crate) fn inject_fault(self: &Arc<Self>) {
-        let (number, trouble) = {
+        let (number, fault) = {
             let state = &mut *self.state();
-            let troubles = [
+            let problems = [
                 ClusterFault::Stopped,
                 ClusterFault::Suspended,
                 ClusterFault::CutOff,
@@ -70,22 +70,22 @@ impl Sim {
                 ClusterFault::NoQuorum,
                 ClusterFault::NewLeader,
             ];
-            let trouble = troubles[state.rng.random_range(0..troubles.len())];
-            (state.current.as_ref().map_or(0, |process| process.number), trouble)
+            let fault = problems[state.rng.random_range(0..problems.len())];
+            (state.current.as_ref().map_or(0, |process| process.number), fault)
         };
-        self.run_with_fault(number, trouble);
+        self.run_with_fault(number, fault);
     }
 
     /// Keeps a fault active for a random time while the rest of the cluster runs.
-    pub(crate) fn run_with_fault(self: &Arc<Self>, number: u64, trouble: ClusterFault) {
+    pub(crate) fn run_with_fault(self: &Arc<Self>, number: u64, fault: ClusterFault) {
         let mut left_us = {
             let state = &mut *self.state();
             let for_us = state.rng.random_range(FAULT_US);
-            state.history.note(format_args!("fault: {trouble:?} for process {number}, for {for_us} us"));
-            state.world.service.begin_fault(number, trouble, for_us);
+            state.history.note(format_args!("fault: {fault:?} for process {number}, for {for_us} us"));
+            state.world.service.begin_fault(number, fault, for_us);
             for_us
         };
-        let stands = matches!(trouble, ClusterFault::Stopped | ClusterFault::Suspended);
+        let stands = matches!(fault, ClusterFault::Stopped | ClusterFault::Suspended);
         while left_us > 0 && !self.is_over() {
             let acts = {
                 let state = &mut *self.state();
@@ -124,8 +124,8 @@ impl Sim {
         // A process that was treated as fenced during a pause may have regained the account after resuming.
         let back = {
             let mut state = self.state();
-            let place = state.deposed.iter().position(|process| Some(process.session) == holder);
-            place.map(|place| state.deposed.remove(place))
+            let place = state.fenced.iter().position(|process| Some(process.session) == holder);
+            place.map(|place| state.fenced.remove(place))
         };
         if let Some(mut process) = back {
             self.drop_owner(&mut process);
@@ -153,7 +153,7 @@ impl Sim {
             state.takeovers += 1;
             let old = state.current.take().filter(|old| old.owner.is_some() && !old.gate.is_dead());
             let now = state.world.now;
-            state.deposed.extend(old.map(|old| Process { deposed_at: now, ..old }));
+            state.fenced.extend(old.map(|old| Process { fenced_at: now, ..old }));
             state.session = process.session;
             state.history.note(format_args!("process {} {how}", process.number));
         }

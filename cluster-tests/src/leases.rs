@@ -41,14 +41,14 @@ pub struct Member {
     /// then, the lease does not account for the suspended time.
     suspended_at: Option<Duration>,
     /// True once the service has reported that the session has ended.
-    is_told: bool,
+    is_notified: bool,
     inbox: Vec<Message>,
 }
 
 impl Member {
     /// True if the process serves reads now (L-LE1).
     pub fn may_read(&self, now_us: u64) -> bool {
-        self.activity == Activity::Works && !self.is_told && self.lease.may_read(self.clock.read(now_us))
+        self.activity == Activity::Works && !self.is_notified && self.lease.may_read(self.clock.read(now_us))
     }
 
     pub fn was_suspended(&self) -> bool {
@@ -57,7 +57,7 @@ impl Member {
 
     /// True if the process considers its lease valid, even if it is paused.
     pub fn lease_seems_valid(&self, now_us: u64) -> bool {
-        !self.is_told && self.lease.may_read(self.clock.read(now_us))
+        !self.is_notified && self.lease.may_read(self.clock.read(now_us))
     }
 
     fn next_at(&self, now_us: u64) -> Option<u64> {
@@ -83,7 +83,7 @@ impl Member {
         }
         let Message::Renewed { sent, is_live, .. } = message else { return };
         if !is_live {
-            self.is_told = true;
+            self.is_notified = true;
         } else if self.lease.renewed(sent, self.clock.read(now_us)) {
             self.suspended_at = self.suspended_at.filter(|since| sent <= *since);
         }
@@ -117,7 +117,7 @@ pub struct Leases {
     pub members: BTreeMap<u64, Member>,
     leader: Leader,
     /// The service has no quorum until this time.
-    away_until_us: u64,
+    no_quorum_until_us: u64,
 }
 
 fn clock(rng: &mut StdRng, now_us: u64) -> Clock {
@@ -130,7 +130,7 @@ impl Leases {
         let clock = clock(rng, 0);
         let renewals = Renewals::elected(LENGTH, [], clock.read(0));
         let leader = Leader { clock, renewals, next_check_us: 0 };
-        Self { members: BTreeMap::new(), leader, away_until_us: 0 }
+        Self { members: BTreeMap::new(), leader, no_quorum_until_us: 0 }
     }
 
     /// Registers a process that has opened a session.
@@ -144,7 +144,7 @@ impl Leases {
             clock,
             activity: Activity::Works,
             suspended_at: None,
-            is_told: false,
+            is_notified: false,
             inbox: Vec::new(),
         };
         self.members.insert(process, member);
@@ -152,7 +152,7 @@ impl Leases {
     }
 
     pub fn lacks_quorum(&self, now_us: u64) -> bool {
-        now_us < self.away_until_us
+        now_us < self.no_quorum_until_us
     }
 
     pub fn received(&mut self, session: SessionId, now_us: u64) {
@@ -161,9 +161,9 @@ impl Leases {
 
     /// Elects a new leader, which takes over after `away_us` without a quorum.
     pub fn elect(&mut self, rng: &mut StdRng, live: &[SessionId], now_us: u64, away_us: u64) {
-        self.away_until_us = now_us + away_us;
+        self.no_quorum_until_us = now_us + away_us;
         let clock = clock(rng, now_us);
-        let elected = self.away_until_us;
+        let elected = self.no_quorum_until_us;
         let renewals = Renewals::elected(LENGTH, live.iter().copied(), clock.read(elected));
         self.leader = Leader { clock, renewals, next_check_us: elected };
     }

@@ -60,7 +60,7 @@ fn deliver(
         key: None,
         mailbox: MailboxName::inbox(),
         by_neighbour: true,
-        asked_at_us: 0,
+        requested_at_us: 0,
     };
     let octets = client::new_message(rng, oracle, token);
     let name =

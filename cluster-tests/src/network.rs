@@ -58,13 +58,13 @@ pub struct Network {
     pub slow: u32,
     cuts: BTreeSet<(u64, NetDirection)>,
     /// Messages in flight, ordered by arrival time and then by send order.
-    under_way: BTreeMap<(u64, u64), Message>,
+    in_flight: BTreeMap<(u64, u64), Message>,
     sent: u64,
 }
 
 impl Network {
-    pub fn cut(&mut self, process: u64, way: NetDirection) {
-        self.cuts.insert((process, way));
+    pub fn cut(&mut self, process: u64, direction: NetDirection) {
+        self.cuts.insert((process, direction));
     }
 
     pub fn reconnect(&mut self, process: u64) {
@@ -77,9 +77,9 @@ impl Network {
     }
 
     /// Draws the latency of a message. Returns `None` if the message is lost.
-    pub fn delay(&self, rng: &mut StdRng, process: u64, way: NetDirection) -> Option<u64> {
+    pub fn delay(&self, rng: &mut StdRng, process: u64, direction: NetDirection) -> Option<u64> {
         let is_lost = self.lossy > 0 && rng.random_ratio(self.lossy.min(100), 100);
-        if is_lost || self.cuts.contains(&(process, way)) {
+        if is_lost || self.cuts.contains(&(process, direction)) {
             return None;
         }
         let is_slow = self.slow > 0 && rng.random_ratio(self.slow.min(100), 100);
@@ -88,16 +88,16 @@ impl Network {
 
     pub fn send(&mut self, at_us: u64, message: Message) {
         self.sent += 1;
-        self.under_way.insert((at_us, self.sent), message);
+        self.in_flight.insert((at_us, self.sent), message);
     }
 
     pub fn next_at(&self) -> Option<u64> {
-        self.under_way.first_key_value().map(|((at_us, _), _)| *at_us)
+        self.in_flight.first_key_value().map(|((at_us, _), _)| *at_us)
     }
 
     /// The next message that has arrived by now.
     pub fn arrived(&mut self, now_us: u64) -> Option<Message> {
-        let first = self.under_way.first_entry().filter(|entry| entry.key().0 <= now_us)?;
+        let first = self.in_flight.first_entry().filter(|entry| entry.key().0 <= now_us)?;
         Some(first.remove())
     }
 
@@ -107,9 +107,9 @@ impl Network {
         let is_it =
             |message: &Message| matches!(message, Message::Proposal { process: by, .. } if *by == process);
         let mut keys: Vec<_> =
-            self.under_way.iter().filter(|(_, message)| is_it(message)).map(|(key, _)| *key).collect();
+            self.in_flight.iter().filter(|(_, message)| is_it(message)).map(|(key, _)| *key).collect();
         keys.sort_by_key(|(_, sent)| *sent);
-        let proposals = keys.iter().filter_map(|key| self.under_way.remove(key));
+        let proposals = keys.iter().filter_map(|key| self.in_flight.remove(key));
         proposals
             .filter_map(
                 |message| {

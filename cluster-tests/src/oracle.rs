@@ -39,8 +39,8 @@ pub struct TrackedMessage {
     pub mailbox: MailboxName,
     /// True if another program wrote the message into the store.
     pub by_neighbour: bool,
-    pub fate: StoreOutcome,
-    pub asked_at_us: u64,
+    pub outcome: StoreOutcome,
+    pub requested_at_us: u64,
     pub messages: BTreeSet<MessageId>,
     pub entries: BTreeSet<EntryId>,
     /// Number of copies requested, whether or not they succeeded.
@@ -237,9 +237,9 @@ impl Oracle {
 
     fn mark_requested(&mut self, content: ContentId) {
         if let Some(token) = self.tokens.get_mut(&content)
-            && token.fate == StoreOutcome::NotStored
+            && token.outcome == StoreOutcome::NotStored
         {
-            token.fate = StoreOutcome::Unknown;
+            token.outcome = StoreOutcome::Unknown;
         }
     }
 
@@ -357,13 +357,13 @@ impl Oracle {
             for (request, _) in answered.iter().filter(|(_, answer)| ranked(answer) == rank) {
                 for content in contents(request) {
                     let Some(token) = self.tokens.get_mut(&content) else { continue };
-                    match (rank, token.fate) {
+                    match (rank, token.outcome) {
                         // A refused retry says nothing about a first attempt that has been seen.
                         (0, StoreOutcome::Unknown) if token.entries.is_empty() => {
-                            token.fate = StoreOutcome::NotStored
+                            token.outcome = StoreOutcome::NotStored
                         }
-                        (1, StoreOutcome::NotStored) => token.fate = StoreOutcome::Unknown,
-                        (2, _) => token.fate = StoreOutcome::Acknowledged,
+                        (1, StoreOutcome::NotStored) => token.outcome = StoreOutcome::Unknown,
+                        (2, _) => token.outcome = StoreOutcome::Acknowledged,
                         _ => {}
                     }
                 }
@@ -406,7 +406,7 @@ pub fn nothing_was_done(refused: &Refused) -> bool {
         | Refused::Limit { .. }
         | Refused::OverQuota { .. }
         | Refused::NoSpace(_)
-        | Refused::Deposed
+        | Refused::NotOwner
         | Refused::NoMajority
         | Refused::NotStored(_)
         | Refused::Unavailable(_) => true,
@@ -427,10 +427,10 @@ impl Oracle {
         self.forbid();
         if opened {
             let unsettled =
-                |token: &&mut TrackedMessage| token.fate == StoreOutcome::Unknown && !token.by_neighbour;
+                |token: &&mut TrackedMessage| token.outcome == StoreOutcome::Unknown && !token.by_neighbour;
             for token in self.tokens.values_mut().filter(unsettled) {
                 if token.entries.is_empty() {
-                    token.fate = StoreOutcome::NotStored;
+                    token.outcome = StoreOutcome::NotStored;
                     let is_gone = snapshot.by_name(&token.mailbox).is_none_or(|entry| entry.view.is_none());
                     token.may_have_gone |= token.key.is_some() && is_gone;
                 }

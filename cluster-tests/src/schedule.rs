@@ -74,7 +74,7 @@ pub(crate) struct State {
     /// the account.
     pub(crate) current: Option<Process>,
     /// Fenced owners that are still running.
-    pub(crate) deposed: Vec<Process>,
+    pub(crate) fenced: Vec<Process>,
     /// Number of ownership changes. If it changes while a process runs, that process has been fenced.
     pub(crate) takeovers: u64,
     /// Session of the process that owns the account.
@@ -120,7 +120,7 @@ impl Sim {
             oracle,
             history: History::default(),
             current: Some(first),
-            deposed: Vec::new(),
+            fenced: Vec::new(),
             takeovers: 0,
             session,
             readers: BTreeMap::new(),
@@ -255,9 +255,9 @@ impl Sim {
             }
             WorkFault::Paused => {
                 let sim = Arc::clone(self);
-                let trouble = [ClusterFault::Stopped, ClusterFault::Suspended][state.rng.random_range(0..2)];
+                let fault = [ClusterFault::Stopped, ClusterFault::Suspended][state.rng.random_range(0..2)];
                 let number = process.number;
-                process.gate.pause_after(after, move || sim.run_with_fault(number, trouble));
+                process.gate.pause_after(after, move || sim.run_with_fault(number, fault));
             }
         }
         state.history.note(format_args!("nemesis: {strike:?} after {after} calls"));
@@ -298,8 +298,8 @@ impl Sim {
             (false, true) => {
                 // A real node's registry would drop a failed owner.
                 process.owner = process.owner.take().filter(|owner| owner.is_healthy());
-                process.deposed_at = state.world.now;
-                state.deposed.push(process);
+                process.fenced_at = state.world.now;
+                state.fenced.push(process);
             }
             (false, false) => {
                 process.owner = process.owner.take().filter(|owner| owner.is_healthy());
@@ -320,8 +320,8 @@ impl State {
     pub(crate) fn cut_power(&mut self, seed: u64) {
         self.history.note(format_args!("the power is cut"));
         self.power_cuts += 1;
-        let deposed = std::mem::take(&mut self.deposed);
-        for process in deposed.iter().chain(&self.current).chain(&self.standby) {
+        let fenced = std::mem::take(&mut self.fenced);
+        for process in fenced.iter().chain(&self.current).chain(&self.standby) {
             process.gate.kill();
             self.world.service.mark_dead(process.number);
         }

@@ -48,7 +48,7 @@ impl Sim {
         }
         match outcome {
             Ok(()) => {}
-            Err(SimOpenError::Trouble(why)) => {
+            Err(SimOpenError::Temporary(why)) => {
                 self.note(format_args!("process {} cannot open: {why}", process.number));
                 return false;
             }
@@ -94,7 +94,7 @@ impl Sim {
     /// Retries, as a node does, while the host's view lacks committed records. Simulation time advances
     /// between attempts.
     fn open_with_retry(&self, process: &mut Process) -> Result<(), SimOpenError> {
-        let mut patience = OpenRetry::default();
+        let mut retry = OpenRetry::default();
         loop {
             let (opening, elapsed_us) = {
                 let mut state = self.state();
@@ -111,10 +111,10 @@ impl Sim {
                 describe_shortfall(&shortfall)
             ));
             if let Err(error) = shortfall.revalidate(&*process.fs) {
-                return Err(SimOpenError::Trouble(error.to_string()));
+                return Err(SimOpenError::Temporary(error.to_string()));
             }
-            match patience.record_shortfall(shortfall.witness, Duration::from_micros(elapsed_us)) {
-                RetryVerdict::Again(wait) => {
+            match retry.record_shortfall(shortfall.witness, Duration::from_micros(elapsed_us)) {
+                RetryVerdict::RetryAfter(wait) => {
                     let wait_us = i64::try_from(wait.as_micros()).unwrap_or(i64::MAX);
                     self.state().world.step_clock(wait_us);
                 }
@@ -127,11 +127,13 @@ impl Sim {
     /// lossy file server had a power cut.
     fn report_data_loss(&self, shortfall: &Shortfall) {
         let is_excused = self.plan.loses && self.state().power_cuts > 0;
-        let told = describe_shortfall(shortfall);
-        self.note(format_args!("offline (durability): {told}"));
+        let output = describe_shortfall(shortfall);
+        self.note(format_args!("offline (durability): {output}"));
         self.state().is_offline = true;
         if !is_excused {
-            self.record_verdict(Err(format!("J5: offline (durability), although no data was lost: {told}")));
+            self.record_verdict(Err(format!(
+                "J5: offline (durability), although no data was lost: {output}"
+            )));
         }
     }
 
@@ -189,17 +191,17 @@ impl Sim {
             let count = if state.rng.random_bool(0.6) { 1 } else { state.rng.random_range(1..=BATCH_MAX) };
             let (now_us, elapsed_us) = (state.world.now.unix_us, state.world.elapsed_us);
             let keyless = self.plan.mutant == Some(Mutant::KeyDropped);
-            let mut wish =
+            let mut request =
                 |_| client::plan_request(&mut state.rng, &mut state.oracle, now_us, elapsed_us, keyless);
-            (0..count).map(&mut wish).collect()
+            (0..count).map(&mut request).collect()
         };
-        wishes.into_iter().filter_map(|wish| self.spooled(process, wish)).collect()
+        wishes.into_iter().filter_map(|request| self.spooled(process, request)).collect()
     }
 
-    fn spooled(&self, process: &Process, wish: PlannedRequest) -> Option<Request> {
-        let bodies = client::spool(process.spool.as_ref()?, &wish);
+    fn spooled(&self, process: &Process, request: PlannedRequest) -> Option<Request> {
+        let bodies = client::spool(process.spool.as_ref()?, &request);
         match bodies {
-            Ok(bodies) => Some(client::request(wish, bodies)),
+            Ok(bodies) => Some(client::request(request, bodies)),
             Err(error) => {
                 self.note(format_args!("process {} cannot spool: {error}", process.number));
                 None
@@ -226,7 +228,7 @@ impl Sim {
             return;
         }
         for answer in &answers {
-            let answer = answer.as_ref().map(|done| &done.reply);
+            let answer = answer.as_ref().map(|response| &response.reply);
             self.note(format_args!("  process {}: {answer:?}", process.number));
         }
         if !self.is_current(process, takeovers) {
@@ -235,8 +237,8 @@ impl Sim {
         }
         let last = asked.len().saturating_sub(1);
         for (place, (request, answer)) in asked.iter().zip(&answers).enumerate() {
-            let Ok(done) = answer else { continue };
-            let verdict = promised_is_shown::check(&self.state().oracle, request, done, place == last);
+            let Ok(response) = answer else { continue };
+            let verdict = promised_is_shown::check(&self.state().oracle, request, response, place == last);
             self.record_verdict(verdict);
         }
         let told = answers.into_iter().map(|answer| answer.map(drop));
@@ -247,19 +249,19 @@ impl Sim {
 
     /// Checks the replies of a process that was fenced during the commit. Every acknowledged append must have
     /// committed before the takeover.
-    fn check_late_replies(&self, asked: &[Request], answers: &[Result<AccountResponse, Refused>]) {
+    fn check_late_replies(&self, requests: &[Request], answers: &[Result<AccountResponse, Refused>]) {
         let removes = |request: &Request| matches!(request, Request::Delete { .. } | Request::Expunge { .. });
-        if asked.iter().any(removes) {
+        if requests.iter().any(removes) {
             return;
         }
-        let acknowledged = asked.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
+        let acknowledged = requests.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
         for (request, _) in acknowledged {
             let Request::Append(append) = request else { continue };
             for message in &append.messages {
                 let is_lost = {
                     let state = &mut *self.state();
                     let Some(token) = state.oracle.tokens.get_mut(&message.body.content) else { continue };
-                    let before = std::mem::replace(&mut token.fate, StoreOutcome::Acknowledged);
+                    let before = std::mem::replace(&mut token.outcome, StoreOutcome::Acknowledged);
                     (before == StoreOutcome::NotStored && token.entries.is_empty()).then_some(token.number)
                 };
                 let what =
@@ -271,10 +273,10 @@ impl Sim {
 
     /// Runs a fenced owner that has not noticed the takeover and still has clients.
     pub(crate) fn run_fenced_owner(&self) {
-        let process = self.state().deposed.pop();
+        let process = self.state().fenced.pop();
         let Some(mut process) = process else { return };
         // A process that was paused mid-operation still uses the time that it read before the pause.
-        let now = if self.state().rng.random_bool(0.5) { process.deposed_at } else { self.now() };
+        let now = if self.state().rng.random_bool(0.5) { process.fenced_at } else { self.now() };
         let what = self.state().rng.random_range(0..4);
         let requests = self.requests(&process);
         self.note(format_args!("fenced process {} continues", process.number));
@@ -289,7 +291,7 @@ impl Sim {
                 }
             });
             if owner.is_healthy() && !process.gate.is_dead() {
-                self.state().deposed.insert(0, process);
+                self.state().fenced.insert(0, process);
             } else {
                 self.state().readers.remove(&process.number);
             }
@@ -351,8 +353,8 @@ impl Sim {
     }
 
     fn stop_fenced_owners(&self) {
-        while !self.state().deposed.is_empty() {
-            let process = self.state().deposed.pop();
+        while !self.state().fenced.is_empty() {
+            let process = self.state().fenced.pop();
             if let Some(mut process) = process {
                 let now = self.now();
                 process.gate.work(|| process.owner.iter_mut().for_each(|owner| owner.tick(now)));
@@ -435,8 +437,8 @@ impl Sim {
             self.record_verdict(Err("liveness: a message cannot be spooled".to_owned()));
             return;
         };
-        let look = if round == 0 { Request::Observe { mailbox: None } } else { Request::RebuildIndex };
-        for request in [look, delivery, Request::Settle] {
+        let rescan = if round == 0 { Request::Observe { mailbox: None } } else { Request::RebuildIndex };
+        for request in [rescan, delivery, Request::Settle] {
             let name = describe_request(&request, &self.state().oracle);
             self.commit_now(process, now, request, takeovers, &name);
         }
@@ -470,16 +472,16 @@ impl Sim {
         let before = self.state().history.text().len();
         self.commit(process, now, vec![request], takeovers);
         let state = self.state();
-        let told = state.history.text().get(before..).unwrap_or_default();
+        let output = state.history.text().get(before..).unwrap_or_default();
         let is_sound = process.owner.as_ref().is_some_and(|owner| owner.is_healthy());
-        is_sound && (!told.contains(": Err(") || told.contains("NoMailbox"))
+        is_sound && (!output.contains(": Err(") || output.contains("NoMailbox"))
     }
 }
 
 /// Implements [`Mutant::UnlinkedBeforeWitness`].
-fn unlink_early(fs: &dyn Fs, owner: &Owner, asked: &[Request]) {
+fn unlink_early(fs: &dyn Fs, owner: &Owner, requests: &[Request]) {
     let snapshot = owner.snapshot();
-    let (reader, doomed) = (owner.reader(), asked.iter().filter_map(doomed));
+    let (reader, doomed) = (owner.reader(), requests.iter().filter_map(doomed));
     for (mailbox, uids) in doomed {
         let view = snapshot.by_id(mailbox).and_then(|(_, entry)| entry.view.as_ref());
         let messages = uids.iter().filter_map(|uid| view?.by_uid(*uid));
@@ -538,11 +540,11 @@ fn clone_request(request: &Request) -> Request {
         Request::RebuildIndex => Request::RebuildIndex,
         Request::Purge => Request::Purge,
         Request::Restore(wanted) => Request::Restore(wanted.clone()),
-        Request::Exchange(ask) => Request::Exchange(ask.clone()),
+        Request::Exchange(sync_request) => Request::Exchange(sync_request.clone()),
         Request::Import(import) => Request::Import(import.clone()),
         Request::Explain(wanted) => Request::Explain(wanted.clone()),
-        Request::Translate { mailbox, told, opens } => {
-            Request::Translate { mailbox: *mailbox, told: *told, opens: *opens }
+        Request::Translate { mailbox, reported, opens } => {
+            Request::Translate { mailbox: *mailbox, reported: *reported, opens: *opens }
         }
         Request::Number => Request::Number,
         Request::MoveHomes { to } => Request::MoveHomes { to: *to },

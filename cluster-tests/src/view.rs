@@ -76,7 +76,7 @@ impl HostView {
     pub fn list(
         &self,
         directory: &Path,
-        ask: impl FnOnce() -> Result<Vec<DirEntry>>,
+        request: impl FnOnce() -> Result<Vec<DirEntry>>,
     ) -> Result<Vec<DirEntry>> {
         let now_us = self.inner.elapsed_us.load(Ordering::Relaxed);
         if let Some((then_us, entries)) = self.listings().get(directory)
@@ -84,7 +84,7 @@ impl HostView {
         {
             return Ok(entries.clone());
         }
-        let entries = ask()?;
+        let entries = request()?;
         self.listings().insert(directory.to_owned(), (now_us, entries.clone()));
         Ok(entries)
     }

@@ -69,14 +69,14 @@ pub struct Process {
     pub owner: Option<Box<Owner>>,
     pub epoch: Option<Epoch>,
     /// When another process took over the account.
-    pub deposed_at: Now,
+    pub fenced_at: Now,
 }
 
 /// Why a process could not open the account.
 #[derive(Debug)]
 pub enum SimOpenError {
     /// The volume or the service failed temporarily. The open is retried.
-    Trouble(String),
+    Temporary(String),
     /// The host's view lacks committed records. The open is retried after revalidating the cache.
     Behind(Box<Shortfall>),
     /// The owner reports that acknowledged changes are lost, or that a newer version wrote the data.
@@ -180,9 +180,9 @@ impl World {
         let fs: Arc<dyn Fs> = Arc::new(fs);
         // If this times out, the process retries when it needs a session.
         let session = self.service.open_session(self.processes, node).unwrap_or(SessionId(0));
-        let deposed_at = self.now;
+        let fenced_at = self.now;
         let (number, spool, owner, epoch) = (self.processes, None, None, None);
-        Process { number, node, gate, fs, session, spool, owner, epoch, deposed_at }
+        Process { number, node, gate, fs, session, spool, owner, epoch, fenced_at }
     }
 }
 
@@ -251,26 +251,26 @@ impl WatchedVolume for Unwatched {
 impl SimOpener {
     /// Opens the account in this process, as a node does on first use.
     pub fn open(&self, process: &mut Process) -> Result<(), SimOpenError> {
-        let trouble = |error: nfs_compat::Error| SimOpenError::Trouble(error.to_string());
+        let problem = |error: nfs_compat::Error| SimOpenError::Temporary(error.to_string());
         if process.spool.is_none() {
             let spool = Spool::open(Arc::clone(&process.fs), Path::new(ROOT), process.node, process.number);
             process.spool = Some(spool);
         }
         if process.gate.is_dead() {
             // A dead process must not contact the service.
-            return Err(SimOpenError::Trouble("the process was killed".to_owned()));
+            return Err(SimOpenError::Temporary("the process was killed".to_owned()));
         }
         if !self.service.lease_seems_valid(process.number) {
             // L-LE2: a session is never reused after its lease expires.
             let session = self.service.open_session(process.number, process.node);
             process.session =
-                session.ok_or_else(|| SimOpenError::Trouble("the service does not answer".to_owned()))?;
+                session.ok_or_else(|| SimOpenError::Temporary("the service does not answer".to_owned()))?;
         }
         let epoch = self.service.grant(process.number, process.session);
         let epoch = epoch
-            .ok_or_else(|| SimOpenError::Trouble("the account was not granted to this node".to_owned()))?;
+            .ok_or_else(|| SimOpenError::Temporary("the account was not granted to this node".to_owned()))?;
         process.epoch = Some(epoch);
-        let home = Home::recognise(&*process.fs, &PathBuf::from(HOME)).map_err(trouble)?;
+        let home = Home::recognise(&*process.fs, &PathBuf::from(HOME)).map_err(problem)?;
         let line = SimWitnessClient {
             service: Arc::clone(&self.service),
             gate: Arc::clone(&process.gate),
@@ -283,13 +283,13 @@ impl SimOpener {
             user: "ada@example.org".to_owned(),
             site: SiteId::new(1).ok_or_else(|| SimOpenError::Wrong("site 1 exists".to_owned()))?,
             sites: Arc::new(account::owner::setup::NoPeerSites),
-            past: Arc::new(account::owner::replica::rollback::RollbackState::confirmed()),
+            rollback: Arc::new(account::owner::replica::rollback::RollbackState::confirmed()),
             messages: Arc::default(),
             node: process.node,
             home,
             fs: Arc::clone(&process.fs),
             format,
-            tenure: Fencing { epoch, volume: self.kind, watched: Arc::new(Unwatched), witness },
+            fencing: Fencing { epoch, volume: self.kind, watched: Arc::new(Unwatched), witness },
             // Odd-numbered nodes treat the account as large: they write incremental checkpoints, and pages
             // for the next owner.
             limits: Limits {
@@ -315,7 +315,7 @@ impl SimOpener {
             }),
         };
         let opened = process.gate.work(|| Owner::open(setup, self.now).inspect(fetch_views));
-        match opened.ok_or_else(|| SimOpenError::Trouble("a page is unreadable".to_owned()))? {
+        match opened.ok_or_else(|| SimOpenError::Temporary("a page is unreadable".to_owned()))? {
             Ok(owner) => {
                 process.owner = Some(Box::new(owner));
                 Ok(())
@@ -325,7 +325,7 @@ impl SimOpener {
                 Err(SimOpenError::Wrong(error.to_string()))
             }
             Err(error @ (OpenError::Witness(_) | OpenError::Fs(_) | OpenError::NotStored(_))) => {
-                Err(SimOpenError::Trouble(error.to_string()))
+                Err(SimOpenError::Temporary(error.to_string()))
             }
         }
     }

@@ -49,7 +49,7 @@ enum Stage {
     Arrived(u8),
     Synced(u8),
     /// Proposed, with no reply yet. The second field counts the attempts.
-    Asked(u8, u8),
+    Proposed(u8, u8),
     /// The reply has arrived but has not been processed.
     Answered(u8, bool),
 }
@@ -95,14 +95,14 @@ enum Step {
     /// The node has finished its pending work and hands the account to the other node.
     HandOver(usize),
     /// The node does not have the account open, and gives it to the other node in a bulk transfer.
-    GiveAway(usize),
+    Transfer(usize),
     /// Reads the witness, and the journal up to it.
     TakeOver(usize),
     /// The node drops its owner but keeps its session.
     GiveUp(usize),
     Arrive(usize),
     Sync(usize),
-    Ask(usize),
+    Propose(usize),
     Deliver {
         place: usize,
         answered: bool,
@@ -248,7 +248,7 @@ impl World {
                 (None, None) if node.session.is_some() => {
                     steps.extend([Step::Grant(number), Step::Assign(number)]);
                 }
-                (None, Some(_)) => steps.extend([Step::TakeOver(number), Step::GiveAway(number)]),
+                (None, Some(_)) => steps.extend([Step::TakeOver(number), Step::Transfer(number)]),
                 (None, None) => {}
                 (Some(owner), _) => steps.extend(self.steps_of(number, owner)),
             }
@@ -268,11 +268,11 @@ impl World {
                 steps.push(Step::HandOver(number));
             }
             Stage::Arrived(_) => steps.push(Step::Sync(number)),
-            Stage::Synced(_) => steps.push(Step::Ask(number)),
-            Stage::Asked(_, times) => {
+            Stage::Synced(_) => steps.push(Step::Propose(number)),
+            Stage::Proposed(_, times) => {
                 // Without a reply, the owner retries or gives up (L-CM3).
                 if times < 2 {
-                    steps.push(Step::Ask(number));
+                    steps.push(Step::Propose(number));
                 }
                 steps.extend((owner.segment.1 + 1 < SEGMENTS).then_some(Step::GiveUp(number)));
             }
@@ -298,7 +298,7 @@ impl World {
             Step::Grant(node) => return self.grant(node),
             Step::Assign(node) => return self.assign(node),
             Step::HandOver(node) => return self.hand_over(node),
-            Step::GiveAway(node) => return self.give_away(node),
+            Step::Transfer(node) => return self.give_away(node),
             Step::TakeOver(node) => return self.take_over(node),
             Step::GiveUp(node) => self.nodes[node].owner = None,
             Step::Arrive(node) => {
@@ -307,7 +307,7 @@ impl World {
                 return Ok(self.advance(node, Stage::Arrived(record)));
             }
             Step::Sync(node) => return Ok(self.sync(node)),
-            Step::Ask(node) => return Ok(self.propose(node)),
+            Step::Propose(node) => return Ok(self.propose(node)),
             Step::Deliver { place, answered } => return self.deliver(place, answered),
             Step::Lose(place) => drop(self.net.remove(place)),
             Step::Show(node) => return self.show(node),
@@ -456,7 +456,7 @@ impl World {
         let Node { session: Some(session), owner: Some(owner), .. } = &self.nodes[node] else { return false };
         let (record, times) = match owner.stage {
             Stage::Synced(record) => (record, 0),
-            Stage::Asked(record, times) => (record, times),
+            Stage::Proposed(record, times) => (record, times),
             Stage::Idle | Stage::Arrived(_) | Stage::Answered(..) => return false,
         };
         let (segment, counter) = (owner.segment, owner.records.len() as u8 + 1);
@@ -464,7 +464,7 @@ impl World {
         self.index += 1;
         let (session, seq) = (*session, self.index);
         self.net.push(Proposal { node, session, segment, length, counter, seq, accepted: None });
-        self.advance(node, Stage::Asked(record, times + 1))
+        self.advance(node, Stage::Proposed(record, times + 1))
     }
 
     /// Commit step t3. Earlier undelivered proposals of the same session are dropped.
@@ -507,7 +507,7 @@ impl World {
     fn answer(&mut self, proposal: &Proposal, accepted: bool) {
         if self.is_awaited(proposal)
             && let Some(owner) = &mut self.nodes[proposal.node].owner
-            && let Stage::Asked(record, _) = owner.stage
+            && let Stage::Proposed(record, _) = owner.stage
         {
             owner.stage = Stage::Answered(record, accepted);
         }
@@ -568,16 +568,16 @@ fn hash_of(key: &impl Hash) -> u128 {
 
 /// Visits every reachable state and returns the count. An error includes the steps that lead to the
 /// violation.
-fn explore(bounds: Bounds, bug: Option<Bug>, mut look: impl FnMut(&World)) -> Result<usize, String> {
+fn explore(bounds: Bounds, bug: Option<Bug>, mut inspect: impl FnMut(&World)) -> Result<usize, String> {
     let first = World::new(bounds, bug);
     let mut seen: HashSet<u128> = HashSet::from([first.key()]);
     // Each step, with the index of its predecessor.
-    let mut came: Vec<(usize, Step)> = Vec::new();
+    let mut received: Vec<(usize, Step)> = Vec::new();
     let mut todo = vec![(first, usize::MAX)];
     while let Some((world, from)) = todo.pop() {
         for step in world.steps() {
             let mut next = world.clone();
-            let told = |wrong: String| format_trace(&wrong, &came, from, step);
+            let told = |wrong: String| format_trace(&wrong, &received, from, step);
             let took = next.step(step).map_err(told)?;
             if bounds.forgets {
                 next.prune_obsolete();
@@ -586,9 +586,9 @@ fn explore(bounds: Bounds, bug: Option<Bug>, mut look: impl FnMut(&World)) -> Re
                 if bounds.forgets {
                     next.check_stale_actions().map_err(told)?;
                 }
-                look(&next);
-                came.push((from, step));
-                todo.push((next, came.len() - 1));
+                inspect(&next);
+                received.push((from, step));
+                todo.push((next, received.len() - 1));
             }
         }
     }
@@ -596,9 +596,9 @@ fn explore(bounds: Bounds, bug: Option<Bug>, mut look: impl FnMut(&World)) -> Re
 }
 
 /// Formats a violation with the steps that lead to it.
-fn format_trace(wrong: &str, came: &[(usize, Step)], mut from: usize, last: Step) -> String {
+fn format_trace(wrong: &str, received: &[(usize, Step)], mut from: usize, last: Step) -> String {
     let mut steps = vec![last];
-    while let Some((before, step)) = came.get(from) {
+    while let Some((before, step)) = received.get(from) {
         steps.push(*step);
         from = *before;
     }
@@ -633,10 +633,10 @@ fn pruning_preserves_all_observable_states() {
     for bounds in [UNPRUNED_BOUNDS, Bounds { epochs: 2, in_flight: 2, ..UNPRUNED_BOUNDS }] {
         let [all, essential] = [false, true].map(|forgets| {
             let mut seen = BTreeSet::new();
-            let look = |world: &World| {
+            let inspect = |world: &World| {
                 seen.insert(world.visible());
             };
-            let states = explore(Bounds { forgets, ..bounds }, None, look);
+            let states = explore(Bounds { forgets, ..bounds }, None, inspect);
             (states.unwrap_or_else(|wrong| panic!("{wrong}")), seen)
         });
         println!("{} states, {} after pruning, {} observable", all.0, essential.0, all.1.len());

@@ -260,8 +260,8 @@ mod tests {
             ("mdbox:~/mdbox:INDEX=/fast/%u", "beside the mail"),
             ("maildir:~/Maildir:DIRNAME=x", "roost dsync"),
         ] {
-            let said = MailLocation::parse(text, Scope::AllUsers).unwrap_err();
-            assert!(said.contains(advice), "{text}: {said}");
+            let output = MailLocation::parse(text, Scope::AllUsers).unwrap_err();
+            assert!(output.contains(advice), "{text}: {output}");
         }
     }
 }

@@ -89,7 +89,7 @@ mod tests {
     fn the_reference_loads_back_as_the_defaults() {
         let reference = show(&Config::default(), true);
         let loaded =
-            load(&reference, Path::new("/etc/roost.toml")).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"));
+            load(&reference, Path::new("/etc/roost.toml")).unwrap_or_else(|errors| panic!("{errors:#?}"));
         assert_eq!(loaded, Config::default());
     }
 
@@ -133,8 +133,8 @@ mod tests {
     fn strings_with_quotes_and_controls_survive() {
         let mut config = Config::default();
         config.metrics.token = Some("a\"b\\c\u{7f}ö\u{1}12345".to_owned());
-        let mistakes = load(&show(&config, false), Path::new("x")).unwrap_err();
-        assert_eq!(mistakes.len(), 1, "only the token's own check complains: {mistakes:?}");
-        assert!(mistakes[0].message.starts_with("metrics.token"));
+        let errors = load(&show(&config, false), Path::new("x")).unwrap_err();
+        assert_eq!(errors.len(), 1, "only the token's own check complains: {errors:?}");
+        assert!(errors[0].message.starts_with("metrics.token"));
     }
 }

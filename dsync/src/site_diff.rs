@@ -45,7 +45,7 @@ pub fn difference(before: &AccountState, other: &AccountState, after: &AccountSt
 struct VisibleAccount {
     names: BTreeMap<MailboxId, String>,
     /// The mailbox of each message.
-    places: BTreeMap<EntryId, MailboxId>,
+    mailbox_of: BTreeMap<EntryId, MailboxId>,
 }
 
 impl VisibleAccount {
@@ -56,9 +56,9 @@ impl VisibleAccount {
             .filter(|mailbox| mailbox.selectable)
             .map(|mailbox| (mailbox.id, mailbox.name.as_str().to_owned()))
             .collect();
-        let places = names.keys().flat_map(|id| state.entries_in(*id).map(|(entry, ..)| (entry, *id)));
-        let places = places.collect();
-        Self { names, places }
+        let mailbox_of = names.keys().flat_map(|id| state.entries_in(*id).map(|(entry, ..)| (entry, *id)));
+        let mailbox_of = mailbox_of.collect();
+        Self { names, mailbox_of }
     }
 }
 
@@ -74,7 +74,7 @@ fn mailbox(
     let mut report = MailboxReport { name: name.to_owned(), same_uids: true, ..MailboxReport::default() };
     let uid = |state: &AccountState, entry| state.place_of(entry).filter(|place| place.mailbox == id)?.uid;
     for (entry, place) in after.entries_in(id).filter(|_| new.names.contains_key(&id)) {
-        match old.places.get(&entry) {
+        match old.mailbox_of.get(&entry) {
             None => {
                 report.messages += 1;
                 report.bytes = report
@@ -89,10 +89,10 @@ fn mailbox(
             }
         }
         let flags = |state: &AccountState| (state.system_flags(entry), state.keywords(entry));
-        report.flags += u32::from(old.places.contains_key(&entry) && flags(before) != flags(after));
+        report.flags += u32::from(old.mailbox_of.contains_key(&entry) && flags(before) != flags(after));
     }
     let was_here = before.entries_in(id).filter(|_| old.names.contains_key(&id));
-    let removed = was_here.filter(|(entry, ..)| !new.places.contains_key(entry)).count();
+    let removed = was_here.filter(|(entry, ..)| !new.mailbox_of.contains_key(entry)).count();
     report.removals = u32::try_from(removed).unwrap_or(u32::MAX);
     report
 }

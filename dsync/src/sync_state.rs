@@ -70,7 +70,7 @@ pub struct SyncedMessage {
     /// The flags that the message had at the source.
     pub flags: Flags,
     /// The matching local message, if it was not imported under this source UID.
-    pub twin: Option<EntryId>,
+    pub duplicate: Option<EntryId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -187,13 +187,13 @@ impl SyncState {
                 at = at.saturating_add(run.skip.into());
                 let Some(flags) = piece.flags.get(usize::from(run.flags)) else { break };
                 for _ in 0..run.count {
-                    self.messages.insert(at, SyncedMessage { flags: flags.clone(), twin: None });
+                    self.messages.insert(at, SyncedMessage { flags: flags.clone(), duplicate: None });
                     at = at.saturating_add(1);
                 }
             }
             for (offset, twin) in piece.twins {
                 if let Some(known) = self.messages.get_mut(&first.saturating_add(offset.into())) {
-                    known.twin = Some(twin);
+                    known.duplicate = Some(twin);
                 }
             }
         }
@@ -271,7 +271,7 @@ impl SyncState {
             if found.is_none() {
                 piece.flags.push(known.flags.clone());
             }
-            piece.twins.extend(known.twin.map(|twin| ((uid - first) as u16, twin)));
+            piece.twins.extend(known.duplicate.map(|twin| ((uid - first) as u16, twin)));
             let skip = (uid - end) as u16;
             match piece.runs.last_mut().filter(|run| skip == 0 && run.flags == flags) {
                 Some(run) => run.count += 1,
@@ -307,8 +307,8 @@ mod tests {
         for round in 0..30 {
             for _ in 0..random.random_range(0..200) {
                 let uid = random.random_range(1..20_000);
-                let twin = random.random_bool(0.1).then(|| EntryId::from_bytes(random.random()));
-                let known = SyncedMessage { flags: sets[random.random_range(0..3)].clone(), twin };
+                let duplicate = random.random_bool(0.1).then(|| EntryId::from_bytes(random.random()));
+                let known = SyncedMessage { flags: sets[random.random_range(0..3)].clone(), duplicate };
                 memory.record(uid, random.random_bool(0.8).then_some(known));
             }
             memory.head.next = round;
@@ -334,7 +334,7 @@ mod tests {
         let mut memory = SourceState::read(LABEL, BTreeMap::new()).new_mailbox("INBOX", 5, local_id());
         let seen: Flags = [Flag::parse("\\Seen").unwrap()].into_iter().collect();
         for uid in 1..=100_000 {
-            memory.record(uid, Some(SyncedMessage { flags: seen.clone(), twin: None }));
+            memory.record(uid, Some(SyncedMessage { flags: seen.clone(), duplicate: None }));
         }
         let all: usize = memory
             .pending_entries()
@@ -351,7 +351,7 @@ mod tests {
     #[test]
     fn corrupt_entries_and_other_sources_are_ignored() {
         let mut memory = SourceState::read(LABEL, BTreeMap::new()).new_mailbox("INBOX", 5, local_id());
-        memory.record(1, Some(SyncedMessage { flags: Flags::default(), twin: None }));
+        memory.record(1, Some(SyncedMessage { flags: Flags::default(), duplicate: None }));
         let mut notes: BTreeMap<_, _> =
             memory.pending_entries().into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
         assert!(SourceState::read("ada@other", notes.clone()).mailboxes.is_empty());

@@ -92,49 +92,48 @@ pub fn messages(seed: u64, count: u64) -> Vec<Message> {
 }
 
 pub fn message(seed: u64, number: u64) -> Message {
-    let mut dice = SeedRng::substream(seed, number);
+    let mut rng = SeedRng::substream(seed, number);
     let at = usize::try_from(number % KINDS.len() as u64).unwrap_or(0);
     let kind = KINDS.get(at).copied().unwrap_or(Kind::Plain);
-    Message { number, kind, bytes: of_kind(kind, number, &mut dice) }
+    Message { number, kind, bytes: of_kind(kind, number, &mut rng) }
 }
 
-fn of_kind(kind: Kind, number: u64, dice: &mut SeedRng) -> Vec<u8> {
+fn of_kind(kind: Kind, number: u64, rng: &mut SeedRng) -> Vec<u8> {
     match kind {
-        Kind::Plain => joined(&head(number, dice, ""), &text(dice)),
+        Kind::Plain => joined(&head(number, rng, ""), &text(rng)),
         Kind::Html => joined(
             &head(
                 number,
-                dice,
+                rng,
                 "MIME-Version: 1.0\r\nContent-Type: text/html; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable\r\n",
             ),
             b"<p>caf=C3=A9 =\r\nun</p>\r\n",
         ),
-        Kind::Attachment => attachment(number, dice),
-        Kind::Nested => nested(number, dice),
-        Kind::Forwarded => forwarded(number, dice),
-        Kind::EightBit => eight_bit(number, dice),
-        Kind::BrokenMime => broken_mime(number, dice),
+        Kind::Attachment => attachment(number, rng),
+        Kind::Nested => nested(number, rng),
+        Kind::Forwarded => forwarded(number, rng),
+        Kind::EightBit => eight_bit(number, rng),
+        Kind::BrokenMime => broken_mime(number, rng),
         Kind::NoFinalNewline => {
-            let mut bytes = joined(&head(number, dice, ""), &text(dice));
+            let mut bytes = joined(&head(number, rng, ""), &text(rng));
             bytes.extend_from_slice(b"and no end");
             bytes
         }
-        Kind::NoBody => head(number, dice, ""),
-        Kind::NoHeader => joined(
-            b"",
-            &[&b"only a body, "[..], number.to_string().as_bytes(), b"\r\n", &text(dice)].concat(),
-        ),
-        Kind::LongHeader => long_header(number, dice),
-        Kind::LongBodyLine => {
-            let line = "x y ".repeat(500 + dice.index(4000));
-            joined(&head(number, dice, ""), format!("{line}\r\n").as_bytes())
+        Kind::NoBody => head(number, rng, ""),
+        Kind::NoHeader => {
+            joined(b"", &[&b"only a body, "[..], number.to_string().as_bytes(), b"\r\n", &text(rng)].concat())
         }
-        Kind::OddCharset => odd_charset(number, dice),
-        Kind::Dots => joined(&head(number, dice, ""), b".\r\n..\r\n. \r\n...and more\r\n.\r\n\r\n.\r\n"),
+        Kind::LongHeader => long_header(number, rng),
+        Kind::LongBodyLine => {
+            let line = "x y ".repeat(500 + rng.index(4000));
+            joined(&head(number, rng, ""), format!("{line}\r\n").as_bytes())
+        }
+        Kind::OddCharset => odd_charset(number, rng),
+        Kind::Dots => joined(&head(number, rng, ""), b".\r\n..\r\n. \r\n...and more\r\n.\r\n\r\n.\r\n"),
         Kind::ManyRecipients => {
             let to: Vec<String> =
                 (0..100).map(|each| format!("\"R {each}, the\" <r{each}@example.net>")).collect();
-            joined(&head(number, dice, &format!("Cc: {}\r\n", to.join(",\r\n\t"))), &text(dice))
+            joined(&head(number, rng, &format!("Cc: {}\r\n", to.join(",\r\n\t"))), &text(rng))
         }
         // One header field and an empty body: the smallest message that RFC 5322 parsers accept.
         Kind::BareMinimum => format!("X: {number}\r\n\r\n").into_bytes(),
@@ -145,25 +144,25 @@ fn joined(head: &[u8], body: &[u8]) -> Vec<u8> {
     [head, b"\r\n", body].concat()
 }
 
-fn head(number: u64, dice: &mut SeedRng, more: &str) -> Vec<u8> {
+fn head(number: u64, rng: &mut SeedRng, more: &str) -> Vec<u8> {
     let names = ["Ada Lovelace", "\"Hopper, Grace\"", "=?utf-8?Q?J=C3=BCrgen?=", "", "a (comment (nested))"];
-    let name = dice.pick(&names).copied().unwrap_or_default();
-    let (day, hour, second) = (dice.between(1, 28), dice.below(24), dice.below(60));
+    let name = rng.pick(&names).copied().unwrap_or_default();
+    let (day, hour, second) = (rng.between(1, 28), rng.below(24), rng.below(60));
     format!(
         "From: {name} <from{}@example.org>\r\nTo: you@example.org\r\nSubject: Sample {number}\r\n\
          Date: Mon, {day} Jan 2024 {hour:02}:30:{second:02} +0100\r\nMessage-ID: <{number}.{:x}@example.org>\r\n{more}",
-        dice.below(9),
-        dice.next_u64(),
+        rng.below(9),
+        rng.next_u64(),
     )
     .into_bytes()
 }
 
-fn text(dice: &mut SeedRng) -> Vec<u8> {
+fn text(rng: &mut SeedRng) -> Vec<u8> {
     let words = ["mail", "store", "the", "a", "From", "quick", "\t", ">From", "--", "=20", "end."];
     let mut text = Vec::new();
-    for _ in 0..dice.between(1, 40) {
-        for _ in 0..dice.below(14) {
-            text.extend_from_slice(dice.pick(&words).map_or(&b""[..], |word| word.as_bytes()));
+    for _ in 0..rng.between(1, 40) {
+        for _ in 0..rng.below(14) {
+            text.extend_from_slice(rng.pick(&words).map_or(&b""[..], |word| word.as_bytes()));
             text.push(b' ');
         }
         text.extend_from_slice(b"\r\n");
@@ -171,8 +170,8 @@ fn text(dice: &mut SeedRng) -> Vec<u8> {
     text
 }
 
-fn encoded(dice: &mut SeedRng, count: usize) -> Vec<u8> {
-    let whole = STANDARD.encode(dice.bytes(count));
+fn encoded(rng: &mut SeedRng, count: usize) -> Vec<u8> {
+    let whole = STANDARD.encode(rng.bytes(count));
     let mut lines = Vec::new();
     for line in whole.as_bytes().chunks(76) {
         lines.extend_from_slice(line);
@@ -181,25 +180,25 @@ fn encoded(dice: &mut SeedRng, count: usize) -> Vec<u8> {
     lines
 }
 
-fn attachment(number: u64, dice: &mut SeedRng) -> Vec<u8> {
+fn attachment(number: u64, rng: &mut SeedRng) -> Vec<u8> {
     let more = "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=\"=_b 1\"\r\n";
-    let size = if dice.once_in(20) { 200_000 } else { 100 + dice.index(8000) };
+    let size = if rng.once_in(20) { 200_000 } else { 100 + rng.index(8000) };
     let body = [
         &b"preamble\r\n--=_b 1\r\nContent-Type: text/plain\r\n\r\n"[..],
-        &text(dice),
+        &text(rng),
         b"--=_b 1\r\nContent-Type: application/octet-stream; name*=utf-8''na%C3%AFve.bin\r\nContent-Disposition: attachment;\r\n filename=\"naive.bin\"\r\nContent-Transfer-Encoding: base64\r\n\r\n",
-        &encoded(dice, size),
+        &encoded(rng, size),
         b"--=_b 1--\r\nepilogue\r\n",
     ];
-    joined(&head(number, dice, more), &body.concat())
+    joined(&head(number, rng, more), &body.concat())
 }
 
-fn nested(number: u64, dice: &mut SeedRng) -> Vec<u8> {
-    let depth = dice.between(2, 12);
-    let mut inner = [&b"Content-Type: text/plain; format=flowed\r\n\r\n"[..], &text(dice)].concat();
+fn nested(number: u64, rng: &mut SeedRng) -> Vec<u8> {
+    let depth = rng.between(2, 12);
+    let mut inner = [&b"Content-Type: text/plain; format=flowed\r\n\r\n"[..], &text(rng)].concat();
     for level in 0..depth {
         let kind =
-            dice.pick(&["mixed", "alternative", "related", "digest", "signed"]).copied().unwrap_or("mixed");
+            rng.pick(&["mixed", "alternative", "related", "digest", "signed"]).copied().unwrap_or("mixed");
         let mut outer = format!("Content-Type: multipart/{kind}; boundary=b{level}\r\n\r\n").into_bytes();
         for part in [&inner[..], b"\r\nno header here\r\n"] {
             outer.extend_from_slice(format!("--b{level}\r\n").as_bytes());
@@ -209,28 +208,28 @@ fn nested(number: u64, dice: &mut SeedRng) -> Vec<u8> {
         outer.extend_from_slice(format!("--b{level}--\r\n").as_bytes());
         inner = outer;
     }
-    [&head(number, dice, "MIME-Version: 1.0\r\n")[..], &inner].concat()
+    [&head(number, rng, "MIME-Version: 1.0\r\n")[..], &inner].concat()
 }
 
-fn forwarded(number: u64, dice: &mut SeedRng) -> Vec<u8> {
-    let inner = nested(number + 1_000_000, dice);
+fn forwarded(number: u64, rng: &mut SeedRng) -> Vec<u8> {
+    let inner = nested(number + 1_000_000, rng);
     let body = [&b"--f\r\nContent-Type: message/rfc822\r\n\r\n"[..], &inner, b"\r\n--f--\r\n"].concat();
-    joined(&head(number, dice, "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=f\r\n"), &body)
+    joined(&head(number, rng, "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=f\r\n"), &body)
 }
 
-fn eight_bit(number: u64, dice: &mut SeedRng) -> Vec<u8> {
+fn eight_bit(number: u64, rng: &mut SeedRng) -> Vec<u8> {
     let more =
         "MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n";
     let mut body = "Grüße aus München, 日本語, \u{1F4EC}\r\n".as_bytes().to_vec();
     // Add arbitrary octets other than NUL, CR and LF.
-    body.extend(dice.bytes(300).into_iter().filter(|byte| !matches!(byte, 0 | b'\r' | b'\n')));
+    body.extend(rng.bytes(300).into_iter().filter(|byte| !matches!(byte, 0 | b'\r' | b'\n')));
     body.extend_from_slice(b"\r\n");
-    let mut head = head(number, dice, more);
+    let mut head = head(number, rng, more);
     head.extend_from_slice("X-Raw: käse\r\n".as_bytes());
     joined(&head, &body)
 }
 
-fn broken_mime(number: u64, dice: &mut SeedRng) -> Vec<u8> {
+fn broken_mime(number: u64, rng: &mut SeedRng) -> Vec<u8> {
     let ways = [
         "Content-Type: multipart/mixed; boundary=never\r\n",
         "Content-Type: multipart/mixed\r\n",
@@ -239,29 +238,29 @@ fn broken_mime(number: u64, dice: &mut SeedRng) -> Vec<u8> {
         "Content-Type: message/rfc822\r\nContent-Transfer-Encoding: base64\r\n",
         "Content-Type: multipart/mixed; boundary=\"\"\r\n",
     ];
-    let more = dice.pick(&ways).copied().unwrap_or_default();
-    let body = [&b"--never\r\n\r\n--neve\r\n--never--x\r\nBinary=\r\n=ZZ=\r\n"[..], &text(dice)].concat();
-    joined(&head(number, dice, more), &body)
+    let more = rng.pick(&ways).copied().unwrap_or_default();
+    let body = [&b"--never\r\n\r\n--neve\r\n--never--x\r\nBinary=\r\n=ZZ=\r\n"[..], &text(rng)].concat();
+    joined(&head(number, rng, more), &body)
 }
 
-fn long_header(number: u64, dice: &mut SeedRng) -> Vec<u8> {
+fn long_header(number: u64, rng: &mut SeedRng) -> Vec<u8> {
     let references: Vec<String> =
-        (0..dice.between(50, 400)).map(|each| format!("<{each}@ref.example>")).collect();
+        (0..rng.between(50, 400)).map(|each| format!("<{each}@ref.example>")).collect();
     let folded = references.join("\r\n ");
-    let unfolded = "v".repeat(1000 + dice.index(9000));
-    joined(&head(number, dice, &format!("References: {folded}\r\nX-Long: {unfolded}\r\n")), &text(dice))
+    let unfolded = "v".repeat(1000 + rng.index(9000));
+    joined(&head(number, rng, &format!("References: {folded}\r\nX-Long: {unfolded}\r\n")), &text(rng))
 }
 
-fn odd_charset(number: u64, dice: &mut SeedRng) -> Vec<u8> {
+fn odd_charset(number: u64, rng: &mut SeedRng) -> Vec<u8> {
     let charsets = ["iso-2022-jp", "koi8-r", "x-unknown", "utf-7", "windows-1252", "gb18030"];
-    let charset = dice.pick(&charsets).copied().unwrap_or_default();
+    let charset = rng.pick(&charsets).copied().unwrap_or_default();
     let more = format!(
         "Comments: =?{charset}?B?GyRCRnxLXDhsGyhC?= =?x?Z?broken?=\r\nMIME-Version: 1.0\r\n\
          Content-Type: text/plain; charset={charset}\r\nContent-Transfer-Encoding: 8bit\r\n",
     );
     let mut body = b"\x1b$BF|K\\8l\x1b(B \xd0\xd2\xc9 +AGE- \x81\x30\x81\x30\r\n".to_vec();
-    body.extend_from_slice(&text(dice));
-    joined(&head(number, dice, &more), &body)
+    body.extend_from_slice(&text(rng));
+    joined(&head(number, rng, &more), &body)
 }
 
 /// Generates a message of typical size.

@@ -48,21 +48,21 @@ impl ProgramOutput {
     }
 }
 
-/// Runs a program to completion. Fails if it takes longer than `patience`.
+/// Runs a program to completion. Fails if it takes longer than `timeout`.
 pub fn run<S: AsRef<OsStr>>(
     program: &str,
     arguments: &[S],
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<ProgramOutput> {
     run_with(
         Command::new(find(program).with_context(|| format!("{program} is not installed"))?).args(arguments),
         b"",
-        patience,
+        timeout,
     )
 }
 
-/// Runs a prepared command with `input` on standard input. Kills it and fails after `patience`.
-pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyhow::Result<ProgramOutput> {
+/// Runs a prepared command with `input` on standard input. Kills it and fails after `timeout`.
+pub fn run_with(command: &mut Command, input: &[u8], timeout: Duration) -> anyhow::Result<ProgramOutput> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut stdin = child.stdin.take().context("no stdin")?;
     let mut stdout = child.stdout.take().context("no stdout")?;
@@ -78,7 +78,7 @@ pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyh
         let mut bytes = Vec::new();
         stderr.read_to_end(&mut bytes).map(|_| bytes)
     });
-    let ended = wait::until(patience, || child.try_wait().transpose()).transpose()?;
+    let ended = wait::until(timeout, || child.try_wait().transpose()).transpose()?;
     if ended.is_none() {
         child.kill()?;
         child.wait()?;
@@ -89,7 +89,7 @@ pub fn run_with(command: &mut Command, input: &[u8], patience: Duration) -> anyh
     drop(writer.join());
     let (stdout, stderr) = (joined(read_out)?, joined(read_err)?);
     let Some(status) = ended else {
-        bail!("{command:?} took longer than {patience:?}; stderr: {}", String::from_utf8_lossy(&stderr));
+        bail!("{command:?} took longer than {timeout:?}; stderr: {}", String::from_utf8_lossy(&stderr));
     };
     Ok(ProgramOutput { status, stdout, stderr })
 }
@@ -107,9 +107,9 @@ pub fn unprivileged_command(program: &str) -> anyhow::Result<Command> {
 pub fn run_ok<S: AsRef<OsStr>>(
     program: &str,
     arguments: &[S],
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<ProgramOutput> {
-    let ran = run(program, arguments, patience)?;
+    let ran = run(program, arguments, timeout)?;
     if !ran.status.success() {
         let words: Vec<_> = arguments.iter().map(|word| word.as_ref().to_string_lossy()).collect();
         bail!("{program} {} ended with {}:\n{}", words.join(" "), ran.status, ran.combined_output());

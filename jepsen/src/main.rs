@@ -192,13 +192,13 @@ fn main() -> anyhow::Result<ExitCode> {
             println!("{report:#?}");
         }
         Workload::CompareNfs { options } => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             print!("{}", compare_nfs::run(&options)?);
         }
         Workload::CompareSites { options } => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             print!("{}", compare_sites::run(&options)?);
@@ -208,7 +208,7 @@ fn main() -> anyhow::Result<ExitCode> {
             print!("{}", scale::table(&rates, &lone)?);
         }
         Workload::Lock { seed, seconds, buckets, hosts, bug, timeline } => {
-            if hosts && let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
+            if hosts && let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             let options = lock::Options { seed, seconds, buckets, on_hosts: hosts, bug, keep: timeline };
@@ -225,32 +225,32 @@ fn main() -> anyhow::Result<ExitCode> {
             return site(&options, slices, list.as_deref());
         }
         Workload::Rollback { options } => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             print!("{}", rollback::run(&options)?);
         }
         Workload::Neighbours { options } => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             print!("{}", neighbours::run(&options)?);
         }
         Workload::Shared { options } if options.json => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             println!("{}", shared::json(&options)?);
         }
         Workload::Shared { options } => print!("{}", shared::table(&options)?),
         Workload::Newcomers { options } => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(true)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
                 return Ok(code);
             }
             println!("{}", newcomers::run(&options)?);
         }
         Workload::Versions { options } => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             println!("{}", versions::run(&options)?);
@@ -258,7 +258,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Workload::Agent { address } => lab::agent::serve(address)?,
         Workload::Rename { mail } => lab::renames::rename_for_ever(&mail),
         Workload::Takeover { measured } => {
-            if let NamespaceEntry::Elsewhere(code) = enter_namespaces(false)? {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
                 return Ok(code);
             }
             print!("{}", takeover::run(&measured)?);
@@ -272,7 +272,7 @@ fn site(options: &site::Options, slices: u64, list: Option<&Path>) -> anyhow::Re
     if slices > 1 {
         return series(options, slices);
     }
-    if let NamespaceEntry::Elsewhere(code) = enter_namespaces(options.nfs.is_some())? {
+    if let NamespaceEntry::Finished(code) = enter_namespaces(options.nfs.is_some())? {
         return Ok(code);
     }
     let report = site::run(options)?;
@@ -297,7 +297,7 @@ enum NamespaceEntry {
     /// This process is inside the namespaces and should run the test.
     Hosts,
     /// A child process ran the test, or it was skipped. Exit with this code.
-    Elsewhere(ExitCode),
+    Finished(ExitCode),
 }
 
 /// Checks the prerequisites and enters the private namespaces. With `guests`, also prepares the NFS lab.
@@ -308,15 +308,15 @@ fn enter_namespaces(guests: bool) -> anyhow::Result<NamespaceEntry> {
             None => {}
             Some(why @ MissingPrerequisite::Privilege(_)) => {
                 eprintln!("SKIPPED: {why}");
-                return Ok(NamespaceEntry::Elsewhere(ExitCode::from(SKIPPED)));
+                return Ok(NamespaceEntry::Finished(ExitCode::from(SKIPPED)));
             }
             Some(why @ MissingPrerequisite::Tool(..)) => return Err(why.into()),
         }
     }
     Ok(match rerun_in_namespaces()? {
         None => NamespaceEntry::Hosts,
-        Some(status) if status.success() => NamespaceEntry::Elsewhere(ExitCode::SUCCESS),
-        Some(_) => NamespaceEntry::Elsewhere(ExitCode::FAILURE),
+        Some(status) if status.success() => NamespaceEntry::Finished(ExitCode::SUCCESS),
+        Some(_) => NamespaceEntry::Finished(ExitCode::FAILURE),
     })
 }
 

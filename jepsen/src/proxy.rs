@@ -173,25 +173,25 @@ mod tests {
     #[test]
     fn a_cut_holds_data_back_until_it_is_healed() {
         let listener = TcpListener::bind(loopback()).unwrap();
-        let way = PartitionProxy::open(loopback(), listener.local_addr().unwrap()).unwrap();
-        let mut client = TcpStream::connect(way.address()).unwrap();
+        let proxy = PartitionProxy::open(loopback(), listener.local_addr().unwrap()).unwrap();
+        let mut client = TcpStream::connect(proxy.address()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
         let mut heard = [0; 3];
         client.write_all(b"one").unwrap();
         server.read_exact(&mut heard).unwrap();
         assert_eq!(&heard, b"one");
-        way.cut();
+        proxy.cut();
         client.write_all(b"two").unwrap();
         server.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
         assert!(is_retryable(&server.read(&mut heard).unwrap_err()), "nothing passes");
-        way.heal();
+        proxy.heal();
         server.set_read_timeout(None).unwrap();
         server.read_exact(&mut heard).unwrap();
         assert_eq!(&heard, b"two");
         server.write_all(b"ok!").unwrap();
         client.read_exact(&mut heard).unwrap();
         assert_eq!(&heard, b"ok!");
-        drop(way);
+        drop(proxy);
         assert_eq!(client.read(&mut heard).unwrap_or(0), 0, "the connection ends with the proxy");
     }
 }

@@ -13,8 +13,8 @@ impl SeedRng {
     /// Derives an independent generator for part `number` of a run, so that parts do not affect each other's
     /// sequence.
     pub fn substream(seed: u64, number: u64) -> Self {
-        let mut dice = Self(seed ^ number.wrapping_mul(0xD6E8_FEB8_6659_FD93));
-        Self(dice.next_u64())
+        let mut rng = Self(seed ^ number.wrapping_mul(0xD6E8_FEB8_6659_FD93));
+        Self(rng.next_u64())
     }
 
     pub fn next_u64(&mut self) -> u64 {
@@ -64,8 +64,8 @@ mod tests {
 
     #[test]
     fn one_seed_gives_one_sequence() {
-        let first: Vec<u64> = (0..100).scan(SeedRng::new(7), |dice, _| Some(dice.next_u64())).collect();
-        let again: Vec<u64> = (0..100).scan(SeedRng::new(7), |dice, _| Some(dice.next_u64())).collect();
+        let first: Vec<u64> = (0..100).scan(SeedRng::new(7), |rng, _| Some(rng.next_u64())).collect();
+        let again: Vec<u64> = (0..100).scan(SeedRng::new(7), |rng, _| Some(rng.next_u64())).collect();
         assert_eq!(first, again);
         assert_ne!(SeedRng::new(8).next_u64(), SeedRng::new(7).next_u64());
         assert_ne!(SeedRng::substream(7, 1).next_u64(), SeedRng::substream(7, 2).next_u64());

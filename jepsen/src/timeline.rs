@@ -76,13 +76,13 @@ fn windows<O: HistoryOp>(faults: &[&Entry<O>]) -> Vec<Window> {
         let key = (fault.kind.clone(), fault.nodes.clone());
         match fault.phase {
             Phase::Begins => {
-                open.insert(key, entry.begun_us);
+                open.insert(key, entry.started_us);
             }
             Phase::Ends => {
                 let from = open.remove(&key).unwrap_or(0);
-                windows.push((from, entry.told_us, fault));
+                windows.push((from, entry.completed_us, fault));
             }
-            Phase::Once => windows.push((entry.begun_us, entry.told_us, fault)),
+            Phase::Once => windows.push((entry.started_us, entry.completed_us, fault)),
         }
     }
     for ((kind, nodes), from) in open {
@@ -92,7 +92,7 @@ fn windows<O: HistoryOp>(faults: &[&Entry<O>]) -> Vec<Window> {
 }
 
 fn is_marked<O>(entry: &Entry<O>, violation: &Violation) -> bool {
-    violation.marks.contains(&(entry.client, entry.begun_us))
+    violation.marks.contains(&(entry.client, entry.started_us))
 }
 
 /// Whether the entry involves a message that the violation mentions.
@@ -112,8 +112,8 @@ fn related_ops<'a, O: HistoryOp>(ops: &[&'a Entry<O>], violation: &Violation) ->
     let named = ours.iter().copied().filter(|entry| is_named(entry, &words)).take(NAMED_MAX);
     let distance = |entry: &&&Entry<O>| {
         let to_mark = marked.iter().map(|mark| {
-            let after = entry.begun_us.saturating_sub(mark.told_us);
-            after.max(mark.begun_us.saturating_sub(entry.told_us))
+            let after = entry.started_us.saturating_sub(mark.completed_us);
+            after.max(mark.started_us.saturating_sub(entry.completed_us))
         });
         to_mark.min().unwrap_or(0)
     };
@@ -122,7 +122,7 @@ fn related_ops<'a, O: HistoryOp>(ops: &[&'a Entry<O>], violation: &Violation) ->
     nearby.truncate(AROUND_MAX);
     let mut chosen: BTreeMap<(u64, u64, u32), &Entry<O>> = BTreeMap::new();
     for entry in nearby.into_iter().copied().chain(named).chain(marked.iter().copied()) {
-        chosen.insert((entry.begun_us, entry.told_us, entry.client), entry);
+        chosen.insert((entry.started_us, entry.completed_us, entry.client), entry);
     }
     chosen.into_values().collect()
 }
@@ -133,17 +133,17 @@ fn overview<O: HistoryOp>(
     windows: &[Window],
     violations: &[Violation],
 ) {
-    let end = ops.iter().map(|entry| entry.begun_us).max().unwrap_or(0).max(1);
+    let end = ops.iter().map(|entry| entry.started_us).max().unwrap_or(0).max(1);
     let bin = |at: u64| {
         usize::try_from(u128::from(at.min(end)) * (BINS as u128 - 1) / u128::from(end)).unwrap_or(0)
     };
     let mut counts = vec![[0_usize; 3]; BINS];
     for entry in ops {
-        if let Some(count) = counts.get_mut(bin(entry.begun_us)) {
+        if let Some(count) = counts.get_mut(bin(entry.started_us)) {
             count[class(entry.outcome).1] += 1;
         }
     }
-    let most = counts.iter().map(|count| count.iter().sum()).max().unwrap_or(0).max(1_usize);
+    let limit = counts.iter().map(|count| count.iter().sum()).max().unwrap_or(0).max(1_usize);
     let width = LEFT + BINS * STEP;
     let _ = writeln!(page, "<div><svg width=\"{width}\" height=\"{}\">", TOP + BIN_HEIGHT + 16);
     for (from, to, fault) in windows {
@@ -153,7 +153,7 @@ fn overview<O: HistoryOp>(
     for (place, count) in counts.iter().enumerate() {
         let mut y = TOP + BIN_HEIGHT;
         for (class, count) in ["ok", "fail", "info"].iter().zip(count) {
-            let height = (count * BIN_HEIGHT).div_ceil(most);
+            let height = (count * BIN_HEIGHT).div_ceil(limit);
             y = y.saturating_sub(height);
             let (x, w) = (LEFT + place * STEP, STEP - 1);
             let _ = writeln!(
@@ -162,8 +162,8 @@ fn overview<O: HistoryOp>(
             );
         }
     }
-    for (_, begun_us) in violations.iter().flat_map(|violation| &violation.marks) {
-        let (x, bottom) = (LEFT + bin(*begun_us) * STEP, TOP + BIN_HEIGHT);
+    for (_, started_us) in violations.iter().flat_map(|violation| &violation.marks) {
+        let (x, bottom) = (LEFT + bin(*started_us) * STEP, TOP + BIN_HEIGHT);
         let _ = writeln!(page, "<line class=\"mark\" x1=\"{x}\" y1=\"{TOP}\" x2=\"{x}\" y2=\"{bottom}\"/>");
     }
     let _ = writeln!(
@@ -180,7 +180,7 @@ struct Axis(Vec<u64>);
 
 impl Axis {
     fn of<O>(chosen: &[&Entry<O>]) -> Self {
-        let times = chosen.iter().flat_map(|entry| [entry.begun_us, entry.told_us]);
+        let times = chosen.iter().flat_map(|entry| [entry.started_us, entry.completed_us]);
         let times: BTreeSet<u64> = times.filter(|time| *time != NEVER).collect();
         Self(times.into_iter().collect())
     }
@@ -238,12 +238,12 @@ fn drawing<O: HistoryOp>(
 }
 
 fn bar<O: HistoryOp>(page: &mut String, axis: &Axis, y: usize, entry: &Entry<O>, edge: &str) {
-    let x = axis.x(entry.begun_us);
-    let end = if entry.told_us == NEVER { axis.width() } else { axis.x(entry.told_us) };
+    let x = axis.x(entry.started_us);
+    let end = if entry.completed_us == NEVER { axis.width() } else { axis.x(entry.completed_us) };
     let width = end.saturating_sub(x).max(STEP - 2);
     let op = serde_json::to_value(&entry.op).unwrap_or_default();
     let f = op.get("f").and_then(|f| f.as_str()).unwrap_or_default().to_owned();
-    let told = if entry.told_us == NEVER { "never".to_owned() } else { seconds(entry.told_us) };
+    let output = if entry.completed_us == NEVER { "never".to_owned() } else { seconds(entry.completed_us) };
     let (class, _) = class(entry.outcome);
     let _ = writeln!(
         page,
@@ -251,10 +251,10 @@ fn bar<O: HistoryOp>(page: &mut String, axis: &Axis, y: usize, entry: &Entry<O>,
         y + 1,
         LANE - 3,
         escaped(&format!(
-            "client {} about {}: {class}, {} to {told}\n{op}",
+            "client {} about {}: {class}, {} to {output}\n{op}",
             entry.client,
             entry.account,
-            seconds(entry.begun_us)
+            seconds(entry.started_us)
         ))
     );
     if width > f.len() * 6 {
@@ -303,12 +303,19 @@ mod tests {
     fn add(at: u64, token: String) -> Entry {
         let op = Op::Add { token, mailbox: "INBOX".to_owned(), placed: None };
         let client = u32::try_from(at % 9).unwrap();
-        Entry { client, account: 0, begun_us: at * 100, told_us: at * 100 + 350, outcome: Outcome::Ok, op }
+        Entry {
+            client,
+            account: 0,
+            started_us: at * 100,
+            completed_us: at * 100 + 350,
+            outcome: Outcome::Ok,
+            op,
+        }
     }
 
     fn fault(at_us: u64, phase: Phase) -> Entry {
         let op = Op::Nemesis(Fault { kind: "pause".to_owned(), nodes: vec!["a2".to_owned()], phase });
-        Entry { client: 0, account: 0, begun_us: at_us, told_us: at_us, outcome: Outcome::Ok, op }
+        Entry { client: 0, account: 0, started_us: at_us, completed_us: at_us, outcome: Outcome::Ok, op }
     }
 
     #[test]
@@ -316,7 +323,7 @@ mod tests {
         let mut history: Vec<Entry> = (0..20_000).map(|at| add(at, format!("t{at}"))).collect();
         history.push(fault(1_000_000, Phase::Begins));
         history.push(fault(1_100_000, Phase::Ends));
-        let mark = (history[10_000].client, history[10_000].begun_us);
+        let mark = (history[10_000].client, history[10_000].started_us);
         let what = "t19999 is <nowhere>, but can only be In".to_owned();
         let violation = Violation { rule: "set", account: 0, what, marks: vec![mark] };
         let page = page("a run", &history, &[violation]);
@@ -341,7 +348,7 @@ mod tests {
     #[test]
     fn an_unfinished_operation_extends_to_the_edge() {
         let mut entry = add(1, "a".to_owned());
-        entry.told_us = NEVER;
+        entry.completed_us = NEVER;
         assert!(page("x", &[entry, fault(5, Phase::Begins)], &[]).contains("to never"));
     }
 }

@@ -93,13 +93,13 @@ async fn bind(address: &str) -> std::io::Result<TcpListener> {
 }
 
 /// Serves calls from one peer.
-async fn accept(from: u8, address: &str, to: u8, door: Arc<PeerHandler>) -> Result<(), Failure> {
+async fn accept(from: u8, address: &str, to: u8, handler: Arc<PeerHandler>) -> Result<(), Failure> {
     let listener = bind(address).await?;
     let vouch = move |mut request: tonic::Request<()>| {
         request.extensions_mut().insert(PeerIdentity { site: SITE.to_owned(), node: from });
         Ok(request)
     };
-    let vouched = tonic::service::interceptor::InterceptedService::new(service(SITE, to, door), vouch);
+    let vouched = tonic::service::interceptor::InterceptedService::new(service(SITE, to, handler), vouch);
     // The server's own `TCP_NODELAY` setting applies only to sockets that it binds itself.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let serving = Server::builder().add_service(vouched);
@@ -109,9 +109,9 @@ async fn accept(from: u8, address: &str, to: u8, door: Arc<PeerHandler>) -> Resu
 
 async fn start(arguments: &Arguments) -> Result<Locking, Failure> {
     let node = arguments.node;
-    let door = PeerHandler::new();
+    let handler = PeerHandler::new();
     for (from, address) in &arguments.accept {
-        accept(*from, address, node, Arc::clone(&door)).await?;
+        accept(*from, address, node, Arc::clone(&handler)).await?;
     }
     let dial = |_: u8, address: &str| {
         let endpoint =
@@ -123,7 +123,7 @@ async fn start(arguments: &Arguments) -> Result<Locking, Failure> {
     members.insert(node, String::new());
     let mut options = Options::new(arguments.state_dir.clone(), Arc::new(DiskFs::new()), node, 1, 0);
     options.lease = arguments.lease;
-    options.peers = Some(SitePeers { members, peers, door });
+    options.peers = Some(SitePeers { members, peers, handler });
     Ok(Locking::start(options).await?)
 }
 
@@ -131,7 +131,7 @@ async fn start(arguments: &Arguments) -> Result<Locking, Failure> {
 struct Node {
     locking: Locking,
     /// Serializes grants and releases, so that a release applies to the epoch named in the request.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    grant_lock: Arc<tokio::sync::Mutex<()>>,
     bug: Option<Bug>,
 }
 
@@ -176,7 +176,7 @@ impl Node {
     }
 
     async fn grant(&self, bucket: u16) -> String {
-        let _turn = self.turn.lock().await;
+        let _turn = self.grant_lock.lock().await;
         let session = self.locking.session();
         if let Some(epoch) = self.locking.held(bucket) {
             return format!("held {} {session}", epoch.get());
@@ -192,7 +192,7 @@ impl Node {
     }
 
     async fn release(&self, bucket: u16, epoch: u64) -> String {
-        let _turn = self.turn.lock().await;
+        let _turn = self.grant_lock.lock().await;
         if self.locking.held(bucket).map(Epoch::get) != Some(epoch) {
             return "no it is not held".to_owned();
         }
@@ -249,7 +249,7 @@ async fn main() -> Result<(), Failure> {
     let arguments = Arguments::read()?;
     // Bind before a majority is up, so that early clients wait instead of being refused.
     let listener = bind(&arguments.listen).await?;
-    let node = Node { locking: start(&arguments).await?, turn: Arc::default(), bug: arguments.bug };
+    let node = Node { locking: start(&arguments).await?, grant_lock: Arc::default(), bug: arguments.bug };
     println!("ready");
     loop {
         tokio::select! {

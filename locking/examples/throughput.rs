@@ -30,7 +30,7 @@ const VALUE: [u8; 31] = [5; 31];
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Starts the listener for one pair of nodes. It attributes every call to node `from`.
-async fn listen(to: u8, from: u8, door: Arc<PeerHandler>) -> Result<SocketAddr, Failure> {
+async fn listen(to: u8, from: u8, handler: Arc<PeerHandler>) -> Result<SocketAddr, Failure> {
     #[expect(clippy::disallowed_methods, reason = "the example opens sockets in place of `node`")]
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -38,7 +38,7 @@ async fn listen(to: u8, from: u8, door: Arc<PeerHandler>) -> Result<SocketAddr, 
         request.extensions_mut().insert(PeerIdentity { site: "a".to_owned(), node: from });
         Ok(request)
     };
-    let vouched = tonic::service::interceptor::InterceptedService::new(service("a", to, door), vouch);
+    let vouched = tonic::service::interceptor::InterceptedService::new(service("a", to, handler), vouch);
     // The server's own `TCP_NODELAY` setting applies only to sockets that it binds itself.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let serving = Server::builder().add_service(vouched);
@@ -47,12 +47,12 @@ async fn listen(to: u8, from: u8, door: Arc<PeerHandler>) -> Result<SocketAddr, 
 }
 
 async fn start(directory: &Path, groups: u16) -> Result<Vec<Locking>, Failure> {
-    let doors: BTreeMap<u8, Arc<PeerHandler>> = NODES.map(|node| (node, PeerHandler::new())).into();
+    let endpoints: BTreeMap<u8, Arc<PeerHandler>> = NODES.map(|node| (node, PeerHandler::new())).into();
     let mut starting = Vec::new();
     for node in NODES {
         let mut addresses = BTreeMap::new();
-        for (to, door) in doors.iter().filter(|(to, _)| **to != node) {
-            addresses.insert(*to, listen(*to, node, Arc::clone(door)).await?.to_string());
+        for (to, handler) in endpoints.iter().filter(|(to, _)| **to != node) {
+            addresses.insert(*to, listen(*to, node, Arc::clone(handler)).await?.to_string());
         }
         let dial = |_: u8, address: &str| {
             let endpoint =
@@ -61,11 +61,11 @@ async fn start(directory: &Path, groups: u16) -> Result<Vec<Locking>, Failure> {
         };
         let peers = GrpcPeers::new("a", node, addresses.clone(), Box::new(dial));
         addresses.insert(node, String::new());
-        let door = doors.get(&node).map(Arc::clone).ok_or("no peer handler")?;
+        let handler = endpoints.get(&node).map(Arc::clone).ok_or("no peer handler")?;
         let state = directory.join(format!("node{node}"));
         let mut options = Options::new(state, Arc::new(DiskFs::new()), node, 1, 0);
         options.groups = groups;
-        options.peers = Some(SitePeers { members: addresses, peers, door });
+        options.peers = Some(SitePeers { members: addresses, peers, handler });
         starting.push(tokio::spawn(Locking::start(options)));
     }
     let mut nodes = Vec::new();
@@ -116,13 +116,13 @@ async fn run_owner_at_rate(
         }
         Ok::<_, String>(waits)
     });
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut next = 0u64;
     let mut tick = tokio::time::interval(Duration::from_millis(1));
     while Instant::now() < until {
         tick.tick().await;
         loop {
-            let due = begun + Duration::from_secs_f64(next as f64 / rate);
+            let due = started + Duration::from_secs_f64(next as f64 / rate);
             if due > Instant::now() {
                 break;
             }
@@ -194,12 +194,12 @@ async fn main() -> Result<(), Failure> {
     let Arguments { rate, groups, seconds, directory } = arguments()?;
     let temporary = tempfile::tempdir()?;
     let nodes = start(directory.as_deref().unwrap_or(temporary.path()), groups).await?;
-    let begun = Instant::now();
-    let until = begun + Duration::from_secs(seconds);
+    let started = Instant::now();
+    let until = started + Duration::from_secs(seconds);
     if let Some(rate) = rate {
         open_loop(&nodes, rate, until).await?;
     } else {
-        closed_loop(&nodes, begun, until).await?;
+        closed_loop(&nodes, started, until).await?;
     }
     for locking in nodes {
         locking.shutdown().await;
@@ -208,7 +208,7 @@ async fn main() -> Result<(), Failure> {
 }
 
 /// Submits witnesses as fast as the service accepts them.
-async fn closed_loop(nodes: &[Locking], begun: Instant, until: Instant) -> Result<(), Failure> {
+async fn closed_loop(nodes: &[Locking], started: Instant, until: Instant) -> Result<(), Failure> {
     // Two owners per node, so that one fills a batch while the other waits for replies.
     let owners: Vec<_> = nodes
         .iter()
@@ -220,7 +220,7 @@ async fn closed_loop(nodes: &[Locking], begun: Instant, until: Instant) -> Resul
     for owner in owners {
         accepted += owner.await??;
     }
-    let rate = accepted as f64 / begun.elapsed().as_secs_f64();
+    let rate = accepted as f64 / started.elapsed().as_secs_f64();
     println!("{accepted} witnesses accepted by three voters, {rate:.0} a second");
     for locking in nodes {
         let status = locking.status();

@@ -231,8 +231,8 @@ mod tests {
 
         fn check_even(&self) {
             let led: Vec<usize> = self.may_lead().iter().map(|node| self.led(*node)).collect();
-            let (least, most) = (led.iter().min().unwrap(), led.iter().max().unwrap());
-            assert!(most - least <= 1, "{:?}", self.leaders);
+            let (least, limit) = (led.iter().min().unwrap(), led.iter().max().unwrap());
+            assert!(limit - least <= 1, "{:?}", self.leaders);
         }
     }
 

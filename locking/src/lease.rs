@@ -123,8 +123,8 @@ impl Renewals {
     /// The sessions that may be expired. Their nodes no longer rely on them, so their buckets can be
     /// reassigned.
     pub fn overdue(&self, now: Duration) -> Vec<SessionId> {
-        let patience = self.length.fraction(EXPIRE_AFTER);
-        self.last.iter().filter(|(_, last)| now >= **last + patience).map(|(session, _)| *session).collect()
+        let timeout = self.length.fraction(EXPIRE_AFTER);
+        self.last.iter().filter(|(_, last)| now >= **last + timeout).map(|(session, _)| *session).collect()
     }
 }
 

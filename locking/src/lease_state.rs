@@ -35,7 +35,7 @@ pub enum LeaseState {
     /// The lease is valid, and the node serves the buckets that it holds.
     Held,
     /// The lease has expired, and the node is probing for a leader. It serves nothing.
-    Asking,
+    Probing,
     /// No reachable node knows a leader. Existing sessions may read the last committed state, flagged as
     /// possibly stale. No changes are made.
     Frozen,
@@ -50,7 +50,7 @@ impl LeaseState {
     /// Whether the lease has expired but existing client sessions stay connected.
     pub fn keeps_sessions(self) -> bool {
         match self {
-            Self::Asking | Self::Frozen | Self::Returning => true,
+            Self::Probing | Self::Frozen | Self::Returning => true,
             Self::Held | Self::Over => false,
         }
     }
@@ -59,7 +59,7 @@ impl LeaseState {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Held,
-    Asking,
+    Probing,
     /// `asked` is the start time of the last probe round.
     Frozen {
         asked: Duration,
@@ -91,19 +91,19 @@ impl LeaseTracker {
         if now < valid_until {
             self.state = State::Held;
         } else if matches!(self.state, State::Held) {
-            (self.state, self.since) = (State::Asking, valid_until);
+            (self.state, self.since) = (State::Probing, valid_until);
         }
         match self.state {
-            State::Asking | State::Frozen { .. } if now >= self.since + self.longest => {
+            State::Probing | State::Frozen { .. } if now >= self.since + self.longest => {
                 self.state = State::Over;
             }
-            State::Frozen { asked } if now >= asked + ROUND_VALID_FOR => self.state = State::Asking,
+            State::Frozen { asked } if now >= asked + ROUND_VALID_FOR => self.state = State::Probing,
             State::Returning { since } if now >= since + RETURN_MAX => self.state = State::Over,
-            State::Held | State::Asking | State::Frozen { .. } | State::Returning { .. } | State::Over => {}
+            State::Held | State::Probing | State::Frozen { .. } | State::Returning { .. } | State::Over => {}
         }
         match self.state {
             State::Held => LeaseState::Held,
-            State::Asking => LeaseState::Asking,
+            State::Probing => LeaseState::Probing,
             State::Frozen { .. } => LeaseState::Frozen,
             State::Returning { .. } => LeaseState::Returning,
             State::Over => LeaseState::Over,
@@ -113,10 +113,10 @@ impl LeaseTracker {
     /// Records a probe round that ran from `began` to `now`. `leader` is true if any node knew a leader.
     pub fn record_probe(&mut self, began: Duration, now: Duration, leader: bool) {
         match self.state {
-            State::Asking | State::Frozen { .. } if leader => self.state = State::Returning { since: now },
-            State::Asking if began >= self.since => self.state = State::Frozen { asked: began },
+            State::Probing | State::Frozen { .. } if leader => self.state = State::Returning { since: now },
+            State::Probing if began >= self.since => self.state = State::Frozen { asked: began },
             State::Frozen { asked } => self.state = State::Frozen { asked: asked.max(began) },
-            State::Held | State::Asking | State::Returning { .. } | State::Over => {}
+            State::Held | State::Probing | State::Returning { .. } | State::Over => {}
         }
     }
 }
@@ -142,14 +142,14 @@ mod tests {
     fn ended() -> LeaseTracker {
         let mut watch = LeaseTracker::new(LONGEST);
         assert_eq!(watch.poll(END - Duration::from_millis(1), END), LeaseState::Held);
-        assert_eq!(watch.poll(at(0), END), LeaseState::Asking);
+        assert_eq!(watch.poll(at(0), END), LeaseState::Probing);
         watch
     }
 
     #[test]
     fn frozen_reads_start_only_after_a_probe_round() {
         let mut watch = ended();
-        assert_eq!(watch.poll(at(30_000), END), LeaseState::Asking, "however long that takes");
+        assert_eq!(watch.poll(at(30_000), END), LeaseState::Probing, "however long that takes");
         watch.record_probe(at(29_900), at(29_900), false);
         assert_eq!(watch.poll(at(30_000), END), LeaseState::Frozen);
     }
@@ -158,7 +158,7 @@ mod tests {
     fn a_round_that_started_before_the_lease_expired_is_ignored() {
         let mut watch = ended();
         watch.record_probe(END - Duration::from_millis(1), END - Duration::from_millis(1), false);
-        assert_eq!(watch.poll(at(1), END), LeaseState::Asking);
+        assert_eq!(watch.poll(at(1), END), LeaseState::Probing);
     }
 
     #[test]
@@ -196,13 +196,13 @@ mod tests {
         // The node pauses twice: across the end of its lease, and again while it is frozen.
         let mut watch = LeaseTracker::new(LONGEST);
         watch.poll(END - Duration::from_secs(3), END);
-        assert_eq!(watch.poll(at(20_000), END), LeaseState::Asking);
+        assert_eq!(watch.poll(at(20_000), END), LeaseState::Probing);
         watch.record_probe(at(20_100), at(20_100), false);
         assert_eq!(watch.poll(at(20_200), END), LeaseState::Frozen);
-        assert_eq!(watch.poll(at(32_000), END), LeaseState::Asking);
+        assert_eq!(watch.poll(at(32_000), END), LeaseState::Probing);
         // A round that was in progress during the pause is also stale.
         watch.record_probe(at(20_900), at(20_900), false);
-        assert_eq!(watch.poll(at(32_001), END), LeaseState::Asking);
+        assert_eq!(watch.poll(at(32_001), END), LeaseState::Probing);
         watch.record_probe(at(32_100), at(32_100), false);
         assert_eq!(watch.poll(at(32_200), END), LeaseState::Frozen);
         assert_eq!(watch.poll(at(90_000), END), LeaseState::Over, "longer than it may");
@@ -213,9 +213,9 @@ mod tests {
         let mut watch = ended();
         watch.record_probe(at(1), at(1), false);
         assert_eq!(watch.poll(at(10_000), at(14_000)), LeaseState::Held);
-        assert_eq!(watch.poll(at(14_000), at(14_000)), LeaseState::Asking);
+        assert_eq!(watch.poll(at(14_000), at(14_000)), LeaseState::Probing);
         watch.record_probe(at(10), at(10), false);
-        assert_eq!(watch.poll(at(14_001), at(14_000)), LeaseState::Asking, "an answer of the last time");
+        assert_eq!(watch.poll(at(14_001), at(14_000)), LeaseState::Probing, "an answer of the last time");
         let mut returning = ended();
         returning.record_probe(at(1), at(1), true);
         assert_eq!(returning.poll(at(3000), at(9000)), LeaseState::Held);

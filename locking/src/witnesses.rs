@@ -94,12 +94,12 @@ pub struct Witnesses {
     leaves: Vec<Leaf>,
     count: usize,
     /// Overflow map for values that are too long to store inline.
-    beside: BTreeMap<Key, Value>,
+    overflow: BTreeMap<Key, Value>,
 }
 
 /// The leaf and entry index at which a key is stored, or would be inserted.
 enum LeafPosition {
-    Here(usize, usize),
+    Found(usize, usize),
     Before(usize, usize),
     /// There is no leaf yet.
     Nowhere,
@@ -117,7 +117,7 @@ impl Witnesses {
     fn locate(&self, key: &Key) -> LeafPosition {
         let leaf = self.leaves.partition_point(|leaf| leaf.first <= *key).saturating_sub(1);
         match self.leaves.get(leaf).map(|leaf| leaf.entries.binary_search_by(|entry| entry.key.cmp(key))) {
-            Some(Ok(at)) => LeafPosition::Here(leaf, at),
+            Some(Ok(at)) => LeafPosition::Found(leaf, at),
             Some(Err(at)) => LeafPosition::Before(leaf, at),
             None => LeafPosition::Nowhere,
         }
@@ -125,7 +125,7 @@ impl Witnesses {
 
     fn find(&self, bucket: Bucket, subkey: &Subkey) -> Option<&Entry> {
         match self.locate(&key_of(bucket, subkey)) {
-            LeafPosition::Here(leaf, at) => self.leaves.get(leaf)?.entries.get(at),
+            LeafPosition::Found(leaf, at) => self.leaves.get(leaf)?.entries.get(at),
             LeafPosition::Before(..) | LeafPosition::Nowhere => None,
         }
     }
@@ -141,7 +141,7 @@ impl Witnesses {
     fn witness_in(&self, entry: &Entry) -> Option<Witness> {
         let value = match entry.value.get(..usize::from(entry.length)) {
             Some(bytes) => Value::new(bytes)?,
-            None => self.beside.get(&entry.key)?.clone(),
+            None => self.overflow.get(&entry.key)?.clone(),
         };
         Some(Witness {
             epoch: Epoch::from_u64(u64::from_le_bytes(entry.epoch)),
@@ -154,12 +154,12 @@ impl Witnesses {
         let key = key_of(bucket, subkey);
         let entry = Entry::new(key, &witness);
         if entry.length == OVERFLOW {
-            self.beside.insert(key, witness.value);
-        } else if !self.beside.is_empty() {
-            self.beside.remove(&key);
+            self.overflow.insert(key, witness.value);
+        } else if !self.overflow.is_empty() {
+            self.overflow.remove(&key);
         }
         match self.locate(&key) {
-            LeafPosition::Here(leaf, at) => replace(&mut self.leaves[leaf].entries, at, entry),
+            LeafPosition::Found(leaf, at) => replace(&mut self.leaves[leaf].entries, at, entry),
             LeafPosition::Before(leaf, at) => {
                 self.count += 1;
                 self.insert_at(leaf, at, entry);
@@ -193,8 +193,8 @@ impl Witnesses {
 
     pub fn remove(&mut self, bucket: Bucket, subkey: &Subkey) {
         let key = key_of(bucket, subkey);
-        let LeafPosition::Here(leaf, at) = self.locate(&key) else { return };
-        self.beside.remove(&key);
+        let LeafPosition::Found(leaf, at) = self.locate(&key) else { return };
+        self.overflow.remove(&key);
         self.count -= 1;
         let mut shorter = self.leaves[leaf].entries.to_vec();
         shorter.remove(at);
@@ -236,7 +236,7 @@ impl PartialEq for Witnesses {
     fn eq(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.leaves.iter(), other.leaves.iter());
         self.count == other.count
-            && self.beside == other.beside
+            && self.overflow == other.overflow
             && ours.flat_map(|leaf| leaf.entries.iter()).eq(theirs.flat_map(|leaf| leaf.entries.iter()))
     }
 }
@@ -305,7 +305,7 @@ impl Builder {
         self.last = Some(key);
         let entry = Entry::new(key, &witness);
         if entry.length == OVERFLOW {
-            self.made.beside.insert(key, witness.value);
+            self.made.overflow.insert(key, witness.value);
         }
         self.made.count += 1;
         self.gathered.push(entry);

@@ -42,7 +42,7 @@ pub(crate) struct GroupCommit(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    patience: RoundTimeouts,
+    timeouts: RoundTimeouts,
     state: Mutex<State>,
     /// Wakes the group commit thread.
     wanted: Condvar,
@@ -53,7 +53,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     /// The number of individual syncs in progress.
-    alone: usize,
+    individual: usize,
     is_crowded: bool,
     /// The zero-based index of the round that is accepting members.
     open: usize,
@@ -71,9 +71,9 @@ impl GroupCommit {
     /// Starts the thread. `whole` must make all writes to the filesystem durable.
     pub(crate) fn start(
         whole: impl Fn() -> io::Result<()> + Send + 'static,
-        patience: RoundTimeouts,
+        timeouts: RoundTimeouts,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared { patience, ..Shared::default() });
+        let shared = Arc::new(Shared { timeouts, ..Shared::default() });
         let together = Self(Arc::clone(&shared));
         std::thread::Builder::new().name("group-commit".to_owned()).spawn(move || shared.run(&whole))?;
         Ok(together)
@@ -85,11 +85,11 @@ impl GroupCommit {
         if state.is_crowded {
             return if self.0.join(state) { Ok(()) } else { own() };
         }
-        state.alone += 1;
-        state.is_crowded = state.alone >= GROUP_SIZE && !state.has_failed && !state.is_paused;
+        state.individual += 1;
+        state.is_crowded = state.individual >= GROUP_SIZE && !state.has_failed && !state.is_paused;
         drop(state);
         let synced = own();
-        self.0.lock().alone -= 1;
+        self.0.lock().individual -= 1;
         synced
     }
 }
@@ -120,7 +120,7 @@ impl Shared {
         if [1, GROUP_SIZE].contains(&state.members) {
             self.wanted.notify_one();
         }
-        let mut state = wait(&self.ended[round % 2], state, self.patience.slow, |state| state.ended > round);
+        let mut state = wait(&self.ended[round % 2], state, self.timeouts.slow, |state| state.ended > round);
         if state.ended <= round {
             (state.is_paused, state.is_crowded) = (true, false);
         }
@@ -133,7 +133,7 @@ impl Shared {
             if state.members > 0 {
                 state = self.round(state, whole);
             } else if state.is_paused {
-                state = wait(&self.wanted, state, self.patience.pause, |state| state.is_closed);
+                state = wait(&self.wanted, state, self.timeouts.pause, |state| state.is_closed);
                 state.is_paused = false;
             } else {
                 state = self.wanted.wait(state).unwrap_or_else(PoisonError::into_inner);

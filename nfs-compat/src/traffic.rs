@@ -41,7 +41,7 @@ impl MountStats {
 #[derive(Clone, Debug)]
 pub struct NfsMount {
     point: PathBuf,
-    counts: Arc<MountStats>,
+    stats: Arc<MountStats>,
 }
 
 /// Totals over all of a mount's connections since it was mounted.
@@ -58,7 +58,7 @@ impl NfsMount {
     pub fn containing(directory: &Path, counts: &Arc<MountStats>) -> Option<Self> {
         let directory = disk::real_path(directory).ok()?;
         let mount = Mount::containing(&table("/proc/self/mountinfo")?, &directory)?;
-        mount.is_nfs().then(|| Self { point: mount.point, counts: Arc::clone(counts) })
+        mount.is_nfs().then(|| Self { point: mount.point, stats: Arc::clone(counts) })
     }
 
     pub fn point(&self) -> &Path {
@@ -67,7 +67,7 @@ impl NfsMount {
 
     /// Returns `None` if the kernel does not provide the counters.
     pub fn traffic(&self) -> Option<Traffic> {
-        Traffic::read(&self.counts.read()?, &self.point)
+        Traffic::read(&self.stats.read()?, &self.point)
     }
 }
 

@@ -209,8 +209,8 @@ mod tests {
     #[test]
     fn a_delayed_job_runs_when_due_without_occupying_a_thread() {
         let pool = Pool::start("test", 1).unwrap();
-        let (told, ran) = mpsc::channel();
-        let job = |name| Arc::new(NamedJob(name, told.clone()));
+        let (sender, ran) = mpsc::channel();
+        let job = |name| Arc::new(NamedJob(name, sender.clone()));
         pool.queue_after(Duration::from_millis(60), job("second"));
         pool.queue_after(Duration::from_millis(30), job("first"));
         pool.queue_after(Duration::from_secs(3600), job("never"));

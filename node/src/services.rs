@@ -48,7 +48,7 @@ pub struct Services {
     pub departures: Departures,
     pub standby: Arc<Standby>,
     /// Entry point for shared-mailbox sessions whose target account is on this node.
-    pub near: LocalSharedQueue,
+    pub local_shared: LocalSharedQueue,
     /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
     pub sharing: Option<MailboxName>,
     /// How mailbox names are represented in IMAP.
@@ -66,7 +66,7 @@ impl Services {
 
     /// Whether the account is being handed over or is not owned by this node.
     pub fn is_moving_or_remote(&self, account: AccountId) -> bool {
-        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Here
+        self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Local
     }
 
     /// Opens a user's account for a session, a delivery or a command.
@@ -82,12 +82,12 @@ pub(crate) const RENAMED: &str = "this account has another name now: log in agai
 impl Services {
     /// Returns the registry entry of a user's account without opening the account.
     pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
-        let place = self.homes.location(record).map_err(|error| error.to_string())?;
+        let location = self.homes.location(record).map_err(|error| error.to_string())?;
         let (id, user) = (account_id(&record.account), record.user.as_str());
-        if let Some(before) = self.registry.rename(id, user, &place).await {
+        if let Some(before) = self.registry.rename(id, user, &location).await {
             self.live.kick(&before, RENAMED);
         }
-        self.registry.get(id, user, place)
+        self.registry.get(id, user, location)
     }
 }
 

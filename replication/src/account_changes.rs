@@ -26,29 +26,29 @@ const REDIRECTS_MAX: u32 = 4;
 impl Replicator {
     /// The names of the sites that get this user's changes.
     pub fn sharing(&self, user: &str) -> Vec<String> {
-        self.others.iter().filter(|other| other.policy.sends(user)).map(|other| other.name.clone()).collect()
+        self.peers.iter().filter(|peer| peer.policy.sends(user)).map(|peer| peer.name.clone()).collect()
     }
 
     /// Sends the deletion of this user's account. Returns the sites that have not confirmed it, with the reasons.
     pub async fn send_deletion(&self, change: &AccountChange) -> Vec<(String, String)> {
         let mut unconfirmed = Vec::new();
-        for other in self.others.iter().filter(|other| other.policy.sends(&change.user)) {
-            if let Err(why) = other.send_change(change).await {
-                unconfirmed.push((other.name.clone(), why));
+        for peer in self.peers.iter().filter(|peer| peer.policy.sends(&change.user)) {
+            if let Err(why) = peer.send_change(change).await {
+                unconfirmed.push((peer.name.clone(), why));
             }
-            other.owed.notify_one();
+            peer.deletion_pending.notify_one();
         }
         unconfirmed
     }
 
     /// Renames the account at all other sites that have it.
     pub async fn send_rename(&self, change: &AccountChange) -> Result<(), String> {
-        let others = || self.others.iter().filter(|other| other.policy.sends(&change.user));
-        if let Some(down) = others().find(|other| !*other.up.borrow()) {
+        let others = || self.peers.iter().filter(|peer| peer.policy.sends(&change.user));
+        if let Some(down) = others().find(|peer| !*peer.up.borrow()) {
             return Err(format!("site {} does not answer, and a rename needs all sites", down.name));
         }
-        for other in others() {
-            other.send_change(change).await.map_err(|why| format!("site {}: {why}", other.name))?;
+        for peer in others() {
+            peer.send_change(change).await.map_err(|why| format!("site {}: {why}", peer.name))?;
         }
         Ok(())
     }
@@ -61,13 +61,13 @@ impl PeerSite {
         for _ in 0..REDIRECTS_MAX {
             let receipt = tokio::select! {
                 biased;
-                _ = up.wait_for(|up| !*up) => return Err(lock(&self.trouble).clone()),
+                _ = up.wait_for(|up| !*up) => return Err(lock(&self.down_reason).clone()),
                 () = tokio::time::sleep(ANSWER_WAIT) => return Err("it does not answer".to_owned()),
                 receipt = replication::change(channel, change.clone()) => receipt,
             };
             match receipt.map_err(|broken| broken.to_string())? {
                 Receipt::Joined(_) => return Ok(()),
-                Receipt::Elsewhere { node, address } => {
+                Receipt::Redirect { node, address } => {
                     self.nodes.set_address(node, address);
                     channel = self.nodes.to(node).ok_or_else(|| format!("node {node} has no address"))?;
                 }
@@ -80,30 +80,30 @@ impl PeerSite {
 }
 
 /// Sends pending deletions whenever the peer comes back or a new deletion is recorded.
-pub(crate) async fn send_deletions_loop(host: &dyn Host, other: &PeerSite) {
-    let (mut up, mut told) = (other.up.subscribe(), None);
+pub(crate) async fn send_deletions_loop(host: &dyn Host, peer: &PeerSite) {
+    let (mut up, mut output) = (peer.up.subscribe(), None);
     while up.wait_for(|up| *up).await.is_ok() {
-        let trouble = send_pending(host, other).await.err();
-        if let Some(why) = trouble.as_ref().filter(|_| trouble != told) {
+        let error = send_pending(host, peer).await.err();
+        if let Some(why) = error.as_ref().filter(|_| error != output) {
             tracing::warn!(
-                site = other.name,
+                site = peer.name,
                 why,
                 "a site has not confirmed the deletion of an account; it is sent again"
             );
         }
-        told = trouble;
+        output = error;
         tokio::select! {
-            () = tokio::time::sleep(RETRY), if told.is_some() => {}
-            () = other.owed.notified() => {}
+            () = tokio::time::sleep(RETRY), if output.is_some() => {}
+            () = peer.deletion_pending.notified() => {}
             _ = up.changed() => {}
         }
     }
 }
 
-async fn send_pending(host: &dyn Host, other: &PeerSite) -> Result<(), String> {
+async fn send_pending(host: &dyn Host, peer: &PeerSite) -> Result<(), String> {
     let mut outcome = Ok(());
-    for (note, change) in host.queued_deletions(&other.name).await? {
-        match other.send_change(&change).await {
+    for (note, change) in host.queued_deletions(&peer.name).await? {
+        match peer.send_change(&change).await {
             Ok(()) => host.confirm_deletion(note).await?,
             Err(why) => outcome = Err(format!("{}: {why}", change.user)),
         }
@@ -115,7 +115,7 @@ impl ChangeReceiver {
     /// Applies a peer's deletion or rename, if this node owns the account.
     pub(crate) async fn change(
         &self,
-        sites: &Replicator,
+        replicator: &Replicator,
         from: &PeerSite,
         change: AccountChange,
     ) -> Result<(), Receipt> {
@@ -141,7 +141,7 @@ impl ChangeReceiver {
         });
         self.require_owner(account_id(&record.account)).await?;
         match change.change {
-            Change::Delete { at_us } => self.delete(sites, from, &record, at_us).await,
+            Change::Delete { at_us } => self.delete(replicator, from, &record, at_us).await,
             Change::Rename { to, successor } => {
                 from.check_may_change(&record).map_err(Receipt::Unavailable)?;
                 let to = name(&to).map_err(Receipt::Unavailable)?;
@@ -153,7 +153,7 @@ impl ChangeReceiver {
 
     async fn delete(
         &self,
-        sites: &Replicator,
+        replicator: &Replicator,
         from: &PeerSite,
         record: &UserRecord,
         at_us: u64,
@@ -163,11 +163,11 @@ impl ChangeReceiver {
             return Ok(());
         }
         from.check_may_change(record).map_err(Receipt::Unavailable)?;
-        let mut tell = sites.sharing(record.user.as_str());
-        tell.retain(|site| *site != from.name);
-        let deletion = Deletion { at_us, from: Some(from.name.clone()), tell };
+        let mut notify = replicator.sharing(record.user.as_str());
+        notify.retain(|site| *site != from.name);
+        let deletion = Deletion { at_us, from: Some(from.name.clone()), notify };
         self.host.delete(record, deletion).await.map_err(Receipt::NotYet)?;
-        sites.others.iter().for_each(|other| other.owed.notify_one());
+        replicator.peers.iter().for_each(|peer| peer.deletion_pending.notify_one());
         Ok(())
     }
 
@@ -175,19 +175,19 @@ impl ChangeReceiver {
     /// or 0 if there was none.
     pub(crate) async fn open_after_deletions(
         &self,
-        (sites, from): (&Replicator, &PeerSite),
+        (replicator, from): (&Replicator, &PeerSite),
         record: &UserRecord,
         theirs_us: u64,
     ) -> Result<Result<Arc<dyn Replica>, String>, Receipt> {
         let host = &self.host;
         if theirs_us > 0 {
-            self.delete(sites, from, record, theirs_us).await?;
+            self.delete(replicator, from, record, theirs_us).await?;
         }
         let deletions = host.deletion_count();
         let ours_us = host.deleted_at(account_id(&record.account)).await.map_err(Receipt::NotYet)?;
         if theirs_us < ours_us {
             host.queue_deletion(from.name.clone(), record.clone(), ours_us).await.map_err(Receipt::NotYet)?;
-            from.owed.notify_one();
+            from.deletion_pending.notify_one();
             return Err(Receipt::NotYet(
                 "the account was deleted here, and the other site has not applied that yet".into(),
             ));

@@ -34,11 +34,11 @@ impl Replicator {
         offered: &VersionVector,
         until: Instant,
     ) -> bool {
-        let peers = self.others.iter().filter(|other| other.policy.sends(account.user()));
-        let each = peers.map(|other| async move {
+        let peers = self.peers.iter().filter(|peer| peer.policy.sends(account.user()));
+        let each = peers.map(|peer| async move {
             tokio::select! {
-                agreed = self.agree_with(other, account, offered) => agreed.is_some(),
-                () = other.wait_until_down() => false,
+                agreed = self.agree_with(peer, account, offered) => agreed.is_some(),
+                () = peer.wait_until_down() => false,
                 () = tokio::time::sleep_until(until.into()) => false,
             }
         });
@@ -48,21 +48,21 @@ impl Replicator {
 
     async fn agree_with(
         self: &Arc<Self>,
-        other: &Arc<PeerSite>,
+        peer: &Arc<PeerSite>,
         account: &Arc<dyn Replica>,
         offered: &VersionVector,
     ) -> Option<()> {
         let mut pause = PAUSE_MIN;
         let there = loop {
-            match probe_peer(self, other, account, &version(account).await?).await {
+            match probe_peer(self, peer, account, &version(account).await?).await {
                 Ok(looked) if looked.seen.covers_all(offered) => break looked.seen,
-                Ok(_) | Err(_) if *other.up.borrow() && other.refuses(account) => return None,
+                Ok(_) | Err(_) if *peer.up.borrow() && peer.refuses(account) => return None,
                 Ok(_) | Err(_) => tokio::time::sleep(pause).await,
             }
             pause = PAUSE_MAX.min(pause * 2);
         };
         let mut snapshots = account.watch();
-        while other.policy.accepts(account.user()) && !version(account).await?.covers_all(&there) {
+        while peer.policy.accepts(account.user()) && !version(account).await?.covers_all(&there) {
             snapshots.changed().await.ok()?;
         }
         Some(())
@@ -71,7 +71,7 @@ impl Replicator {
 
 impl PeerSite {
     fn refuses(&self, account: &Arc<dyn Replica>) -> bool {
-        lock(&self.lines).get(&account.id()).is_some_and(|line| line.is_refused())
+        lock(&self.lines).get(&account.id()).is_some_and(|stream| stream.is_refused())
     }
 
     /// Waits until the peer is known to be down.

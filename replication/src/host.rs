@@ -120,7 +120,7 @@ pub struct Deletion {
     /// The site where the operator deleted the account, if it is not this one.
     pub from: Option<String>,
     /// The peer sites to notify.
-    pub tell: Vec<String>,
+    pub notify: Vec<String>,
 }
 
 /// Maximum wait for the peer sites to send back changes that were lost here.

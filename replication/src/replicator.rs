@@ -73,13 +73,13 @@ const PAUSED_CONTENTS: &[u8] =
 pub struct Replicator {
     pub(crate) own: SiteHeartbeat,
     pub(crate) slot: SiteId,
-    pub(crate) others: Vec<Arc<PeerSite>>,
+    pub(crate) peers: Vec<Arc<PeerSite>>,
     pub(crate) modes: AckModes,
     /// `replication.strict_uids`.
     pub has_strict_uids: bool,
     /// Queue of changed accounts. `None` if there are no peers.
-    pub(crate) news: Option<mpsc::UnboundedSender<Arc<dyn Replica>>>,
-    pub(crate) coming: Mutex<Option<mpsc::UnboundedReceiver<Arc<dyn Replica>>>>,
+    pub(crate) changes: Option<mpsc::UnboundedSender<Arc<dyn Replica>>>,
+    pub(crate) change_receiver: Mutex<Option<mpsc::UnboundedReceiver<Arc<dyn Replica>>>>,
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// Counts the messages that no peer confirmed in time.
     pub(crate) unconfirmed: Counter,
@@ -89,13 +89,13 @@ pub struct Replicator {
     pub(crate) began: Instant,
     pub(crate) progress: Mutex<CatchUpProgress>,
     /// Partially received message bodies.
-    pub(crate) begun: Mutex<PartialBodies<Box<Incoming>>>,
+    pub(crate) partial_bodies: Mutex<PartialBodies<Box<Incoming>>>,
     /// True if the last semi-synchronous wait ended without a peer's confirmation.
     pub(crate) is_unconfirmed: AtomicBool,
     /// Set when a peer comes back up.
     pub(crate) has_come: AtomicBool,
     /// Wakes the catch-up scan when a peer comes back or an account that it failed to open has been opened.
-    pub(crate) comes: Notify,
+    pub(crate) wake_catch_up: Notify,
 }
 
 /// The connections and replication state for one peer site.
@@ -108,13 +108,13 @@ pub struct PeerSite {
     /// Channels to individual nodes of the peer, for reaching an account's owner.
     pub(crate) nodes: Channels,
     /// Time of the last heartbeat reply in milliseconds since this node started, or 0 if there was none.
-    pub(crate) heard_ms: AtomicU64,
+    pub(crate) last_reply_ms: AtomicU64,
     /// The sites that the peer reaches directly, one bit per slot.
-    pub(crate) hears: AtomicU16,
+    pub(crate) reaches: AtomicU16,
     /// Signalled when the peer calls while it is marked down, to trigger a heartbeat at once.
     pub(crate) called: Notify,
     /// Signalled when an account deletion is pending for this peer.
-    pub(crate) owed: Notify,
+    pub(crate) deletion_pending: Notify,
     pub(crate) clock: PeerClock,
     /// When the peer last reported a full volume, in milliseconds since this node started. 0 if it has free
     /// space.
@@ -129,11 +129,11 @@ pub struct PeerSite {
     pub(crate) flow: SendScheduler,
     pub(crate) confirmed: PeerAcks,
     /// Why the peer is down.
-    pub(crate) trouble: Mutex<String>,
+    pub(crate) down_reason: Mutex<String>,
     /// True from the lag warning until the peer catches up.
-    pub(crate) late: AtomicBool,
+    pub(crate) is_lagging: AtomicBool,
     /// The lag in whole days at the last measurement.
-    pub(crate) late_days: AtomicU64,
+    pub(crate) lag_days: AtomicU64,
     pub(crate) lines: Mutex<HashMap<AccountId, Arc<ReplicationStream>>>,
     pub(crate) numbers: PeerMetrics,
     pub(crate) guards: GuardedAccounts,
@@ -157,7 +157,7 @@ impl Replicator {
             site: config.cluster.site.clone(),
             slot: config.replication.slot,
             unix_ms: None,
-            hears: 0,
+            reaches: 0,
             run: rand::random::<u64>().max(1),
             up_ms: 0,
         };
@@ -176,10 +176,10 @@ impl Replicator {
                 any: watch::Sender::new(dial()),
                 dial: Box::new(dial),
                 nodes: Channels::new(tls.clone(), &site.name, []),
-                heard_ms: AtomicU64::new(0),
-                hears: AtomicU16::new(0),
+                last_reply_ms: AtomicU64::new(0),
+                reaches: AtomicU16::new(0),
                 called: Notify::new(),
-                owed: Notify::new(),
+                deletion_pending: Notify::new(),
                 clock: PeerClock::default(),
                 full_ms: AtomicU64::new(0),
                 up: watch::Sender::new(false),
@@ -189,9 +189,9 @@ impl Replicator {
                 policy: PeerPolicy::new(slot, site),
                 flow: SendScheduler::new(),
                 confirmed: PeerAcks::default(),
-                trouble: Mutex::new("it has not answered yet".to_owned()),
-                late: AtomicBool::new(false),
-                late_days: AtomicU64::new(0),
+                down_reason: Mutex::new("it has not answered yet".to_owned()),
+                is_lagging: AtomicBool::new(false),
+                lag_days: AtomicU64::new(0),
                 lines: Mutex::default(),
                 guards: GuardedAccounts::new(numbers.guarded.clone()),
                 numbers,
@@ -202,88 +202,89 @@ impl Replicator {
                 is_ahead: AtomicBool::new(false),
             }));
         }
-        let (news, coming) = mpsc::unbounded_channel();
-        let (news, coming) = if others.is_empty() { (None, None) } else { (Some(news), Some(coming)) };
-        let sites = Arc::new(Self {
+        let (changes, receiver) = mpsc::unbounded_channel();
+        let (changes, receiver) =
+            if others.is_empty() { (None, None) } else { (Some(changes), Some(receiver)) };
+        let replicator = Arc::new(Self {
             own,
             slot: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
-            others,
+            peers: others,
             has_strict_uids: config.replication.strict_uids,
             modes: AckModes::new(&config.replication.accounts.0),
-            news,
-            coming: Mutex::new(coming),
+            changes,
+            change_receiver: Mutex::new(receiver),
             host: OnceLock::new(),
             unconfirmed: metrics.unconfirmed.clone(),
             fs: Arc::clone(fs),
             directory,
             began: crate::time::now(),
             progress: Mutex::default(),
-            begun: Mutex::default(),
+            partial_bodies: Mutex::default(),
             is_unconfirmed: AtomicBool::new(false),
             has_come: AtomicBool::new(false),
-            comes: Notify::new(),
+            wake_catch_up: Notify::new(),
         });
-        sites.set_bandwidth(&config.replication.site.0);
-        Ok(sites)
+        replicator.set_bandwidth(&config.replication.site.0);
+        Ok(replicator)
     }
 
     /// Applies the configured bandwidth limits to each peer.
     pub fn set_bandwidth(&self, configured: &[ReplicationSite]) {
         for site in configured {
-            if let Some(other) = self.others.iter().find(|other| other.name == site.name) {
-                other.flow.set_limits(site.bandwidth.0, site.compare_bandwidth.0);
+            if let Some(peer) = self.peers.iter().find(|peer| peer.name == site.name) {
+                peer.flow.set_limits(site.bandwidth.0, site.compare_bandwidth.0);
             }
         }
     }
 
     /// Reports that the account has committed changes that peers may lack. Does not block.
     pub fn notify_changed(&self, account: &Arc<dyn Replica>) {
-        if let Some(news) = &self.news {
+        if let Some(update) = &self.changes {
             // The receiver is gone during shutdown.
-            let _ = news.send(Arc::clone(account));
+            let _ = update.send(Arc::clone(account));
         }
     }
 
     /// Makes the stream ask the peer which bodies it lacks, even if it has all operations. Called when the
     /// peer reports that bodies arrived or were lost.
-    pub(crate) fn request_body_check(&self, other: &PeerSite, account: &Arc<dyn Replica>) {
-        if let Some(line) = lock(&other.lines).get(&account.id()) {
-            line.request_body_check();
+    pub(crate) fn request_body_check(&self, peer: &PeerSite, account: &Arc<dyn Replica>) {
+        if let Some(stream) = lock(&peer.lines).get(&account.id()) {
+            stream.request_body_check();
         }
         self.notify_changed(account);
     }
 
     /// The effective replication mode for this peer and user.
-    pub(crate) fn mode(&self, other: &PeerSite, user: &str) -> ReplicationMode {
-        if other.policy.sends(user) { self.modes.for_user(user, other.mode) } else { ReplicationMode::Async }
+    pub(crate) fn mode(&self, peer: &PeerSite, user: &str) -> ReplicationMode {
+        if peer.policy.sends(user) { self.modes.for_user(user, peer.mode) } else { ReplicationMode::Async }
     }
 
     /// The reachable peers that are semi-synchronous for this user. Any one of them can confirm a new
     /// message.
     fn semi_sync_peers(&self, user: &str) -> impl Iterator<Item = &Arc<PeerSite>> {
-        self.others.iter().filter(move |other| is_semi_sync(self.mode(other, user)) && *other.up.borrow())
+        self.peers.iter().filter(move |peer| is_semi_sync(self.mode(peer, user)) && *peer.up.borrow())
     }
 
     /// Whether this user's messages must be refused if no peer can store them.
     fn requires_ack(&self, user: &str) -> bool {
-        self.others.iter().any(|other| self.mode(other, user) == ReplicationMode::SemiRequire)
+        self.peers.iter().any(|peer| self.mode(peer, user) == ReplicationMode::SemiRequire)
     }
 
     /// Wakes the catch-up scan for a peer that is back. Unless the peer ran continuously, it may have lost
     /// data, so its acknowledgements are discarded.
-    pub(crate) fn on_peer_up(&self, other: &PeerSite, has_gone_on: bool) {
+    pub(crate) fn on_peer_up(&self, peer: &PeerSite, has_gone_on: bool) {
         if !has_gone_on {
-            other.reached.clear();
+            peer.reached.clear();
         }
         self.has_come.store(true, Ordering::Relaxed);
-        self.comes.notify_one();
+        self.wake_catch_up.notify_one();
     }
 
     /// Returns a reason to refuse this user's new messages if a peer must confirm them and none can.
     pub fn refusal(&self, user: &str) -> Option<String> {
         let now_ms = self.now_ms();
         let refuses =
-            self.requires_ack(user) && !self.semi_sync_peers(user).any(|other| other.has_free_space(now_ms));
+            self.requires_ack(user) && !self.semi_sync_peers(user).any(|peer| peer.has_free_space(now_ms));
         refuses.then(|| {
             "no other site with free space is reachable, and the account's replication mode is \
              semi-require"
@@ -296,27 +297,28 @@ impl Replicator {
         if site.slot() == self.own.slot {
             return self.own.site.clone();
         }
-        let other = self.others.iter().find(|other| other.slot == site);
-        other.map_or_else(|| format!("in slot {site}"), |other| other.name.clone())
+        let peer = self.peers.iter().find(|peer| peer.slot == site);
+        peer.map_or_else(|| format!("in slot {site}"), |peer| peer.name.clone())
     }
 
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
-    pub async fn wait_for_ack(&self, account: AccountId, user: &str, done: &AccountResponse) -> bool {
-        let waits = self.others.iter().any(|other| is_semi_sync(self.mode(other, user)));
-        let Some(until) = done.snapshot.last_own.filter(|_| waits) else { return true };
-        let entries = if let Reply::Appended { entries, .. } | Reply::Copied { entries, .. } = &done.reply {
+    pub async fn wait_for_ack(&self, account: AccountId, user: &str, response: &AccountResponse) -> bool {
+        let waits = self.peers.iter().any(|peer| is_semi_sync(self.mode(peer, user)));
+        let Some(until) = response.snapshot.last_own.filter(|_| waits) else { return true };
+        let entries = if let Reply::Appended { entries, .. } | Reply::Copied { entries, .. } = &response.reply
+        {
             entries.as_slice()
         } else {
             &[]
         };
         let requires = self.requires_ack(user);
-        let there = |other: &Arc<PeerSite>| {
-            let (other, entries) = (Arc::clone(other), entries.to_vec());
-            Box::pin(async move { other.confirmed.wait_for(account, until, entries).await })
+        let there = |peer: &Arc<PeerSite>| {
+            let (peer, entries) = (Arc::clone(peer), entries.to_vec());
+            Box::pin(async move { peer.confirmed.wait_for(account, until, entries).await })
         };
         // Only `semi-require` waits for a peer whose stream for this account is stalled.
-        let waited_for = self.semi_sync_peers(user).filter(|other| requires || other.is_progressing(account));
+        let waited_for = self.semi_sync_peers(user).filter(|peer| requires || peer.is_progressing(account));
         let one: Vec<_> = waited_for.map(there).collect();
         let wait = if requires { REQUIRED_WAIT } else { PREFERRED_WAIT };
         let confirmed = !one.is_empty() && tokio::time::timeout(wait, select_all(one)).await.is_ok();
@@ -346,7 +348,7 @@ impl Replicator {
 
     /// Whether this user's changes are sent to any peer.
     pub fn replicates(&self, user: &str) -> bool {
-        self.others.iter().any(|other| other.policy.sends(user))
+        self.peers.iter().any(|peer| peer.policy.sends(user))
     }
 
     /// For each peer that receives this user's changes and is not in the slot bitmask `told`, yields whether
@@ -355,39 +357,37 @@ impl Replicator {
     /// A peer that is down is omitted if a reachable peer in `told` is in contact with it and therefore has
     /// its changes.
     pub fn unreported_peers(&self, user: &str, told: u16) -> impl Iterator<Item = bool> {
-        let is_among = |sites: u16, other: &PeerSite| sites & 1 << other.slot.slot() != 0;
-        let relays = self.others.iter().filter(|other| is_among(told, other) && *other.up.borrow());
-        let heard = relays.fold(0, |heard, other| heard | other.hears.load(Ordering::Relaxed));
-        let others =
-            self.others.iter().filter(move |other| other.policy.sends(user) && !is_among(told, other));
-        others.filter_map(move |other| {
-            let answers = *other.up.borrow();
-            (answers || !is_among(heard, other)).then_some(answers)
+        let is_among = |sites: u16, peer: &PeerSite| sites & 1 << peer.slot.slot() != 0;
+        let relays = self.peers.iter().filter(|peer| is_among(told, peer) && *peer.up.borrow());
+        let heard = relays.fold(0, |heard, peer| heard | peer.reaches.load(Ordering::Relaxed));
+        let others = self.peers.iter().filter(move |peer| peer.policy.sends(user) && !is_among(told, peer));
+        others.filter_map(move |peer| {
+            let answers = *peer.up.borrow();
+            (answers || !is_among(heard, peer)).then_some(answers)
         })
     }
 
     /// Waits until every peer has been tried and is down.
     pub async fn wait_until_all_down(&self) {
-        let may_answer =
-            |other: &Arc<PeerSite>| !other.was_called.load(Ordering::Relaxed) || *other.up.borrow();
-        while self.others.iter().any(may_answer) {
+        let may_answer = |peer: &Arc<PeerSite>| !peer.was_called.load(Ordering::Relaxed) || *peer.up.borrow();
+        while self.peers.iter().any(may_answer) {
             tokio::time::sleep(PEER_POLL).await;
         }
     }
 
     /// Looks up a peer's slot by name.
     pub fn slot_of(&self, name: &str) -> Option<SiteId> {
-        self.others.iter().find(|other| other.name == name).map(|other| other.slot)
+        self.peers.iter().find(|peer| peer.name == name).map(|peer| peer.slot)
     }
 
     /// Retries the account's streams at once, skipping any backoff, and schedules a digest comparison.
     pub fn retry(&self, account: &Arc<dyn Replica>) {
-        for other in &self.others {
-            other.checks.request(account.id());
-            lock(&other.lines)
+        for peer in &self.peers {
+            peer.checks.request(account.id());
+            lock(&peer.lines)
                 .values()
-                .filter(|line| line.user == account.user())
-                .for_each(|line| line.retry());
+                .filter(|stream| stream.user == account.user())
+                .for_each(|stream| stream.retry());
         }
         self.notify_changed(account);
     }
@@ -395,7 +395,7 @@ impl Replicator {
     /// Pauses or resumes replication with a peer in both directions. The setting survives node restarts.
     /// Returns `false` if there is no such peer. Blocking.
     pub fn pause(&self, site: &str, pause: bool) -> nfs_compat::Result<bool> {
-        let Some(other) = self.others.iter().find(|other| other.name == site) else { return Ok(false) };
+        let Some(peer) = self.peers.iter().find(|peer| peer.name == site) else { return Ok(false) };
         let name = format!("{PAUSED_FILE}{site}");
         if pause {
             publish::publish(&*self.fs, &self.directory, &name, PAUSED_CONTENTS)?;
@@ -405,42 +405,45 @@ impl Replicator {
                 Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
             }
         }
-        other.paused.store(pause, Ordering::Relaxed);
+        peer.paused.store(pause, Ordering::Relaxed);
         let done = if pause { "paused" } else { "resumed" };
         tracing::info!(target: AUDIT, site, "replication with another site is {done}");
         if pause {
-            *lock(&other.trouble) = PAUSED.to_owned();
-            other.up.send_replace(false);
+            *lock(&peer.down_reason) = PAUSED.to_owned();
+            peer.up.send_replace(false);
         }
         Ok(true)
     }
 
     /// Starts the replication tasks, which run until `ended` is set.
     pub fn start(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
-        let Some(mut coming) = lock(&self.coming).take() else { return };
+        let Some(mut receiver) = lock(&self.change_receiver).take() else { return };
         // This runs only once, so the cell is empty.
         let _ = self.host.set(Arc::clone(&host));
         tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
-        for other in &self.others {
-            let (sites, other, mut ended) = (Arc::clone(self), Arc::clone(other), ended.clone());
+        for peer in &self.peers {
+            let (replicator, peer, mut ended) = (Arc::clone(self), Arc::clone(peer), ended.clone());
             let host = Arc::clone(&host);
             tokio::spawn(async move {
                 tokio::select! {
-                    () = crate::peer::heartbeat::heartbeat_loop(&sites, &other) => {}
-                    () = crate::account_changes::send_deletions_loop(&*host, &other) => {}
+                    () = crate::peer::heartbeat::heartbeat_loop(&replicator, &peer) => {}
+                    () = crate::account_changes::send_deletions_loop(&*host, &peer) => {}
                     _ = ended.wait_for(|ended| *ended) => {}
                 }
             });
         }
-        let (sites, mut over) = (Arc::clone(self), ended.clone());
+        let (replicator, mut over) = (Arc::clone(self), ended.clone());
         tokio::spawn(async move {
             loop {
                 let account = tokio::select! {
-                    account = coming.recv() => account,
+                    account = receiver.recv() => account,
                     _ = over.wait_for(|ended| *ended) => return,
                 };
                 let Some(account) = account else { return };
-                sites.others.iter().for_each(|other| crate::send::wake_stream(&sites, other, &account));
+                replicator
+                    .peers
+                    .iter()
+                    .for_each(|peer| crate::send::wake_stream(&replicator, peer, &account));
             }
         });
         tokio::spawn(crate::send::catch_up::run(Arc::clone(self), ended.clone()));
@@ -449,15 +452,15 @@ impl Replicator {
     /// Builds a heartbeat with this site's identity and current time.
     pub(crate) fn heartbeat(&self) -> SiteHeartbeat {
         let (unix_ms, up_ms) = (Some(crate::time::unix_us() / 1000), self.now_ms());
-        SiteHeartbeat { unix_ms, hears: self.reachable_mask(), up_ms, ..self.own.clone() }
+        SiteHeartbeat { unix_ms, reaches: self.reachable_mask(), up_ms, ..self.own.clone() }
     }
 
     /// Drops abandoned partial bodies, and the guard entries of accounts that this node no longer owns.
     pub(crate) fn prune(&self) {
         let Some(host) = self.host.get() else { return };
-        lock(&self.begun).prune(self.now_ms(), host.volume().is_full());
-        let is_here = |account| host.owner(account) == OwnerNode::Here;
-        self.others.iter().for_each(|other| other.guards.retain(is_here));
+        lock(&self.partial_bodies).prune(self.now_ms(), host.volume().is_full());
+        let is_here = |account| host.owner(account) == OwnerNode::Local;
+        self.peers.iter().for_each(|peer| peer.guards.retain(is_here));
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -496,7 +499,7 @@ impl PeerSite {
     pub(crate) fn update_lag(&self) {
         let behind: Vec<_> = {
             let now_ms = crate::time::unix_us() / 1000;
-            lock(&self.lines).values().filter_map(|line| line.lag(now_ms)).collect()
+            lock(&self.lines).values().filter_map(|stream| stream.lag(now_ms)).collect()
         };
         let lag_ms = behind.iter().map(|behind| behind.lag_ms).max().unwrap_or(0);
         let parked = behind.iter().filter(|behind| behind.is_parked).count();
@@ -513,9 +516,9 @@ impl PeerSite {
     /// Logs when the peer starts to lag and when it has caught up.
     fn log_lag(&self, lag_ms: u64, accounts: usize, parked: usize) {
         self.log_lag_days(lag_ms / DAY_MS, accounts);
-        let was_late = self.late.load(Ordering::Relaxed);
+        let was_late = self.is_lagging.load(Ordering::Relaxed);
         let is_late = lag_ms > if was_late { CAUGHT_UP_MS } else { LATE_MS };
-        self.late.store(is_late, Ordering::Relaxed);
+        self.is_lagging.store(is_late, Ordering::Relaxed);
         if was_late == is_late {
             return;
         }
@@ -537,7 +540,7 @@ impl PeerSite {
     /// Repeats the warning for each day of lag, because records of removals are kept until the peer has
     /// received them (R-GC1).
     fn log_lag_days(&self, days: u64, accounts: usize) {
-        if self.late_days.swap(days, Ordering::Relaxed) < days {
+        if self.lag_days.swap(days, Ordering::Relaxed) < days {
             tracing::warn!(
                 site = self.name,
                 days,

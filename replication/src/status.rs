@@ -109,13 +109,13 @@ impl Replicator {
         // Read the scan's progress first. Otherwise it could include accounts whose streams started after the
         // list below was built.
         let looked = self.catch_up_status();
-        let each = self.others.iter().map(|other| {
-            let lines = lock(&other.lines);
-            let about = lines.values().filter(|line| user.is_none_or(|user| line.user == user));
+        let each = self.peers.iter().map(|peer| {
+            let lines = lock(&peer.lines);
+            let about = lines.values().filter(|stream| user.is_none_or(|user| stream.user == user));
             let (users, behind): (Vec<_>, Vec<_>) =
-                about.filter_map(|line| Some((&line.user, line.lag(now_ms)?))).unzip();
+                about.filter_map(|stream| Some((&stream.user, stream.lag(now_ms)?))).unzip();
             let levels = by_level(&behind);
-            let seen = user.and_then(|user| lines.values().find(|line| line.user == user)?.versions());
+            let seen = user.and_then(|user| lines.values().find(|stream| stream.user == user)?.versions());
             let mut behind: Vec<_> = users
                 .into_iter()
                 .zip(behind)
@@ -125,16 +125,16 @@ impl Replicator {
                     changes: behind.changes,
                     level: behind.catch_up.map(CatchUp::as_str),
                     parked: behind.is_parked,
-                    why: behind.trouble,
+                    why: behind.error,
                 })
                 .collect();
             behind.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds).then_with(|| a.user.cmp(&b.user)));
-            let up = *other.up.borrow();
+            let up = *peer.up.borrow();
             SiteStatus {
-                site: other.name.clone(),
-                slot: other.slot.slot(),
+                site: peer.name.clone(),
+                slot: peer.slot.slot(),
                 up,
-                trouble: (!up).then(|| lock(&other.trouble).clone()),
+                trouble: (!up).then(|| lock(&peer.down_reason).clone()),
                 lag_seconds: behind.first().map_or(0.0, |account| account.lag_seconds),
                 looked: looked.clone(),
                 behind,

@@ -22,7 +22,7 @@ pub enum WireError {
     #[error("unknown operation kind from a later release: upgrade this site")]
     Unknown,
     #[error("cannot decode data from a peer site: {0}")]
-    Garbled(#[from] bincode::Error),
+    Corrupt(#[from] bincode::Error),
 }
 
 fn options() -> impl Options {
@@ -40,7 +40,7 @@ pub fn decode_record(bytes: &[u8]) -> Result<Record, WireError> {
     let (version, rest) = bytes
         .split_first()
         .ok_or_else(|| bincode::ErrorKind::SizeLimit.into())
-        .map_err(WireError::Garbled)?;
+        .map_err(WireError::Corrupt)?;
     if *version != VERSION {
         return Err(WireError::Newer(*version));
     }
@@ -60,8 +60,8 @@ pub fn decode_version(bytes: &[u8]) -> Result<VersionVector, WireError> {
     Ok(options().deserialize(bytes)?)
 }
 
-pub fn encode_question(question: &RangeQuery) -> Result<Vec<u8>, WireError> {
-    Ok(options().serialize(question)?)
+pub fn encode_question(query: &RangeQuery) -> Result<Vec<u8>, WireError> {
+    Ok(options().serialize(query)?)
 }
 
 pub fn decode_question(bytes: &[u8]) -> Result<RangeQuery, WireError> {

@@ -206,13 +206,13 @@ pub struct Channels {
     site: Arc<str>,
     peers: Arc<Mutex<BTreeMap<u8, Peer>>>,
     /// How long a node must be unreachable before a tunnel is tried. `None` disables tunnels.
-    through_others_after: Option<Duration>,
+    tunnel_after: Option<Duration>,
 }
 
 struct Peer {
     address: String,
     channel: Option<Channel>,
-    way: Arc<Mutex<PeerRoute>>,
+    route: Arc<Mutex<PeerRoute>>,
 }
 
 /// The outcome of recent attempts to reach a node.
@@ -226,7 +226,7 @@ struct PeerRoute {
 
 impl Peer {
     fn at(address: String) -> Self {
-        Self { address, channel: None, way: Arc::default() }
+        Self { address, channel: None, route: Arc::default() }
     }
 }
 
@@ -235,14 +235,14 @@ impl Channels {
     pub fn new(tls: NodeTls, site: &str, addresses: impl IntoIterator<Item = (u8, String)>) -> Self {
         let peers = addresses.into_iter().map(|(node, address)| (node, Peer::at(address)));
         let peers = Arc::new(Mutex::new(peers.collect()));
-        Self { tls, site: site.into(), peers, through_others_after: None }
+        Self { tls, site: site.into(), peers, tunnel_after: None }
     }
 
     /// Enables tunnels to a node that has been unreachable for `silence`. By then, a node that has died no
     /// longer receives calls.
     #[must_use]
     pub fn tunnel_after(self, silence: Duration) -> Self {
-        Self { through_others_after: Some(silence), ..self }
+        Self { tunnel_after: Some(silence), ..self }
     }
 
     /// Adds a node or changes its address. The old connection closes when its calls finish.
@@ -271,10 +271,11 @@ impl Channels {
     pub fn to(&self, node: u8) -> Option<Channel> {
         let mut peers = self.peers();
         let peer = peers.get_mut(&node)?;
-        let is_detour = |way: &PeerRoute| way.through.is_some_and(|since| since.elapsed() > TUNNEL_LIFETIME);
-        if is_detour(&lock(&peer.way)) {
+        let is_detour =
+            |route: &PeerRoute| route.through.is_some_and(|since| since.elapsed() > TUNNEL_LIFETIME);
+        if is_detour(&lock(&peer.route)) {
             // Calls in progress keep the old connection.
-            (peer.channel, lock(&peer.way).through) = (None, None);
+            (peer.channel, lock(&peer.route).through) = (None, None);
         }
         if peer.channel.is_none() {
             peer.channel = Some(self.dial_lazily(node, peer));
@@ -287,28 +288,28 @@ impl Channels {
     }
 
     fn dial_lazily(&self, node: u8, peer: &Peer) -> Channel {
-        let (channels, address, way) = (self.clone(), peer.address.clone(), Arc::clone(&peer.way));
+        let (channels, address, route) = (self.clone(), peer.address.clone(), Arc::clone(&peer.route));
         let dial = move |_: Uri| {
-            let (channels, address, way) = (channels.clone(), address.clone(), Arc::clone(&way));
-            async move { channels.dial(node, &address, &way).await }
+            let (channels, address, route) = (channels.clone(), address.clone(), Arc::clone(&route));
+            async move { channels.dial(node, &address, &route).await }
         };
         endpoint().connect_with_connector_lazy(tower::service_fn(dial))
     }
 
-    async fn dial(&self, node: u8, address: &str, way: &Mutex<PeerRoute>) -> io::Result<Dialled> {
+    async fn dial(&self, node: u8, address: &str, route: &Mutex<PeerRoute>) -> io::Result<Dialled> {
         let identity = PeerIdentity { site: self.site.to_string(), node };
         // Build the connector for each dial, so that it uses the current certificate.
         let connector = self.tls.connector(identity).map_err(io::Error::other)?;
         let error = match tokio::time::timeout(CONNECT_TIMEOUT, dial(&connector, address)).await {
             Ok(Ok(stream)) => {
-                *lock(way) = PeerRoute::default();
+                *lock(route) = PeerRoute::default();
                 return Ok(TokioIo::new(Box::new(stream)));
             }
             Ok(Err(error)) => error,
             Err(_) => io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer")),
         };
-        let closed = *lock(way).closed.get_or_insert_with(Instant::now);
-        if self.through_others_after.is_none_or(|silence| closed.elapsed() < silence) {
+        let closed = *lock(route).closed.get_or_insert_with(Instant::now);
+        if self.tunnel_after.is_none_or(|silence| closed.elapsed() < silence) {
             return Err(error);
         }
         for (gate, gate_address) in self.gateways(node) {
@@ -321,7 +322,7 @@ impl Channels {
             match reached.await {
                 Ok(stream) => {
                     tracing::warn!(node, through = gate.node, %error, "cannot reach a node directly; tunnelling through another node");
-                    lock(way).through = Some(Instant::now());
+                    lock(route).through = Some(Instant::now());
                     return Ok(TokioIo::new(Box::new(stream)));
                 }
                 Err(error) => {
@@ -337,7 +338,7 @@ impl Channels {
         let peers = self.peers();
         let own = self.tls.identity().node;
         let others = peers.iter().filter(|(node, _)| **node != wanted && **node != own);
-        let mut others: Vec<_> = others.map(|(node, peer)| (lock(&peer.way).closed, *node, peer)).collect();
+        let mut others: Vec<_> = others.map(|(node, peer)| (lock(&peer.route).closed, *node, peer)).collect();
         others.sort_by_key(|(closed, node, peer)| (closed.is_some(), peer.channel.is_none(), *node));
         let identity = |node| PeerIdentity { site: self.site.to_string(), node };
         others

@@ -43,7 +43,7 @@ pub struct SiteHeartbeat {
     /// The sender's clock, if it reports one.
     pub unix_ms: Option<u64>,
     /// The sites that the sender hears from directly, as one bit per slot.
-    pub hears: u16,
+    pub reaches: u16,
     /// Identifies the sending node's current run, and changes at each restart. 0 if not reported.
     pub run: u64,
     /// The sending node's uptime.
@@ -104,7 +104,7 @@ pub enum ReplicationFrame {
         octets: u64,
     },
     /// Asks which ranges of the account differ. It is answered immediately, even in the middle of a batch.
-    Question(Bytes),
+    Compare(Bytes),
     /// Asks for the contents of some ranges. It is answered immediately, in pieces, the last of which is
     /// empty.
     Wanted(Bytes),
@@ -125,17 +125,17 @@ pub enum ReplicationFrame {
 }
 
 /// The operations visible to the sending site's clients (`seen`), and the highest mod-sequence reported to
-/// them (`told`).
+/// them (`reported`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientVisible {
     pub seen: Bytes,
-    pub told: u64,
+    pub reported: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Receipt {
     Joined(BatchAck),
-    Elsewhere {
+    Redirect {
         node: u8,
         address: String,
     },
@@ -150,14 +150,14 @@ pub enum Receipt {
 pub struct BatchAck {
     pub seen: Bytes,
     /// Messages whose bodies the receiver lacks.
-    pub awaited: Vec<[u8; ENTRY_BYTES]>,
+    pub pending_bodies: Vec<[u8; ENTRY_BYTES]>,
     /// The highest mod-sequence reported to the receiver's clients. `None` unless they see exactly the
     /// operations in `seen`.
-    pub told: Option<u64>,
+    pub reported: Option<u64>,
     /// The messages from the batch's `waited` list whose bodies are committed.
     pub whole: Vec<[u8; ENTRY_BYTES]>,
     /// The number of bytes received of each interrupted body.
-    pub begun: Vec<([u8; ENTRY_BYTES], u64)>,
+    pub resume_offsets: Vec<([u8; ENTRY_BYTES], u64)>,
     /// True if the receiver is short of space, and accepts operations only without their bodies.
     pub full: bool,
     /// True if the receiver accepts no bodies from the sending site.
@@ -210,7 +210,7 @@ pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, 
 
 /// The sending end of one account's replication stream. Dropping it closes the stream.
 pub struct ReplicationCall {
-    parcels: mpsc::Sender<wire::Parcel>,
+    frames: mpsc::Sender<wire::Parcel>,
     receipts: Streaming<wire::Receipt>,
     compares: bool,
 }
@@ -218,7 +218,7 @@ pub struct ReplicationCall {
 impl ReplicationCall {
     /// Opens a stream. The first receipt reports the operations that the peer already has.
     pub async fn open(channel: Channel, opening: &StreamOpening) -> Result<Self, SiteCallError> {
-        let (sender, parcels) = mpsc::channel(FRAMES_MAX);
+        let (sender, frames) = mpsc::channel(FRAMES_MAX);
         let StreamOpening { user, slot, seen, account, deleted_us } = opening.clone();
         let opening =
             wire::Opening { version: VERSION, user, slot: u32::from(slot), seen, account, deleted_us };
@@ -227,13 +227,13 @@ impl ReplicationCall {
         let mut client = replication_client::ReplicationClient::new(channel)
             .max_decoding_message_size(FRAME_BYTES_MAX)
             .max_encoding_message_size(FRAME_BYTES_MAX);
-        let receipts = client.ship(ReceiverStream::new(parcels)).await?.into_inner();
-        Ok(Self { parcels: sender, receipts, compares: false })
+        let receipts = client.ship(ReceiverStream::new(frames)).await?.into_inner();
+        Ok(Self { frames: sender, receipts, compares: false })
     }
 
-    pub async fn send(&self, parcel: ReplicationFrame) -> Result<(), SiteCallError> {
-        self.parcels
-            .send(parcel.into_wire())
+    pub async fn send(&self, frame: ReplicationFrame) -> Result<(), SiteCallError> {
+        self.frames
+            .send(frame.into_wire())
             .await
             .map_err(|_| SiteCallError("the replication stream was closed".into()))
     }
@@ -270,7 +270,7 @@ pub trait Handler: Send + Sync + 'static {
 /// The receiving end of a replication stream. Its halves are separate, so that frames can be read while
 /// earlier ones are being answered.
 pub struct InboundCall {
-    pub parcels: FrameReceiver,
+    pub frames: FrameReceiver,
     pub receipts: ReceiptSender,
 }
 
@@ -352,12 +352,12 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         request: Request<Streaming<wire::Parcel>>,
     ) -> Result<Response<Self::ShipStream>, Status> {
         let from = self.caller(&request)?;
-        let mut parcels = request.into_inner();
-        let first = tokio::time::timeout(OPENING_TIMEOUT, parcels.message()).await;
+        let mut frames = request.into_inner();
+        let first = tokio::time::timeout(OPENING_TIMEOUT, frames.message()).await;
         let first = first.map_err(|_| {
             Status::deadline_exceeded("timed out waiting for the first frame of the stream")
         })??;
-        let Some(parcel::Parcel::Opening(opening)) = first.and_then(|parcel| parcel.parcel) else {
+        let Some(parcel::Parcel::Opening(opening)) = first.and_then(|frame| frame.parcel) else {
             return Err(Status::invalid_argument("the stream did not begin with an opening frame"));
         };
         check_version(opening.version).map_err(|why| Status::failed_precondition(why.0))?;
@@ -367,7 +367,7 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         let opening = StreamOpening { user, slot, seen, account, deleted_us };
         let (receipts, answers) = mpsc::channel(FRAMES_MAX);
         let handler = Arc::clone(&self.handler);
-        let arriving = InboundCall { parcels: FrameReceiver(parcels), receipts: ReceiptSender(receipts) };
+        let arriving = InboundCall { frames: FrameReceiver(frames), receipts: ReceiptSender(receipts) };
         tokio::spawn(async move { handler.receive(from, opening, arriving).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
@@ -385,7 +385,7 @@ fn check_version(version: u32) -> Result<(), SiteCallError> {
 impl SiteHeartbeat {
     fn to_wire(&self) -> wire::Greeting {
         let (site, slot) = (self.site.clone(), u32::from(self.slot));
-        let (unix_ms, hears) = (self.unix_ms.unwrap_or(0), u32::from(self.hears));
+        let (unix_ms, hears) = (self.unix_ms.unwrap_or(0), u32::from(self.reaches));
         wire::Greeting { version: VERSION, site, slot, unix_ms, hears, run: self.run, up_ms: self.up_ms }
     }
 
@@ -395,50 +395,52 @@ impl SiteHeartbeat {
             u8::try_from(greeting.slot).map_err(|_| SiteCallError("invalid replication slot".into()))?;
         let unix_ms = Some(greeting.unix_ms).filter(|unix_ms| *unix_ms > 0);
         // There are no slots above 15, so truncation loses nothing.
-        let hears = greeting.hears as u16;
+        let reaches = greeting.hears as u16;
         let wire::Greeting { site, run, up_ms, .. } = greeting;
-        Ok(Self { site, slot, unix_ms, hears, run, up_ms })
+        Ok(Self { site, slot, unix_ms, reaches, run, up_ms })
     }
 }
 
 impl ReplicationFrame {
     fn into_wire(self) -> wire::Parcel {
-        let parcel = match self {
+        let frame = match self {
             Self::Operation { record, octets, offset } => {
                 parcel::Parcel::Operation(wire::Operation { record, octets, offset })
             }
             Self::State { octets } => parcel::Parcel::State(wire::State { octets }),
             Self::Parts { octets } => parcel::Parcel::Parts(wire::Parts { octets }),
-            Self::Question(question) => parcel::Parcel::Question(question),
+            Self::Compare(query) => parcel::Parcel::Question(query),
             Self::Wanted(wanted) => parcel::Parcel::Wanted(wanted),
             Self::Body { entry, octets, offset } => {
                 parcel::Parcel::Body(wire::Body { entry: entry.to_vec().into(), octets, offset })
             }
             Self::Piece(octets) => parcel::Parcel::Piece(octets),
             Self::BatchEnd { shown, waited, checks } => {
-                let shown = shown.map(|ClientVisible { seen, told }| wire::Shown { seen, told });
+                let shown =
+                    shown.map(|ClientVisible { seen, reported }| wire::Shown { seen, told: reported });
                 parcel::Parcel::BatchEnd(wire::BatchEnd { shown, waited: entries_to_wire(waited), checks })
             }
         };
-        wire::Parcel { parcel: Some(parcel) }
+        wire::Parcel { parcel: Some(frame) }
     }
 
-    fn from_wire(parcel: wire::Parcel) -> Option<Self> {
-        Some(match parcel.parcel? {
+    fn from_wire(frame: wire::Parcel) -> Option<Self> {
+        Some(match frame.parcel? {
             parcel::Parcel::Opening(_) => return None,
             parcel::Parcel::Operation(wire::Operation { record, octets, offset }) => {
                 Self::Operation { record, octets, offset }
             }
             parcel::Parcel::State(wire::State { octets }) => Self::State { octets },
             parcel::Parcel::Parts(wire::Parts { octets }) => Self::Parts { octets },
-            parcel::Parcel::Question(question) => Self::Question(question),
+            parcel::Parcel::Question(query) => Self::Compare(query),
             parcel::Parcel::Wanted(wanted) => Self::Wanted(wanted),
             parcel::Parcel::Body(wire::Body { entry, octets, offset }) => {
                 Self::Body { entry: entry.as_ref().try_into().ok()?, octets, offset }
             }
             parcel::Parcel::Piece(octets) => Self::Piece(octets),
             parcel::Parcel::BatchEnd(wire::BatchEnd { shown, waited, checks }) => {
-                let shown = shown.map(|wire::Shown { seen, told }| ClientVisible { seen, told });
+                let shown =
+                    shown.map(|wire::Shown { seen, told: reported }| ClientVisible { seen, reported });
                 Self::BatchEnd { shown, waited: entries_from_wire(&waited)?, checks }
             }
         })
@@ -450,7 +452,7 @@ impl Receipt {
         let passes = matches!(self, Self::NotYet(_));
         let receipt = match self {
             Self::Joined(joined) => receipt::Receipt::Joined(joined.into_wire()),
-            Self::Elsewhere { node, address } => {
+            Self::Redirect { node, address } => {
                 receipt::Receipt::Elsewhere(wire::Elsewhere { node: u32::from(node), address })
             }
             Self::NotYet(why) | Self::Unavailable(why) => receipt::Receipt::Unavailable(why),
@@ -463,7 +465,7 @@ impl Receipt {
         Some(match receipt.receipt? {
             receipt::Receipt::Joined(joined) => Self::Joined(BatchAck::from_wire(joined)?),
             receipt::Receipt::Elsewhere(wire::Elsewhere { node, address }) => {
-                Self::Elsewhere { node: u8::try_from(node).ok()?, address }
+                Self::Redirect { node: u8::try_from(node).ok()?, address }
             }
             receipt::Receipt::Unavailable(why) if receipt.passes => Self::NotYet(why),
             receipt::Receipt::Unavailable(why) => Self::Unavailable(why),
@@ -474,15 +476,16 @@ impl Receipt {
 
 impl BatchAck {
     fn into_wire(self) -> wire::Joined {
-        let Self { seen, awaited, told, whole, begun, full, bodiless, digest } = self;
-        let begun =
-            begun.into_iter().map(|(entry, octets)| wire::Begun { entry: entry.to_vec().into(), octets });
+        let Self { seen, pending_bodies, reported, whole, resume_offsets, full, bodiless, digest } = self;
+        let resume_offsets = resume_offsets
+            .into_iter()
+            .map(|(entry, octets)| wire::Begun { entry: entry.to_vec().into(), octets });
         wire::Joined {
             seen,
-            awaited: entries_to_wire(awaited),
-            told,
+            awaited: entries_to_wire(pending_bodies),
+            told: reported,
             whole: entries_to_wire(whole),
-            begun: begun.collect(),
+            begun: resume_offsets.collect(),
             full,
             bodiless,
             digest,
@@ -490,14 +493,15 @@ impl BatchAck {
     }
 
     fn from_wire(joined: wire::Joined) -> Option<Self> {
-        let wire::Joined { seen, awaited, told, whole, begun, full, bodiless, digest } = joined;
+        let wire::Joined { seen, awaited: pending, told: reported, whole, begun, full, bodiless, digest } =
+            joined;
         let begun = begun.iter().map(|begun| Some((begun.entry.as_ref().try_into().ok()?, begun.octets)));
         Some(Self {
             seen,
-            awaited: entries_from_wire(&awaited)?,
-            told,
+            pending_bodies: entries_from_wire(&pending)?,
+            reported,
             whole: entries_from_wire(&whole)?,
-            begun: begun.collect::<Option<_>>()?,
+            resume_offsets: begun.collect::<Option<_>>()?,
             full,
             bodiless,
             digest,

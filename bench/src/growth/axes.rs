@@ -63,11 +63,11 @@ pub(crate) const AXES: [Axis; 16] = [
 const fn axis(
     name: &'static str,
     usual: usize,
-    counts: &'static str,
+    unit: &'static str,
     setup: fn(&mut Setup, usize),
     run: fn(&Probe, usize) -> Figures,
 ) -> Axis {
-    Axis { name, counts, usual, setup, run }
+    Axis { name, unit, usual, setup, run }
 }
 
 fn default(_: &mut Setup, _: usize) {}
@@ -251,9 +251,9 @@ fn open_accounts(probe: &Probe, accounts: usize) -> Figures {
     // The work that follows the deliveries is not part of being idle.
     (0..2).try_for_each(idle)?;
     let idle = probe.cpu(("an idle second", FLAT), 3, idle)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     probe.server().stop()?;
-    let value = begun.elapsed().as_secs_f64() * 1000.0;
+    let value = started.elapsed().as_secs_f64() * 1000.0;
     Ok(vec![idle, Figure { name: "stop, by the clock", value, unit: "ms", bound: LINEAR }])
 }
 

@@ -26,7 +26,7 @@ const FLAT: f64 = 3.0;
 pub(crate) struct Axis {
     pub name: &'static str,
     /// The unit of the size, such as "folders".
-    pub counts: &'static str,
+    pub unit: &'static str,
     pub usual: usize,
     /// Adjusts the server's set-up to the size.
     setup: fn(&mut Setup, usize),
@@ -47,7 +47,7 @@ pub(crate) fn measure(
     let mut flagged = Vec::new();
     for axis in axes {
         let usual = axis.usual.min(size_max / FACTOR).max(1);
-        let head = format!("| {} | {usual} / {} {} |", axis.name, usual * FACTOR, axis.counts);
+        let head = format!("| {} | {usual} / {} {} |", axis.name, usual * FACTOR, axis.unit);
         let at = |size| run(axis, size, stores, limit).map_err(|error| anyhow!("at {size}: {error:#}"));
         let mut holds = true;
         match at(usual).and_then(|small| Ok((small, at(usual * FACTOR)?))) {

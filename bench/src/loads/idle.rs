@@ -59,7 +59,7 @@ fn idle(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
     let before = settled_kib(subject.process_group()?)?;
     let mut waiting = Vec::new();
     let first = sessions.min(WAVE);
-    let turn = subject.measure(first as u64, |subject| start_idling(subject, 0..first, &mut waiting))?;
+    let round = subject.measure(first as u64, |subject| start_idling(subject, 0..first, &mut waiting))?;
     for from in (first..sessions).step_by(WAVE) {
         std::thread::sleep(HIBERNATED_AFTER);
         start_idling(subject, from..sessions.min(from + WAVE), &mut waiting)?;
@@ -70,7 +70,7 @@ fn idle(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
         imap.idle_end(&tag)?;
         imap.logout()?;
     }
-    Ok(RoundResult { held_kib: Some(held as f64 / sessions as f64), ..turn })
+    Ok(RoundResult { held_kib: Some(held as f64 / sessions as f64), ..round })
 }
 
 /// Dovecot keeps an inotify instance for each session, even a hibernated one. All of them count against one

@@ -124,7 +124,7 @@ pub(super) fn store(subject: &mut BenchServer, account: usize) -> anyhow::Result
     // The first change after a start triggers a full scan, so it is not measured.
     run_command(&mut imap, "STORE 1 +FLAGS (\\Seen)")?;
     let (first, mut drafts) = (subject.reserve_numbers(100_003), BTreeSet::new());
-    let turn = subject.repeat(|time| {
+    let round = subject.repeat(|time| {
         let number = (first + time) * 7919 % exists + 1;
         let sign = if drafts.remove(&number) { '-' } else { '+' };
         drafts.extend((sign == '+').then_some(number));
@@ -133,7 +133,7 @@ pub(super) fn store(subject: &mut BenchServer, account: usize) -> anyhow::Result
     for some in drafts.iter().map(u64::to_string).collect::<Vec<_>>().chunks(500) {
         run_command(&mut imap, &format!("STORE {} -FLAGS.SILENT (\\Draft)", some.join(",")))?;
     }
-    Ok(turn)
+    Ok(round)
 }
 
 /// Delivers messages sequentially over one connection.

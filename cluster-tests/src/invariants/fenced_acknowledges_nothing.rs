@@ -5,7 +5,7 @@ use account::{Refused, Reply};
 
 /// `lsn` is the LSN of the fenced owner's last snapshot.
 pub fn check(lsn: u64, answers: &[Result<AccountResponse, Refused>]) -> Result<(), String> {
-    let changed = answers.iter().flatten().find(|done| done.snapshot.lsn > lsn);
+    let changed = answers.iter().flatten().find(|response| response.snapshot.lsn > lsn);
     let Some(AccountResponse { reply, snapshot }) = changed else { return Ok(()) };
     let what = match reply {
         Reply::Appended { .. } => "an append",

@@ -16,7 +16,7 @@ pub(super) fn check(oracle: &Oracle, shown: &FlatSnapshot<'_>) -> Result<(), Str
             Some(_) => continue,
             None => {}
         }
-        if token.fate == StoreOutcome::NotStored {
+        if token.outcome == StoreOutcome::NotStored {
             return Err(format!("message {number} appears as UID {}: it was not stored", message.uid));
         }
         if message.wire_size != token.wire.len() as u64 {

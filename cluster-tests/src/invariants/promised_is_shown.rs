@@ -16,11 +16,11 @@ use crate::oracle::{Oracle, TrackedEntry, flags_of};
 pub fn check(
     oracle: &Oracle,
     request: &Request,
-    done: &AccountResponse,
+    response: &AccountResponse,
     is_last: bool,
 ) -> Result<(), String> {
     let failed = |what: String| format!("promised_is_shown (L-CM1): {what}");
-    match (request, &done.reply) {
+    match (request, &response.reply) {
         (Request::Append(append), Reply::Appended { uids, .. }) => {
             // An empty UID list means that an earlier attempt stored the message. It may have been removed
             // before any snapshot showed it.
@@ -29,21 +29,21 @@ pub fn check(
             };
             let mut contents = append.messages.iter().map(|message| message.body.content);
             let lost = contents
-                .find(|content| is_last && !is_stored(oracle, done, *content) && !may_be_gone(content));
+                .find(|content| is_last && !is_stored(oracle, response, *content) && !may_be_gone(content));
             lost.map_or(Ok(()), |content| Err(failed(format!("{content} was acknowledged, but is missing"))))
         }
         (Request::EditFlags(edit), Reply::FlagsEdited { modified }) if is_last => {
             let mut meant = edit.uids.iter().copied().filter(|uid| !modified.contains(uid));
-            meant.try_for_each(|uid| edited(edit, uid, done)).map_err(failed)
+            meant.try_for_each(|uid| edited(edit, uid, response)).map_err(failed)
         }
         (Request::Expunge { mailbox, .. }, Reply::Expunged { uids }) => {
-            let still = uids.iter().find(|uid| shows(done, mailbox.mailbox, **uid));
+            let still = uids.iter().find(|uid| shows(response, mailbox.mailbox, **uid));
             still.map_or(Ok(()), |uid| Err(failed(format!("UID {uid} was expunged, but still exists"))))
         }
         (Request::Copy { from, to, .. } | Request::Move { from, to, .. }, Reply::Copied { uids, .. })
             if is_last =>
         {
-            let target = done.snapshot.by_name(to).and_then(|entry| entry.view.as_ref());
+            let target = response.snapshot.by_name(to).and_then(|entry| entry.view.as_ref());
             let source = |uid| oracle.entries.values().find(move |known| is_at(known, from.mailbox, uid));
             for (old, new) in uids {
                 let copy = target.and_then(|view| view.by_uid(*new));
@@ -51,14 +51,14 @@ pub fn check(
                 if copy.map(|copy| copy.content.id()) != content && content.is_some() {
                     return Err(failed(format!("UID {old} was copied to {new}, but the copy is missing")));
                 }
-                if matches!(request, Request::Move { .. }) && shows(done, from.mailbox, *old) {
+                if matches!(request, Request::Move { .. }) && shows(response, from.mailbox, *old) {
                     return Err(failed(format!("UID {old} was moved, but is still in the source")));
                 }
             }
             Ok(())
         }
         (Request::Create { name, .. }, Reply::Created { mailbox }) if is_last => {
-            let made = done.snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
+            let made = response.snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
             if made.is_some_and(|view| view.id == *mailbox) {
                 Ok(())
             } else {
@@ -66,10 +66,10 @@ pub fn check(
             }
         }
         (Request::Delete { name }, Reply::Done) if is_last => {
-            let view = done.snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
+            let view = response.snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
             view.map_or(Ok(()), |_| Err(failed(format!("{name} was deleted, but still exists"))))
         }
-        (Request::Rename { to, .. }, Reply::Done) if is_last => done
+        (Request::Rename { to, .. }, Reply::Done) if is_last => response
             .snapshot
             .by_name(to)
             .map_or_else(|| Err(failed(format!("rename target {to} is missing"))), |_| Ok(())),
@@ -77,8 +77,9 @@ pub fn check(
     }
 }
 
-fn shows(done: &AccountResponse, mailbox: MailboxId, uid: model::Uid) -> bool {
-    done.snapshot
+fn shows(response: &AccountResponse, mailbox: MailboxId, uid: model::Uid) -> bool {
+    response
+        .snapshot
         .by_id(mailbox)
         .and_then(|(_, entry)| entry.view.as_ref())
         .is_some_and(|view| view.by_uid(uid).is_some())
@@ -89,14 +90,14 @@ fn is_at(known: &TrackedEntry, mailbox: MailboxId, uid: model::Uid) -> bool {
 }
 
 /// True if the message exists or once existed. A retried delivery does not bring back a removed message.
-fn is_stored(oracle: &Oracle, done: &AccountResponse, content: ContentId) -> bool {
-    let views = done.snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
+fn is_stored(oracle: &Oracle, response: &AccountResponse, content: ContentId) -> bool {
+    let views = response.snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
     let is_there = views.flat_map(|view| view.iter()).any(|message| message.content.id() == content);
     is_there || oracle.tokens.get(&content).is_some_and(|token| !token.entries.is_empty())
 }
 
-fn edited(edit: &EditFlags, uid: model::Uid, done: &AccountResponse) -> Result<(), String> {
-    let view = done.snapshot.by_id(edit.mailbox.mailbox).and_then(|(_, entry)| entry.view.as_ref());
+fn edited(edit: &EditFlags, uid: model::Uid, response: &AccountResponse) -> Result<(), String> {
+    let view = response.snapshot.by_id(edit.mailbox.mailbox).and_then(|(_, entry)| entry.view.as_ref());
     let Some(message) = view.and_then(|view| view.by_uid(uid)) else { return Ok(()) };
     let (flags, wanted) = (flags_of(&message), edit.flags.iter().cloned().collect::<BTreeSet<Flag>>());
     let is_done = match edit.edit {

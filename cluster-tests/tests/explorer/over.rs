@@ -67,7 +67,7 @@ impl World {
         let owner = node.owner.as_ref().filter(|_| node.session == Some(proposal.session));
         owner.is_some_and(|owner| {
             owner.segment == proposal.segment
-                && matches!(owner.stage, Stage::Asked(..))
+                && matches!(owner.stage, Stage::Proposed(..))
                 && usize::from(proposal.counter) == owner.records.len() + 1
         })
     }
@@ -112,10 +112,10 @@ impl World {
             sessions.map(|session| Command::Grant { session, wanted: GrantScope::These(vec![BUCKET]) }),
         );
         for command in commands {
-            let said = format!("{command:?}");
+            let output = format!("{command:?}");
             world.apply_command(command);
             if world.state.bucket(BUCKET) != held || world.state.witness(BUCKET, &SUBKEY) != witness {
-                return Err(format!("J1: {said} changes something, and {held:?} holds"));
+                return Err(format!("J1: {output} changes something, and {held:?} holds"));
             }
         }
         Ok(())
@@ -172,7 +172,7 @@ impl World {
                     Stage::Idle => (0, 0, 0),
                     Stage::Arrived(record) => (1, names.of(record), 0),
                     Stage::Synced(record) => (2, names.of(record), 0),
-                    Stage::Asked(record, times) => (3, names.of(record), times),
+                    Stage::Proposed(record, times) => (3, names.of(record), times),
                     Stage::Answered(record, accepted) => (4, names.of(record), accepted.into()),
                 };
                 (names.of_all(&owner.records), stage, owner.segment.1)

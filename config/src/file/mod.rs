@@ -37,12 +37,12 @@ pub fn load(text: &str, path: &Path) -> Result<Config, Vec<ConfigError>> {
     for error in errors {
         reader.complain(error.span().unwrap_or(0..0), error.message().to_owned());
     }
-    if !reader.mistakes.is_empty() {
+    if !reader.errors.is_empty() {
         return Err(reader.finish());
     }
     let config: Config = read_table(table.get_ref(), 0..0, "", &mut reader);
     check(&config, &mut reader);
-    if reader.mistakes.is_empty() { Ok(config) } else { Err(reader.finish()) }
+    if reader.errors.is_empty() { Ok(config) } else { Err(reader.finish()) }
 }
 
 /// Collects key positions and errors while a file is parsed.
@@ -51,14 +51,14 @@ pub(crate) struct Reader<'a> {
     file: &'a Path,
     base: &'a Path,
     /// The byte range of each key, by dotted name.
-    places: HashMap<String, Range<usize>>,
-    mistakes: Vec<ConfigError>,
+    spans: HashMap<String, Range<usize>>,
+    errors: Vec<ConfigError>,
 }
 
 impl<'a> Reader<'a> {
     fn new(text: &'a str, file: &'a Path) -> Self {
         let base = file.parent().unwrap_or(Path::new(""));
-        Self { text, file, base, places: HashMap::new(), mistakes: Vec::new() }
+        Self { text, file, base, spans: HashMap::new(), errors: Vec::new() }
     }
 
     /// The directory against which relative paths are resolved.
@@ -67,27 +67,25 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn record_span(&mut self, path: &str, span: Range<usize>) {
-        self.places.insert(path.to_owned(), span);
+        self.spans.insert(path.to_owned(), span);
     }
 
     /// Whether the file sets this key.
     pub(crate) fn has(&self, path: &str) -> bool {
-        self.places.contains_key(path)
+        self.spans.contains_key(path)
     }
 
     /// Whether an error has already been reported on this key's line.
     pub(crate) fn has_error(&self, path: &str) -> bool {
         let line =
             |span: &Range<usize>| self.text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;
-        self.places
-            .get(path)
-            .is_some_and(|span| self.mistakes.iter().any(|mistake| mistake.line == line(span)))
+        self.spans.get(path).is_some_and(|span| self.errors.iter().any(|error| error.line == line(span)))
     }
 
     pub(crate) fn complain(&mut self, span: Range<usize>, message: String) {
         let before = self.text.get(..span.start).unwrap_or(self.text);
         let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-        self.mistakes.push(ConfigError {
+        self.errors.push(ConfigError {
             file: self.file.to_owned(),
             line: before.matches('\n').count() + 1,
             column: before.get(line_start..).unwrap_or_default().chars().count() + 1,
@@ -99,13 +97,13 @@ impl<'a> Reader<'a> {
     /// enclosing table.
     pub(crate) fn complain_at(&mut self, path: &str, message: impl Into<String>) {
         let mut known = path;
-        while !self.places.contains_key(known) {
+        while !self.spans.contains_key(known) {
             match known.rsplit_once('.') {
                 Some((above, _)) => known = above,
                 None => break,
             }
         }
-        let span = self.places.get(known).cloned().unwrap_or(0..0);
+        let span = self.spans.get(known).cloned().unwrap_or(0..0);
         self.complain(span, format!("{path}: {}", message.into()));
     }
 
@@ -122,8 +120,8 @@ impl<'a> Reader<'a> {
     }
 
     fn finish(mut self) -> Vec<ConfigError> {
-        self.mistakes.sort_by_key(|mistake| (mistake.line, mistake.column));
-        self.mistakes
+        self.errors.sort_by_key(|error| (error.line, error.column));
+        self.errors
     }
 }
 

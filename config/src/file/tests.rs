@@ -6,21 +6,21 @@ use super::*;
 use crate::value::{Endpoint, MailFormat, Size};
 
 fn loaded(text: &str) -> Config {
-    load(text, Path::new("/etc/roost/roost.toml")).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"))
+    load(text, Path::new("/etc/roost/roost.toml")).unwrap_or_else(|errors| panic!("{errors:#?}"))
 }
 
 /// Returns each error as `line: message`.
 fn mistakes(text: &str) -> Vec<String> {
-    let mistakes = load(text, Path::new("roost.toml")).unwrap_err();
-    mistakes.iter().map(|mistake| format!("{}: {}", mistake.line, mistake.message)).collect()
+    let errors = load(text, Path::new("roost.toml")).unwrap_err();
+    errors.iter().map(|error| format!("{}: {}", error.line, error.message)).collect()
 }
 
 #[track_caller]
 fn refused(text: &str, line: usize, words: &[&str]) {
-    let mistakes = mistakes(text);
-    let [mistake] = &mistakes[..] else { panic!("one mistake in {text:?}, not {mistakes:#?}") };
-    assert!(mistake.starts_with(&format!("{line}: ")), "{mistake} not on line {line}");
-    assert!(words.iter().all(|word| mistake.contains(word)), "{mistake} lacks {words:?}");
+    let errors = mistakes(text);
+    let [error] = &errors[..] else { panic!("one mistake in {text:?}, not {errors:#?}") };
+    assert!(error.starts_with(&format!("{line}: ")), "{error} not on line {line}");
+    assert!(words.iter().all(|word| error.contains(word)), "{error} lacks {words:?}");
 }
 
 #[test]
@@ -145,14 +145,14 @@ fn a_misspelt_key_is_refused_with_the_nearest_one() {
 
 #[test]
 fn an_error_names_file_line_and_column() {
-    let mistakes = load("[node]\n  id = \"x\"\n", Path::new("dir/roost.toml")).unwrap_err();
-    assert!(mistakes[0].to_string().starts_with("dir/roost.toml:2:8: node.id: write a number from 1 to 255"));
+    let errors = load("[node]\n  id = \"x\"\n", Path::new("dir/roost.toml")).unwrap_err();
+    assert!(errors[0].to_string().starts_with("dir/roost.toml:2:8: node.id: write a number from 1 to 255"));
 }
 
 #[test]
 fn all_errors_are_reported_at_once_in_file_order() {
     let found = mistakes("[log]\nlevel = \"loud\"\n[node]\nid = 300\nx = 1\n");
-    let lines: Vec<&str> = found.iter().map(|mistake| &mistake[..1]).collect();
+    let lines: Vec<&str> = found.iter().map(|error| &error[..1]).collect();
     assert_eq!(lines, ["2", "4", "5"], "{found:?}");
 }
 

@@ -21,8 +21,8 @@ pub struct MailboxPair {
     /// Index into the saved sync states.
     pub memory: Option<usize>,
     /// Index of a sync state with the same path but a previous UIDVALIDITY.
-    pub former: Option<usize>,
-    pub here: Option<MailboxId>,
+    pub previous: Option<usize>,
+    pub local: Option<MailboxId>,
     /// The current local name, if the mailbox was renamed only at the source and must be renamed locally.
     pub renamed_from: Option<MailboxName>,
 }
@@ -53,7 +53,7 @@ pub fn resolve_name_clashes(
     }
 }
 
-/// Pairs each source mailbox with its sync state and local mailbox. `here` lists all local mailboxes.
+/// Pairs each source mailbox with its sync state and local mailbox. `local` lists all local mailboxes.
 pub fn pair_mailboxes(
     sources: &[SourceMailbox],
     memories: &[SyncState],
@@ -66,23 +66,24 @@ pub fn pair_mailboxes(
         let known =
             |memory: &&usize| memories.get(**memory).is_some_and(|memory| memory.head.path == source.path);
         let same = left.iter().filter(known).copied();
-        let (memory, former) = match same.max_by_key(|memory| same_uid_validity(memories, *memory, source)) {
+        let (memory, previous) = match same.max_by_key(|memory| same_uid_validity(memories, *memory, source))
+        {
             Some(memory) if same_uid_validity(memories, memory, source) => (Some(memory), None),
-            former => (None, former),
+            previous => (None, previous),
         };
-        left.retain(|place| Some(*place) != memory && Some(*place) != former);
-        pairs.push(MailboxPair { source: number, memory, former, here: None, renamed_from: None });
+        left.retain(|place| Some(*place) != memory && Some(*place) != previous);
+        pairs.push(MailboxPair { source: number, memory, previous, local: None, renamed_from: None });
     }
     for pair in &mut pairs {
         let Some(source) = sources.get(pair.source) else { continue };
-        if pair.memory.is_none() && pair.former.is_none() {
+        if pair.memory.is_none() && pair.previous.is_none() {
             pair.memory = find_renamed(source, memories, &left, &paths);
             left.retain(|place| Some(*place) != pair.memory);
         }
         let head =
-            pair.memory.or(pair.former).and_then(|place| memories.get(place)).map(|memory| &memory.head);
+            pair.memory.or(pair.previous).and_then(|place| memories.get(place)).map(|memory| &memory.head);
         let linked = head.and_then(|head| here.iter().find(|(_, id)| **id == head.here));
-        pair.here = linked.map(|(_, id)| *id).or_else(|| here.get(&source.name).copied());
+        pair.local = linked.map(|(_, id)| *id).or_else(|| here.get(&source.name).copied());
         let was_renamed = head.is_some_and(|head| head.path != source.path);
         let kept_name = |name: &MailboxName| head.is_some_and(|head| name.as_str() == head.path);
         let free = !here.contains_key(&source.name);
@@ -146,7 +147,7 @@ mod tests {
             &[],
             &local_mailboxes(&[("INBOX", 1), ("Own", 3)]),
         );
-        let found: Vec<_> = pairs.pairs.iter().map(|pair| pair.here).collect();
+        let found: Vec<_> = pairs.pairs.iter().map(|pair| pair.local).collect();
         assert_eq!(found, [Some(id(1)), None]);
         assert!(pairs.gone.is_empty());
     }
@@ -167,7 +168,7 @@ mod tests {
         ];
         let now_here = local_mailboxes(&[("Kept", 1), ("Theirs", 2), ("Gone", 3), ("Ours2", 4)]);
         let MailboxPairs { pairs, gone } = pair_mailboxes(&sources, &memories, &now_here);
-        let found: Vec<_> = pairs.iter().map(|pair| (pair.memory, pair.here)).collect();
+        let found: Vec<_> = pairs.iter().map(|pair| (pair.memory, pair.local)).collect();
         assert_eq!(
             found,
             [(Some(0), Some(id(1))), (Some(1), Some(id(2))), (Some(3), Some(id(4))), (None, None)]
@@ -192,6 +193,6 @@ mod tests {
             &[sync_state("A", 1, 1)],
             &local_mailboxes(&[("A", 1)]),
         );
-        assert_eq!((pairs[0].memory, pairs[0].former, pairs[0].here), (None, Some(0), Some(id(1))));
+        assert_eq!((pairs[0].memory, pairs[0].previous, pairs[0].local), (None, Some(0), Some(id(1))));
     }
 }

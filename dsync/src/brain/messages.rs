@@ -26,7 +26,7 @@ pub struct LocalMessages<'a> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MessagePlan {
     /// Messages to copy, in UID order.
-    pub bring: Vec<SourceMessage>,
+    pub to_copy: Vec<SourceMessage>,
     pub changes: Vec<MessageChange>,
     /// Number of messages that were removed at the source but are kept because they were changed locally.
     pub kept: u32,
@@ -92,36 +92,36 @@ impl MessageChange {
 struct MessageMatcher<'a> {
     mode: DsyncMode,
     memory: &'a SyncState,
-    here: LocalMessages<'a>,
+    local: LocalMessages<'a>,
     by_name: HashMap<MessageId, &'a MessageView>,
     by_entry: HashMap<EntryId, &'a MessageView>,
     /// Messages synced under the mailbox's previous UIDVALIDITY whose date and size are unique.
-    former: HashMap<DateAndSize, (&'a MessageView, &'a SyncedMessage)>,
+    previous: HashMap<DateAndSize, (&'a MessageView, &'a SyncedMessage)>,
     /// Local messages that have been matched to a source message.
     found: HashSet<EntryId>,
 }
 
-/// Plans the work for a source listing. Call `SyncState::decode_messages` on `memory` and `former` first.
+/// Plans the work for a source listing. Call `SyncState::decode_messages` on `memory` and `previous` first.
 pub fn plan_messages(
     mode: DsyncMode,
     listing: &SourceListing,
     memory: &SyncState,
-    former: Option<&SyncState>,
-    here: LocalMessages<'_>,
+    previous: Option<&SyncState>,
+    local: LocalMessages<'_>,
 ) -> MessagePlan {
     // Iterate in reverse so that the first of several copies wins.
-    let by_name = here.messages.iter().rev().map(|message| (message.message, message)).collect();
-    let by_entry = here.messages.iter().map(|message| (message.entry, message)).collect();
+    let by_name = local.messages.iter().rev().map(|message| (message.message, message)).collect();
+    let by_entry = local.messages.iter().map(|message| (message.entry, message)).collect();
     let mut search = MessageMatcher {
         mode,
         memory,
-        here,
+        local,
         by_name,
         by_entry,
-        former: HashMap::new(),
+        previous: HashMap::new(),
         found: HashSet::new(),
     };
-    search.former = search.previous_messages(listing, former);
+    search.previous = search.previous_messages(listing, previous);
     let mut work = MessagePlan::default();
     for message in &listing.messages {
         search.plan_listed(message, &mut work);
@@ -164,17 +164,17 @@ impl<'a> MessageMatcher<'a> {
     fn previous_messages(
         &self,
         listing: &SourceListing,
-        former: Option<&'a SyncState>,
+        previous: Option<&'a SyncState>,
     ) -> HashMap<DateAndSize, (&'a MessageView, &'a SyncedMessage)> {
-        let Some(former) = former else { return HashMap::new() };
+        let Some(previous) = previous else { return HashMap::new() };
         let mut there: HashMap<DateAndSize, u32> = HashMap::new();
         listing.messages.iter().filter_map(|message| message.facts).for_each(|facts| {
             *there.entry(facts).or_default() += 1;
         });
         let mut found = HashMap::new();
         let mut twice = HashSet::new();
-        for (uid, known) in former.iter() {
-            let Some(message) = self.find(former, uid, known) else { continue };
+        for (uid, known) in previous.iter() {
+            let Some(message) = self.find(previous, uid, known) else { continue };
             let facts = date_and_size(message);
             if found.insert(facts, (message, known)).is_some() || there.get(&facts) != Some(&1) {
                 twice.insert(facts);
@@ -185,7 +185,7 @@ impl<'a> MessageMatcher<'a> {
     }
 
     fn find(&self, memory: &SyncState, uid: u32, known: &SyncedMessage) -> Option<&'a MessageView> {
-        match known.twin {
+        match known.duplicate {
             Some(twin) => self.by_entry.get(&twin).copied(),
             None => self.by_name.get(&memory.message(uid)).copied(),
         }
@@ -195,11 +195,12 @@ impl<'a> MessageMatcher<'a> {
         if let Some(known) = self.memory.get(there.uid) {
             let here = self.find(self.memory, there.uid, known);
             match here {
-                Some(here) => self.compare(there, here, Some(&known.flags), known.twin, work),
-                None if self.mode == DsyncMode::Mirror => work.bring.push(there.clone()),
+                Some(here) => self.compare(there, here, Some(&known.flags), known.duplicate, work),
+                None if self.mode == DsyncMode::Mirror => work.to_copy.push(there.clone()),
                 // The message was removed or moved locally.
                 None if known.flags != there.flags => {
-                    let known = Some(SyncedMessage { flags: there.flags.clone(), twin: known.twin });
+                    let known =
+                        Some(SyncedMessage { flags: there.flags.clone(), duplicate: known.duplicate });
                     work.changes.push(MessageChange { uid: there.uid, known, act: LocalAction::Nothing });
                 }
                 None => {}
@@ -210,7 +211,7 @@ impl<'a> MessageMatcher<'a> {
         } else if let Some((here, before)) = self.find_equivalent(there) {
             self.compare(there, here, before, Some(here.entry), work);
         } else {
-            work.bring.push(there.clone());
+            work.to_copy.push(there.clone());
         }
     }
 
@@ -219,11 +220,12 @@ impl<'a> MessageMatcher<'a> {
     fn find_equivalent(&self, there: &SourceMessage) -> Option<(&'a MessageView, Option<&'a Flags>)> {
         let wanted = there.facts?;
         let by_number = || {
-            let at = self.here.messages.binary_search_by_key(&there.uid, |message| message.uid.get()).ok()?;
-            let same = self.here.messages.get(at).filter(|_| self.here.same_numbers)?;
+            let at =
+                self.local.messages.binary_search_by_key(&there.uid, |message| message.uid.get()).ok()?;
+            let same = self.local.messages.get(at).filter(|_| self.local.same_numbers)?;
             (date_and_size(same) == wanted).then_some((same, None))
         };
-        let by_facts = || self.former.get(&wanted).map(|(message, known)| (*message, Some(&known.flags)));
+        let by_facts = || self.previous.get(&wanted).map(|(message, known)| (*message, Some(&known.flags)));
         by_number().or_else(by_facts)
     }
 
@@ -232,7 +234,7 @@ impl<'a> MessageMatcher<'a> {
         there: &SourceMessage,
         here: &MessageView,
         before: Option<&Flags>,
-        twin: Option<EntryId>,
+        duplicate: Option<EntryId>,
         work: &mut MessagePlan,
     ) {
         self.found.insert(here.entry);
@@ -241,7 +243,7 @@ impl<'a> MessageMatcher<'a> {
             DsyncMode::Sync => Flags::merged(before, &there.flags, &ours),
             DsyncMode::Mirror => there.flags.clone(),
         };
-        let known = SyncedMessage { flags: there.flags.clone(), twin };
+        let known = SyncedMessage { flags: there.flags.clone(), duplicate };
         let is_known = self.memory.get(there.uid) == Some(&known);
         let act =
             if wanted == ours { LocalAction::Nothing } else { LocalAction::Flag(seen(here), ours, wanted) };
@@ -268,7 +270,7 @@ impl<'a> MessageMatcher<'a> {
 
     /// Plans the removal of local messages that match no source message.
     fn plan_local_only(&self, work: &mut MessagePlan) {
-        for here in self.here.messages.iter().filter(|here| !self.found.contains(&here.entry)) {
+        for here in self.local.messages.iter().filter(|here| !self.found.contains(&here.entry)) {
             work.changes.push(MessageChange { uid: 0, known: None, act: LocalAction::Remove(seen(here)) });
         }
     }
@@ -335,9 +337,9 @@ mod tests {
     /// Records the plan in `memory` and describes it, for example `bring 7, remove 3`.
     fn record_and_describe(work: &MessagePlan, memory: &mut SyncState) -> String {
         let mut text: Vec<String> =
-            work.bring.iter().map(|message| format!("bring {}", message.uid)).collect();
-        for message in &work.bring {
-            memory.record(message.uid, Some(SyncedMessage { flags: message.flags.clone(), twin: None }));
+            work.to_copy.iter().map(|message| format!("bring {}", message.uid)).collect();
+        for message in &work.to_copy {
+            memory.record(message.uid, Some(SyncedMessage { flags: message.flags.clone(), duplicate: None }));
         }
         for change in &work.changes {
             match &change.act {
@@ -374,7 +376,7 @@ mod tests {
     fn source_changes_are_applied_and_a_sync_keeps_local_changes() {
         let mut memory = empty_state(1);
         for (uid, had) in [(1, ""), (2, "\\Seen"), (3, ""), (4, ""), (5, ""), (6, "")] {
-            memory.record(uid, Some(SyncedMessage { flags: flags(had), twin: None }));
+            memory.record(uid, Some(SyncedMessage { flags: flags(had), duplicate: None }));
         }
         let messages = [
             local_message(1, memory.entry(1), 60, ""),
@@ -407,8 +409,9 @@ mod tests {
     #[test]
     fn both_kinds_of_incremental_listing_give_the_same_plan() {
         let mut memory = empty_state(1);
-        (1..=4)
-            .for_each(|uid| memory.record(uid, Some(SyncedMessage { flags: Flags::default(), twin: None })));
+        (1..=4).for_each(|uid| {
+            memory.record(uid, Some(SyncedMessage { flags: Flags::default(), duplicate: None }))
+        });
         let messages: Vec<_> = (1..=4).map(|uid| local_message(uid, memory.entry(uid), 0, "")).collect();
         let now_here = LocalMessages { messages: &messages, same_numbers: true };
         for missing in
@@ -436,7 +439,7 @@ mod tests {
             "bring 2",
             "the other one only has the same number"
         );
-        assert_eq!(first.get(1).unwrap().twin, Some(copied[0].entry));
+        assert_eq!(first.get(1).unwrap().duplicate, Some(copied[0].entry));
 
         // The source lost its UIDVALIDITY and assigned new UIDs.
         let mut anew = empty_state(2);
@@ -514,7 +517,7 @@ mod tests {
     }
 
     fn apply_plan(work: &MessagePlan, memory: &mut SyncState, ours: &mut Vec<MessageView>) {
-        for message in &work.bring {
+        for message in &work.to_copy {
             let names: Vec<_> = message.flags.iter().map(|flag| flag.to_string()).collect();
             ours.push(local_message(
                 message.uid,

@@ -15,11 +15,11 @@ pub struct LocalUidState {
 /// Why imported messages get new UIDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenumberReason {
-    Unnumbered,
+    NoSourceUids,
     HasMail,
     LowerUidValidity,
     /// The UIDVALIDITY matches, but the local UIDNEXT has already passed the source's UIDs.
-    TakenHere {
+    UsedLocally {
         below: u32,
     },
 }
@@ -27,12 +27,12 @@ pub enum RenumberReason {
 impl std::fmt::Display for RenumberReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Unnumbered => f.write_str("the source does not record their UIDs"),
+            Self::NoSourceUids => f.write_str("the source does not record their UIDs"),
             Self::HasMail => f.write_str("the local mailbox already had its own mail"),
             Self::LowerUidValidity => {
                 f.write_str("the local mailbox has a greater UIDVALIDITY, which must never decrease")
             }
-            Self::TakenHere { below } => {
+            Self::UsedLocally { below } => {
                 write!(f, "mail was delivered here in the meantime: UIDs below {below} are used or skipped")
             }
         }
@@ -47,11 +47,11 @@ pub fn renumber_reason(
     first: u32,
 ) -> Option<RenumberReason> {
     if there.uid_validity >= SYNTHETIC_UID_VALIDITY {
-        return Some(RenumberReason::Unnumbered);
+        return Some(RenumberReason::NoSourceUids);
     }
     let here = here?;
     if here.uid_validity == there.uid_validity {
-        return (first < here.uid_next).then_some(RenumberReason::TakenHere { below: here.uid_next });
+        return (first < here.uid_next).then_some(RenumberReason::UsedLocally { below: here.uid_next });
     }
     if here.messages > 0 || here.uid_next > 1 {
         return Some(RenumberReason::HasMail);
@@ -72,13 +72,13 @@ mod tests {
             (None, 1, None),
             (here(5, 1, 0), 1, None),
             (here(10, 4, 3), 4, None),
-            (here(10, 9, 3), 4, Some(RenumberReason::TakenHere { below: 9 })),
+            (here(10, 9, 3), 4, Some(RenumberReason::UsedLocally { below: 9 })),
             (here(11, 1, 0), 1, Some(RenumberReason::LowerUidValidity)),
             (here(5, 2, 0), 1, Some(RenumberReason::HasMail)),
         ] {
             assert_eq!(renumber_reason(here, &there, first), expected, "{here:?}");
         }
         let there = SourceStatus { uid_validity: SYNTHETIC_UID_VALIDITY + 1, ..there };
-        assert_eq!(renumber_reason(None, &there, 1), Some(RenumberReason::Unnumbered));
+        assert_eq!(renumber_reason(None, &there, 1), Some(RenumberReason::NoSourceUids));
     }
 }

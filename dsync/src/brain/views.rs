@@ -29,8 +29,8 @@ pub struct IdentityCounts(HashMap<MessageIdentity, usize>);
 impl IdentityCounts {
     pub fn add(&mut self, mailbox: &Identities) {
         for (identity, count) in counts(mailbox) {
-            let most = self.0.entry(identity.clone()).or_default();
-            *most = count.max(*most);
+            let limit = self.0.entry(identity.clone()).or_default();
+            *limit = count.max(*limit);
         }
     }
 
@@ -41,7 +41,7 @@ impl IdentityCounts {
             // Different messages can share a date and a size.
             self.0
                 .get(identity)
-                .is_some_and(|most| identity.id.is_some() || Some(most) >= in_view.get(identity))
+                .is_some_and(|limit| identity.id.is_some() || Some(limit) >= in_view.get(identity))
         };
         view.iter().filter(|(_, identity)| is_duplicate(identity)).map(|(uid, _)| *uid).collect()
     }

@@ -61,7 +61,7 @@ pub enum Event {
     StartTls,
     /// Login has succeeded, and the caller may send commands.
     Ready,
-    Heard(Response),
+    Response(Response),
     /// A chunk of a message body. The FETCH response that identifies the message follows the last chunk.
     Octets(Bytes),
     /// A command has completed. Carries the server's error text if it failed.
@@ -99,7 +99,7 @@ enum Phase {
     Login,
     Enable,
     Ready,
-    Leaving,
+    LoggingOut,
 }
 
 pub struct Client {
@@ -191,7 +191,7 @@ impl Client {
     /// Queues a command. Call this only after [`Event::Ready`].
     pub fn send_command(&mut self, command: &Command) -> CommandTag {
         if *command == Command::Logout {
-            self.phase = Phase::Leaving;
+            self.phase = Phase::LoggingOut;
         }
         let can = self.can;
         self.send(|tag| command.write(tag, can))
@@ -242,10 +242,10 @@ impl Client {
                 | Response::Fetched(_)
                 | Response::Vanished(_)
                 | Response::Found(_)
-                | Response::Told(..)
+                | Response::Code(..)
                 | Response::Other) => {
                     if self.phase == Phase::Ready {
-                        self.events.push_back(Event::Heard(response));
+                        self.events.push_back(Event::Response(response));
                     }
                 }
             },
@@ -256,25 +256,25 @@ impl Client {
                 {
                     self.capabilities = Some(known.iter().cloned().collect());
                 }
-                let told = String::from_utf8_lossy(&text).into_owned();
+                let output = String::from_utf8_lossy(&text).into_owned();
                 let is_refusal = if tag == b"*" { word == b"BYE" } else { word != b"OK" };
-                if is_refusal && let Some(wait) = backoff(&told) {
-                    return Err(ImapClientError::Throttled(wait, told));
+                if is_refusal && let Some(wait) = backoff(&output) {
+                    return Err(ImapClientError::Throttled(wait, output));
                 }
                 return if tag == b"*" {
-                    self.untagged(&word, &code, told)
+                    self.untagged(&word, &code, output)
                 } else {
-                    self.tagged(&tag, &word, told)
+                    self.tagged(&tag, &word, output)
                 };
             }
         }
         Ok(())
     }
 
-    fn untagged(&mut self, word: &[u8], code: &[String], told: String) -> Result<(), ImapClientError> {
+    fn untagged(&mut self, word: &[u8], code: &[String], output: String) -> Result<(), ImapClientError> {
         match (word, self.phase) {
-            (b"BYE", Phase::Leaving) => Ok(()),
-            (b"BYE", _) => Err(ImapClientError::Bye(told)),
+            (b"BYE", Phase::LoggingOut) => Ok(()),
+            (b"BYE", _) => Err(ImapClientError::Bye(output)),
             (_, Phase::Greeting) => {
                 self.logged_in = word == b"PREAUTH";
                 self.advance_login()
@@ -282,7 +282,7 @@ impl Client {
             (_, Phase::Ready) => {
                 if let [name, rest @ ..] = code {
                     let number = rest.first().and_then(|number| number.parse().ok()).unwrap_or(0);
-                    self.events.push_back(Event::Heard(Response::Told(name.clone(), number)));
+                    self.events.push_back(Event::Response(Response::Code(name.clone(), number)));
                 }
                 Ok(())
             }
@@ -293,12 +293,12 @@ impl Client {
                 | Phase::Handshake
                 | Phase::Login
                 | Phase::Enable
-                | Phase::Leaving,
+                | Phase::LoggingOut,
             ) => Ok(()),
         }
     }
 
-    fn tagged(&mut self, tag: &[u8], word: &[u8], told: String) -> Result<(), ImapClientError> {
+    fn tagged(&mut self, tag: &[u8], word: &[u8], output: String) -> Result<(), ImapClientError> {
         let Some(ticket) = ticket_of(tag) else { return Ok(()) };
         if self.writing.front().is_some_and(|(writing, _)| *writing == ticket) {
             // The server ended the command early, so drop its unsent part.
@@ -306,7 +306,7 @@ impl Client {
             self.waits = false;
             self.write_pending();
         }
-        let refused = (word != b"OK").then_some(told);
+        let refused = (word != b"OK").then_some(output);
         if ticket != self.awaited {
             self.events.push_back(Event::Done(ticket, refused));
             return Ok(());
@@ -333,7 +333,7 @@ impl Client {
                 self.events.push_back(Event::Ready);
                 return Ok(());
             }
-            (Phase::Greeting | Phase::Handshake | Phase::Ready | Phase::Leaving, _) => return Ok(()),
+            (Phase::Greeting | Phase::Handshake | Phase::Ready | Phase::LoggingOut, _) => return Ok(()),
         }
         self.advance_login()
     }

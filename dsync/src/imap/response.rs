@@ -27,7 +27,7 @@ pub enum Response {
     Vanished(Vec<(u32, u32)>),
     Found(Vec<u32>),
     /// An untagged response code, such as `UIDVALIDITY`, with its number (0 if it has none).
-    Told(String, u64),
+    Code(String, u64),
     Other,
 }
 
@@ -98,8 +98,8 @@ pub struct FetchedItems {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FetchedBody {
-    WasHandedOn,
-    Here(Vec<u8>),
+    Streamed,
+    Inline(Vec<u8>),
 }
 
 impl Value {
@@ -217,9 +217,9 @@ fn parse_fetch(items: &[Value]) -> FetchedItems {
             "RFC822.SIZE" => fetched.size = value.number(),
             "BODY[]" | "RFC822" => {
                 fetched.text = match value {
-                    Value::Octets => Some(FetchedBody::WasHandedOn),
+                    Value::Octets => Some(FetchedBody::Streamed),
                     Value::Text(_) | Value::Atom(_) | Value::List(_) => {
-                        value.text().map(|text| FetchedBody::Here(text.to_vec()))
+                        value.text().map(|text| FetchedBody::Inline(text.to_vec()))
                     }
                 };
             }

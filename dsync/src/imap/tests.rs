@@ -122,7 +122,7 @@ fn brackets_group_words_only_in_the_names_of_fetch_items() {
     let hear = |line: String| {
         let mut client = ready();
         client.received(format!("{line}\r\n").as_bytes());
-        let Ok(Some(Event::Heard(response))) = client.poll() else { panic!("{line}") };
+        let Ok(Some(Event::Response(response))) = client.poll() else { panic!("{line}") };
         response
     };
     for name in ["a[b", "[", "x]y[", "BODY[", "NIL"] {
@@ -203,7 +203,7 @@ fn drain_events(client: &mut Client) -> (Vec<Event>, Vec<u8>) {
     while let Some(event) = client.poll().unwrap() {
         match event {
             Event::Octets(more) => octets.extend_from_slice(&more),
-            event @ (Event::StartTls | Event::Ready | Event::Heard(_) | Event::Done(..)) => {
+            event @ (Event::StartTls | Event::Ready | Event::Response(_) | Event::Done(..)) => {
                 events.push(event)
             }
         }
@@ -220,7 +220,7 @@ fn responses_parse_the_same_however_the_input_is_split() {
     assert_eq!(octets, b"{5}\r\nhello\r\n");
     let responses: Vec<&Response> = events
         .iter()
-        .filter_map(|event| if let Event::Heard(heard) = event { Some(heard) } else { None })
+        .filter_map(|event| if let Event::Response(heard) = event { Some(heard) } else { None })
         .collect();
     let flags: Flags = ["\\Seen", "work"].iter().map(|flag| model::Flag::parse(flag).unwrap()).collect();
     let first = FetchedItems {
@@ -250,8 +250,8 @@ fn responses_parse_the_same_however_the_input_is_split() {
                 .map(|(name, number)| (name.to_owned(), number))
                 .to_vec(),
         ),
-        Response::Told("UIDVALIDITY".into(), 77),
-        Response::Told("NOMODSEQ".into(), 0),
+        Response::Code("UIDVALIDITY".into(), 77),
+        Response::Code("NOMODSEQ".into(), 0),
         Response::Exists(3),
         Response::Vanished(vec![(41, 41), (43, 116)]),
         Response::Found(vec![2, 84, 882]),
@@ -259,10 +259,10 @@ fn responses_parse_the_same_however_the_input_is_split() {
         Response::Fetched(FetchedItems {
             internal_date: Some(1),
             save_date: Some(9),
-            ..with(6, Some(FetchedBody::WasHandedOn))
+            ..with(6, Some(FetchedBody::Streamed))
         }),
-        Response::Fetched(with(7, Some(FetchedBody::Here(b"short".to_vec())))),
-        Response::Fetched(with(8, Some(FetchedBody::WasHandedOn))),
+        Response::Fetched(with(7, Some(FetchedBody::Inline(b"short".to_vec())))),
+        Response::Fetched(with(8, Some(FetchedBody::Streamed))),
         Response::Fetched(with(9, None)),
     ];
     assert_eq!(responses, expected.iter().collect::<Vec<_>>());

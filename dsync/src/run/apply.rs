@@ -46,35 +46,35 @@ struct UnfinishedWork {
 }
 
 impl SyncRun<'_> {
-    pub(super) async fn apply(&mut self, mut looked: SyncPlan) -> Result<Report, SyncError> {
-        let total = looked.tasks.iter().map(|task| task.work.bring.len() as u64).sum();
+    pub(super) async fn apply(&mut self, mut planned: SyncPlan) -> Result<Report, SyncError> {
+        let total = planned.tasks.iter().map(|task| task.work.to_copy.len() as u64).sum();
         self.progress.send_modify(|progress| progress.total = total);
-        let mut report = Report { unchanged: looked.unchanged, ..Report::default() };
-        looked.tasks.reverse();
-        while let Some(task) = looked.tasks.pop() {
+        let mut report = Report { unchanged: planned.unchanged, ..Report::default() };
+        planned.tasks.reverse();
+        while let Some(task) = planned.tasks.pop() {
             let is_view = task.is_view;
-            let done = self.apply_mailbox(task, &looked.remembered).await?;
+            let done = self.apply_mailbox(task, &planned.remembered).await?;
             if is_view && !done.troubles.is_empty() {
-                looked.postpone_removals(&done.name);
+                planned.postpone_removals(&done.name);
             }
             report.add(done);
         }
         // Delete children before their parents.
-        looked.gone.sort_by(|a, b| b.name.cmp(&a.name));
-        for gone in &mut looked.gone {
+        planned.gone.sort_by(|a, b| b.name.cmp(&a.name));
+        for gone in &mut planned.gone {
             self.remove_mailbox(gone).await?;
         }
-        let subscriptions = &looked.subscriptions;
+        let subscriptions = &planned.subscriptions;
         for (names, on) in [(&subscriptions.on, true), (&subscriptions.off, false)] {
             for name in names {
                 self.account.request(Request::Subscribe { name: name.clone(), on }).await?;
             }
         }
         if subscriptions.is_new {
-            let notes = vec![looked.remembered.subscriptions_entry(&subscriptions.there)];
+            let notes = vec![planned.remembered.subscriptions_entry(&subscriptions.at_source)];
             self.import(Import::Changes(ImportChanges { notes, ..ImportChanges::default() })).await?;
         }
-        looked.report_rest(&mut report);
+        planned.report_rest(&mut report);
         Ok(report)
     }
 
@@ -93,16 +93,16 @@ impl SyncRun<'_> {
                 | Refused::CannotDo { .. }
                 | Refused::MailboxExists(_)),
             )) => {
-                let troubles = vec![why.to_string()];
+                let problems = vec![why.to_string()];
                 return Ok(MailboxReport {
                     messages: 0,
                     bytes: 0,
                     state: MailboxDisposition::LeftOut,
-                    troubles,
+                    troubles: problems,
                     ..task.report
                 });
             }
-            Err(trouble) => return Err(trouble),
+            Err(error) => return Err(error),
         };
         let new = || remembered.new_mailbox(&task.mailbox.path, task.status.uid_validity, here);
         let is_new = task.memory.is_none();
@@ -115,21 +115,23 @@ impl SyncRun<'_> {
         // A message that was expunged at the source during the run is not an error.
         self.source.retain_present(&task.mailbox, &mut left.unread).await;
         left.is_incomplete |= self.apply_changes(&task.work.changes, &mut memory).await?;
-        let last = task.work.bring.last().map_or(0, |message| message.uid.saturating_add(1));
+        let last = task.work.to_copy.last().map_or(0, |message| message.uid.saturating_add(1));
         let next = last.max(task.status.uid_next).max(memory.head.next);
         memory.head.next = left.unread.iter().copied().chain(left.rest).min().unwrap_or(next);
         let is_complete = !left.is_incomplete;
         memory.head.settled = self.source.synced_modseq(&task.status).filter(|_| is_complete);
         let mut notes =
             if Some(&memory.head) == before.as_ref() { Vec::new() } else { memory.pending_entries() };
-        notes.extend(task.former.iter().flat_map(SyncState::removal_entries));
+        notes.extend(task.previous.iter().flat_map(SyncState::removal_entries));
         if !notes.is_empty() {
             let numbers = numbers(task.status.uid_validity, next).filter(|_| is_complete);
             let uid_next = numbers.map(|numbers| (here, numbers));
             self.import(Import::Changes(ImportChanges { uid_next, notes, ..ImportChanges::default() }))
                 .await?;
         }
-        task.report.troubles.extend(left.unread.iter().map(|uid| format!("UID {uid} cannot be read at the source")));
+        task.report
+            .troubles
+            .extend(left.unread.iter().map(|uid| format!("UID {uid} cannot be read at the source")));
         Ok(task.report)
     }
 
@@ -139,23 +141,23 @@ impl SyncRun<'_> {
             let snapshot = self.account.snapshot()?;
             snapshot.by_id(id).map(|(name, _)| name.clone())
         };
-        let name = task.here.and_then(current);
+        let name = task.local.and_then(current);
         if let Some(from) = &task.renamed_from
             && name.as_ref() == Some(from)
         {
             let to = task.mailbox.name.clone();
             self.account.request(Request::Rename { from: from.clone(), to }).await?;
         }
-        let is_needed = task.memory.is_none() || !task.work.bring.is_empty();
-        if let Some(here) = task.here.filter(|_| !is_needed) {
+        let is_needed = task.memory.is_none() || !task.work.to_copy.is_empty();
+        if let Some(here) = task.local.filter(|_| !is_needed) {
             return Ok(here);
         }
         if let Some(memory) = task.memory.as_ref().filter(|_| !is_needed) {
             // The mailbox was deleted locally, and the source has no new mail for it.
             return Ok(memory.head.here);
         }
-        let name = task.here.and_then(current).unwrap_or_else(|| task.mailbox.name.clone());
-        let last = task.work.bring.last().map_or(1, |message| message.uid.saturating_add(1));
+        let name = task.local.and_then(current).unwrap_or_else(|| task.mailbox.name.clone());
+        let last = task.work.to_copy.last().map_or(1, |message| message.uid.saturating_add(1));
         let numbers = numbers(task.status.uid_validity, task.status.uid_next.max(last));
         let special_use = task.mailbox.special_use;
         let until = time::now() + PEER_WAIT;
@@ -170,7 +172,7 @@ impl SyncRun<'_> {
                     return Err(Refused::Unavailable(why.into()).into());
                 }
                 ImportOutcome::Recalled(_)
-                | ImportOutcome::Taken { .. }
+                | ImportOutcome::Imported { .. }
                 | ImportOutcome::Changed
                 | ImportOutcome::Outdated(_) => {
                     return Err(Refused::MailboxGone.into());
@@ -186,23 +188,23 @@ impl SyncRun<'_> {
         memory: &mut SyncState,
     ) -> Result<UnfinishedWork, SyncError> {
         let mut left = UnfinishedWork::default();
-        let mut waiting: VecDeque<SourceMessage> = task.work.bring.iter().cloned().collect();
+        let mut waiting: VecDeque<SourceMessage> = task.work.to_copy.iter().cloned().collect();
         (task.report.messages, task.report.bytes) = (0, 0);
-        let (mut most, mut refusals) = (BATCH_MESSAGES_MAX, 0);
+        let (mut limit, mut refusals) = (BATCH_MESSAGES_MAX, 0);
         while !waiting.is_empty() {
-            let now: Vec<SourceMessage> = waiting.drain(..batch_len(waiting.iter(), most)).collect();
+            let now: Vec<SourceMessage> = waiting.drain(..batch_len(waiting.iter(), limit)).collect();
             let uids =
                 |messages: &[SourceMessage]| messages.iter().map(|message| message.uid).collect::<Vec<_>>();
             let ahead: Vec<_> =
-                waiting.iter().take(batch_len(waiting.iter(), most)).map(|message| message.uid).collect();
+                waiting.iter().take(batch_len(waiting.iter(), limit)).map(|message| message.uid).collect();
             let fetched = self.source.fetch(&task.mailbox, &uids(&now), &ahead, &self.spooling).await;
             let (arrived, refused) = match fetched {
                 Ok(fetched) => fetched,
-                Err(trouble @ (SyncError::Lost(_) | SyncError::Throttled(..))) => {
-                    most = (now.len() / 8).max(1);
-                    if matches!(trouble, SyncError::Throttled(..)) || !self.should_skip(task, &now) {
+                Err(error @ (SyncError::Lost(_) | SyncError::Throttled(..))) => {
+                    limit = (now.len() / 8).max(1);
+                    if matches!(error, SyncError::Throttled(..)) || !self.should_skip(task, &now) {
                         now.into_iter().rev().for_each(|message| waiting.push_front(message));
-                        self.back_off(trouble).await?;
+                        self.back_off(error).await?;
                     } else {
                         self.source.disconnect();
                         left.unread.extend(uids(&now));
@@ -214,7 +216,7 @@ impl SyncRun<'_> {
                     (left.is_incomplete, left.rest) = (true, now.first().map(|message| message.uid));
                     return Ok(left);
                 }
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
             };
             if !arrived.is_empty() {
                 refusals = 0;
@@ -227,21 +229,21 @@ impl SyncRun<'_> {
                 continue;
             }
             self.failures = 0;
-            let came: HashSet<u32> = arrived.iter().map(|arrived| arrived.uid).collect();
-            let (came, missing): (Vec<_>, Vec<_>) =
-                now.into_iter().partition(|message| came.contains(&message.uid));
-            self.store(task, memory, &came, arrived, &left).await?;
-            self.progress.send_modify(|progress| progress.done += came.len() as u64);
+            let received: HashSet<u32> = arrived.iter().map(|arrived| arrived.uid).collect();
+            let (received, missing): (Vec<_>, Vec<_>) =
+                now.into_iter().partition(|message| received.contains(&message.uid));
+            self.store(task, memory, &received, arrived, &left).await?;
+            self.progress.send_modify(|progress| progress.done += received.len() as u64);
             match refused {
-                Some(_) if missing.len() == 1 && came.is_empty() => left.unread.extend(uids(&missing)),
+                Some(_) if missing.len() == 1 && received.is_empty() => left.unread.extend(uids(&missing)),
                 Some(_) => {
-                    most = 1;
+                    limit = 1;
                     missing.into_iter().rev().for_each(|message| waiting.push_front(message));
                 }
                 None => {
                     // Cyrus and Courier omit a message that they cannot open, and still say OK.
                     left.unread.extend(uids(&missing));
-                    most = BATCH_MESSAGES_MAX.min(most * 8);
+                    limit = BATCH_MESSAGES_MAX.min(limit * 8);
                 }
             }
         }
@@ -280,9 +282,9 @@ impl SyncRun<'_> {
                 save_date: arrived.dates.saved,
                 number: uid_validity.zip(Uid::new(arrived.uid)),
                 uidl: arrived.uidl,
-                again: self.job.mode == DsyncMode::Mirror,
+                even_if_removed: self.job.mode == DsyncMode::Mirror,
             });
-            memory.record(arrived.uid, Some(SyncedMessage { flags: message.flags.clone(), twin: None }));
+            memory.record(arrived.uid, Some(SyncedMessage { flags: message.flags.clone(), duplicate: None }));
             if left.unread.is_empty() {
                 memory.head.next = memory.head.next.max(arrived.uid.saturating_add(1));
             }
@@ -294,7 +296,7 @@ impl SyncRun<'_> {
         let (mailbox, notes) = (memory.head.here, memory.pending_entries());
         let (taken, _) = self.import(Import::Messages { mailbox, messages: imported, notes }).await?;
         memory.mark_written();
-        if let ImportOutcome::Taken { renumbered: 1.., .. } = taken {
+        if let ImportOutcome::Imported { renumbered: 1.., .. } = taken {
             task.report.same_uids = false;
             let why = "their source UIDs are already used or skipped here";
             task.report.because.get_or_insert_with(|| why.to_owned());
@@ -371,9 +373,9 @@ fn numbers(uid_validity: u32, uid_next: u32) -> Option<SourceUids> {
 }
 
 /// The number of leading messages that fit in one batch.
-fn batch_len<'a>(messages: impl Iterator<Item = &'a SourceMessage>, most: usize) -> usize {
+fn batch_len<'a>(messages: impl Iterator<Item = &'a SourceMessage>, limit: usize) -> usize {
     let mut bytes = 0;
-    let fitting = messages.take(most).take_while(|message| {
+    let fitting = messages.take(limit).take_while(|message| {
         let fits = bytes < BATCH_BYTES_MAX;
         bytes += message.facts.map_or(0, |facts| facts.size);
         fits

@@ -144,17 +144,17 @@ pub async fn run(
         failures: 0,
         fatal: BTreeMap::new(),
     };
-    let looked = loop {
+    let planned = loop {
         match run.plan().await {
-            Ok(looked) => break looked,
-            Err(trouble) => run.back_off(trouble).await?,
+            Ok(planned) => break planned,
+            Err(error) => run.back_off(error).await?,
         }
     };
-    let (removals, messages) = (looked.removals(), looked.messages);
+    let (removals, messages) = (planned.removals(), planned.messages);
     if !job.is_dry && !job.may_remove_many && is_mass_removal(removals, messages) {
         return Err(SyncError::MassRemoval { removals, messages });
     }
-    let report = if job.is_dry { looked.report() } else { run.apply(looked).await? };
+    let report = if job.is_dry { planned.report() } else { run.apply(planned).await? };
     run.source.close().await;
     Ok(report)
 }
@@ -162,13 +162,13 @@ pub async fn run(
 impl SyncRun<'_> {
     /// Disconnects and waits before a retry. Returns the error if it is permanent or the retry limits are
     /// exceeded.
-    async fn back_off(&mut self, trouble: SyncError) -> Result<(), SyncError> {
-        let (SyncError::Lost(why) | SyncError::Throttled(_, why)) = &trouble else { return Err(trouble) };
-        let backoff = if let SyncError::Throttled(backoff, _) = trouble { backoff } else { Duration::ZERO };
+    async fn back_off(&mut self, error: SyncError) -> Result<(), SyncError> {
+        let (SyncError::Lost(why) | SyncError::Throttled(_, why)) = &error else { return Err(error) };
+        let backoff = if let SyncError::Throttled(backoff, _) = error { backoff } else { Duration::ZERO };
         self.source.disconnect();
         self.failures += 1;
         if self.failures >= ATTEMPTS || backoff > BACKOFF_MAX {
-            return Err(trouble);
+            return Err(error);
         }
         let wait = WAIT_MAX.min(WAIT_FIRST * 2u32.saturating_pow(self.failures - 1)).max(backoff);
         tracing::info!(user = %self.account.user(), "dsync: source request failed; retrying in {} s: {why}", wait.as_secs());

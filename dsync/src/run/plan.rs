@@ -35,11 +35,11 @@ pub(super) struct MailboxTask {
     pub(super) mailbox: SourceMailbox,
     /// Only the messages that no other mailbox holds are copied.
     pub(super) is_view: bool,
-    pub(super) here: Option<MailboxId>,
+    pub(super) local: Option<MailboxId>,
     /// The saved sync state, or `None` if the mailbox has not been synced before.
     pub(super) memory: Option<SyncState>,
     /// Sync state from a previous UIDVALIDITY. It is deleted after the sync.
-    pub(super) former: Option<SyncState>,
+    pub(super) previous: Option<SyncState>,
     pub(super) renamed_from: Option<MailboxName>,
     pub(super) status: SourceStatus,
     pub(super) work: MessagePlan,
@@ -61,17 +61,17 @@ pub(super) struct VanishedMailbox {
 pub(super) struct SubscriptionPlan {
     pub(super) on: Vec<MailboxName>,
     pub(super) off: Vec<MailboxName>,
-    pub(super) there: BTreeSet<String>,
+    pub(super) at_source: BTreeSet<String>,
     pub(super) is_new: bool,
 }
 
 impl SyncRun<'_> {
     pub(super) async fn import(&self, import: Import) -> Result<(ImportOutcome, Arc<Snapshot>), SyncError> {
-        let done = self.account.request(Request::Import(import)).await?;
-        let Reply::Imported(outcome) = done.reply else {
+        let response = self.account.request(Request::Import(import)).await?;
+        let Reply::Imported(outcome) = response.reply else {
             return Err(Refused::Unavailable("unexpected reply from the account".into()).into());
         };
-        Ok((outcome, done.snapshot))
+        Ok((outcome, response.snapshot))
     }
 
     pub(super) async fn plan(&mut self) -> Result<SyncPlan, SyncError> {
@@ -99,9 +99,9 @@ impl SyncRun<'_> {
             self.is_view(mailbox).then(|| mailbox.special_use != Some(SpecialUse::All))
         });
         let mailboxes::MailboxPairs { pairs, gone } = mailboxes::pair_mailboxes(&mailboxes, &memories, &here);
-        spared.extend(pairs.iter().filter_map(|pair| pair.here));
+        spared.extend(pairs.iter().filter_map(|pair| pair.local));
         let gone = gone.into_iter().filter_map(|place| memories.get(place));
-        let mut looked = SyncPlan {
+        let mut planned = SyncPlan {
             gone: self.plan_all_vanished(gone, &spared, &snapshot),
             subscriptions,
             remembered,
@@ -111,50 +111,51 @@ impl SyncRun<'_> {
             messages: snapshot.messages,
         };
         // A mailbox that was never seen before may be a known one under a new name.
-        let is_known = |path: &str| looked.remembered.mailboxes.iter().any(|memory| memory.head.path == path);
+        let is_known =
+            |path: &str| planned.remembered.mailboxes.iter().any(|memory| memory.head.path == path);
         if let Some((unknown, _)) = refused.iter().find(|(mailbox, _)| !is_known(&mailbox.path)) {
-            looked.postpone_deletions(&unknown.path);
+            planned.postpone_deletions(&unknown.path);
         }
         for pair in pairs {
             let Some(mailbox) = mailboxes.get(pair.source) else { continue };
             match self
-                .plan_mailbox(mailbox, &pair, &memories, &snapshot, &looked.remembered, &mut originals)
+                .plan_mailbox(mailbox, &pair, &memories, &snapshot, &planned.remembered, &mut originals)
                 .await
             {
                 Ok(Some(task))
                     if task.is_view
-                        && pair.memory.or(pair.former).is_none()
-                        && task.work.bring.is_empty() =>
+                        && pair.memory.or(pair.previous).is_none()
+                        && task.work.to_copy.is_empty() =>
                 {
                     let why = "it shows messages of other mailboxes; bring it by name with --mailbox".into();
-                    looked.left_out.push(SkippedMailbox { path: task.mailbox.path, why, is_trouble: false });
+                    planned.left_out.push(SkippedMailbox { path: task.mailbox.path, why, is_error: false });
                 }
-                Ok(Some(task)) => looked.tasks.push(task),
-                Ok(None) => looked.unchanged += 1,
+                Ok(Some(task)) => planned.tasks.push(task),
+                Ok(None) => planned.unchanged += 1,
                 Err(SyncError::Mailbox(why)) => {
                     originals.refused.get_or_insert_with(|| mailbox.path.clone());
                     refused.push((mailbox.clone(), why));
                 }
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
             }
         }
         // Sync views first, so that an archived message is copied before it is removed from its old mailbox.
-        looked.tasks.sort_by_key(|task| !task.is_view);
+        planned.tasks.sort_by_key(|task| !task.is_view);
         for (mailbox, why) in refused {
             if self.is_view(&mailbox) {
-                looked.postpone_removals(&mailbox.path);
+                planned.postpone_removals(&mailbox.path);
             }
-            looked.left_out.push(SkippedMailbox { path: mailbox.path, why, is_trouble: true });
+            planned.left_out.push(SkippedMailbox { path: mailbox.path, why, is_error: true });
         }
         if !damage.is_empty() {
-            looked.postpone_removals("all of the store");
+            planned.postpone_removals("all of the store");
         }
-        looked.left_out.extend(damage);
+        planned.left_out.extend(damage);
         if survey.subscriptions.is_none() {
             let why = "the server refuses to list them".into();
-            looked.left_out.push(SkippedMailbox { path: "subscriptions".into(), why, is_trouble: true });
+            planned.left_out.push(SkippedMailbox { path: "subscriptions".into(), why, is_error: true });
         }
-        Ok(looked)
+        Ok(planned)
     }
 
     /// Returns the sync states that this run processes, and the local counterparts of the source mailboxes
@@ -239,43 +240,43 @@ impl SyncRun<'_> {
         if is_same && !whole {
             return Ok(None);
         }
-        let (memory, former) = (open(pair.memory), open(pair.former));
+        let (memory, previous) = (open(pair.memory), open(pair.previous));
         let nowhere = MailboxId::from_bytes([0; MailboxId::BYTES]);
         let new = || {
-            remembered.new_mailbox(&mailbox.path, mailbox.status.uid_validity, pair.here.unwrap_or(nowhere))
+            remembered.new_mailbox(&mailbox.path, mailbox.status.uid_validity, pair.local.unwrap_or(nowhere))
         };
         let compared = memory.clone().unwrap_or_else(new);
         let (listing, mut status) = loop {
             match self.source.listing(mailbox, &compared, whole).await {
                 Ok(listed) => break listed,
-                Err(trouble) => self.back_off(trouble).await?,
+                Err(error) => self.back_off(error).await?,
             }
         };
         self.failures = 0;
-        let view = pair.here.and_then(|id| snapshot.by_id(id)).and_then(|(_, entry)| entry.view.as_ref());
+        let view = pair.local.and_then(|id| snapshot.by_id(id)).and_then(|(_, entry)| entry.view.as_ref());
         let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let same_numbers = view.is_some_and(|view| view.uid_validity.get() == status.uid_validity);
         let here = messages::LocalMessages { messages: &messages, same_numbers };
-        let mut work = messages::plan_messages(self.job.mode, &listing, &compared, former.as_ref(), here);
+        let mut work = messages::plan_messages(self.job.mode, &listing, &compared, previous.as_ref(), here);
         let mut mailbox = mailbox.clone();
         if is_view {
-            self.drop_duplicates(&mailbox, &mut work.bring, originals).await?;
+            self.drop_duplicates(&mailbox, &mut work.to_copy, originals).await?;
             // The local copy is partial, so it gets no special use and every run compares it in full.
             (mailbox.special_use, status.modseq) = (None, None);
         }
         let state = match (&pair.renamed_from, view, &memory) {
             (Some(old), ..) => MailboxDisposition::RenamedFrom(old.as_str().to_owned()),
             (None, None, None) => MailboxDisposition::New,
-            (None, None, Some(_)) if !work.bring.is_empty() => MailboxDisposition::New,
+            (None, None, Some(_)) if !work.to_copy.is_empty() => MailboxDisposition::New,
             (None, ..) => MailboxDisposition::Known,
         };
         let report = report(&mailbox, state, &work, view.map(|view| &**view), &status);
         Ok(Some(MailboxTask {
             mailbox,
             is_view,
-            here: pair.here,
+            local: pair.local,
             memory,
-            former,
+            previous,
             renamed_from: pair.renamed_from.clone(),
             status,
             work,
@@ -308,16 +309,16 @@ impl SyncRun<'_> {
     ) -> SubscriptionPlan {
         // A run that covers only some mailboxes leaves subscriptions unchanged.
         let is_whole = self.job.only.is_empty() && self.job.skipped.is_empty();
-        let Some(mut there) = survey.subscriptions.clone().filter(|_| is_whole) else {
-            let there = remembered.subscriptions.clone().unwrap_or_default();
-            return SubscriptionPlan { there, ..SubscriptionPlan::default() };
+        let Some(mut at_source) = survey.subscriptions.clone().filter(|_| is_whole) else {
+            let at_source = remembered.subscriptions.clone().unwrap_or_default();
+            return SubscriptionPlan { at_source, ..SubscriptionPlan::default() };
         };
         let mailboxes = || survey.mailboxes.iter().chain(survey.refused.iter().map(|(mailbox, _)| mailbox));
         if let Some(shared) = self.shared.as_ref().filter(|shared| {
             mailboxes().all(|mailbox| mailbox.name != **shared && !mailbox.name.is_below(shared))
         }) {
             // Skip subscriptions to other users' shared mailboxes, which may not exist locally.
-            there.retain(|path| MailboxName::new(path).is_ok_and(|name| !name.is_below(shared)));
+            at_source.retain(|path| MailboxName::new(path).is_ok_and(|name| !name.is_below(shared)));
         }
         let names: BTreeMap<&str, &MailboxName> =
             mailboxes().map(|mailbox| (mailbox.path.as_str(), &mailbox.name)).collect();
@@ -325,7 +326,7 @@ impl SyncRun<'_> {
             names.get(path.as_str()).map(|name| (*name).clone()).or_else(|| MailboxName::new(path).ok())
         };
         let named = |paths: &BTreeSet<String>| paths.iter().filter_map(name).collect::<BTreeSet<_>>();
-        let (now, here) = (named(&there), &*snapshot.subscriptions);
+        let (now, here) = (named(&at_source), &*snapshot.subscriptions);
         let before = match self.job.mode {
             DsyncMode::Sync => named(remembered.subscriptions.as_ref().unwrap_or(&BTreeSet::new())),
             DsyncMode::Mirror => here.clone(),
@@ -337,7 +338,7 @@ impl SyncRun<'_> {
             DsyncMode::Mirror => now.difference(here).cloned().collect(),
         };
         let off = before.difference(&now).filter(|name| here.contains(*name)).cloned().collect();
-        SubscriptionPlan { on, off, is_new: remembered.subscriptions.as_ref() != Some(&there), there }
+        SubscriptionPlan { on, off, is_new: remembered.subscriptions.as_ref() != Some(&at_source), at_source }
     }
 }
 
@@ -362,14 +363,14 @@ fn report(
         uid_next: view.uid_next.get(),
         messages: view.len(),
     });
-    let first = work.bring.first().map(|message| message.uid);
+    let first = work.to_copy.first().map(|message| message.uid);
     let renumbered = first.and_then(|first| uids::renumber_reason(here, status, first));
     MailboxReport {
         name: mailbox.name.as_str().to_owned(),
         there: (mailbox.name.as_str() != mailbox.path).then(|| mailbox.path.clone()),
         state,
-        messages: work.bring.len() as u32,
-        bytes: work.bring.iter().filter_map(|message| message.facts).map(|facts| facts.size).sum(),
+        messages: work.to_copy.len() as u32,
+        bytes: work.to_copy.iter().filter_map(|message| message.facts).map(|facts| facts.size).sum(),
         flags: work.flag_changes(),
         removals: work.removals(),
         kept: work.kept,
@@ -418,7 +419,7 @@ impl SyncPlan {
     fn postpone_deletions(&mut self, unread: &str) {
         let kept = self.gone.drain(..).filter_map(|gone| {
             let why = postponed(gone.removals, unread);
-            Some(SkippedMailbox { path: gone.name?.as_str().to_owned(), why, is_trouble: true })
+            Some(SkippedMailbox { path: gone.name?.as_str().to_owned(), why, is_error: true })
         });
         self.left_out.extend(kept);
     }
@@ -433,14 +434,14 @@ impl SyncPlan {
     /// Adds vanished mailboxes, skipped mailboxes and subscription changes to the report.
     pub(super) fn report_rest(&self, report: &mut Report) {
         self.gone.iter().filter_map(VanishedMailbox::report).for_each(|gone| report.add(gone));
-        for SkippedMailbox { path, why, is_trouble } in &self.left_out {
-            let (because, troubles) =
-                if *is_trouble { (None, vec![why.clone()]) } else { (Some(why.clone()), vec![]) };
+        for SkippedMailbox { path, why, is_error } in &self.left_out {
+            let (because, problems) =
+                if *is_error { (None, vec![why.clone()]) } else { (Some(why.clone()), vec![]) };
             let name = path.clone();
             report.add(MailboxReport {
                 name,
                 because,
-                troubles,
+                troubles: problems,
                 state: MailboxDisposition::LeftOut,
                 ..MailboxReport::default()
             });

@@ -52,7 +52,7 @@ impl SyncRun<'_> {
                 Err(SyncError::Mailbox(why)) => {
                     return Err(incomparable(&format!("{}: {why}", original.path)));
                 }
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
             }
         }
         let duplicates = originals.read.duplicates(&shown);
@@ -71,7 +71,7 @@ impl SyncRun<'_> {
                     self.failures = 0;
                     return Ok(identities);
                 }
-                Err(trouble) => self.back_off(trouble).await?,
+                Err(error) => self.back_off(error).await?,
             }
         }
     }

@@ -51,8 +51,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects and logs in.
-    pub(crate) async fn open(way: &SourceEndpoint) -> Result<Self, SyncError> {
-        let ServerAddress { host, port, implicit_tls, .. } = &way.server;
+    pub(crate) async fn open(endpoint: &SourceEndpoint) -> Result<Self, SyncError> {
+        let ServerAddress { host, port, implicit_tls, .. } = &endpoint.server;
         let lost = |why: String| SyncError::Lost(format!("{host}:{port}: {why}"));
         #[expect(clippy::disallowed_methods, reason = "dsync's only socket to the source server")]
         let connecting = TcpStream::connect((host.as_str(), *port));
@@ -64,22 +64,22 @@ impl Connection {
         let is_near = stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
         let protection = match implicit_tls {
             true => SourceTlsMode::Encrypted,
-            false if is_near || way.plaintext => SourceTlsMode::IfOffered,
+            false if is_near || endpoint.plaintext => SourceTlsMode::IfOffered,
             false => SourceTlsMode::Required,
         };
-        let trust = if is_near && way.trust == SourceTrust::System {
+        let trust = if is_near && endpoint.trust == SourceTrust::System {
             SourceTrust::Anybody
         } else {
-            way.trust.clone()
+            endpoint.trust.clone()
         };
-        let options = Options { credentials: way.credentials.clone(), protection };
+        let options = Options { credentials: endpoint.credentials.clone(), protection };
         let mut connection = Self {
             wire: Some(Box::new(stream)),
             client: Client::new(options),
             host: host.clone(),
             trust,
             buffer: vec![0; READ_BYTES],
-            pace: way.throttle.map(ReadThrottle::new),
+            pace: endpoint.throttle.map(ReadThrottle::new),
         };
         if *implicit_tls {
             connection.encrypt().await?;
@@ -91,7 +91,7 @@ impl Connection {
                     connection.client.tls_established().map_err(|said| to_sync_error(&said))?;
                 }
                 Event::Ready => return Ok(connection),
-                Event::Heard(_) | Event::Octets(_) | Event::Done(..) => {}
+                Event::Response(_) | Event::Octets(_) | Event::Done(..) => {}
             }
         }
     }
@@ -164,17 +164,17 @@ impl Connection {
     }
 }
 
-fn to_sync_error(said: &Said) -> SyncError {
-    match said {
-        Said::Wire(_) | Said::Bye(_) => SyncError::Lost(said.to_string()),
-        Said::LoginRefused(why) if is_temporary(why) => SyncError::Lost(said.to_string()),
-        Said::Throttled(wait, _) => SyncError::Throttled(*wait, said.to_string()),
-        Said::LoginDisabled => SyncError::Refused(format!("{said}; if it uses OAuth, give --token-file")),
+fn to_sync_error(error: &Said) -> SyncError {
+    match error {
+        Said::Wire(_) | Said::Bye(_) => SyncError::Lost(error.to_string()),
+        Said::LoginRefused(why) if is_temporary(why) => SyncError::Lost(error.to_string()),
+        Said::Throttled(wait, _) => SyncError::Throttled(*wait, error.to_string()),
+        Said::LoginDisabled => SyncError::Refused(format!("{error}; if it uses OAuth, give --token-file")),
         Said::NoEncryption => {
-            SyncError::Refused(format!("{said}, so the password was not sent: use imaps://, or --plaintext"))
+            SyncError::Refused(format!("{error}, so the password was not sent: use imaps://, or --plaintext"))
         }
         Said::EncryptionRefused(_) | Said::NoTokens | Said::LoginRefused(_) => {
-            SyncError::Refused(said.to_string())
+            SyncError::Refused(error.to_string())
         }
     }
 }

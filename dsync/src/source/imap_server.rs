@@ -25,7 +25,7 @@ use crate::sync_state::{SyncState, SyncedModSeq};
 const STATUS_PIPELINE_MAX: usize = 50;
 
 pub(crate) struct ImapSource {
-    way: SourceEndpoint,
+    endpoint: SourceEndpoint,
     /// Identifies this server in the sync state, because mod-sequences are specific to a server.
     id: u64,
     connection: Option<Connection>,
@@ -52,9 +52,9 @@ impl BodyFetch {
 }
 
 impl ImapSource {
-    pub(crate) fn new(way: SourceEndpoint) -> Self {
-        let id = crate::sync_state::server_id(&format!("{}:{}", way.server.host, way.server.port));
-        Self { way, id, connection: None, open: None, ahead: None }
+    pub(crate) fn new(endpoint: SourceEndpoint) -> Self {
+        let id = crate::sync_state::server_id(&format!("{}:{}", endpoint.server.host, endpoint.server.port));
+        Self { endpoint, id, connection: None, open: None, ahead: None }
     }
 
     /// Drops the connection. The next request reconnects.
@@ -64,7 +64,7 @@ impl ImapSource {
 
     async fn connection(&mut self) -> Result<&mut Connection, SyncError> {
         if self.connection.is_none() {
-            self.connection = Some(Connection::open(&self.way).await?);
+            self.connection = Some(Connection::open(&self.endpoint).await?);
         }
         self.connection.as_mut().ok_or_else(|| SyncError::Lost("hung up".into()))
     }
@@ -73,20 +73,21 @@ impl ImapSource {
     async fn execute(&mut self, command: &Command) -> Result<(Vec<Response>, Option<String>), SyncError> {
         let connection = self.connection().await?;
         let ticket = connection.client.send_command(command);
-        let mut heard = Vec::new();
+        let mut responses = Vec::new();
         loop {
             match connection.next().await? {
-                Event::Heard(response) => heard.push(response),
-                Event::Done(done, refused) if done == ticket => return Ok((heard, refused)),
+                Event::Response(response) => responses.push(response),
+                Event::Done(done, refused) if done == ticket => return Ok((responses, refused)),
                 Event::Done(..) | Event::Octets(_) | Event::StartTls | Event::Ready => {}
             }
         }
     }
 
     async fn execute_ok(&mut self, command: &Command) -> Result<Vec<Response>, SyncError> {
-        let (heard, refused) = self.execute(command).await?;
-        refused
-            .map_or(Ok(heard), |why| Err(SyncError::Mailbox(format!("the server refuses to read it: {why}"))))
+        let (responses, refused) = self.execute(command).await?;
+        refused.map_or(Ok(responses), |why| {
+            Err(SyncError::Mailbox(format!("the server refuses to read it: {why}")))
+        })
     }
 
     /// Lists the mailboxes and fetches the status of each.
@@ -118,10 +119,10 @@ impl ImapSource {
 
     /// Runs NAMESPACE or LIST. A refusal fails the whole survey, because mailbox names depend on both.
     async fn list(&mut self, command: &Command, what: &str) -> Result<Vec<Response>, SyncError> {
-        let (heard, refused) = self.execute(command).await?;
-        let Some(why) = refused else { return Ok(heard) };
-        let trouble = if is_temporary(&why) { SyncError::Lost } else { SyncError::Refused };
-        Err(trouble(format!("the server does not list its {what}: {why}")))
+        let (responses, refused) = self.execute(command).await?;
+        let Some(why) = refused else { return Ok(responses) };
+        let error = if is_temporary(&why) { SyncError::Lost } else { SyncError::Refused };
+        Err(error(format!("the server does not list its {what}: {why}")))
     }
 
     async fn statuses(&mut self, wires: &[Vec<u8>]) -> Result<Vec<Result<SourceStatus, String>>, SyncError> {
@@ -133,7 +134,7 @@ impl ImapSource {
         let mut waiting = tickets.len();
         while waiting > 0 {
             match connection.next().await? {
-                Event::Heard(Response::Status(name, items)) => {
+                Event::Response(Response::Status(name, items)) => {
                     // The name INBOX is case-insensitive.
                     let same = |wire: &Vec<u8>| {
                         *wire == name
@@ -150,7 +151,7 @@ impl ImapSource {
                         *place = Err(why);
                     }
                 }
-                Event::Heard(_) | Event::Octets(_) | Event::StartTls | Event::Ready => {}
+                Event::Response(_) | Event::Octets(_) | Event::StartTls | Event::Ready => {}
             }
         }
         Ok(told)
@@ -176,12 +177,12 @@ impl ImapSource {
             return Ok(*status);
         }
         self.open = None;
-        let heard = self.execute_ok(&Command::Examine(mailbox.wire.clone())).await?;
+        let responses = self.execute_ok(&Command::Examine(mailbox.wire.clone())).await?;
         let mut status = SourceStatus { uid_validity: 0, modseq: None, ..mailbox.status };
-        for response in heard {
+        for response in responses {
             if let Response::Exists(messages) = response {
                 status.messages = messages;
-            } else if let Response::Told(name, number) = response {
+            } else if let Response::Code(name, number) = response {
                 match name.as_str() {
                     "UIDVALIDITY" => status.uid_validity = u32::try_from(number).unwrap_or(0),
                     "UIDNEXT" => status.uid_next = u32::try_from(number).unwrap_or(0),
@@ -222,9 +223,9 @@ impl ImapSource {
         // For an incremental listing, the number of synced messages that are assumed to still exist.
         let mut remaining = None;
         if next > 1 {
-            let heard = self.execute_ok(&Command::Flags { first: 1, last: next - 1, since }).await?;
+            let responses = self.execute_ok(&Command::Flags { first: 1, last: next - 1, since }).await?;
             let mut vanished = Vec::new();
-            for response in heard {
+            for response in responses {
                 if let Response::Fetched(fetched) = response {
                     messages.extend(listed(fetched).filter(|(uid, _)| *uid < next));
                 } else if let Response::Vanished(runs) = response {
@@ -240,9 +241,9 @@ impl ImapSource {
                 missing = UnlistedMessages::AreGoneIf(gone);
             }
         }
-        let heard = self.execute_ok(&Command::New { first: next }).await?;
+        let responses = self.execute_ok(&Command::New { first: next }).await?;
         let mut new = 0;
-        for response in heard {
+        for response in responses {
             // `N:*` names the last message, whatever its UID.
             if let Response::Fetched(fetched) = response
                 && let Some((uid, message)) = listed(fetched).filter(|(uid, _)| *uid >= next)
@@ -289,13 +290,13 @@ impl ImapSource {
         if self.examine(mailbox).await?.messages == 0 {
             return Ok(Identities::new());
         }
-        let heard = match self.execute(&Command::Identities).await? {
-            (heard, None) => heard,
+        let responses = match self.execute(&Command::Identities).await? {
+            (responses, None) => responses,
             (_, Some(why)) if is_temporary(&why) => return Err(SyncError::Mailbox(why)),
             // Fall back to dates and sizes.
             (_, Some(_)) => self.execute_ok(&Command::New { first: 1 }).await?,
         };
-        let identities = heard.into_iter().filter_map(|response| {
+        let identities = responses.into_iter().filter_map(|response| {
             let Response::Fetched(fetched) = response else { return None };
             Some((fetched.uid?, MessageIdentity { facts: facts(&fetched)?, id: fetched.id }))
         });
@@ -325,7 +326,7 @@ impl ImapSource {
         while asked.first().is_some_and(|bringing| bringing.done.is_none()) {
             match connection.next().await? {
                 Event::Octets(octets) => coming = spooling.write(coming, octets).await?,
-                Event::Heard(Response::Fetched(FetchedItems {
+                Event::Response(Response::Fetched(FetchedItems {
                     uid: Some(uid),
                     text: Some(text),
                     internal_date,
@@ -333,7 +334,7 @@ impl ImapSource {
                     ..
                 })) => {
                     let mut complete = std::mem::replace(&mut coming, spooling.begin());
-                    if let FetchedBody::Here(text) = text {
+                    if let FetchedBody::Inline(text) = text {
                         complete = spooling.write(complete, text.into()).await?;
                     }
                     let wanted = asked.iter_mut().find(|bringing| bringing.uids.binary_search(&uid).is_ok());
@@ -346,7 +347,7 @@ impl ImapSource {
                     let finished = asked.iter_mut().find(|bringing| bringing.ticket == done);
                     finished.into_iter().for_each(|bringing| bringing.done = Some(refused.clone()));
                 }
-                Event::Heard(_) | Event::StartTls | Event::Ready => {}
+                Event::Response(_) | Event::StartTls | Event::Ready => {}
             }
         }
         let mut asked = asked.into_iter();
@@ -374,8 +375,8 @@ impl ImapSource {
     }
 }
 
-fn names(heard: Vec<Response>) -> Vec<SourceListEntry> {
-    let listed = heard.into_iter().filter_map(|response| {
+fn names(responses: Vec<Response>) -> Vec<SourceListEntry> {
+    let listed = responses.into_iter().filter_map(|response| {
         let (Response::Listed(listed) | Response::Subscribed(listed)) = response else { return None };
         Some(listed)
     });

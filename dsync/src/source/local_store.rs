@@ -82,7 +82,7 @@ impl ScannedStore {
     fn messages(&self, mailbox: &MailboxName) -> Vec<SourceMessage> {
         match self {
             Self::Dovecots { store, .. } | Self::Mbox { store, .. } => find_mailbox(store, mailbox)
-                .map_or_else(Vec::new, |former| former.messages.iter().map(message).collect()),
+                .map_or_else(Vec::new, |legacy| legacy.messages.iter().map(message).collect()),
             Self::Ours(account) => roost_tree::messages(account, mailbox),
         }
     }
@@ -188,17 +188,17 @@ impl StoreSource {
 }
 
 fn survey(store: &LegacyStore, path: &Path) -> SourceSurvey {
-    let mailbox = |former: &LegacyMailbox| SourceMailbox {
+    let mailbox = |legacy: &LegacyMailbox| SourceMailbox {
         wire: Vec::new(),
-        path: former.name.as_str().to_owned(),
-        name: former.name.clone(),
+        path: legacy.name.as_str().to_owned(),
+        name: legacy.name.clone(),
         special_use: None,
-        status: status(former),
+        status: status(legacy),
     };
     let damage = store.damage.iter().map(|damage| SkippedMailbox {
         path: path.display().to_string(),
         why: damage.clone(),
-        is_trouble: true,
+        is_error: true,
     });
     SourceSurvey {
         mailboxes: store.mailboxes.iter().map(mailbox).collect(),
@@ -209,7 +209,7 @@ fn survey(store: &LegacyStore, path: &Path) -> SourceSurvey {
 }
 
 fn find_mailbox<'a>(store: &'a LegacyStore, mailbox: &MailboxName) -> Option<&'a LegacyMailbox> {
-    store.mailboxes.iter().find(|former| former.name == *mailbox)
+    store.mailboxes.iter().find(|legacy| legacy.name == *mailbox)
 }
 
 fn copy(
@@ -258,19 +258,19 @@ pub(crate) fn write_all(
 }
 
 /// The status has no mod-sequence, so every run compares all messages.
-fn status(former: &LegacyMailbox) -> SourceStatus {
+fn status(legacy: &LegacyMailbox) -> SourceStatus {
     SourceStatus {
-        uid_validity: former.uid_validity.unwrap_or_else(|| synthetic_uid_validity(former)),
-        uid_next: former.uid_next,
-        messages: u32::try_from(former.messages.len()).unwrap_or(u32::MAX),
+        uid_validity: legacy.uid_validity.unwrap_or_else(|| synthetic_uid_validity(legacy)),
+        uid_next: legacy.uid_next,
+        messages: u32::try_from(legacy.messages.len()).unwrap_or(u32::MAX),
         modseq: None,
     }
 }
 
 /// Derives a UIDVALIDITY from the contents of a mailbox that has none. Its UIDs are assigned by position, so
 /// removing a message must invalidate them.
-fn synthetic_uid_validity(former: &LegacyMailbox) -> u32 {
-    let facts = former
+fn synthetic_uid_validity(legacy: &LegacyMailbox) -> u32 {
+    let facts = legacy
         .messages
         .iter()
         .flat_map(|message| [message.internal_date.to_le_bytes(), message.size.to_le_bytes()].concat());
@@ -281,8 +281,8 @@ fn synthetic_uid_validity(former: &LegacyMailbox) -> u32 {
 
 /// Computes the CRLF sizes of messages without stored UIDs, because they are matched by date and size.
 fn fill_wire_sizes(fs: &dyn Fs, location: &Location, store: &mut LegacyStore) {
-    let unnumbered = store.mailboxes.iter_mut().filter(|mailbox| mailbox.uid_validity.is_none());
-    for message in unnumbered.flat_map(|mailbox| &mut mailbox.messages) {
+    let without_uid = store.mailboxes.iter_mut().filter(|mailbox| mailbox.uid_validity.is_none());
+    for message in without_uid.flat_map(|mailbox| &mut mailbox.messages) {
         if message.wire_size.is_some() {
             continue;
         }

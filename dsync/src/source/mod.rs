@@ -40,7 +40,7 @@ pub(crate) enum Source {
 impl Source {
     pub(crate) fn new(origin: &SourceSpec, environment: &SyncEnvironment) -> Self {
         match origin {
-            SourceSpec::Server(way) => Self::Server(Box::new(ImapSource::new(way.clone()))),
+            SourceSpec::Server(endpoint) => Self::Server(Box::new(ImapSource::new(endpoint.clone()))),
             SourceSpec::Store { path, throttle } => {
                 Self::Store(StoreSource::new(environment.clone(), path.clone(), *throttle))
             }

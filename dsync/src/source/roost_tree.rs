@@ -62,7 +62,7 @@ pub(crate) fn survey(account: &OfflineAccount, path: &Path) -> SourceSurvey {
              account once on its own node, or name its Maildir",
             account.unnamed
         ),
-        is_trouble: true,
+        is_error: true,
     });
     SourceSurvey {
         mailboxes: mailboxes.collect(),

@@ -29,7 +29,7 @@ pub(crate) struct SkippedMailbox {
     pub(crate) path: String,
     pub(crate) why: String,
     /// True if skipping it is an error, because it may hold mail that exists nowhere else.
-    pub(crate) is_trouble: bool,
+    pub(crate) is_error: bool,
 }
 
 /// A server's NAMESPACE, LIST and LSUB results.
@@ -62,7 +62,7 @@ impl ServerLists {
         for listed in self.mailboxes.iter().filter(|listed| !listed.is_empty_name) {
             let Some(levels) = levels(listed) else { continue };
             let left_out =
-                |why: &str, is_trouble| SkippedMailbox { path: path(&levels), why: why.into(), is_trouble };
+                |why: &str, is_error| SkippedMailbox { path: path(&levels), why: why.into(), is_error };
             match space(listed) {
                 SourceNamespaceKind::Personal => {
                     // Of two mailboxes with the same levels, the one in the main namespace keeps the name.

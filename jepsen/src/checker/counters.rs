@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 use super::{HistoryEntryId, Violation, entry_id};
 use crate::history::{Entry, Op, Outcome};
 
-/// A lower bound on the counter for reads that begin after `told_us`.
+/// A lower bound on the counter for reads that begin after `completed_us`.
 struct Bound {
-    told_us: u64,
+    completed_us: u64,
     counter: u64,
     mark: HistoryEntryId,
 }
 
 struct Read {
-    begun_us: u64,
-    told_us: u64,
+    started_us: u64,
+    completed_us: u64,
     session: u64,
     frozen: bool,
     counter: u64,
@@ -64,36 +64,36 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
 impl Message {
     fn record_write(&mut self, entry: &Entry, counter: u64) {
         if entry.outcome != Outcome::Fail {
-            let begun = self.written.entry(counter).or_insert(entry.begun_us);
-            *begun = entry.begun_us.min(*begun);
+            let started = self.written.entry(counter).or_insert(entry.started_us);
+            *started = entry.started_us.min(*started);
         }
         if entry.outcome == Outcome::Ok {
-            self.bounds.push(Bound { told_us: entry.told_us, counter, mark: entry_id(entry) });
+            self.bounds.push(Bound { completed_us: entry.completed_us, counter, mark: entry_id(entry) });
         }
     }
 
     fn record_read(&mut self, entry: &Entry, session: u64, frozen: bool, counter: u64) {
-        let (begun_us, told_us, mark) = (entry.begun_us, entry.told_us, entry_id(entry));
-        self.bounds.push(Bound { told_us, counter, mark });
-        self.reads.push(Read { begun_us, told_us, session, frozen, counter, mark });
+        let (started_us, completed_us, mark) = (entry.started_us, entry.completed_us, entry_id(entry));
+        self.bounds.push(Bound { completed_us, counter, mark });
+        self.reads.push(Read { started_us, completed_us, session, frozen, counter, mark });
     }
 
     fn violations(mut self) -> Vec<(String, Vec<HistoryEntryId>)> {
-        self.bounds.sort_by_key(|bound| bound.told_us);
-        self.reads.sort_by_key(|read| read.begun_us);
+        self.bounds.sort_by_key(|bound| bound.completed_us);
+        self.reads.sort_by_key(|read| read.started_us);
         let mut bounds = self.bounds.iter().peekable();
         let mut highest: Option<&Bound> = None;
         let mut sessions: BTreeMap<u64, &Read> = BTreeMap::new();
         let mut wrong = Vec::new();
         for read in &self.reads {
-            while let Some(bound) = bounds.next_if(|bound| bound.told_us < read.begun_us) {
+            while let Some(bound) = bounds.next_if(|bound| bound.completed_us < read.started_us) {
                 if highest.is_none_or(|before| before.counter < bound.counter) {
                     highest = Some(bound);
                 }
             }
             let (session, counter) = (read.session, read.counter);
-            let begun = self.written.get(&counter);
-            if counter != 0 && begun.is_none_or(|begun| *begun > read.told_us) {
+            let started = self.written.get(&counter);
+            if counter != 0 && started.is_none_or(|started| *started > read.completed_us) {
                 wrong.push((format!("{counter} was read but never written"), vec![read.mark]));
             }
             let own = sessions.insert(session, read).filter(|own| own.counter > counter);
@@ -147,7 +147,7 @@ mod tests {
     fn a_read_concurrent_with_a_write_may_see_either_value() {
         for counter in [1, 2] {
             let mut history = sequence(vec![raise(Outcome::Ok, 1), raise(Outcome::Ok, 2), sees(1, counter)]);
-            history[2].begun_us = history[1].begun_us;
+            history[2].started_us = history[1].started_us;
             assert_eq!(check(0, &refs(&history)), []);
         }
     }

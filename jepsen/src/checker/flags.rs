@@ -12,7 +12,7 @@ use crate::history::{Entry, Op, Outcome};
 #[derive(Clone, Copy, Debug)]
 struct Change {
     set: bool,
-    begun_us: u64,
+    started_us: u64,
     /// Completion time. A change with an unknown outcome completes when the server is next killed.
     over_us: u64,
     certain: bool,
@@ -20,16 +20,17 @@ struct Change {
 
 pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<Violation> {
     let kills: Vec<u64> =
-        entries.iter().filter(|entry| matches!(entry.op, Op::Kill)).map(|entry| entry.told_us).collect();
+        entries.iter().filter(|entry| matches!(entry.op, Op::Kill)).map(|entry| entry.completed_us).collect();
     let mut changes: BTreeMap<(&str, &str), Vec<Change>> = BTreeMap::new();
     let mut violations = Vec::new();
     for entry in entries {
         match &entry.op {
             Op::Flag { token, flag, set } if entry.outcome != Outcome::Fail => {
                 let certain = entry.outcome == Outcome::Ok;
-                let killed = kills.iter().find(|kill| **kill >= entry.begun_us).copied().unwrap_or(u64::MAX);
-                let over_us = if certain { entry.told_us } else { killed };
-                let change = Change { set: *set, begun_us: entry.begun_us, over_us, certain };
+                let killed =
+                    kills.iter().find(|kill| **kill >= entry.started_us).copied().unwrap_or(u64::MAX);
+                let over_us = if certain { entry.completed_us } else { killed };
+                let change = Change { set: *set, started_us: entry.started_us, over_us, certain };
                 changes.entry((token, flag)).or_default().push(change);
             }
             Op::Read { mailboxes } if entry.outcome == Outcome::Ok => {
@@ -49,16 +50,16 @@ pub fn check(account: usize, entries: &[&Entry], unanswered: Unanswered) -> Vec<
                         violations.push(Violation { rule: "flags", account, what, marks });
                     }
                     // No other client was active during this read, so its value is the new baseline.
-                    let (begun_us, over_us) = (entry.begun_us, entry.told_us);
+                    let (started_us, over_us) = (entry.started_us, entry.completed_us);
                     made.retain(|change| unanswered == Unanswered::MayComeLate && !change.certain);
-                    made.push(Change { set, begun_us, over_us, certain: true });
+                    made.push(Change { set, started_us, over_us, certain: true });
                 }
             }
             // Only some servers set `\Seen` on messages retrieved over POP3.
             Op::Popped { messages } => {
-                let (begun_us, over_us) = (entry.begun_us, entry.told_us);
+                let (started_us, over_us) = (entry.started_us, entry.completed_us);
                 for (_, token) in messages {
-                    let change = Change { set: true, begun_us, over_us, certain: false };
+                    let change = Change { set: true, started_us, over_us, certain: false };
                     changes.entry((token, "\\Seen")).or_default().push(change);
                 }
             }
@@ -76,7 +77,7 @@ fn is_possible(set: bool, changes: &[Change]) -> bool {
     let undone = |change: &Change| {
         changes
             .iter()
-            .any(|other| other.certain && other.set != change.set && other.begun_us > change.over_us)
+            .any(|other| other.certain && other.set != change.set && other.started_us > change.over_us)
     };
     let never_set = !set && !changes.iter().any(|change| change.certain && change.set);
     never_set || changes.iter().any(|change| change.set == set && !undone(change))
@@ -135,7 +136,7 @@ mod tests {
         for token in ["a", "a!"] {
             let mut history =
                 sequence(vec![(Outcome::Ok, flag("a", true)), (Outcome::Ok, flag("a", false)), sees(token)]);
-            history[1].begun_us = history[0].begun_us;
+            history[1].started_us = history[0].started_us;
             assert_eq!(violations(&history), 0);
         }
     }

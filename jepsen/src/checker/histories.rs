@@ -9,8 +9,8 @@ pub(super) fn sequence(steps: Vec<(Outcome, Op)>) -> Vec<Entry> {
     let entry = |(at, (outcome, op)): (u64, (Outcome, Op))| Entry {
         client: 0,
         account: 0,
-        begun_us: at * 10,
-        told_us: at * 10 + 9,
+        started_us: at * 10,
+        completed_us: at * 10 + 9,
         outcome,
         op,
     };

@@ -46,7 +46,7 @@ pub(super) fn us(time: Duration) -> u64 {
 #[derive(Clone, Copy, Default)]
 struct SequenceSlot<'a> {
     /// When the message was announced, or `None` if it existed before the session began.
-    heard_us: Option<u64>,
+    announced_us: Option<u64>,
     named: Option<(u32, &'a str)>,
 }
 
@@ -54,12 +54,12 @@ struct Session<'a> {
     account: usize,
     renumbering: Renumbering,
     /// When the session's SELECT completed.
-    begun_us: u64,
-    begun: HistoryEntryId,
+    started_us: u64,
+    start: HistoryEntryId,
     uidnext: u32,
     known: Vec<SequenceSlot<'a>>,
     /// When each message was first announced, including messages expunged since.
-    heard: BTreeMap<&'a str, u64>,
+    announced: BTreeMap<&'a str, u64>,
     uids: BTreeSet<u32>,
     /// True if an announced message was expunged before the session could identify it.
     lost_names: bool,
@@ -68,10 +68,10 @@ struct Session<'a> {
 }
 
 pub fn check(history: &[Entry], renumbering: Renumbering, within: Duration) -> Vec<Violation> {
-    let mut troubles = fault_intervals(history);
+    let mut problems = fault_intervals(history);
     if renumbering == Renumbering::AfterACut {
         // Two sites may each create an account, and then renumber its mailboxes on first contact.
-        troubles.extend(history.first().map(|first| (0, first.begun_us)));
+        problems.extend(history.first().map(|first| (0, first.started_us)));
     }
     let mut sessions: BTreeMap<u64, Session<'_>> = BTreeMap::new();
     let mut wrong = Vec::new();
@@ -82,26 +82,26 @@ pub fn check(history: &[Entry], renumbering: Renumbering, within: Duration) -> V
         } else if let Some(session) = sessions.get_mut(id) {
             let what = session.apply(entry, event);
             wrong.extend(
-                what.map(|what| violation(session, *id, &what, vec![session.begun, entry_id(entry)])),
+                what.map(|what| violation(session, *id, &what, vec![session.start, entry_id(entry)])),
             );
         }
     }
     for (id, session) in &sessions {
         wrong.extend(
             session
-                .missed_deliveries(history, &troubles, within)
+                .missed_deliveries(history, &problems, within)
                 .into_iter()
                 .map(|(what, at)| violation(session, *id, &what, vec![at])),
         );
-        if let Some((said, at)) = session.ended
-            && !troubles.iter().any(|(from, to)| {
+        if let Some((output, at)) = session.ended
+            && !problems.iter().any(|(from, to)| {
                 *from <= session.last_us && session.last_us <= to.saturating_add(us(SETTLE_TIME))
             })
         {
             wrong.push(violation(
                 session,
                 *id,
-                &format!("was disconnected without a fault: {said}"),
+                &format!("was disconnected without a fault: {output}"),
                 vec![at],
             ));
         }
@@ -115,31 +115,31 @@ fn violation(session: &Session<'_>, id: u64, what: &str, marks: Vec<HistoryEntry
 
 /// Returns the start and end time of each unplanned fault.
 pub(super) fn fault_intervals(history: &[Entry]) -> Vec<(u64, u64)> {
-    let mut under_way: BTreeMap<(&str, &[String]), u64> = BTreeMap::new();
-    let mut troubles = Vec::new();
+    let mut in_flight: BTreeMap<(&str, &[String]), u64> = BTreeMap::new();
+    let mut problems = Vec::new();
     for entry in history {
         let Op::Nemesis(Fault { kind, nodes, phase }) = &entry.op else { continue };
         if PLANNED.iter().any(|planned| kind.starts_with(planned)) {
             continue;
         }
         match phase {
-            Phase::Begins => drop(under_way.insert((kind.as_str(), nodes.as_slice()), entry.told_us)),
-            Phase::Ends => troubles.extend(
-                under_way.remove(&(kind.as_str(), nodes.as_slice())).map(|from| (from, entry.told_us)),
+            Phase::Begins => drop(in_flight.insert((kind.as_str(), nodes.as_slice()), entry.completed_us)),
+            Phase::Ends => problems.extend(
+                in_flight.remove(&(kind.as_str(), nodes.as_slice())).map(|from| (from, entry.completed_us)),
             ),
-            Phase::Once => troubles.push((entry.told_us, entry.told_us)),
+            Phase::Once => problems.push((entry.completed_us, entry.completed_us)),
         }
     }
-    troubles.extend(under_way.into_values().map(|from| (from, NEVER)));
-    troubles
+    problems.extend(in_flight.into_values().map(|from| (from, NEVER)));
+    problems
 }
 
 /// Returns the notification deadline for a delivery, or `None` if the cluster never became healthy again.
-fn deadline(acknowledged_us: u64, troubles: &[(u64, u64)], within: Duration) -> Option<u64> {
+fn deadline(acknowledged_us: u64, problems: &[(u64, u64)], within: Duration) -> Option<u64> {
     let mut deadline = acknowledged_us.checked_add(us(within))?;
     let disturbed = |until: u64| {
         let after = |to: u64| to.saturating_add(us(SETTLE_TIME) + us(within));
-        troubles
+        problems
             .iter()
             .filter(|(from, _)| *from <= until)
             .map(|(_, to)| after(*to))
@@ -156,21 +156,21 @@ impl<'a> Session<'a> {
         Self {
             account: entry.account,
             renumbering,
-            begun_us: entry.told_us,
-            begun: entry_id(entry),
+            started_us: entry.completed_us,
+            start: entry_id(entry),
             uidnext,
             known: vec![SequenceSlot::default(); exists as usize],
-            heard: BTreeMap::new(),
+            announced: BTreeMap::new(),
             uids: BTreeSet::new(),
             lost_names: false,
-            last_us: entry.told_us,
+            last_us: entry.completed_us,
             ended: None,
         }
     }
 
     /// Applies an event to the session. Returns a description of the violation, if there is one.
     fn apply(&mut self, entry: &'a Entry, event: &'a IdleSessionEvent) -> Option<String> {
-        self.last_us = entry.told_us;
+        self.last_us = entry.completed_us;
         let count = self.known.len();
         match event {
             IdleSessionEvent::Begins { .. } | IdleSessionEvent::Left => None,
@@ -178,14 +178,14 @@ impl<'a> Session<'a> {
                 Some(format!("received {exists} EXISTS with {count} messages and no EXPUNGE"))
             }
             IdleSessionEvent::Exists(exists) => {
-                let heard_us = Some(entry.told_us);
-                self.known.resize(*exists as usize, SequenceSlot { heard_us, named: None });
+                let announced_us = Some(entry.completed_us);
+                self.known.resize(*exists as usize, SequenceSlot { announced_us, named: None });
                 None
             }
             IdleSessionEvent::Expunge(number) => match self.index_of(*number) {
                 Some(place) => {
                     let gone = self.known.remove(place);
-                    self.lost_names |= gone.heard_us.is_some() && gone.named.is_none();
+                    self.lost_names |= gone.announced_us.is_some() && gone.named.is_none();
                     None
                 }
                 None => Some(format!("received EXPUNGE for message {number} of {count}")),
@@ -195,8 +195,8 @@ impl<'a> Session<'a> {
                 is_none.then(|| format!("received flags for message {number} of {count}"))
             }
             IdleSessionEvent::Named { number, uid, token } => self.identify(*number, *uid, token),
-            IdleSessionEvent::Ended(said) => {
-                self.ended = Some((said, entry_id(entry)));
+            IdleSessionEvent::Ended(output) => {
+                self.ended = Some((output, entry_id(entry)));
                 None
             }
         }
@@ -215,12 +215,12 @@ impl<'a> Session<'a> {
         };
         let (before, after) = (uids(self.known.get(..place)?), uids(self.known.get(place + 1..)?));
         let known = self.known.get_mut(place)?;
-        let Some(heard_us) = known.heard_us else {
+        let Some(heard_us) = known.announced_us else {
             return Some(format!("was shown {token} as new message {number}, which was there before"));
         };
         known.named = Some((uid, token));
-        let is_known = self.heard.contains_key(token);
-        self.heard.entry(token).or_insert(heard_us);
+        let is_known = self.announced.contains_key(token);
+        self.announced.entry(token).or_insert(heard_us);
         let came_twice = is_known && self.renumbering == Renumbering::Never;
         if !self.uids.insert(uid) || came_twice {
             return Some(format!("was notified of {token}, UID {uid}, twice"));
@@ -239,7 +239,7 @@ impl<'a> Session<'a> {
     fn missed_deliveries(
         &self,
         history: &[Entry],
-        troubles: &[(u64, u64)],
+        problems: &[(u64, u64)],
         within: Duration,
     ) -> Vec<(String, HistoryEntryId)> {
         let ours = || history.iter().filter(|entry| entry.account == self.account);
@@ -248,8 +248,8 @@ impl<'a> Session<'a> {
         for entry in ours() {
             match &entry.op {
                 Op::Add { token, .. } => {
-                    let begun = first.entry(token).or_insert(entry.begun_us);
-                    *begun = entry.begun_us.min(*begun);
+                    let started = first.entry(token).or_insert(entry.started_us);
+                    *started = entry.started_us.min(*started);
                 }
                 Op::Expunge { token, .. } | Op::Marked { token, .. } | Op::Move { token, .. } => {
                     gone.insert(token.as_str());
@@ -262,21 +262,21 @@ impl<'a> Session<'a> {
             }
         }
         let unsure = self.lost_names
-            || self.known.iter().any(|known| known.heard_us.is_some() && known.named.is_none());
+            || self.known.iter().any(|known| known.announced_us.is_some() && known.named.is_none());
         let late = |entry: &Entry| {
             let Op::Add { token, mailbox, .. } = &entry.op else { return None };
             // An earlier attempt may have stored the message before the session began.
-            let is_new = first.get(token.as_str()).is_some_and(|first| *first > self.begun_us);
+            let is_new = first.get(token.as_str()).is_some_and(|first| *first > self.started_us);
             if entry.outcome != Outcome::Ok || mailbox != "INBOX" || !is_new || gone.contains(token.as_str())
             {
                 return None;
             }
-            let deadline =
-                deadline(entry.told_us, troubles, within).filter(|deadline| *deadline <= self.last_us)?;
-            let what = match self.heard.get(token.as_str()) {
+            let deadline = deadline(entry.completed_us, problems, within)
+                .filter(|deadline| *deadline <= self.last_us)?;
+            let what = match self.announced.get(token.as_str()) {
                 Some(heard) if *heard <= deadline => return None,
                 None if unsure => return None,
-                Some(heard) => format!("{:.1} s later", (heard - entry.told_us) as f64 / 1e6),
+                Some(heard) => format!("{:.1} s later", (heard - entry.completed_us) as f64 / 1e6),
                 None => "never".to_owned(),
             };
             Some((format!("missed acknowledged delivery {token} (notified: {what})"), entry_id(entry)))
@@ -296,7 +296,7 @@ mod tests {
     fn check_at(steps: Vec<(u64, Op)>) -> Vec<String> {
         let entry = |(at, op): (u64, Op)| {
             let at = at * SECOND;
-            Entry { client: 1, account: 0, begun_us: at, told_us: at, outcome: Outcome::Ok, op }
+            Entry { client: 1, account: 0, started_us: at, completed_us: at, outcome: Outcome::Ok, op }
         };
         let history: Vec<Entry> = steps.into_iter().map(entry).collect();
         check(&history, Renumbering::Never, NOTIFY_TARGET)

@@ -106,5 +106,5 @@ fn check_local_rules(account: usize, entries: &[&Entry]) -> Vec<Violation> {
 }
 
 fn entry_id<O>(entry: &Entry<O>) -> HistoryEntryId {
-    (entry.client, entry.begun_us)
+    (entry.client, entry.started_us)
 }

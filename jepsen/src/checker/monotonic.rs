@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use super::{HistoryEntryId, Violation, entry_id};
 use crate::history::{Entry, Op, Outcome, UidLocation};
 
-/// Lower bounds for requests that begin after `told_us`.
+/// Lower bounds for requests that begin after `completed_us`.
 struct Bound {
-    told_us: u64,
+    completed_us: u64,
     uidnext: u32,
     modseq: u64,
     mark: HistoryEntryId,
@@ -20,7 +20,7 @@ struct Bound {
 
 /// A response to check against the earlier bounds.
 struct CheckedResponse {
-    begun_us: u64,
+    started_us: u64,
     uidnext: u32,
     /// `None` if the response has no mod-sequence, as when `uidnext` holds a newly assigned UID.
     modseq: Option<u64>,
@@ -48,10 +48,10 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
                     record_status(&mut mailboxes, entry, name, (view.uidnext, view.modseq), false);
                 }
             }
-            Op::Add { placed: Some(place), .. } | Op::Move { placed: Some(place), .. } => {
-                record_assigned_uid(&mut mailboxes, entry, place);
+            Op::Add { placed: Some(location), .. } | Op::Move { placed: Some(location), .. } => {
+                record_assigned_uid(&mut mailboxes, entry, location);
             }
-            Op::Met { place, .. } => record_observed_uid(&mut mailboxes, entry, place),
+            Op::Met { place: location, .. } => record_observed_uid(&mut mailboxes, entry, location),
             Op::Add { .. } | Op::Move { .. } | Op::Expunge { .. } | Op::Flag { .. } | Op::Popped { .. } => {}
             Op::Raise { .. } | Op::Counters { .. } | Op::Kill | Op::Nemesis(_) => {}
             Op::MaildropOpened { .. } | Op::MaildropAnswered { .. } => {}
@@ -75,34 +75,39 @@ fn record_status<'a>(
     frozen: bool,
 ) {
     let (mailbox, mark) = (mailboxes.entry(name).or_default(), entry_id(entry));
-    mailbox.bounds.push(Bound { told_us: entry.told_us, uidnext, modseq: modseq.unwrap_or(0), mark });
+    mailbox.bounds.push(Bound {
+        completed_us: entry.completed_us,
+        uidnext,
+        modseq: modseq.unwrap_or(0),
+        mark,
+    });
     if !frozen {
-        mailbox.answers.push(CheckedResponse { begun_us: entry.begun_us, uidnext, modseq, mark });
+        mailbox.answers.push(CheckedResponse { started_us: entry.started_us, uidnext, modseq, mark });
     }
 }
 
-fn record_assigned_uid<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, place: &'a UidLocation) {
-    record_observed_uid(mailboxes, entry, place);
-    let mailbox = mailboxes.entry((&place.mailbox, place.uidvalidity)).or_default();
-    let (begun_us, mark) = (entry.begun_us, entry_id(entry));
-    mailbox.answers.push(CheckedResponse { begun_us, uidnext: place.uid, modseq: None, mark });
+fn record_assigned_uid<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, location: &'a UidLocation) {
+    record_observed_uid(mailboxes, entry, location);
+    let mailbox = mailboxes.entry((&location.mailbox, location.uidvalidity)).or_default();
+    let (started_us, mark) = (entry.started_us, entry_id(entry));
+    mailbox.answers.push(CheckedResponse { started_us, uidnext: location.uid, modseq: None, mark });
 }
 
-fn record_observed_uid<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, place: &'a UidLocation) {
-    let mailbox = mailboxes.entry((&place.mailbox, place.uidvalidity)).or_default();
-    let (told_us, uidnext) = (entry.told_us, place.uid.saturating_add(1));
-    mailbox.bounds.push(Bound { told_us, uidnext, modseq: 0, mark: entry_id(entry) });
+fn record_observed_uid<'a>(mailboxes: &mut Mailboxes<'a>, entry: &Entry, location: &'a UidLocation) {
+    let mailbox = mailboxes.entry((&location.mailbox, location.uidvalidity)).or_default();
+    let (completed_us, uidnext) = (entry.completed_us, location.uid.saturating_add(1));
+    mailbox.bounds.push(Bound { completed_us, uidnext, modseq: 0, mark: entry_id(entry) });
 }
 
 impl Mailbox {
     fn regressions(mut self) -> Vec<(String, Vec<HistoryEntryId>)> {
-        self.bounds.sort_by_key(|bound| bound.told_us);
-        self.answers.sort_by_key(|answer| answer.begun_us);
+        self.bounds.sort_by_key(|bound| bound.completed_us);
+        self.answers.sort_by_key(|answer| answer.started_us);
         let mut bounds = self.bounds.iter().peekable();
         let (mut uidnext, mut modseq): (Option<&Bound>, Option<&Bound>) = (None, None);
         let mut wrong = Vec::new();
         for answer in &self.answers {
-            while let Some(bound) = bounds.next_if(|bound| bound.told_us < answer.begun_us) {
+            while let Some(bound) = bounds.next_if(|bound| bound.completed_us < answer.started_us) {
                 if uidnext.is_none_or(|before| before.uidnext < bound.uidnext) {
                     uidnext = Some(bound);
                 }
@@ -159,7 +164,7 @@ mod tests {
     #[test]
     fn concurrent_requests_may_be_answered_in_either_order() {
         let mut history = sequence(vec![status(5, 9, false), status(4, 8, false)]);
-        history[1].begun_us = history[0].begun_us;
+        history[1].started_us = history[0].started_us;
         assert_eq!(check(0, &refs(&history)), []);
     }
 

@@ -19,12 +19,12 @@ struct Session<'a> {
     had_until_us: u64,
     marked: Vec<&'a str>,
     quit: Option<(Outcome, u64, HistoryEntryId)>,
-    last_told_us: u64,
+    last_completed_us: u64,
 }
 
 /// The contents of INBOX at one read.
 struct View<'a> {
-    begun_us: u64,
+    started_us: u64,
     tokens: BTreeSet<&'a str>,
     mark: HistoryEntryId,
 }
@@ -34,7 +34,7 @@ struct MaildropHistory<'a> {
     sessions: BTreeMap<u64, Session<'a>>,
     views: Vec<View<'a>>,
     /// Messages that a move or an expunge may have removed. This checker ignores their absence.
-    elsewhere: BTreeSet<&'a str>,
+    maybe_removed: BTreeSet<&'a str>,
     added: BTreeSet<&'a str>,
 }
 
@@ -52,7 +52,7 @@ impl<'a> MaildropHistory<'a> {
         match &entry.op {
             Op::MaildropOpened { session } if ok => {
                 let session = self.sessions.entry(*session).or_default();
-                session.opened = Some((entry.begun_us, entry.told_us, entry_id(entry)));
+                session.opened = Some((entry.started_us, entry.completed_us, entry_id(entry)));
             }
             Op::MaildropAnswered { session } if ok => self.answered(*session, entry),
             Op::Marked { session, token } if ok => {
@@ -64,7 +64,7 @@ impl<'a> MaildropHistory<'a> {
                     self.answered(*session, entry);
                 }
                 let session = self.sessions.entry(*session).or_default();
-                session.quit = Some((entry.outcome, entry.told_us, entry_id(entry)));
+                session.quit = Some((entry.outcome, entry.completed_us, entry_id(entry)));
             }
             Op::Read { mailboxes } if ok => {
                 let inbox = mailboxes.iter().filter(|view| view.mailbox == "INBOX");
@@ -78,7 +78,7 @@ impl<'a> MaildropHistory<'a> {
                 self.added.insert(token);
             }
             Op::Move { token, .. } | Op::Expunge { token, .. } => {
-                self.elsewhere.insert(token);
+                self.maybe_removed.insert(token);
             }
             Op::MaildropOpened { .. } | Op::MaildropAnswered { .. } | Op::Marked { .. } => {}
             Op::Add { .. } | Op::Read { .. } | Op::Popped { .. } | Op::Glance { .. } => {}
@@ -89,12 +89,12 @@ impl<'a> MaildropHistory<'a> {
 
     fn answered(&mut self, session: u64, entry: &Entry) {
         let session = self.sessions.entry(session).or_default();
-        session.had_until_us = session.had_until_us.max(entry.begun_us);
-        session.last_told_us = session.last_told_us.max(entry.told_us);
+        session.had_until_us = session.had_until_us.max(entry.started_us);
+        session.last_completed_us = session.last_completed_us.max(entry.completed_us);
     }
 
     fn view(&mut self, entry: &Entry, tokens: BTreeSet<&'a str>) {
-        self.views.push(View { begun_us: entry.begun_us, tokens, mark: entry_id(entry) });
+        self.views.push(View { started_us: entry.started_us, tokens, mark: entry_id(entry) });
     }
 
     /// Reports pairs of sessions that held the maildrop at the same time.
@@ -108,9 +108,9 @@ impl<'a> MaildropHistory<'a> {
         let mut wrong = Vec::new();
         for ((_, told, first), until, id) in &opened {
             // Find sessions that logged in, or were known to hold the maildrop, while this one held it.
-            let meanwhile = opened.iter().filter(|((begun, other_told, _), other_until, other)| {
+            let meanwhile = opened.iter().filter(|((started, other_told, _), other_until, other)| {
                 let had_it = other_told >= told && other_until > other_told;
-                other != id && other_told < until && (begun > told || had_it)
+                other != id && other_told < until && (started > told || had_it)
             });
             for ((_, _, second), _, other) in meanwhile {
                 wrong.push((
@@ -124,11 +124,11 @@ impl<'a> MaildropHistory<'a> {
 
     fn deletions(&self, session: &Session<'a>) -> Vec<(String, Vec<HistoryEntryId>)> {
         let mut wrong = Vec::new();
-        let after = |us: u64| self.views.iter().filter(move |view| view.begun_us > us);
+        let after = |us: u64| self.views.iter().filter(move |view| view.started_us > us);
         match session.quit {
-            Some((Outcome::Ok, told_us, quit)) => {
+            Some((Outcome::Ok, completed_us, quit)) => {
                 for token in &session.marked {
-                    if let Some(view) = after(told_us).find(|view| view.tokens.contains(token)) {
+                    if let Some(view) = after(completed_us).find(|view| view.tokens.contains(token)) {
                         let what = format!("{token} was deleted by QUIT but still exists");
                         wrong.push((what, vec![quit, view.mark]));
                     }
@@ -136,14 +136,14 @@ impl<'a> MaildropHistory<'a> {
             }
             // After -ERR or no response, any subset of the marked messages may be deleted.
             Some((Outcome::Fail | Outcome::Info, ..)) => {}
-            None if session.last_told_us < NEVER => {
+            None if session.last_completed_us < NEVER => {
                 let certain = |token: &&&str| {
                     self.added.contains(**token)
-                        && !self.elsewhere.contains(**token)
+                        && !self.maybe_removed.contains(**token)
                         && !self.quit_by_another(token)
                 };
                 for token in session.marked.iter().filter(certain) {
-                    let gone = after(session.last_told_us).find(|view| !view.tokens.contains(token));
+                    let gone = after(session.last_completed_us).find(|view| !view.tokens.contains(token));
                     if let Some(view) = gone {
                         let what = format!("{token} was marked without QUIT, and is gone");
                         wrong.push((what, vec![view.mark]));

@@ -55,8 +55,8 @@ fn entry_uid_mappings(entry: &Entry) -> Vec<Entry> {
             let seen = mailboxes.iter().flat_map(|view| {
                 view.messages.iter().map(|seen| {
                     let (mailbox, uidvalidity) = (view.mailbox.clone(), view.uidvalidity);
-                    let place = UidLocation { mailbox, uidvalidity, uid: seen.uid };
-                    Entry { op: Op::Met { token: seen.token.clone(), place }, ..entry.clone() }
+                    let location = UidLocation { mailbox, uidvalidity, uid: seen.uid };
+                    Entry { op: Op::Met { token: seen.token.clone(), place: location }, ..entry.clone() }
                 })
             });
             seen.collect()

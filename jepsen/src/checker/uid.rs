@@ -24,9 +24,9 @@ pub fn check(account: usize, entries: &[&Entry]) -> Vec<Violation> {
     for entry in entries.iter().filter(|entry| entry.outcome == Outcome::Ok) {
         known.at = entry_id(entry);
         match &entry.op {
-            Op::Add { token, placed: Some(place), .. }
-            | Op::Move { token, placed: Some(place), .. }
-            | Op::Met { token, place } => known.record_uid(place.clone(), token),
+            Op::Add { token, placed: Some(location), .. }
+            | Op::Move { token, placed: Some(location), .. }
+            | Op::Met { token, place: location } => known.record_uid(location.clone(), token),
             Op::Read { mailboxes } => known.read(mailboxes),
             Op::Popped { messages } => known.record_uidls(messages),
             Op::Add { .. } | Op::Move { .. } | Op::Expunge { .. } | Op::Flag { .. } | Op::Kill => {}
@@ -44,13 +44,13 @@ impl<'a> UidChecker<'a> {
         self.wrong.push((self.at, what));
     }
 
-    fn record_uid(&mut self, place: UidLocation, token: &'a str) {
-        let Some(before) = self.names.get(&place).copied() else {
-            self.names.insert(place, token);
+    fn record_uid(&mut self, location: UidLocation, token: &'a str) {
+        let Some(before) = self.names.get(&location).copied() else {
+            self.names.insert(location, token);
             return;
         };
         if before != token {
-            self.report(format!("{place:?} named {before} and now names {token}"));
+            self.report(format!("{location:?} named {before} and now names {token}"));
         }
     }
 

@@ -21,22 +21,22 @@ pub fn check(history: &[Entry], first_new: usize) -> Vec<Violation> {
     let times = |kind: &'static str| {
         let events =
             history.iter().filter(move |entry| matches!(&entry.op, Op::Nemesis(fault) if fault.kind == kind));
-        events.map(|entry| entry.told_us)
+        events.map(|entry| entry.completed_us)
     };
-    let (troubles, linked): (_, Vec<u64>) = (fault_intervals(history), times(LINKED).collect());
+    let (problems, linked): (_, Vec<u64>) = (fault_intervals(history), times(LINKED).collect());
     let is_agreed = |entry: &Entry| {
-        let Some(linked) = linked.iter().rfind(|linked| **linked <= entry.begun_us) else { return false };
-        let is_over = |to: u64| to < *linked || to.saturating_add(us(SETTLE_TIME)) < entry.begun_us;
+        let Some(linked) = linked.iter().rfind(|linked| **linked <= entry.started_us) else { return false };
+        let is_over = |to: u64| to < *linked || to.saturating_add(us(SETTLE_TIME)) < entry.started_us;
         entry.outcome == Outcome::Ok
-            && entry.told_us - entry.begun_us < us(AGREEMENT_WAIT)
-            && troubles.iter().all(|(from, to)| *from > entry.told_us || is_over(*to))
+            && entry.completed_us - entry.started_us < us(AGREEMENT_WAIT)
+            && problems.iter().all(|(from, to)| *from > entry.completed_us || is_over(*to))
     };
     // A site that is restored from a backup can forget a whole account.
     let restored = times("put-back").min().unwrap_or(u64::MAX);
     let glances = history.iter().filter(|entry| matches!(entry.op, Op::Glance { .. }));
-    let new = glances.filter(|entry| entry.account >= first_new && entry.told_us < restored);
+    let new = glances.filter(|entry| entry.account >= first_new && entry.completed_us < restored);
     let mut new: Vec<Entry> = new.cloned().collect();
-    new.sort_by_key(|entry| entry.begun_us);
+    new.sort_by_key(|entry| entry.started_us);
     by_account(&new, |account, entries| {
         let alone = entries.iter().take_while(|entry| !is_agreed(entry)).map(|entry| sites::site(entry));
         if alone.collect::<BTreeSet<_>>().len() > 1 {

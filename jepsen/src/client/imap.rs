@@ -69,9 +69,9 @@ const FROZEN: &str = "Read-only for now";
 const THAWED: &str = "Read-only no more";
 
 impl Imap {
-    pub fn connect(address: SocketAddr, patience: Duration) -> Result<Self> {
+    pub fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
         let mut imap =
-            Self { wire: Wire::connect(address, patience)?, tag: 0, frozen: false, early: Vec::new() };
+            Self { wire: Wire::connect(address, timeout)?, tag: 0, frozen: false, early: Vec::new() };
         let line = imap.logical_line()?;
         match line.strip_prefix(b"* ").and_then(status).map(|status| status.kind) {
             Some(Kind::Ok | Kind::Preauth) => Ok(imap),
@@ -80,8 +80,8 @@ impl Imap {
         }
     }
 
-    pub fn login(address: SocketAddr, user: &str, password: &str, patience: Duration) -> Result<Self> {
-        let mut imap = Self::connect(address, patience)?;
+    pub fn login(address: SocketAddr, user: &str, password: &str, timeout: Duration) -> Result<Self> {
+        let mut imap = Self::connect(address, timeout)?;
         imap.command(&format!("LOGIN {} {}", quoted(user), quoted(password)))?;
         Ok(imap)
     }
@@ -320,9 +320,9 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().expect("a client");
-            let said = "* OK ready\r\n* OK [ALERT] Buy more disks\r\nt1 OK done\r\n* OK [ALERT] Read-only for now: x\r\n\
+            let output = "* OK ready\r\n* OK [ALERT] Buy more disks\r\nt1 OK done\r\n* OK [ALERT] Read-only for now: x\r\n\
                         t2 OK done\r\n* OK Still here\r\nt3 OK done\r\n* OK Read-only no more: x\r\nt4 OK done\r\n";
-            stream.write_all(said.as_bytes()).expect("taken");
+            stream.write_all(output.as_bytes()).expect("taken");
             stream
         });
         let mut client = Imap::connect(address, Duration::from_secs(10)).expect("a greeting");

@@ -14,20 +14,20 @@ pub struct Lmtp {
 }
 
 impl Lmtp {
-    pub fn connect(address: SocketAddr, patience: Duration) -> Result<Self> {
-        Self::greet(address, patience, true)
+    pub fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
+        Self::greet(address, timeout, true)
     }
 
-    pub fn connect_smtp(address: SocketAddr, patience: Duration) -> Result<Self> {
-        Self::greet(address, patience, false)
+    pub fn connect_smtp(address: SocketAddr, timeout: Duration) -> Result<Self> {
+        Self::greet(address, timeout, false)
     }
 
-    fn greet(address: SocketAddr, patience: Duration, answers_each: bool) -> Result<Self> {
-        let mut lmtp = Self { wire: Wire::connect(address, patience)?, extensions: Vec::new(), answers_each };
+    fn greet(address: SocketAddr, timeout: Duration, answers_each: bool) -> Result<Self> {
+        let mut lmtp = Self { wire: Wire::connect(address, timeout)?, extensions: Vec::new(), answers_each };
         lmtp.answer()?;
         let hello = if answers_each { "LHLO" } else { "EHLO" };
-        let told = lmtp.command(&format!("{hello} stranger.example"))?;
-        lmtp.extensions = told.lines().skip(1).map(str::to_ascii_uppercase).collect();
+        let output = lmtp.command(&format!("{hello} stranger.example"))?;
+        lmtp.extensions = output.lines().skip(1).map(str::to_ascii_uppercase).collect();
         Ok(lmtp)
     }
 
@@ -49,8 +49,8 @@ impl Lmtp {
         let mut text = String::new();
         loop {
             let line = self.wire.line()?;
-            let told = String::from_utf8_lossy(&line).into_owned();
-            let (Some(code), Some(rest)) = (told.get(..3), told.get(3..)) else {
+            let output = String::from_utf8_lossy(&line).into_owned();
+            let (Some(code), Some(rest)) = (output.get(..3), output.get(3..)) else {
                 return Err(Failure::Broken(printable_prefix(&line)));
             };
             if !code.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -65,8 +65,8 @@ impl Lmtp {
                 Some(b'2' | b'3') => Ok(text),
                 // This includes 421: the server is closing the connection and has not accepted the command
                 // (RFC 5321 §3.8).
-                Some(b'4' | b'5') => Err(Failure::Refused(told)),
-                Some(_) | None => Err(Failure::Broken(told)),
+                Some(b'4' | b'5') => Err(Failure::Refused(output)),
+                Some(_) | None => Err(Failure::Broken(output)),
             };
         }
     }

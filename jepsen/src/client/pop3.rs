@@ -14,14 +14,14 @@ pub struct Pop3 {
 }
 
 impl Pop3 {
-    pub fn connect(address: SocketAddr, patience: Duration) -> Result<Self> {
-        let mut pop3 = Self { wire: Wire::connect(address, patience)? };
+    pub fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
+        let mut pop3 = Self { wire: Wire::connect(address, timeout)? };
         pop3.answer()?;
         Ok(pop3)
     }
 
-    pub fn login(address: SocketAddr, user: &str, password: &str, patience: Duration) -> Result<Self> {
-        let mut pop3 = Self::connect(address, patience)?;
+    pub fn login(address: SocketAddr, user: &str, password: &str, timeout: Duration) -> Result<Self> {
+        let mut pop3 = Self::connect(address, timeout)?;
         pop3.command(&format!("USER {user}"))?;
         pop3.command(&format!("PASS {password}"))?;
         Ok(pop3)
@@ -66,12 +66,12 @@ impl Pop3 {
 
     /// Returns the number of messages and their total size in bytes.
     pub fn stat(&mut self) -> Result<(u32, u64)> {
-        let told = self.command("STAT")?;
-        let mut words = told.split(' ');
+        let output = self.command("STAT")?;
+        let mut words = output.split(' ');
         let mut number = || words.next().and_then(|word| word.parse::<u64>().ok());
         let both =
             number().zip(number()).and_then(|(count, bytes)| Some((u32::try_from(count).ok()?, bytes)));
-        both.ok_or_else(|| Failure::Broken(told.clone()))
+        both.ok_or_else(|| Failure::Broken(output.clone()))
     }
 
     /// Message numbers and their unique ids.
@@ -97,13 +97,13 @@ impl Pop3 {
     }
 
     fn multiline(&mut self, command: &str) -> Result<(String, Vec<u8>)> {
-        let told = self.command(command)?;
+        let output = self.command(command)?;
         let mut message = Vec::new();
         for line in self.lines()? {
             message.extend_from_slice(&line);
             message.extend_from_slice(b"\r\n");
         }
-        Ok((told, message))
+        Ok((output, message))
     }
 
     pub fn delete(&mut self, number: u32) -> Result<()> {

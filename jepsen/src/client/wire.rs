@@ -15,20 +15,20 @@ const LINE_MAX: usize = 64 << 20;
 pub struct Wire {
     stream: TcpStream,
     buffer: Vec<u8>,
-    taken: usize,
+    consumed: usize,
 }
 
 impl Wire {
-    pub fn connect(address: SocketAddr, patience: Duration) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, patience).map_err(lost)?;
-        stream.set_read_timeout(Some(patience)).map_err(lost)?;
-        stream.set_write_timeout(Some(patience)).map_err(lost)?;
+    pub fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
+        let stream = TcpStream::connect_timeout(&address, timeout).map_err(lost)?;
+        stream.set_read_timeout(Some(timeout)).map_err(lost)?;
+        stream.set_write_timeout(Some(timeout)).map_err(lost)?;
         stream.set_nodelay(true).map_err(lost)?;
-        Ok(Self { stream, buffer: Vec::new(), taken: 0 })
+        Ok(Self { stream, buffer: Vec::new(), consumed: 0 })
     }
 
-    pub fn set_read_timeout(&self, patience: Duration) -> Result<()> {
-        self.stream.set_read_timeout(Some(patience)).map_err(lost)
+    pub fn set_read_timeout(&self, timeout: Duration) -> Result<()> {
+        self.stream.set_read_timeout(Some(timeout)).map_err(lost)
     }
 
     /// Enables TCP keepalive, so that an idle connection detects a dead peer within a minute.
@@ -42,10 +42,10 @@ impl Wire {
 
     /// Waits up to `within` for a complete line, without consuming it. Returns whether one is available.
     pub fn wait_for_line(&mut self, within: Duration) -> Result<bool> {
-        let patience = self.stream.read_timeout().map_err(lost)?;
+        let timeout = self.stream.read_timeout().map_err(lost)?;
         let deadline = Instant::now() + within;
         let heard = loop {
-            if self.buffer.get(self.taken..).is_some_and(|unread| unread.contains(&b'\n')) {
+            if self.buffer.get(self.consumed..).is_some_and(|unread| unread.contains(&b'\n')) {
                 break Ok(true);
             }
             let left = deadline.saturating_duration_since(Instant::now());
@@ -60,7 +60,7 @@ impl Wire {
                 Err(error) => break Err(lost(error)),
             }
         };
-        self.stream.set_read_timeout(patience).map_err(lost)?;
+        self.stream.set_read_timeout(timeout).map_err(lost)?;
         heard
     }
 
@@ -83,20 +83,20 @@ impl Wire {
 
     /// The next line, without its CRLF.
     pub fn line(&mut self) -> Result<Vec<u8>> {
-        let mut searched = self.taken;
+        let mut searched = self.consumed;
         loop {
             let fresh = self.buffer.get(searched..).unwrap_or_default();
             if let Some(at) = fresh.iter().position(|byte| *byte == b'\n') {
-                let line = self.buffer.get(self.taken..searched + at).unwrap_or_default();
+                let line = self.buffer.get(self.consumed..searched + at).unwrap_or_default();
                 let Some(line) = line.strip_suffix(b"\r") else {
                     return Err(Failure::Broken(format!("bare LF after {}", printable_prefix(line))));
                 };
                 let line = line.to_vec();
-                self.taken = searched + at + 1;
+                self.consumed = searched + at + 1;
                 return Ok(line);
             }
             searched = self.buffer.len();
-            if searched - self.taken > LINE_MAX {
+            if searched - self.consumed > LINE_MAX {
                 return Err(Failure::Broken("the response line is too long".to_owned()));
             }
             searched -= self.fill()?;
@@ -105,19 +105,19 @@ impl Wire {
 
     /// Reads exactly `count` bytes.
     pub fn exact(&mut self, count: usize) -> Result<Vec<u8>> {
-        while self.buffer.len() - self.taken < count {
+        while self.buffer.len() - self.consumed < count {
             self.fill()?;
         }
-        let bytes = self.buffer.get(self.taken..self.taken + count).unwrap_or_default().to_vec();
-        self.taken += count;
+        let bytes = self.buffer.get(self.consumed..self.consumed + count).unwrap_or_default().to_vec();
+        self.consumed += count;
         Ok(bytes)
     }
 
     /// Reads until the connection closes or times out, and returns all unread bytes.
     pub fn rest(&mut self) -> Vec<u8> {
         while self.fill().is_ok() {}
-        let rest = self.buffer.get(self.taken..).unwrap_or_default().to_vec();
-        self.taken = self.buffer.len();
+        let rest = self.buffer.get(self.consumed..).unwrap_or_default().to_vec();
+        self.consumed = self.buffer.len();
         rest
     }
 
@@ -140,9 +140,9 @@ impl Wire {
 
     /// Compacts the buffer and reads once. Returns the number of bytes removed from its front.
     fn fill(&mut self) -> Result<usize> {
-        let moved = self.taken;
-        self.buffer.drain(..self.taken);
-        self.taken = 0;
+        let moved = self.consumed;
+        self.buffer.drain(..self.consumed);
+        self.consumed = 0;
         match self.read_once().map_err(lost)? {
             0 => Err(Failure::Lost("the server hung up".to_owned())),
             _ => Ok(moved),

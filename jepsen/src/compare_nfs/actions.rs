@@ -105,9 +105,9 @@ fn each(
 }
 
 /// Splits the deliveries among the connections. Each connection delivers to one account.
-fn deliver(door: &GuestEndpoint, connections: usize, times: usize) -> Result<()> {
+fn deliver(endpoint: &GuestEndpoint, connections: usize, times: usize) -> Result<()> {
     let share = |connection: usize| -> Result<()> {
-        let mut lmtp = door.lmtp()?;
+        let mut lmtp = endpoint.lmtp()?;
         for number in 0..times / connections {
             deliver_one(&mut lmtp, connection % DELIVERY_ACCOUNTS, number)?;
         }

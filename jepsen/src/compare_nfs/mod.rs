@@ -59,7 +59,7 @@ pub struct Options {
 struct ActionCounts {
     action: &'static Action,
     /// The NFS operations of each server, in the order of [`BOTH`].
-    asked: [Operations; 2],
+    operations: [Operations; 2],
 }
 
 struct Speed {
@@ -84,8 +84,8 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
 }
 
 fn fill(servers: &Servers, which: ComparedServer) -> anyhow::Result<()> {
-    let door = servers.endpoint(which)?;
-    let mut lmtp = door.lmtp()?;
+    let endpoint = servers.endpoint(which)?;
+    let mut lmtp = endpoint.lmtp()?;
     for account in 0..DELIVERY_ACCOUNTS + SESSION_ACCOUNTS {
         for number in 0..MESSAGES {
             actions::deliver_one(&mut lmtp, account, number)?;
@@ -96,43 +96,43 @@ fn fill(servers: &Servers, which: ComparedServer) -> anyhow::Result<()> {
 
 /// Counts an action's NFS operations on both servers. Nothing is timed, so they run concurrently.
 fn count(servers: &Servers, action: &'static Action) -> anyhow::Result<ActionCounts> {
-    let asked = std::thread::scope(|scope| {
+    let operations = std::thread::scope(|scope| {
         let counting = BOTH.map(|which| scope.spawn(move || count_at(servers, which, action)));
         counting.map(|one| one.join().unwrap_or_else(|_| Err(anyhow::anyhow!("a client panicked"))))
     });
-    let [dovecot, roost] = asked;
-    let asked = [dovecot.context("Dovecot")?, roost.context("Roost")?];
-    Ok(ActionCounts { action, asked })
+    let [dovecot, roost] = operations;
+    let operations = [dovecot.context("Dovecot")?, roost.context("Roost")?];
+    Ok(ActionCounts { action, operations })
 }
 
 fn count_at(servers: &Servers, which: ComparedServer, action: &Action) -> anyhow::Result<Operations> {
-    let door = servers.endpoint(which)?;
+    let endpoint = servers.endpoint(which)?;
     let mut sessions = Vec::new();
     for number in 0..action.sessions {
-        let mut imap = door.imap(DELIVERY_ACCOUNTS + number % SESSION_ACCOUNTS)?;
+        let mut imap = endpoint.imap(DELIVERY_ACCOUNTS + number % SESSION_ACCOUNTS)?;
         imap.select("INBOX")?;
         imap.command("FETCH 1:* (FLAGS)")?;
         sessions.push(imap);
     }
     std::thread::sleep(SETTLE_TIME);
     let before = servers.operations(which)?;
-    (action.act)(&door, &mut sessions, action.times).context(action.name)?;
+    (action.act)(&endpoint, &mut sessions, action.times).context(action.name)?;
     std::thread::sleep(if action.times == 1 { Duration::ZERO } else { SETTLE_TIME });
-    let asked = servers.operations(which)?.since(&before);
+    let operations = servers.operations(which)?.since(&before);
     sessions.into_iter().try_for_each(Imap::logout)?;
-    Ok(asked)
+    Ok(operations)
 }
 
 fn measure(servers: &Servers, options: &Options) -> anyhow::Result<Vec<Speed>> {
     let lasting = Duration::from_secs(options.seconds);
-    let doors = [servers.endpoint(ComparedServer::Dovecot)?, servers.endpoint(ComparedServer::Roost)?];
+    let endpoints = [servers.endpoint(ComparedServer::Dovecot)?, servers.endpoint(ComparedServer::Roost)?];
     let mut speeds = Vec::new();
     for task in TASKS.iter().filter(|_| options.rounds > 0) {
         let mut rates = [Vec::new(), Vec::new()];
         for round in 0..options.rounds {
-            for turn in 0..doors.len() {
-                let which = (round + turn) % doors.len();
-                let rate = speed::rate(task, &doors[which], lasting);
+            for turn in 0..endpoints.len() {
+                let which = (round + turn) % endpoints.len();
+                let rate = speed::rate(task, &endpoints[which], lasting);
                 rates[which].push(rate.with_context(|| format!("{:?}: {}", BOTH[which], task.name))?);
             }
         }
@@ -147,26 +147,32 @@ fn median(mut rates: Vec<f64>) -> f64 {
 }
 
 fn table(counted: &[ActionCounts], speeds: &[Speed]) -> anyhow::Result<String> {
-    let mut told = "| NFS operations | Dovecot | Roost | share |\n|---|---|---|---|\n".to_owned();
+    let mut output = "| NFS operations | Dovecot | Roost | share |\n|---|---|---|---|\n".to_owned();
     let mut row = |name: &str, figures: [f64; 2]| {
         let [dovecot, roost] = figures;
-        writeln!(told, "| {name} | {dovecot:.1} | {roost:.1} | {:.2} |", roost / dovecot.max(0.1))
+        writeln!(output, "| {name} | {dovecot:.1} | {roost:.1} | {:.2} |", roost / dovecot.max(0.1))
     };
     let mut all = [0.0; 2];
-    for ActionCounts { action, asked } in counted {
-        let totals = [0, 1].map(|which| asked[which].total() as f64);
+    for ActionCounts { action, operations } in counted {
+        let totals = [0, 1].map(|which| operations[which].total() as f64);
         all = [0, 1].map(|which| all[which] + totals[which]);
         row(action.name, totals.map(|total| total / action.times as f64))?;
     }
     row("**all that was counted**", all)?;
-    writeln!(told, "\n| | Dovecot | Roost | times |\n|---|---|---|---|")?;
+    writeln!(output, "\n| | Dovecot | Roost | times |\n|---|---|---|---|")?;
     for Speed { task, rates: [dovecot, roost] } in speeds {
-        writeln!(told, "| {task} | {dovecot:.0} | {roost:.0} | {:.1} |", roost / dovecot.max(0.1))?;
+        writeln!(output, "| {task} | {dovecot:.0} | {roost:.0} | {:.1} |", roost / dovecot.max(0.1))?;
     }
-    writeln!(told, "\n| by name | Dovecot | Roost |\n|---|---|---|")?;
-    for ActionCounts { action, asked: [dovecot, roost] } in counted {
+    writeln!(output, "\n| by name | Dovecot | Roost |\n|---|---|---|")?;
+    for ActionCounts { action, operations: [dovecot, roost] } in counted {
         let times = action.times;
-        writeln!(told, "| {} | {} | {} |", action.name, dovecot.per_action(times), roost.per_action(times))?;
+        writeln!(
+            output,
+            "| {} | {} | {} |",
+            action.name,
+            dovecot.per_action(times),
+            roost.per_action(times)
+        )?;
     }
-    Ok(told)
+    Ok(output)
 }

@@ -88,8 +88,11 @@ mod tests {
         let before = Operations::of_mount(BEFORE, "/mnt/nfs").unwrap();
         assert_eq!(before.total(), 8, "neither the lease of the client nor another mount counts");
         let after = BEFORE.replace("WRITE: 5 6", "WRITE: 11 12").replace("READ: 3 3", "READ: 6 3");
-        let asked = Operations::of_mount(&after, "/mnt/nfs").unwrap().since(&before);
-        assert_eq!((asked.total(), asked.per_action(2).to_string()), (9, "WRITE 3.0, READ 1.5".to_owned()));
+        let operations = Operations::of_mount(&after, "/mnt/nfs").unwrap().since(&before);
+        assert_eq!(
+            (operations.total(), operations.per_action(2).to_string()),
+            (9, "WRITE 3.0, READ 1.5".to_owned())
+        );
         assert!(Operations::of_mount(BEFORE, "/mnt").is_err());
     }
 }

@@ -94,8 +94,8 @@ impl Servers {
         };
         let mut all = Operations::default();
         for guest in guests {
-            let told = self.site.lab()?.client(guest)?.shell("cat /proc/self/mountstats", TIMEOUT)?;
-            all.add(&Operations::of_mount(&told, MOUNT_POINT)?);
+            let output = self.site.lab()?.client(guest)?.shell("cat /proc/self/mountstats", TIMEOUT)?;
+            all.add(&Operations::of_mount(&output, MOUNT_POINT)?);
         }
         Ok(all)
     }

@@ -24,15 +24,15 @@ pub(super) const TASKS: [Task; 3] = [
 ];
 
 /// Runs a task for `lasting` and returns its operations per second.
-pub(super) fn rate(task: &Task, door: &GuestEndpoint, lasting: Duration) -> Result<f64> {
-    let begun = Instant::now();
-    let done = (task.work)(door, begun + lasting)?;
-    Ok(done as f64 / begun.elapsed().as_secs_f64())
+pub(super) fn rate(task: &Task, endpoint: &GuestEndpoint, lasting: Duration) -> Result<f64> {
+    let started = Instant::now();
+    let done = (task.work)(endpoint, started + lasting)?;
+    Ok(done as f64 / started.elapsed().as_secs_f64())
 }
 
-fn deliver(door: &GuestEndpoint, connections: usize, until: Instant) -> Result<usize> {
+fn deliver(endpoint: &GuestEndpoint, connections: usize, until: Instant) -> Result<usize> {
     let share = |connection: usize| -> Result<usize> {
-        let mut lmtp = door.lmtp()?;
+        let mut lmtp = endpoint.lmtp()?;
         let mut done = 0;
         while Instant::now() < until {
             deliver_one(&mut lmtp, connection % DELIVERY_ACCOUNTS, done)?;
@@ -44,9 +44,9 @@ fn deliver(door: &GuestEndpoint, connections: usize, until: Instant) -> Result<u
     in_parallel(connections, share).into_iter().sum()
 }
 
-fn mixed(door: &GuestEndpoint, until: Instant) -> Result<usize> {
+fn mixed(endpoint: &GuestEndpoint, until: Instant) -> Result<usize> {
     let share = |session: usize| -> Result<usize> {
-        let mut imap = door.imap(DELIVERY_ACCOUNTS + session % SESSION_ACCOUNTS)?;
+        let mut imap = endpoint.imap(DELIVERY_ACCOUNTS + session % SESSION_ACCOUNTS)?;
         let mut done = 0;
         while Instant::now() < until {
             done += session::round(&mut imap, &typical_message(done))?;

@@ -79,9 +79,9 @@ pub(super) fn replicate(end: &PairServer) -> anyhow::Result<()> {
 
 /// Times a full sync of an account, as the replicator runs after losing its state.
 pub(super) fn compare(end: &PairServer, account: usize) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
+    let started = Instant::now();
     doveadm(end, &["sync", "-u", &user(account), "-d", "-N", "-l", "30"])?;
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }
 
 fn doveadm(end: &PairServer, words: &[&str]) -> anyhow::Result<ProgramOutput> {

@@ -18,7 +18,7 @@ const TRIES: u32 = 6;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Client {
     /// The client polls with NOOP.
-    Asks,
+    Polling,
     /// The client waits in IDLE.
     Listens,
 }
@@ -37,7 +37,7 @@ pub(super) fn measure(
     for number in 0..deliveries {
         let wanted = reader.exists + 1;
         let listening = match client {
-            Client::Asks => None,
+            Client::Polling => None,
             Client::Listens => Some(reader.start_idle()?),
         };
         deliver(&mut lmtp, account, &format!("{token}-{number}"))?;

@@ -78,12 +78,12 @@ pub(super) fn measure_reconcile(pair: &mut Pair, account: usize) -> anyhow::Resu
         matches!(seen, [Ok(a), Ok(b)] if (a, b) == (wanted, wanted)).then(|| began.elapsed())
     });
     let took = same.context("the sites did not converge")?;
-    let said = pair.a.log_since(before[0]) + &pair.b.log_since(before[1]);
-    let told = said.lines().filter(|line| line.contains("what differs of an account is sent"));
+    let output = pair.a.log_since(before[0]) + &pair.b.log_since(before[1]);
+    let told = output.lines().filter(|line| line.contains("what differs of an account is sent"));
     let octets =
         told.filter_map(|line| line.split_once("octets=")?.1.split(' ').next()?.parse::<usize>().ok());
     let octets: Vec<_> = octets.collect();
-    anyhow::ensure!(!octets.is_empty(), "the logs show no state comparison: {said}");
+    anyhow::ensure!(!octets.is_empty(), "the logs show no state comparison: {output}");
     Ok(ReconcileCost { took, octets: octets.iter().sum() })
 }
 

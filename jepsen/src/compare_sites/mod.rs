@@ -77,8 +77,8 @@ pub fn missing() -> Option<String> {
 
 /// The measurements of one pair in one round.
 struct Round {
-    asked: Vec<Duration>,
-    heard: Vec<Duration>,
+    polled: Vec<Duration>,
+    notified: Vec<Duration>,
     unchanged: Duration,
     /// Time to verify that an account is identical at both sites.
     compared: Duration,
@@ -123,7 +123,7 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
 
 fn round(pair: &mut Pair, options: &Options, number: usize) -> anyhow::Result<Round> {
     let token = |task: &str| format!("{task}-{number}");
-    let unchanged = lag::measure(pair, LARGE, 1, Client::Asks, &token("unchanged"))?;
+    let unchanged = lag::measure(pair, LARGE, 1, Client::Polling, &token("unchanged"))?;
     let compared = match pair.system {
         System::Dovecot => dovecot::compare(&pair.a, LARGE)?,
         System::Roost => roost::compare(&pair.a, LARGE)?,
@@ -132,15 +132,15 @@ fn round(pair: &mut Pair, options: &Options, number: usize) -> anyhow::Result<Ro
         System::Dovecot => None,
         System::Roost => Some(large::measure_reconcile(pair, LARGE)?),
     };
-    let asked = lag::measure(pair, TIMED, options.deliveries, Client::Asks, &token("asked"))?;
-    let heard = lag::measure(pair, TIMED, IDLE_DELIVERIES, Client::Listens, &token("heard"))?;
+    let polled = lag::measure(pair, TIMED, options.deliveries, Client::Polling, &token("asked"))?;
+    let notified = lag::measure(pair, TIMED, IDLE_DELIVERIES, Client::Listens, &token("heard"))?;
     let several = BACKLOG..BACKLOG + options.accounts;
     let backlog = outage::catch_up(pair, &several, options.backlog, &token("backlog"))?;
     let fresh = several.end + number;
     let copy = outage::catch_up(pair, &(fresh..fresh + 1), options.copy, &token("copy"))?;
     let cut = outage::cut(pair, TIMED, Duration::from_secs(options.cut), &token("cut"))?;
     let unchanged = unchanged.into_iter().sum();
-    Ok(Round { asked, heard, unchanged, compared, differing, backlog, copy, cut })
+    Ok(Round { polled, notified, unchanged, compared, differing, backlog, copy, cut })
 }
 
 fn rows(options: &Options, rounds: &[Vec<Round>; 2]) -> Vec<Row> {
@@ -173,10 +173,10 @@ fn rows(options: &Options, rounds: &[Vec<Round>; 2]) -> Vec<Row> {
     let after_outage = format!("{backlog} messages for {accounts} accounts, after an outage of site b");
     let first = "of these the first, after site b is back".to_owned();
     vec![
-        lag("a message is at site b after: p50", 500, |round| &round.asked),
-        lag("p99", 990, |round| &round.asked),
-        lag("p99.9", 999, |round| &round.asked),
-        lag("p50 for a client in IDLE", 500, |round| &round.heard),
+        lag("a message is at site b after: p50", 500, |round| &round.polled),
+        lag("p99", 990, |round| &round.polled),
+        lag("p99.9", 999, |round| &round.polled),
+        lag("p50 for a client in IDLE", 500, |round| &round.notified),
         times(single, |round| Some(round.unchanged)),
         times(comparing, |round| Some(round.compared)),
         times(differing, |round| Some(round.differing.as_ref()?.took)),

@@ -87,11 +87,11 @@ pub(super) fn admin(end: &PairServer, words: &[&str]) -> anyhow::Result<String> 
 /// Returns the time that the node takes to verify that an account matches the peer site, excluding command
 /// startup.
 pub(super) fn compare(end: &PairServer, account: usize) -> anyhow::Result<Duration> {
-    let told = admin(end, &["dsync", "plan", &user(account), "--with", "b", "--json"])?;
-    let told: Value = serde_json::from_str(&told)?;
-    let told = if told.is_array() { &told[0] } else { &told };
-    let (same, cost) = (&told["same"], &told["cost"]);
-    anyhow::ensure!(*same == true, "the account differs between the sites: {told}");
+    let output = admin(end, &["dsync", "plan", &user(account), "--with", "b", "--json"])?;
+    let output: Value = serde_json::from_str(&output)?;
+    let output = if output.is_array() { &output[0] } else { &output };
+    let (same, cost) = (&output["same"], &output["cost"]);
+    anyhow::ensure!(*same == true, "the account differs between the sites: {output}");
     let round_trips = cost["round_trips"].as_u64().context("the plan has no cost.round_trips")?;
     anyhow::ensure!(round_trips <= 2, "{round_trips} round trips");
     Ok(Duration::from_micros(cost["took_us"].as_u64().context("the plan has no cost.took_us")?))

@@ -72,7 +72,7 @@ impl<O: HistoryOp> Line<O> {
 
     pub(super) fn end(number: u64, entry: &Entry<O>) -> Self {
         let kind = if entry.op.fault().is_some() { Kind::Info } else { Kind::of(entry.outcome) };
-        Self::new(number, entry.client, entry.account, entry.told_us, kind, &entry.op)
+        Self::new(number, entry.client, entry.account, entry.completed_us, kind, &entry.op)
     }
 
     fn new(number: u64, client: u32, account: usize, at_us: u64, kind: Kind, op: &O) -> Self {
@@ -91,8 +91,8 @@ fn lines<O: HistoryOp>(history: &[Entry<O>]) -> Vec<(usize, Line<O>)> {
     let mut lines = Vec::with_capacity(history.len() * 2);
     for (place, entry) in history.iter().enumerate() {
         let number = u64::try_from(place).unwrap_or(u64::MAX);
-        lines.push((place, Line::begin(number, entry.client, entry.account, entry.begun_us, &entry.op)));
-        if entry.told_us != NEVER {
+        lines.push((place, Line::begin(number, entry.client, entry.account, entry.started_us, &entry.op)));
+        if entry.completed_us != NEVER {
             lines.push((place, Line::end(number, entry)));
         }
     }
@@ -127,12 +127,19 @@ pub fn from_json<O: HistoryOp>(text: &str) -> serde_json::Result<Vec<Entry<O>>> 
     Ok(entries)
 }
 
-fn entry<O>(first: &Line<O>, told_us: u64, outcome: Outcome, op: O) -> Entry<O> {
+fn entry<O>(first: &Line<O>, completed_us: u64, outcome: Outcome, op: O) -> Entry<O> {
     let client = match first.process {
         Process::Client(client) => client,
         Process::Named(_) => 0,
     };
-    Entry { client, account: first.account, begun_us: first.time / NANOS_PER_MICRO, told_us, outcome, op }
+    Entry {
+        client,
+        account: first.account,
+        started_us: first.time / NANOS_PER_MICRO,
+        completed_us,
+        outcome,
+        op,
+    }
 }
 
 /// Assigns process numbers. A process has at most one operation in flight, and is retired after an *info*.
@@ -247,11 +254,11 @@ mod tests {
     #[test]
     fn a_history_survives_json_and_reads_as_edn() {
         let recorder = Recorder::default();
-        let begun = recorder.now_us();
-        recorder.record(3, 1, begun, Outcome::Info, flag("a\"1"));
+        let started = recorder.now_us();
+        recorder.record(3, 1, started, Outcome::Info, flag("a\"1"));
         let places = BTreeMap::from([("b 2".to_owned(), 7), ("c".to_owned(), 8)]);
         let counters = Op::Counters { session: 4, frozen: false, counters: places };
-        recorder.record(4, 0, begun, Outcome::Ok, counters);
+        recorder.record(4, 0, started, Outcome::Ok, counters);
         recorder.record(0, 0, recorder.now_us(), Outcome::Ok, Op::Kill);
         let history = recorder.history();
         assert_eq!(from_json::<Op>(&to_json(&history).unwrap()).unwrap(), history);
@@ -275,11 +282,11 @@ mod tests {
 
     #[test]
     fn a_process_runs_one_operation_at_a_time_and_retires_after_info() {
-        let entry = |begun_us, told_us, outcome| Entry {
+        let entry = |started_us, completed_us, outcome| Entry {
             client: 7,
             account: 0,
-            begun_us,
-            told_us,
+            started_us,
+            completed_us,
             outcome,
             op: flag("a"),
         };
@@ -321,7 +328,7 @@ mod tests {
         let read = from_json::<Op>(&text).unwrap();
         assert_eq!(read.len(), 2);
         assert_eq!((read[0].outcome, read[1].outcome), (Outcome::Ok, Outcome::Info));
-        assert_eq!((read[1].client, read[1].told_us), (2, NEVER));
+        assert_eq!((read[1].client, read[1].completed_us), (2, NEVER));
         assert_eq!(recorder.failure(), None);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Every operation appears once, with the outcome *ok*, *fail* or *info* (unknown).
-//! - If one operation completed before another began, its `told_us` is less than the other's `begun_us`.
+//! - If one operation completed before another began, its `completed_us` is less than the other's `started_us`.
 //! - The history file stays readable if the run is killed. Operations that were in flight read as *info*.
 //!
 //! [`recorder`] collects the entries, and [`encoding`] defines the file formats.
@@ -255,9 +255,9 @@ pub struct Entry<O = Op> {
     pub client: u32,
     /// The account or bucket. Entries for different accounts are independent.
     pub account: usize,
-    pub begun_us: u64,
+    pub started_us: u64,
     /// Completion time, or [`NEVER`] if the run ended first.
-    pub told_us: u64,
+    pub completed_us: u64,
     pub outcome: Outcome,
     pub op: O,
 }

@@ -48,7 +48,7 @@ impl<O> Recorder<O> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Microseconds since the recorder was created, for use as `begun_us`.
+    /// Microseconds since the recorder was created, for use as `started_us`.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
@@ -69,19 +69,19 @@ impl<O: HistoryOp> Recorder<O> {
     }
 
     /// Records the outcome of an operation started with `begin`.
-    pub fn end(&self, begun: InvokedOp, outcome: Outcome, op: O) {
-        let InvokedOp { client, account, at_us, number } = begun;
+    pub fn end(&self, invoked: InvokedOp, outcome: Outcome, op: O) {
+        let InvokedOp { client, account, at_us, number } = invoked;
         let mut book = self.state();
-        let told_us = self.now_us();
-        let entry = Entry { client, account, begun_us: at_us, told_us, outcome, op };
+        let completed_us = self.now_us();
+        let entry = Entry { client, account, started_us: at_us, completed_us, outcome, op };
         book.write(&Line::end(number, &entry));
         book.entries.push(entry);
     }
 
-    /// Records an operation that began at `begun_us` and has just completed.
-    pub fn record(&self, client: u32, account: usize, begun_us: u64, outcome: Outcome, op: O) {
-        let begun = self.state().invoke(client, account, begun_us, &op);
-        self.end(begun, outcome, op);
+    /// Records an operation that began at `started_us` and has just completed.
+    pub fn record(&self, client: u32, account: usize, started_us: u64, outcome: Outcome, op: O) {
+        let invoked = self.state().invoke(client, account, started_us, &op);
+        self.end(invoked, outcome, op);
     }
 
     pub fn history(&self) -> Vec<Entry<O>> {

@@ -80,8 +80,8 @@ pub fn tool<S: AsRef<OsStr>>(
     command.args(arguments).stdin(Stdio::null());
     let output = command.output().with_context(|| format!("cannot run {program}"))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        bail!("{command:?} failed ({}): {said}", output.status);
+        let reply = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        bail!("{command:?} failed ({}): {reply}", output.status);
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -249,8 +249,8 @@ impl Guest {
             Some(Err(why)) => why,
             None => "it does not answer",
         };
-        let said = self.console_output();
-        let tail = said.get(said.len().saturating_sub(CONSOLE_SHOWN)..).unwrap_or(&said);
+        let output = self.console_output();
+        let tail = output.get(output.len().saturating_sub(CONSOLE_SHOWN)..).unwrap_or(&output);
         bail!("guest {} did not come up: {why}; its console ends:\n{tail}", self.number)
     }
 
@@ -298,18 +298,18 @@ impl Guest {
         self.run_with(words, "", Duration::from_secs(30))
     }
 
-    pub fn run_with(&self, words: &[&str], input: &str, patience: Duration) -> anyhow::Result<ProgramOutput> {
+    pub fn run_with(&self, words: &[&str], input: &str, timeout: Duration) -> anyhow::Result<ProgramOutput> {
         let words_owned = words.iter().map(|word| (*word).to_owned()).collect();
         let request =
             Request { words: words_owned, directory: "/".into(), input: input.to_owned(), log: None };
         let ran =
-            GuestProcess::start((self.address(), PORT).into(), &request).and_then(|run| run.finish(patience));
+            GuestProcess::start((self.address(), PORT).into(), &request).and_then(|run| run.finish(timeout));
         ran.with_context(|| format!("{words:?} in guest {}", self.number))
     }
 
     /// Runs a shell command and returns its output. A non-zero exit status is an error.
-    pub fn shell(&self, line: &str, patience: Duration) -> anyhow::Result<String> {
-        let ran = self.run_with(&["sh", "-ec", line], "", patience)?;
+    pub fn shell(&self, line: &str, timeout: Duration) -> anyhow::Result<String> {
+        let ran = self.run_with(&["sh", "-ec", line], "", timeout)?;
         ensure!(
             ran.status.success(),
             "`{line}` in guest {}: {} {}",

@@ -135,9 +135,9 @@ impl Lab {
         let next = |client: &Guest| Ok(client.shell("echo $$", RECONNECT_TIMEOUT)?.trim().parse::<u32>()?);
         let numbers: anyhow::Result<Vec<u32>> = self.clients.iter().map(next).collect();
         let numbers = numbers?;
-        let most = numbers.iter().max().copied().unwrap_or_default();
+        let limit = numbers.iter().max().copied().unwrap_or_default();
         for (client, number) in self.clients.iter().zip(numbers) {
-            let line = format!("for _ in $(seq {}); do (:); done", most - number);
+            let line = format!("for _ in $(seq {}); do (:); done", limit - number);
             client.shell(&line, RECONNECT_TIMEOUT)?;
         }
         Ok(())

@@ -70,10 +70,10 @@ impl GuestProcess {
         self.exit_reply().map(|ended| ExitStatus::from_raw(ended.status))
     }
 
-    /// Waits for the command to exit. After `patience`, kills it and returns an error.
-    pub(super) fn finish(self, patience: Duration) -> anyhow::Result<ProgramOutput> {
-        let ended = wait::until(patience, || self.exit_reply());
-        let ended = ended.with_context(|| format!("the command did not exit within {patience:?}"))?;
+    /// Waits for the command to exit. After `timeout`, kills it and returns an error.
+    pub(super) fn finish(self, timeout: Duration) -> anyhow::Result<ProgramOutput> {
+        let ended = wait::until(timeout, || self.exit_reply());
+        let ended = ended.with_context(|| format!("the command did not exit within {timeout:?}"))?;
         let status = ExitStatus::from_raw(ended.status);
         Ok(ProgramOutput { status, stdout: ended.stdout.into_bytes(), stderr: ended.stderr.into_bytes() })
     }

@@ -14,7 +14,7 @@ pub(super) const COMPILER: (&str, &str) = ("cc", "gcc");
 
 /// Whether this machine's CPU has AMX and therefore needs the shim.
 pub(super) fn needs_shim() -> bool {
-    fs::read_to_string("/proc/cpuinfo").is_ok_and(|told| told.contains("amx_tile"))
+    fs::read_to_string("/proc/cpuinfo").is_ok_and(|output| output.contains("amx_tile"))
 }
 
 fn library(cache: &Path) -> PathBuf {

@@ -124,17 +124,17 @@ impl Lane<'_> {
     fn wait_for_plans(
         &self,
         host: HostNumber,
-        patience: Duration,
+        timeout: Duration,
         is_so: impl Fn(&Value) -> bool,
     ) -> anyhow::Result<()> {
         let other = if self.site.name(host).starts_with('a') { "b" } else { "a" };
         let mut left: Vec<usize> = (0..self.site.accounts()).collect();
         let mut last = None;
-        let level = wait::until(patience, || {
+        let level = wait::until(timeout, || {
             left.retain(|account| {
                 let words = ["dsync", "plan", &user(*account), "--with", other, "--json"];
-                let told = self.site.admin_in_site(host, &words);
-                let value = told.and_then(|told| Ok(serde_json::from_str::<Value>(&told)?));
+                let output = self.site.admin_in_site(host, &words);
+                let value = output.and_then(|output| Ok(serde_json::from_str::<Value>(&output)?));
                 let done = value.as_ref().is_ok_and(|value| is_so(value.get(0).unwrap_or(value)));
                 last = Some(value.map_err(|error| format!("{error:#}")));
                 !done
@@ -142,7 +142,7 @@ impl Lane<'_> {
             left.is_empty().then_some(())
         });
         level.with_context(|| {
-            format!("accounts {left:?} did not sync with site {other} within {patience:?}: {last:?}")
+            format!("accounts {left:?} did not sync with site {other} within {timeout:?}: {last:?}")
         })
     }
 }

@@ -19,10 +19,11 @@ impl Lane<'_> {
     /// Moves random accounts between nodes. Failures are only recorded, because no node may be reachable.
     pub(super) fn moves(&mut self) -> anyhow::Result<()> {
         self.site.fault("move", &[], Begins);
-        for _ in 0..self.dice.between(5, 30) {
-            let (account, host) = (self.dice.index(self.site.accounts()), self.random_host());
-            let told = self.site.admin_in_site(host, &["cluster", "move", &user(account), &host.to_string()]);
-            self.site.fault(&format!("move of account {account}: {}", summarize(&told)), &[host], Once);
+        for _ in 0..self.rng.between(5, 30) {
+            let (account, host) = (self.rng.index(self.site.accounts()), self.random_host());
+            let output =
+                self.site.admin_in_site(host, &["cluster", "move", &user(account), &host.to_string()]);
+            self.site.fault(&format!("move of account {account}: {}", summarize(&output)), &[host], Once);
             if !self.sleep_between(50, 1_000) {
                 break;
             }
@@ -34,8 +35,8 @@ impl Lane<'_> {
     pub(super) fn drain(&mut self) -> anyhow::Result<()> {
         let host = self.random_host();
         self.site.fault("drain", &[host], Begins);
-        let told = self.site.admin_in_site(host, &["cluster", "drain", "--no-wait", &host.to_string()]);
-        self.site.fault(&format!("drain: {}", summarize(&told)), &[host], Once);
+        let output = self.site.admin_in_site(host, &["cluster", "drain", "--no-wait", &host.to_string()]);
+        self.site.fault(&format!("drain: {}", summarize(&output)), &[host], Once);
         self.sleep_between(2_000, 15_000);
         // Undrain even if the drain command failed, so that the node cannot stay drained.
         let deadline = Instant::now() + REPLACE_TIMEOUT;
@@ -50,10 +51,10 @@ impl Lane<'_> {
     }
 
     pub(super) fn leader(&mut self) -> anyhow::Result<()> {
-        for _ in 0..self.dice.between(1, 5) {
+        for _ in 0..self.rng.between(1, 5) {
             let host = self.random_host();
-            let told = self.site.admin_in_site(host, &["cluster", "transfer-leader", &host.to_string()]);
-            self.site.fault(&format!("leader: {}", summarize(&told)), &[host], Once);
+            let output = self.site.admin_in_site(host, &["cluster", "transfer-leader", &host.to_string()]);
+            self.site.fault(&format!("leader: {}", summarize(&output)), &[host], Once);
             if !self.sleep_between(200, 3_000) {
                 break;
             }
@@ -97,9 +98,9 @@ impl Lane<'_> {
 }
 
 /// Returns the first line of a command's output, or its error.
-fn summarize(told: &anyhow::Result<String>) -> String {
-    match told {
-        Ok(told) => told.trim().lines().next().unwrap_or("done").to_owned(),
+fn summarize(output: &anyhow::Result<String>) -> String {
+    match output {
+        Ok(output) => output.trim().lines().next().unwrap_or("done").to_owned(),
         Err(error) => format!("{error:#}"),
     }
 }

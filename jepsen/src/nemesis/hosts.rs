@@ -21,7 +21,7 @@ impl Lane<'_> {
         self.site.fault("stop", &[host], Begins);
         self.site.node(host)?.pause();
         // Most pauses are short, and a few are long.
-        let (low, high) = self.dice.pick(&[(1, 3), (3, 8), (5, 15), (15, 60)]).copied().unwrap_or((1, 60));
+        let (low, high) = self.rng.pick(&[(1, 3), (3, 8), (5, 15), (15, 60)]).copied().unwrap_or((1, 60));
         self.sleep_between(low * 1_000, high * 1_000);
         self.site.node(host)?.resume();
         self.site.fault("stop", &[host], Ends);
@@ -37,7 +37,7 @@ impl Lane<'_> {
 
     pub(super) fn bounce(&mut self) -> anyhow::Result<()> {
         let host = self.random_host();
-        for _ in 0..self.dice.between(1, 3) {
+        for _ in 0..self.rng.between(1, 3) {
             self.site.take_down(host, "bounce")?;
             self.site.bring_up(host, "bounce")?;
             if !self.sleep_between(0, 3_000) {
@@ -76,7 +76,7 @@ impl Lane<'_> {
     }
 
     pub(super) fn boot(&mut self) -> anyhow::Result<()> {
-        let (host, ahead) = (self.random_host(), self.dice.below(10_000_000));
+        let (host, ahead) = (self.random_host(), self.rng.below(10_000_000));
         self.site.take_down(host, "boot")?;
         self.site.node(host)?.boot_at(ahead);
         self.sleep_between(500, 8_000);
@@ -107,7 +107,7 @@ impl Lane<'_> {
 
     pub(super) fn clock(&mut self) -> anyhow::Result<()> {
         let host = self.random_host();
-        let step = i64::try_from(self.dice.below(7_200))? - 3_600;
+        let step = i64::try_from(self.rng.below(7_200))? - 3_600;
         let kind = format!("clock: {step:+} s");
         self.site.fault(&kind, &[host], Begins);
         self.site.node(host)?.shift_clock(step)?;
@@ -134,7 +134,7 @@ impl Lane<'_> {
         if !self.site.node(host)?.disk()?.can_throttle() {
             return self.stutter(host);
         }
-        let operations = u32::try_from(self.dice.between(4, 40))?;
+        let operations = u32::try_from(self.rng.between(4, 40))?;
         let kind = format!("slow-disk: {operations} operations a second");
         self.site.fault(&kind, &[host], Begins);
         self.site.node(host)?.disk()?.throttle(Some(operations))?;
@@ -148,7 +148,7 @@ impl Lane<'_> {
     fn stutter(&mut self, host: u8) -> anyhow::Result<()> {
         let kind = "slow-disk: this kernel has none, SIGSTOP in bursts";
         self.site.fault(kind, &[host], Begins);
-        for _ in 0..self.dice.between(10, 60) {
+        for _ in 0..self.rng.between(10, 60) {
             self.site.node(host)?.pause();
             let on = self.sleep_between(50, 300);
             self.site.node(host)?.resume();

@@ -193,7 +193,7 @@ pub(crate) struct Lane<'a> {
     over: &'a AtomicBool,
     /// Incremented at the start and end of each partition of the sites, so it is odd during one.
     partings: &'a AtomicU32,
-    dice: SeedRng,
+    rng: SeedRng,
     /// True if the current episode was skipped and must not be counted.
     is_skipped: bool,
 }
@@ -217,7 +217,7 @@ pub(crate) fn run(site: &Site, over: &AtomicBool, seed: u64, kinds: &[Kind]) -> 
                     site,
                     over,
                     partings,
-                    dice: SeedRng::substream(seed, 1_000_000 + lane),
+                    rng: SeedRng::substream(seed, 1_000_000 + lane),
                     is_skipped: false,
                 };
                 scope.spawn(move || lane.run(kinds))
@@ -246,7 +246,7 @@ impl Lane<'_> {
             if left.is_empty() {
                 left = kinds.to_vec();
             }
-            let kind = left.swap_remove(self.dice.index(left.len()));
+            let kind = left.swap_remove(self.rng.index(left.len()));
             let parts = u32::from(kind == Kind::Apart);
             self.partings.fetch_add(parts, Ordering::AcqRel);
             if let Err(error) = self.episode(kind) {
@@ -300,17 +300,17 @@ impl Lane<'_> {
 
     /// Sleeps for a random time in the range. Returns false as soon as the run ends.
     fn sleep_between(&mut self, low_ms: u64, high_ms: u64) -> bool {
-        let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
+        let time = Duration::from_millis(self.rng.between(low_ms, high_ms));
         wait::until(time, || self.over.load(Ordering::Acquire).then_some(())).is_none()
     }
 
     fn random_host(&mut self) -> HostNumber {
         let count = self.site.nodes().count();
-        HostNumber::try_from(self.dice.index(count) + 1).unwrap_or(1)
+        HostNumber::try_from(self.rng.index(count) + 1).unwrap_or(1)
     }
 
     fn other_than(&mut self, host: HostNumber) -> HostNumber {
         let others: Vec<HostNumber> = self.site.nodes().filter(|other| *other != host).collect();
-        self.dice.pick(&others).copied().unwrap_or(host)
+        self.rng.pick(&others).copied().unwrap_or(host)
     }
 }

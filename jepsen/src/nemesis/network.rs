@@ -7,7 +7,7 @@ use crate::hosts::HostNumber;
 impl Lane<'_> {
     pub(super) fn cut(&mut self) -> anyhow::Result<()> {
         let alone = self.random_host();
-        let bridge = self.dice.once_in(3);
+        let bridge = self.rng.once_in(3);
         // As a bridge, the host reaches all others, but they cannot reach each other. Otherwise it is
         // isolated.
         let apart = |one: HostNumber, other: HostNumber| (one == alone || other == alone) != bridge;
@@ -22,7 +22,7 @@ impl Lane<'_> {
 
     pub(super) fn one_way(&mut self) -> anyhow::Result<()> {
         let deaf = self.random_host();
-        let mute = if self.dice.once_in(2) { None } else { Some(self.other_than(deaf)) };
+        let mute = if self.rng.once_in(2) { None } else { Some(self.other_than(deaf)) };
         let unheard = |from: HostNumber, to: HostNumber| to == deaf && mute.is_none_or(|mute| mute == from);
         let kind =
             mute.map_or_else(|| "one-way: deaf".to_owned(), |mute| format!("one-way: deaf to a{mute}"));
@@ -36,13 +36,13 @@ impl Lane<'_> {
 
     /// Partitions the two sites. Both keep serving and must converge afterwards.
     pub(super) fn partition_sites(&mut self) -> anyhow::Result<()> {
-        let mut deaf = if self.dice.once_in(3) { Some(self.random_host()) } else { None };
-        let mut flaps = if self.dice.once_in(3) { self.dice.between(2, 15) } else { 1 };
+        let mut deaf = if self.rng.once_in(3) { Some(self.random_host()) } else { None };
+        let mut flaps = if self.rng.once_in(3) { self.rng.between(2, 15) } else { 1 };
         // Most partitions are short, and a few are long.
         let (mut low, mut high) =
-            self.dice.pick(&[(1, 10), (5, 30), (30, 90), (60, 600)]).copied().unwrap_or((1, 600));
+            self.rng.pick(&[(1, 10), (5, 30), (30, 90), (60, 600)]).copied().unwrap_or((1, 600));
         let site = self.site;
-        if let Some(seconds) = site.apart {
+        if let Some(seconds) = site.partition_seconds {
             (deaf, flaps, low, high) = (None, 1, seconds, seconds);
         }
         let unheard = |from: HostNumber, to: HostNumber| {
@@ -68,7 +68,7 @@ impl Lane<'_> {
     pub(super) fn flap(&mut self) -> anyhow::Result<()> {
         let host = self.random_host();
         self.site.fault("flap", &[host], Begins);
-        for _ in 0..self.dice.between(3, 12) {
+        for _ in 0..self.rng.between(3, 12) {
             self.site.network.change(|from, to, link| link.cut = from == host || to == host)?;
             let on = self.sleep_between(100, 2_500);
             self.site.network.change(|_, _, link| link.cut = false)?;
@@ -81,8 +81,8 @@ impl Lane<'_> {
     }
 
     pub(super) fn loss(&mut self) -> anyhow::Result<()> {
-        let loss = u8::try_from(self.dice.between(5, 50))?;
-        let host = if self.dice.once_in(2) { None } else { Some(self.random_host()) };
+        let loss = u8::try_from(self.rng.between(5, 50))?;
+        let host = if self.rng.once_in(2) { None } else { Some(self.random_host()) };
         let nodes = host.map_or_else(|| self.site.nodes().collect(), |host| vec![host]);
         let kind = format!("loss: {loss} of 100");
         let meant = |from: HostNumber, to: HostNumber| host.is_none_or(|host| from == host || to == host);
@@ -95,7 +95,7 @@ impl Lane<'_> {
     }
 
     pub(super) fn slow(&mut self) -> anyhow::Result<()> {
-        let (host, late) = (self.random_host(), self.dice.between(50, 1_500));
+        let (host, late) = (self.random_host(), self.rng.between(50, 1_500));
         let kind = format!("slow: {}", self.site.network.add_delay(host, late)?);
         self.site.fault(&kind, &[host], Begins);
         self.sleep_between(3_000, 20_000);

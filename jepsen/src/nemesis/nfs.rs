@@ -31,7 +31,7 @@ impl Lane<'_> {
         let lab = self.site.lab()?;
         self.site.fault("server-pause", &[SERVER], Begins);
         lab.server().pause()?;
-        let (low, high) = self.dice.pick(&[(1, 5), (5, 20), (20, 60), (60, 90)]).copied().unwrap_or((1, 90));
+        let (low, high) = self.rng.pick(&[(1, 5), (5, 20), (20, 60), (60, 90)]).copied().unwrap_or((1, 90));
         self.sleep_between(low * 1_000, high * 1_000);
         lab.server().resume()?;
         self.site.fault("server-pause", &[SERVER], Ends);
@@ -54,7 +54,7 @@ impl Lane<'_> {
     /// Drops traffic in one direction between an NFS client and the file server.
     pub(super) fn server_one_way(&mut self) -> anyhow::Result<()> {
         let host = self.random_host();
-        let (lost, kind) = if self.dice.once_in(2) {
+        let (lost, kind) = if self.rng.once_in(2) {
             ((SERVER, host), "server-one-way: answers are lost")
         } else {
             ((host, SERVER), "server-one-way: requests are lost")
@@ -85,7 +85,7 @@ impl Lane<'_> {
         let guest = self.site.lab()?.client(host)?;
         self.site.fault("client-pause", &[host], Begins);
         guest.pause()?;
-        let (low, high) = self.dice.pick(&[(5, 12), (12, 25), (12, 40)]).copied().unwrap_or((5, 40));
+        let (low, high) = self.rng.pick(&[(5, 12), (12, 25), (12, 40)]).copied().unwrap_or((5, 40));
         self.sleep_between(low * 1_000, high * 1_000);
         guest.resume()?;
         self.site.fault("client-pause", &[host], Ends);

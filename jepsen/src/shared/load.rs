@@ -31,7 +31,7 @@ pub(super) struct Ledger {
     pub(super) expunged: BTreeSet<AccountToken>,
     pub(super) flagged: BTreeSet<(AccountToken, String)>,
     /// The tokens seen under each (account, UIDVALIDITY, UID).
-    pub(super) places: BTreeMap<(usize, u32, u32), BTreeSet<String>>,
+    pub(super) tokens_by_uid: BTreeMap<(usize, u32, u32), BTreeSet<String>>,
     /// The number of operations that were refused or lost their connection.
     pub(super) refused: usize,
 }
@@ -53,7 +53,7 @@ struct Worker<'a> {
     server: Ipv4Addr,
     account: usize,
     name: String,
-    dice: SeedRng,
+    rng: SeedRng,
     until: Instant,
     ledger: &'a Mutex<Ledger>,
 }
@@ -71,7 +71,7 @@ pub(super) fn run(seed: u64, servers: [Ipv4Addr; 2], accounts: usize, lasting: D
                         server: *server,
                         account,
                         name: format!("s{seed}-{at}-{number}"),
-                        dice: SeedRng::substream(seed, number),
+                        rng: SeedRng::substream(seed, number),
                         until,
                         ledger: &ledger,
                     };
@@ -94,7 +94,7 @@ impl Worker<'_> {
 
     /// Pauses briefly, to imitate the pace of users and MTAs.
     fn pause(&mut self) {
-        std::thread::sleep(Duration::from_millis(self.dice.between(10, 60)));
+        std::thread::sleep(Duration::from_millis(self.rng.between(10, 60)));
     }
 
     fn work(&mut self, delivers: bool) {
@@ -110,7 +110,7 @@ impl Worker<'_> {
 
     fn deliver(&mut self, number: &mut u32) -> Result<()> {
         let mut lmtp = Lmtp::connect((self.server, LMTP).into(), TIMEOUT)?;
-        for _ in 0..self.dice.between(1, 5) {
+        for _ in 0..self.rng.between(1, 5) {
             *number += 1;
             let token = format!("{}-{number}", self.name);
             let verdict = lmtp.deliver("s@example.net", &[&user(self.account)], &compose(&token))?.pop();
@@ -130,18 +130,18 @@ impl Worker<'_> {
         let mut imap =
             Imap::login((self.server, IMAP).into(), &user(self.account), &password(self.account), TIMEOUT)?;
         let selected = imap.select("INBOX")?;
-        for _ in 0..self.dice.between(1, 8) {
+        for _ in 0..self.rng.between(1, 8) {
             let mut seen = BTreeMap::new();
             let first = selected.uidnext.saturating_sub(30).max(1);
             for one in imap.uid_fetch(&format!("{first}:*"), "(UID BODY.PEEK[HEADER.FIELDS (X-Token)])")? {
                 let (Some(uid), Some(token)) = (one.uid(), one.body().and_then(token_of)) else { continue };
                 let place = (self.account, selected.uidvalidity, uid);
-                self.ledger().places.entry(place).or_default().insert(token.clone());
+                self.ledger().tokens_by_uid.entry(place).or_default().insert(token.clone());
                 seen.insert(uid, token);
             }
             let seen: Vec<(u32, String)> = seen.into_iter().collect();
             for _ in 0..3 {
-                let Some((uid, token)) = self.dice.pick(&seen).cloned() else { break };
+                let Some((uid, token)) = self.rng.pick(&seen).cloned() else { break };
                 self.change_one(&mut imap, uid, (self.account, token))?;
                 self.pause();
             }
@@ -160,7 +160,7 @@ impl Worker<'_> {
             self.ledger().expunged.insert(name);
             return Ok(());
         }
-        let flag = self.dice.pick(&FLAGS).copied().unwrap_or("\\Flagged");
+        let flag = self.rng.pick(&FLAGS).copied().unwrap_or("\\Flagged");
         let reply = imap.command(&format!("UID STORE {uid} +FLAGS ({flag})"))?;
         let told = reply
             .fetched()

@@ -93,24 +93,24 @@ pub fn table(options: &Options) -> anyhow::Result<String> {
         command.args(["shared", "--json", "--systems", &system.name(), "--vers", options.vers.name()]);
         command.args(["--seed", &options.seed.to_string(), "--seconds", &options.seconds.to_string()]);
         let output = command.args(["--accounts", &options.accounts.to_string()]).output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{}: {said}", system.name());
-        let column: Column = serde_json::from_slice(&output.stdout).with_context(|| said.into_owned())?;
+        let reply = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{}: {reply}", system.name());
+        let column: Column = serde_json::from_slice(&output.stdout).with_context(|| reply.into_owned())?;
         columns.push(column);
     }
-    let mut told = "| ".to_owned();
+    let mut reported = "| ".to_owned();
     for column in &columns {
-        write!(told, "| {} ", column.heading)?;
+        write!(reported, "| {} ", column.heading)?;
     }
-    writeln!(told, "|\n|{}", "---|".repeat(columns.len() + 1))?;
+    writeln!(reported, "|\n|{}", "---|".repeat(columns.len() + 1))?;
     for (row, what) in tally::ROWS.iter().enumerate() {
-        write!(told, "| {what} ")?;
+        write!(reported, "| {what} ")?;
         for column in &columns {
-            write!(told, "| {} ", column.tally.rows().get(row).copied().unwrap_or_default())?;
+            write!(reported, "| {} ", column.tally.rows().get(row).copied().unwrap_or_default())?;
         }
-        writeln!(told, "|")?;
+        writeln!(reported, "|")?;
     }
-    Ok(told)
+    Ok(reported)
 }
 
 /// Measures the first system and returns JSON. Must run inside the private namespaces.

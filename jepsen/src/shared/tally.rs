@@ -77,7 +77,7 @@ pub(super) fn count(ledger: &Ledger, readings: &[[InboxContents; 2]]) -> Tally {
         refused: ledger.refused,
         ..Tally::default()
     };
-    let mut places = ledger.places.clone();
+    let mut places = ledger.tokens_by_uid.clone();
     for (account, pair) in readings.iter().enumerate() {
         let shown: Vec<BTreeMap<&str, Vec<&Message>>> =
             pair.iter().flatten().map(|one| by_token(one)).collect();
@@ -164,7 +164,7 @@ mod tests {
         ledger.expunging.insert((0, "c".to_owned()));
         ledger.expunged.insert((0, "c".to_owned()));
         ledger.flagged.insert(((0, "a".to_owned()), "\\Flagged".to_owned()));
-        ledger.places.insert((0, 7, 1), BTreeSet::from(["a".to_owned()]));
+        ledger.tokens_by_uid.insert((0, 7, 1), BTreeSet::from(["a".to_owned()]));
         let inbox = vec![message(1, "a", &["\\Flagged"]), message(2, "b", &[])];
         let tally = count(&ledger, &[[Some(inbox.clone()), Some(inbox)]]);
         assert_eq!(tally.anomalies(), 0, "{tally:?}");
@@ -177,8 +177,8 @@ mod tests {
         ledger.expunging.insert((0, "c".to_owned()));
         ledger.expunged.insert((0, "c".to_owned()));
         ledger.flagged.insert(((0, "a".to_owned()), "Later".to_owned()));
-        ledger.places.insert((0, 7, 1), BTreeSet::from(["b".to_owned()]));
-        ledger.places.insert((0, 6, 1), BTreeSet::from(["b".to_owned()]));
+        ledger.tokens_by_uid.insert((0, 7, 1), BTreeSet::from(["b".to_owned()]));
+        ledger.tokens_by_uid.insert((0, 6, 1), BTreeSet::from(["b".to_owned()]));
         let mut torn = message(9, "d", &[]);
         torn.intact = false;
         let one = vec![message(1, "a", &[]), message(2, "a", &[]), message(3, "c", &[]), torn];

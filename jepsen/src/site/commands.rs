@@ -48,7 +48,7 @@ impl Site {
         let mut last = None;
         for node in nodes {
             match self.admin(node, words) {
-                Ok(told) => return Ok(told),
+                Ok(output) => return Ok(output),
                 Err(error) => last = Some(error),
             }
         }
@@ -58,9 +58,9 @@ impl Site {
     /// Returns the node that reports itself as the account's owner.
     pub(crate) fn owner(&self, account: usize) -> Option<HostNumber> {
         self.nodes().find(|node| {
-            let told = self.admin(*node, &["lock", "show", &user(account), "--json"]);
-            let told: Option<Value> = told.ok().and_then(|told| serde_json::from_str(&told).ok());
-            let owner = told.as_ref().and_then(|told| told.get(0)?.get("owner")?.as_str());
+            let output = self.admin(*node, &["lock", "show", &user(account), "--json"]);
+            let output: Option<Value> = output.ok().and_then(|output| serde_json::from_str(&output).ok());
+            let owner = output.as_ref().and_then(|output| output.get(0)?.get("owner")?.as_str());
             owner == Some(&self.name(*node))
         })
     }

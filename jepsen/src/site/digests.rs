@@ -22,8 +22,8 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Waits until no node reports a lagging account, and returns the time taken. On timeout, the error is the
 /// last status output.
 pub(super) fn wait_converged(site: &Site) -> Result<Duration, String> {
-    let begun = Instant::now();
-    let within = CONVERGE_TIMEOUT + Duration::from_secs(site.apart.unwrap_or(0) / 10);
+    let started = Instant::now();
+    let within = CONVERGE_TIMEOUT + Duration::from_secs(site.partition_seconds.unwrap_or(0) / 10);
     let mut last = String::new();
     let mut says_so = |node: HostNumber| {
         last = site.admin(node, &["replication", "status"]).unwrap_or_else(|error| format!("{error:#}"));
@@ -33,7 +33,7 @@ pub(super) fn wait_converged(site: &Site) -> Result<Duration, String> {
     let one_each = || {
         site.nodes().filter(|node| site.nodes().find(|first| site.same_site(*node, *first)) == Some(*node))
     };
-    wait::until(within, || one_each().all(&mut says_so).then(|| begun.elapsed())).ok_or(last)
+    wait::until(within, || one_each().all(&mut says_so).then(|| started.elapsed())).ok_or(last)
 }
 
 /// Makes the sites compare every account, and returns the violations.
@@ -65,7 +65,7 @@ pub(super) fn compare(site: &Site, accounts: usize) -> Vec<String> {
 /// Sums a counter metric over these nodes and all its labels.
 fn sum(site: &Site, nodes: &[HostNumber], name: &str) -> f64 {
     let stats = nodes.iter().filter_map(|node| site.admin(*node, &["stats", "--json"]).ok());
-    let stats = stats.filter_map(|told| serde_json::from_str::<Value>(&told).ok());
+    let stats = stats.filter_map(|output| serde_json::from_str::<Value>(&output).ok());
     let series = stats.filter_map(|stats| stats["metrics"][name].as_object().cloned());
     series.flat_map(|series| series.into_values().filter_map(|value| value.as_f64())).sum()
 }

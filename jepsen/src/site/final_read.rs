@@ -28,9 +28,9 @@ pub(super) fn read_all(arena: &SiteClients) -> Result<Vec<String>> {
         agreed.then_some(())
     });
     let (views, differ) = last.unwrap_or_else(|| Err(Failure::Lost("nothing was read".to_owned())))?;
-    for View { node, account, begun, mailboxes } in views {
-        let reader = arena.doors.get(node).map_or(READER, |doors| doors.as_client(READER));
-        arena.recorder.record(reader, account, begun, Outcome::Ok, Op::Read { mailboxes });
+    for View { node, account, started, mailboxes } in views {
+        let reader = arena.endpoints.get(node).map_or(READER, |endpoints| endpoints.as_client(READER));
+        arena.recorder.record(reader, account, started, Outcome::Ok, Op::Read { mailboxes });
     }
     Ok(if agreed.is_some() { Vec::new() } else { differ })
 }
@@ -39,7 +39,7 @@ pub(super) fn read_all(arena: &SiteClients) -> Result<Vec<String>> {
 struct View {
     node: usize,
     account: usize,
-    begun: u64,
+    started: u64,
     mailboxes: Vec<MailboxView>,
 }
 
@@ -48,13 +48,13 @@ fn read_and_compare(arena: &SiteClients) -> Result<(Vec<View>, Vec<String>)> {
     let mut differ = Vec::new();
     for account in 0..arena.accounts {
         let mut seen: BTreeMap<usize, Vec<MailboxView>> = BTreeMap::new();
-        for node in 0..arena.doors.len() {
-            let begun = arena.recorder.now_us();
+        for node in 0..arena.endpoints.len() {
+            let started = arena.recorder.now_us();
             let mailboxes = read(arena, node, account)?;
             seen.insert(node, mailboxes.clone());
-            views.push(View { node, account, begun, mailboxes });
+            views.push(View { node, account, started, mailboxes });
         }
-        let site = |node: usize| arena.doors.get(node).map(|doors| doors.site);
+        let site = |node: usize| arena.endpoints.get(node).map(|endpoints| endpoints.site);
         let first = seen.first_key_value().map(|(_, first)| first.clone()).unwrap_or_default();
         let beside = |node: usize| seen.iter().find(|(other, _)| site(**other) == site(node));
         let differs = |node: usize, view: &Vec<MailboxView>| {
@@ -90,8 +90,8 @@ fn difference(first: &[MailboxView], other: &[MailboxView]) -> Option<String> {
 }
 
 fn read(arena: &SiteClients, node: usize, account: usize) -> Result<Vec<MailboxView>> {
-    let doors = arena.doors.get(node).ok_or_else(|| Failure::Lost("no such node".to_owned()))?;
-    let mut mailboxes = all_mailboxes(doors.imap(account, TIMEOUT)?)?;
+    let endpoints = arena.endpoints.get(node).ok_or_else(|| Failure::Lost("no such node".to_owned()))?;
+    let mut mailboxes = all_mailboxes(endpoints.imap(account, TIMEOUT)?)?;
     // Only the first session sees `\Recent`.
     for seen in mailboxes.iter_mut().flat_map(|mailbox| &mut mailbox.messages) {
         seen.flags.remove("\\Recent");

@@ -96,7 +96,7 @@ impl Host {
 /// The process of a node.
 #[derive(Debug)]
 pub(super) enum Process {
-    Here(Child),
+    Local(Child),
     InGuest(GuestProcess),
 }
 
@@ -143,7 +143,7 @@ impl NodeMachine {
     /// Starts `roost WORDS` without waiting for it.
     pub(super) fn start(&self, words: &[String]) -> anyhow::Result<Process> {
         match self {
-            Self::Host(host) => Ok(Process::Here(host.start(words, &self.log())?)),
+            Self::Host(host) => Ok(Process::Local(host.start(words, &self.log())?)),
             Self::Guest(number, lab) => {
                 // A guest does not inherit the harness's environment.
                 let planted = std::env::var(SEEDED).ok().map(|bug| format!("{SEEDED}={bug}"));
@@ -157,14 +157,14 @@ impl NodeMachine {
 
     pub(super) fn admin_cli(&self) -> NodeAdminCli {
         match self {
-            Self::Host(host) => NodeAdminCli::Here(host.roost.clone()),
+            Self::Host(host) => NodeAdminCli::Local(host.roost.clone()),
             Self::Guest(number, lab) => NodeAdminCli::InGuest(*number, Arc::clone(lab)),
         }
     }
 
     pub(super) fn signal(&self, process: &Process, signal: Signal) {
         match (self, process) {
-            (_, Process::Here(child)) => {
+            (_, Process::Local(child)) => {
                 let process = i32::try_from(child.id()).ok();
                 let _gone = process.map(|process| kill(Pid::from_raw(process), signal));
             }
@@ -182,19 +182,19 @@ impl NodeMachine {
 #[derive(Debug)]
 pub(super) enum NodeAdminCli {
     /// Runs the node's own binary on this machine.
-    Here(PathBuf),
+    Local(PathBuf),
     InGuest(HostNumber, Arc<Lab>),
 }
 
 impl NodeAdminCli {
     /// Runs `roost WORDS` to completion.
-    pub(super) fn run(&self, words: &[&str], patience: Duration) -> anyhow::Result<ProgramOutput> {
+    pub(super) fn run(&self, words: &[&str], timeout: Duration) -> anyhow::Result<ProgramOutput> {
         match self {
-            Self::Here(roost) => run_with(Command::new(roost).args(words), b"", patience),
+            Self::Local(roost) => run_with(Command::new(roost).args(words), b"", timeout),
             Self::InGuest(number, lab) => {
                 let roost = roost_binary()?.display().to_string();
                 let words: Vec<&str> = std::iter::once(roost.as_str()).chain(words.iter().copied()).collect();
-                lab.client(*number)?.run_with(&words, "", patience)
+                lab.client(*number)?.run_with(&words, "", timeout)
             }
         }
     }
@@ -207,7 +207,7 @@ fn log_of(guest: HostNumber) -> String {
 impl Process {
     pub(super) fn poll_exit(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         match self {
-            Self::Here(child) => Ok(child.try_wait()?),
+            Self::Local(child) => Ok(child.try_wait()?),
             Self::InGuest(running) => Ok(running.exit_status()),
         }
     }

@@ -196,7 +196,7 @@ pub struct Site {
     lab: Option<Arc<Lab>>,
     seats: Vec<SupervisedNode>,
     /// The fixed length of a partition of the sites in seconds, from `--apart`.
-    pub(crate) apart: Option<u64>,
+    pub(crate) partition_seconds: Option<u64>,
     arena: SiteClients,
     /// One mail volume per site, or none with NFS. Declared before `dir`, so that they are unmounted before
     /// it is removed.
@@ -242,14 +242,14 @@ impl Site {
         let trees = (0..trees).map(|site| layout::mail(dir.path(), site));
         let mail = trees.map(|tree| Disk::make(&tree.with_extension("img"), &tree, MAIL_BYTES));
         let mail = Mutex::new(mail.collect::<anyhow::Result<Vec<_>>>()?);
-        let mut dice = SeedRng::substream(options.seed, 7);
+        let mut rng = SeedRng::substream(options.seed, 7);
         let nodes_each = options.nodes;
         let disk_bytes = if options.paged { paged::DISK_BYTES } else { machine::DISK_BYTES };
         let nodes: anyhow::Result<Vec<Node>> = (1..=nodes_each * options.sites)
             .map(|number| match &lab {
                 None => {
                     let site = (number - 1) / nodes_each;
-                    Node::new((site, number), dir.path(), &run, dice.below(10_000_000), disk_bytes)
+                    Node::new((site, number), dir.path(), &run, rng.below(10_000_000), disk_bytes)
                 }
                 Some(lab) => Node::in_guest(number, dir.path(), lab),
             })
@@ -264,8 +264,9 @@ impl Site {
             down: AtomicBool::new(false),
             excuse: Mutex::default(),
         });
-        let apart = options.apart;
-        let site = Self { network, nodes_each, lab, seats: seats.collect(), apart, arena, mail, dir };
+        let partition_seconds = options.apart;
+        let site =
+            Self { network, nodes_each, lab, seats: seats.collect(), partition_seconds, arena, mail, dir };
         for number in site.nodes() {
             let mut node = site.node(number)?;
             roost.map_or(Ok(()), |roost| node.install(roost))?;
@@ -427,13 +428,13 @@ impl Site {
     }
 
     /// Waits until every node reports that it can acknowledge changes.
-    pub(crate) fn wait_ready(&self, patience: Duration) -> anyhow::Result<()> {
+    pub(crate) fn wait_ready(&self, timeout: Duration) -> anyhow::Result<()> {
         let mut late = Vec::new();
-        let ready = wait::until(patience, || {
+        let ready = wait::until(timeout, || {
             late = self.nodes().filter(|node| !self.node(*node).is_ok_and(|node| node.is_ready())).collect();
             late.is_empty().then_some(())
         });
-        ready.with_context(|| format!("nodes {late:?} did not become ready within {patience:?}"))
+        ready.with_context(|| format!("nodes {late:?} did not become ready within {timeout:?}"))
     }
 
     /// Restarts nodes that exit, until `over` is set. Returns a violation for each exit that no fault

@@ -85,8 +85,11 @@ impl Site {
         let lab = self.lab()?;
         let street = NeighbourHost::prepare(self, lab.client(NEIGHBOUR)?)?;
         let ours = |token: &str, node: usize| {
-            let doors = self.arena.doors.get(node % self.arena.doors.len()).context("no node")?;
-            ensure!(self.arena.deliver_one(doors, ACCOUNT, token, TIMEOUT), "{token} is not acknowledged");
+            let endpoints = self.arena.endpoints.get(node % self.arena.endpoints.len()).context("no node")?;
+            ensure!(
+                self.arena.deliver_one(endpoints, ACCOUNT, token, TIMEOUT),
+                "{token} is not acknowledged"
+            );
             anyhow::Ok(())
         };
         ours(&format!("n{}-first", options.seed), 0)?;
@@ -122,12 +125,12 @@ impl Site {
         let broken = checker::check_site(&self.arena.recorder.history());
         let broken: Vec<String> = broken.iter().map(ToString::to_string).collect();
         ensure!(broken.is_empty(), "{}", broken.join("\n"));
-        let mut told = format!("nfs={} seed={}\n", options.vers.name(), options.seed);
+        let mut output = format!("nfs={} seed={}\n", options.vers.name(), options.seed);
         for (what, times) in seen {
             let most = times.iter().max().copied().unwrap_or_default();
-            writeln!(told, "{what}: seen at every node {} times, after {most:.1?} at most", times.len())?;
+            writeln!(output, "{what}: seen at every node {} times, after {most:.1?} at most", times.len())?;
         }
-        Ok(told)
+        Ok(output)
     }
 }
 
@@ -161,7 +164,7 @@ impl<'a> NeighbourHost<'a> {
     }
 
     fn deliver(&self, site: &Site, neighbour: Neighbour, token: &str) -> anyhow::Result<()> {
-        let begun = site.arena.recorder.now_us();
+        let started = site.arena.recorder.now_us();
         let message = String::from_utf8(with_lf(&compose(token)))?;
         let maildir = &self.maildir;
         let line = match neighbour {
@@ -174,7 +177,7 @@ impl<'a> NeighbourHost<'a> {
         };
         self.shell(&line, &message)?;
         let op = Op::Add { token: token.to_owned(), mailbox: "INBOX".to_owned(), placed: None };
-        site.arena.recorder.record(CLIENT, ACCOUNT, begun, Outcome::Ok, op);
+        site.arena.recorder.record(CLIENT, ACCOUNT, started, Outcome::Ok, op);
         Ok(())
     }
 
@@ -201,8 +204,8 @@ impl<'a> NeighbourHost<'a> {
 impl<'a> Watchers<'a> {
     fn watch(site: &'a Site) -> anyhow::Result<Self> {
         let mut sessions = Vec::new();
-        for (doors, node) in site.arena.doors.iter().zip(1..) {
-            let mut imap = doors.imap(ACCOUNT, TIMEOUT)?;
+        for (endpoints, node) in site.arena.endpoints.iter().zip(1..) {
+            let mut imap = endpoints.imap(ACCOUNT, TIMEOUT)?;
             let selected = imap.select("INBOX")?;
             sessions.push((node, imap, selected.uidvalidity));
         }
@@ -217,7 +220,7 @@ impl<'a> Watchers<'a> {
         token: &str,
         will_do: impl Fn(&[String]) -> bool,
     ) -> anyhow::Result<Vec<Duration>> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let recorder = &self.site.arena.recorder;
         let mut times = Vec::new();
         for (node, imap, uidvalidity) in &mut self.sessions {
@@ -241,8 +244,15 @@ impl<'a> Watchers<'a> {
                     };
                     let flags: Vec<String> = one.flags().unwrap_or_default().into_iter().collect();
                     found |= name == token && will_do(&flags);
-                    let place = UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: *uidvalidity, uid };
-                    recorder.record(CLIENT, ACCOUNT, at, Outcome::Ok, Op::Met { token: name, place });
+                    let location =
+                        UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: *uidvalidity, uid };
+                    recorder.record(
+                        CLIENT,
+                        ACCOUNT,
+                        at,
+                        Outcome::Ok,
+                        Op::Met { token: name, place: location },
+                    );
                 }
                 found.then_some(())
             });
@@ -250,9 +260,12 @@ impl<'a> Watchers<'a> {
                 anyhow::bail!("a session at a{node}: {failure}");
             }
             shown.with_context(|| {
-                format!("{token} was {what}, and a{node} does not show the change within {:?}", OBSERVE + SLACK)
+                format!(
+                    "{token} was {what}, and a{node} does not show the change within {:?}",
+                    OBSERVE + SLACK
+                )
             })?;
-            times.push(begun.elapsed());
+            times.push(started.elapsed());
         }
         Ok(times)
     }

@@ -33,8 +33,8 @@ pub(super) fn numbers(options: &Options) -> Range<usize> {
 /// Waits until every node reaches the other site, and records that.
 pub(super) fn wait_linked(site: &Site) -> anyhow::Result<()> {
     let is_linked = |node| {
-        let told = site.admin(node, &["replication", "status", "--json"]).unwrap_or_default();
-        let status: Value = serde_json::from_str(&told).unwrap_or_default();
+        let output = site.admin(node, &["replication", "status", "--json"]).unwrap_or_default();
+        let status: Value = serde_json::from_str(&output).unwrap_or_default();
         status.as_array().is_some_and(|nodes| nodes.iter().all(|node| node["sites"][0]["up"] == true))
     };
     wait::until(LINK_TIMEOUT, || site.nodes().all(is_linked).then_some(()))
@@ -45,7 +45,7 @@ pub(super) fn wait_linked(site: &Site) -> anyhow::Result<()> {
 
 /// Logs in to one new account after another until `over` is set. Returns the accounts used.
 pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range<usize> {
-    let (all, mut dice) = (numbers(options), SeedRng::substream(options.seed, CLIENT.into()));
+    let (all, mut rng) = (numbers(options), SeedRng::substream(options.seed, CLIENT.into()));
     let pause = Duration::from_secs(options.seconds).div_f64(ACCOUNTS as f64);
     for (turn, account) in all.clone().enumerate() {
         let pause = if turn < AT_THE_START { Duration::ZERO } else { pause };
@@ -54,8 +54,8 @@ pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range
         }
         let sites = [1..=1, 0..=0, 0..=1][turn % 3].clone();
         std::thread::scope(|scope| {
-            for doors in sites.filter_map(|at| pick_node(site, at, &mut dice)) {
-                scope.spawn(move || select_inbox(site, doors, account));
+            for endpoints in sites.filter_map(|at| pick_node(site, at, &mut rng)) {
+                scope.spawn(move || select_inbox(site, endpoints, account));
             }
         });
     }
@@ -64,11 +64,11 @@ pub(super) fn create(site: &Site, options: &Options, over: &AtomicBool) -> Range
 
 /// Reads the accounts at both sites after the faults are healed. Returns the liveness violations.
 pub(super) fn read(site: &Site, options: &Options, accounts: Range<usize>) -> Vec<String> {
-    let mut dice = SeedRng::new(options.seed);
+    let mut rng = SeedRng::new(options.seed);
     let mut wrong = Vec::from_iter(wait_linked(site).err().map(|error| format!("liveness: {error:#}")));
     for (account, at) in accounts.flat_map(|account| [(account, 0), (account, 1)]) {
-        let look = || select_inbox(site, pick_node(site, at, &mut dice)?, account).then_some(());
-        if wait::until(LINK_TIMEOUT, look).is_none() {
+        let inspect = || select_inbox(site, pick_node(site, at, &mut rng)?, account).then_some(());
+        if wait::until(LINK_TIMEOUT, inspect).is_none() {
             wrong.push(format!("liveness: new account {account} cannot be read at site {at}"));
             break;
         }
@@ -76,23 +76,23 @@ pub(super) fn read(site: &Site, options: &Options, accounts: Range<usize>) -> Ve
     wrong
 }
 
-fn pick_node(site: &Site, at: u8, dice: &mut SeedRng) -> Option<NodeEndpoints> {
+fn pick_node(site: &Site, at: u8, rng: &mut SeedRng) -> Option<NodeEndpoints> {
     let nodes: Vec<NodeEndpoints> =
-        site.arena.doors.iter().copied().filter(|doors| doors.site == at).collect();
-    dice.pick(&nodes).copied()
+        site.arena.endpoints.iter().copied().filter(|endpoints| endpoints.site == at).collect();
+    rng.pick(&nodes).copied()
 }
 
 /// Logs in and selects INBOX. A failed attempt is recorded too, because it may have created the mailbox.
-fn select_inbox(site: &Site, doors: NodeEndpoints, account: usize) -> bool {
+fn select_inbox(site: &Site, endpoints: NodeEndpoints, account: usize) -> bool {
     let recorder = &site.arena.recorder;
-    let begun = recorder.now_us();
+    let started = recorder.now_us();
     let selected =
-        doors.imap(account, TIMEOUT).and_then(|mut imap| Ok((imap.select("INBOX")?, imap.is_frozen())));
+        endpoints.imap(account, TIMEOUT).and_then(|mut imap| Ok((imap.select("INBOX")?, imap.is_frozen())));
     let (outcome, uidvalidity, uidnext, frozen) = match selected {
         Ok((selected, frozen)) => (Outcome::Ok, selected.uidvalidity, selected.uidnext, frozen),
         Err(_) => (Outcome::Info, 0, 0, false),
     };
     let op = Op::Glance { frozen, mailbox: "INBOX".to_owned(), uidvalidity, uidnext, modseq: None };
-    recorder.record(doors.as_client(CLIENT), account, begun, outcome, op);
+    recorder.record(endpoints.as_client(CLIENT), account, started, outcome, op);
     outcome == Outcome::Ok
 }

@@ -57,15 +57,15 @@ impl Site {
     fn race_first_deliveries(&self, seed: u64) -> anyhow::Result<String> {
         let everybody: Vec<usize> = (0..self.accounts()).collect();
         self.shell_on_all(ADD_DELAY)?;
-        let mut dice = SeedRng::substream(seed, 13);
+        let mut rng = SeedRng::substream(seed, 13);
         for (round, some) in everybody.chunks(RECIPIENTS).enumerate() {
-            let together = Barrier::new(self.arena.doors.len());
+            let together = Barrier::new(self.arena.endpoints.len());
             std::thread::scope(|scope| {
-                for (doors, node) in self.arena.doors.iter().zip(1..) {
+                for (endpoints, node) in self.arena.endpoints.iter().zip(1..) {
                     let together = &together;
-                    let later = Duration::from_millis(dice.below(JITTER_MS));
+                    let later = Duration::from_millis(rng.below(JITTER_MS));
                     scope.spawn(move || {
-                        let lmtp = Lmtp::connect(doors.lmtp, TIMEOUT);
+                        let lmtp = Lmtp::connect(endpoints.lmtp, TIMEOUT);
                         together.wait();
                         std::thread::sleep(later);
                         let token = format!("f{seed}-a{node}-{round}");

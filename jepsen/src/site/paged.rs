@@ -29,7 +29,7 @@ pub(super) fn fill(site: &Site) -> anyhow::Result<()> {
         connections.into_iter().try_for_each(|thread| thread.join().ok().context("a client panicked")?)
     })?;
     // Deliveries alone do not make the owner write a checkpoint soon. A session does.
-    let mut imap = site.arena.doors.first().context("the site has no node")?.imap(0, TIMEOUT)?;
+    let mut imap = site.arena.endpoints.first().context("the site has no node")?.imap(0, TIMEOUT)?;
     imap.select("INBOX")?;
     let is_paged = || site.nodes().any(|number| site.node(number).is_ok_and(|node| has_pages(&node.state())));
     wait::until(TIMEOUT, || is_paged().then_some(()))
@@ -37,7 +37,7 @@ pub(super) fn fill(site: &Site) -> anyhow::Result<()> {
 }
 
 fn deliver(site: &Site, first: usize) -> anyhow::Result<()> {
-    let node = site.arena.doors.first().context("the site has no node")?;
+    let node = site.arena.endpoints.first().context("the site has no node")?;
     let mut lmtp = Lmtp::connect(node.lmtp, TIMEOUT)?;
     for number in first..first + MESSAGES_PER_CONNECTION {
         site.arena.deliver(&mut lmtp, 0, &format!("fill-{number}"), &[0])?;

@@ -84,13 +84,13 @@ pub fn run(options: &RollbackTestArgs) -> anyhow::Result<String> {
 }
 
 fn run_scenario(site: &Site, options: &RollbackTestArgs) -> anyhow::Result<String> {
-    let mut dice = SeedRng::substream(options.seed, 11);
+    let mut rng = SeedRng::substream(options.seed, 11);
     let lab = site.lab()?;
     if options.loss == Loss::Async {
         lab.export(Export::Async)?;
     }
     let mut acknowledged = Acknowledged::new();
-    site.deliver_some(&mut acknowledged, &mut dice, "before", |_| true)?;
+    site.deliver_some(&mut acknowledged, &mut rng, "before", |_| true)?;
     lab.server().shell("sync", COMMAND_TIMEOUT)?;
     let (disk, aside) = (lab.server().image(), lab.server().image().with_extension("aside"));
     if options.loss == Loss::Snapshot {
@@ -100,7 +100,7 @@ fn run_scenario(site: &Site, options: &RollbackTestArgs) -> anyhow::Result<Strin
         copied?;
     }
     // The odd accounts lose nothing and must not raise an alarm.
-    site.deliver_some(&mut acknowledged, &mut dice, "after", |account| account % 2 == 0)?;
+    site.deliver_some(&mut acknowledged, &mut rng, "after", |account| account % 2 == 0)?;
     lab.server().power_off()?;
     let newest = disk.with_extension("newest");
     if options.loss == Loss::Snapshot {
@@ -108,12 +108,12 @@ fn run_scenario(site: &Site, options: &RollbackTestArgs) -> anyhow::Result<Strin
         fs::rename(&aside, &disk)?;
     }
     lab.boot(lab.server())?;
-    site.restart_all(dice.once_in(2))?;
+    site.restart_all(rng.once_in(2))?;
     let fates = site.check_accounts(&acknowledged, VERDICT_TIMEOUT)?;
-    let mut told = table(options, &acknowledged, &fates)?;
+    let mut output = table(options, &acknowledged, &fates)?;
     let reported: Vec<usize> = fates
         .iter()
-        .filter(|(_, fate)| **fate == AccountVerdict::Reported)
+        .filter(|(_, outcome)| **outcome == AccountVerdict::Reported)
         .map(|(account, _)| *account)
         .collect();
     if options.loss == Loss::Snapshot {
@@ -128,9 +128,9 @@ fn run_scenario(site: &Site, options: &RollbackTestArgs) -> anyhow::Result<Strin
         lab.wait_writable()?;
         acknowledged.retain(|account, _| reported.contains(account));
         let fates = site.wait_intact(&acknowledged)?;
-        writeln!(told, "when the volume was as before: {} of {} whole again", fates.len(), reported.len())?;
+        writeln!(output, "when the volume was as before: {} of {} whole again", fates.len(), reported.len())?;
     }
-    Ok(told)
+    Ok(output)
 }
 
 /// Copies a file and keeps it sparse.
@@ -143,12 +143,12 @@ fn table(
     acknowledged: &Acknowledged,
     fates: &BTreeMap<usize, AccountVerdict>,
 ) -> anyhow::Result<String> {
-    let mut told = format!("nfs={} seed={} loss={:?}\n", options.vers.name(), options.seed, options.loss);
-    for (account, fate) in fates {
+    let mut output = format!("nfs={} seed={} loss={:?}\n", options.vers.name(), options.seed, options.loss);
+    for (account, outcome) in fates {
         let count = acknowledged.get(account).map_or(0, BTreeSet::len);
-        writeln!(told, "{}: {count} messages were acknowledged; {fate:?}", user(*account))?;
+        writeln!(output, "{}: {count} messages were acknowledged; {outcome:?}", user(*account))?;
     }
-    Ok(told)
+    Ok(output)
 }
 
 impl Site {
@@ -156,15 +156,15 @@ impl Site {
     fn deliver_some(
         &self,
         acknowledged: &mut Acknowledged,
-        dice: &mut SeedRng,
+        rng: &mut SeedRng,
         stage: &str,
         is_for: impl Fn(usize) -> bool,
     ) -> anyhow::Result<()> {
         for account in (0..self.accounts()).filter(|account| is_for(*account)) {
-            for number in 0..dice.between(2, 8) {
-                let doors = dice.pick(&self.arena.doors).copied().context("no node")?;
+            for number in 0..rng.between(2, 8) {
+                let endpoints = rng.pick(&self.arena.endpoints).copied().context("no node")?;
                 let token = format!("{stage}-{account}-{number}");
-                let delivered = self.arena.deliver_one(&doors, account, &token, TIMEOUT);
+                let delivered = self.arena.deliver_one(&endpoints, account, &token, TIMEOUT);
                 ensure!(delivered, "{token} was not acknowledged although no fault was active");
                 acknowledged.entry(account).or_default().insert(token);
             }
@@ -197,19 +197,19 @@ impl Site {
     fn check_accounts(
         &self,
         acknowledged: &Acknowledged,
-        patience: Duration,
+        timeout: Duration,
     ) -> anyhow::Result<BTreeMap<usize, AccountVerdict>> {
         let mut fates = BTreeMap::new();
         let mut wrong = None;
         let mut last = BTreeMap::new();
-        let all = wait::until(patience, || {
+        let all = wait::until(timeout, || {
             for (account, tokens) in acknowledged {
                 if fates.contains_key(account) {
                     continue;
                 }
                 match self.check_account(*account, tokens) {
-                    Ok(Some(fate)) => {
-                        fates.insert(*account, fate);
+                    Ok(Some(outcome)) => {
+                        fates.insert(*account, outcome);
                     }
                     Ok(None) => {}
                     Err(Failure::Broken(what)) => wrong = Some(what),
@@ -224,7 +224,7 @@ impl Site {
         last.retain(|account, _| !fates.contains_key(account));
         ensure!(
             all.is_some(),
-            "accounts were neither served nor reported by an alarm within {patience:?}: {last:?}"
+            "accounts were neither served nor reported by an alarm within {timeout:?}: {last:?}"
         );
         Ok(fates)
     }
@@ -238,10 +238,12 @@ impl Site {
                 Ok(found) => fates = found,
                 Err(error) => return Some(Err(error)),
             }
-            fates.values().all(|fate| *fate == AccountVerdict::Whole).then_some(Ok(()))
+            fates.values().all(|outcome| *outcome == AccountVerdict::Whole).then_some(Ok(()))
         });
-        let late =
-            fates.iter().filter(|(_, fate)| **fate != AccountVerdict::Whole).map(|(account, _)| *account);
+        let late = fates
+            .iter()
+            .filter(|(_, outcome)| **outcome != AccountVerdict::Whole)
+            .map(|(account, _)| *account);
         let refusals = || late.flat_map(|account| self.refusals(account)).collect::<Vec<_>>().join("; ");
         whole.with_context(|| {
             format!("the volume has its data back, but these accounts did not recover: {}", refusals())
@@ -251,8 +253,8 @@ impl Site {
 
     /// Returns the error from each node that does not serve the account.
     fn refusals(&self, account: usize) -> Vec<String> {
-        let asked = self.arena.doors.iter().zip(1..).filter_map(|(doors, node)| {
-            let refused = doors.imap(account, TIMEOUT).and_then(all_mailboxes).err()?;
+        let asked = self.arena.endpoints.iter().zip(1..).filter_map(|(endpoints, node)| {
+            let refused = endpoints.imap(account, TIMEOUT).and_then(all_mailboxes).err()?;
             Some(format!("{} at a{node}: {refused:?}", user(account)))
         });
         asked.collect()
@@ -265,8 +267,8 @@ impl Site {
         tokens: &BTreeSet<String>,
     ) -> crate::client::Result<Option<AccountVerdict>> {
         let mut refused = None;
-        for (doors, node) in self.arena.doors.iter().zip(1..) {
-            match doors.imap(account, TIMEOUT).and_then(all_mailboxes) {
+        for (endpoints, node) in self.arena.endpoints.iter().zip(1..) {
+            match endpoints.imap(account, TIMEOUT).and_then(all_mailboxes) {
                 Ok(mailboxes) => check_complete(account, node, tokens, &mailboxes)?,
                 Err(failure @ Failure::Broken(_)) => return Err(failure),
                 Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => refused = Some(failure),

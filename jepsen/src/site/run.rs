@@ -123,8 +123,8 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         if options.sites > 1 {
             match digests::wait_converged(&site) {
                 Ok(after) => level = Some(after),
-                Err(said) => violations.push(format!(
-                    "liveness: accounts still lag long after the faults were healed (I10): {said}"
+                Err(output) => violations.push(format!(
+                    "liveness: accounts still lag long after the faults were healed (I10): {output}"
                 )),
             }
         }
@@ -209,24 +209,24 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
         site.lab()?.wait_writable()?;
     }
     let limit = if options.nfs.is_some() { NFS_RECOVERY_TARGET } else { RECOVERY_TARGET };
-    let (begun, within) = (Instant::now(), RECOVERY_DEADLINE);
+    let (started, within) = (Instant::now(), RECOVERY_DEADLINE);
     site.wait_ready(within)?;
-    let left = within.saturating_sub(begun.elapsed());
+    let left = within.saturating_sub(started.elapsed());
     let late: Vec<String> = std::thread::scope(|scope| {
         let each: Vec<_> = site
             .arena
-            .doors
+            .endpoints
             .iter()
             .zip(1..)
-            .map(|(doors, node)| {
+            .map(|(endpoints, node)| {
                 scope.spawn(move || {
                     let undelivered = (0..options.accounts).filter(|account| {
                         let mut attempt = 0;
-                        let left = within.saturating_sub(begun.elapsed());
+                        let left = within.saturating_sub(started.elapsed());
                         let delivered = wait::until(left, || {
                             attempt += 1;
                             let token = format!("after-{node}-{account}-{attempt}");
-                            site.arena.deliver_one(doors, *account, &token, limit).then_some(())
+                            site.arena.deliver_one(endpoints, *account, &token, limit).then_some(())
                         });
                         delivered.is_none()
                     });
@@ -240,7 +240,7 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
             .flat_map(|thread| thread.join().unwrap_or_else(|_| vec!["a client that panicked".to_owned()]))
             .collect()
     });
-    let after = begun.elapsed();
+    let after = started.elapsed();
     anyhow::ensure!(
         late.is_empty(),
         "{after:.1?} after healing ({left:.1?} after all nodes were ready), no delivery was \
@@ -254,10 +254,10 @@ fn recover(site: &Site, options: &Options) -> anyhow::Result<Duration> {
 fn probe_idle_sessions(site: &Site, calm_since: Instant) {
     let within = SETTLE_TIME + notify_limit() * 2;
     let mut since = BTreeMap::new();
-    for (account, doors) in (0..site.accounts()).zip(site.arena.doors.iter().cycle()) {
-        let begun = site.arena.recorder.now_us();
-        if site.arena.deliver_one(doors, account, &format!("calm-{account}"), within) {
-            since.insert(account, begun);
+    for (account, endpoints) in (0..site.accounts()).zip(site.arena.endpoints.iter().cycle()) {
+        let started = site.arena.recorder.now_us();
+        if site.arena.deliver_one(endpoints, account, &format!("calm-{account}"), within) {
+            since.insert(account, started);
         }
     }
     site.arena.wait_notified(&since, within.saturating_sub(calm_since.elapsed()));
@@ -270,8 +270,8 @@ pub(super) fn retry_and_read(site: &Site) -> Vec<String> {
     let mut turn = 0;
     let delivered = wait::until(RETRY_TIMEOUT, || {
         turn += 1;
-        let doors = site.arena.doors.get(turn % site.arena.doors.len())?;
-        last = site.arena.retry_deliveries(doors, RECOVERY_TARGET).err();
+        let endpoints = site.arena.endpoints.get(turn % site.arena.endpoints.len())?;
+        last = site.arena.retry_deliveries(endpoints, RECOVERY_TARGET).err();
         (site.arena.pending_retries() == 0).then_some(())
     });
     let mut wrong = Vec::new();

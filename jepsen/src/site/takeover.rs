@@ -71,26 +71,26 @@ pub struct TakeoverArgs {
 /// Runs the measurements and returns a Markdown table. Must run inside the private namespaces.
 pub fn run(measured: &TakeoverArgs) -> anyhow::Result<String> {
     let site = Site::start(&Options::without_faults(measured.seed, measured.lease, measured.accounts))?;
-    let mut dice = SeedRng::substream(measured.seed, 3);
+    let mut rng = SeedRng::substream(measured.seed, 3);
     let mut table = "| how the owner goes | rounds | deliveries | p50 | p99 | max | promised p99 |\n\
                      |---|---|---|---|---|---|---|\n"
         .to_owned();
-    for way in &measured.ways {
-        let name = way.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-        if let Some(command) = way.command().filter(|command| !commands::has_cluster_command(command)) {
+    for scenario in &measured.ways {
+        let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+        if let Some(command) = scenario.command().filter(|command| !commands::has_cluster_command(command)) {
             writeln!(table, "| {name} | SKIPPED: no `roost cluster {command}` here |||||")?;
             continue;
         }
         let mut times = Vec::new();
         for round in 0..measured.rounds {
-            times.extend(site.measure_takeover(*way, round, &mut dice)?);
+            times.extend(site.measure_takeover(*scenario, round, &mut rng)?);
         }
         times.sort_unstable();
         let at = |hundredths: usize| {
             let place = (times.len() * hundredths).div_ceil(100).saturating_sub(1);
             times.get(place).copied().unwrap_or_default().as_secs_f64() * 1_000.0
         };
-        let promised = way.p99_target(measured.lease).as_millis();
+        let promised = scenario.p99_target(measured.lease).as_millis();
         let (rounds, count) = (measured.rounds, times.len());
         let (p50, p99, max) = (at(50), at(99), at(100));
         writeln!(
@@ -105,14 +105,14 @@ impl Site {
     /// Runs the scenario on one owner. Returns the failover time of each affected account.
     fn measure_takeover(
         &self,
-        way: TakeoverScenario,
+        scenario: TakeoverScenario,
         round: u64,
-        dice: &mut SeedRng,
+        rng: &mut SeedRng,
     ) -> anyhow::Result<Vec<Duration>> {
         self.wait_ready(READY_TIMEOUT)?;
         let accounts = self.accounts();
         for account in 0..accounts {
-            self.deliver(1, account, &format!("{way:?}-{round}-before-{account}"))?;
+            self.deliver(1, account, &format!("{scenario:?}-{round}-before-{account}"))?;
         }
         let owned = wait::until(READY_TIMEOUT, || {
             let mut owned: BTreeMap<HostNumber, Vec<usize>> = BTreeMap::new();
@@ -122,16 +122,16 @@ impl Site {
             Some(owned)
         });
         let owned: Vec<_> = owned.context("some accounts have no owner")?.into_iter().collect();
-        let (owner, mut owned) = dice.pick(&owned).cloned().context("no node owns an account")?;
+        let (owner, mut owned) = rng.pick(&owned).cloned().context("no node owns an account")?;
         let others: Vec<HostNumber> = self.nodes().filter(|node| *node != owner).collect();
-        let through = dice.pick(&others).copied().context("the site has only one node")?;
-        if way == TakeoverScenario::Moved {
+        let through = rng.pick(&others).copied().context("the site has only one node")?;
+        if scenario == TakeoverScenario::Moved {
             owned.truncate(1);
         }
         // Start at a random point between two renewals of the owner's session.
-        std::thread::sleep(Duration::from_millis(dice.below(2_000)));
-        let begun = Instant::now();
-        match way {
+        std::thread::sleep(Duration::from_millis(rng.below(2_000)));
+        let started = Instant::now();
+        match scenario {
             TakeoverScenario::Dead | TakeoverScenario::Declared => self.take_down(owner, "takeover")?,
             TakeoverScenario::Restarted => {
                 self.take_down(owner, "takeover")?;
@@ -140,7 +140,7 @@ impl Site {
             TakeoverScenario::Moved => {}
         }
         let times = std::thread::scope(|scope| -> anyhow::Result<Vec<Duration>> {
-            let commanded = scope.spawn(|| match way {
+            let commanded = scope.spawn(|| match scenario {
                 TakeoverScenario::Dead | TakeoverScenario::Restarted => Ok(()),
                 TakeoverScenario::Declared => self
                     .admin(through, &["cluster", "declare-dead", "--yes-it-is-dead", &owner.to_string()])
@@ -154,8 +154,8 @@ impl Site {
                 .iter()
                 .map(|account| {
                     scope.spawn(move || {
-                        self.deliver(through, *account, &format!("{way:?}-{round}-{account}"))?;
-                        Ok(begun.elapsed())
+                        self.deliver(through, *account, &format!("{scenario:?}-{round}-{account}"))?;
+                        Ok(started.elapsed())
                     })
                 })
                 .collect();
@@ -171,11 +171,11 @@ impl Site {
 
     /// Retries a delivery until it is acknowledged or times out.
     fn deliver(&self, through: HostNumber, account: usize, token: &str) -> anyhow::Result<()> {
-        let doors = self.arena.doors.get(usize::from(through) - 1).context("no such node")?;
+        let endpoints = self.arena.endpoints.get(usize::from(through) - 1).context("no such node")?;
         let mut attempt = 0;
         let delivered = wait::until(TIMEOUT, || {
             attempt += 1;
-            self.arena.deliver_one(doors, account, &format!("{token}-{attempt}"), TIMEOUT).then_some(())
+            self.arena.deliver_one(endpoints, account, &format!("{token}-{attempt}"), TIMEOUT).then_some(())
         });
         ensure!(delivered.is_some(), "{token} was not delivered through a{through} within {TIMEOUT:?}");
         Ok(())

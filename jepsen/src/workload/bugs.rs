@@ -29,7 +29,7 @@ pub struct Bug {
     pub name: &'static str,
     /// The `jepsen` arguments of the test. A run takes longer than `--seconds`, because it also heals and
     /// reads.
-    look: &'static str,
+    arguments: &'static str,
     /// An output line that starts with one of these prefixes means that the bug was detected.
     signs: &'static [&'static str],
 }
@@ -37,7 +37,7 @@ pub struct Bug {
 /// The control run, which combines the workloads and faults of all [`BUGS`].
 const CONTROL: [Bug; 1] = [Bug {
     name: "",
-    look: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all,stop,cut,flap --workloads deliver,uid,flags,pop3 \
+    arguments: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all,stop,cut,flap --workloads deliver,uid,flags,pop3 \
            --accounts 8",
     signs: &[SET, UID, FLAGS, POP3],
 }];
@@ -47,24 +47,24 @@ const CONTROL: [Bug; 1] = [Bug {
 pub const BUGS: [Bug; 4] = [
     Bug {
         name: "ack-before-witness",
-        look: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all,stop,cut --workloads deliver,uid,flags,pop3 \
+        arguments: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all,stop,cut --workloads deliver,uid,flags,pop3 \
                --accounts 4",
         signs: &[SET, FLAGS, POP3],
     },
     Bug {
         name: "epoch-check",
-        look: "site --seconds 40 --lease 3s --nemeses stop,cut,flap --workloads deliver,uid,flags,pop3 --accounts 4",
+        arguments: "site --seconds 40 --lease 3s --nemeses stop,cut,flap --workloads deliver,uid,flags,pop3 --accounts 4",
         signs: &[SET, UID, FLAGS, POP3],
     },
     Bug {
         name: "uid-reuse",
-        look: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all --workloads deliver,uid,flags,pop3 --accounts 4",
+        arguments: "site --seconds 40 --lease 3s --nemeses kill,bounce,kill-all --workloads deliver,uid,flags,pop3 --accounts 4",
         signs: &[UID],
     },
     Bug {
         name: "lease-ignored",
         // Use many readers, because a reader blocks on an account whose owner is across the partition.
-        look: "site --seconds 40 --lease 3s --nemeses cut --workloads deliver,flags,uid,uid,uid,uid,uid --accounts 12",
+        arguments: "site --seconds 40 --lease 3s --nemeses cut --workloads deliver,flags,uid,uid,uid,uid,uid --accounts 12",
         signs: &[FLAGS, UID],
     },
 ];
@@ -74,23 +74,23 @@ pub const NFS_BUGS: [Bug; 4] = [
     Bug {
         name: "skip-the-hash",
         // A client cache cannot shorten a journal that is opened by name. Only data loss on the server can.
-        look: "rollback --vers 4.2 --loss snapshot --lease 10s --accounts 4",
+        arguments: "rollback --vers 4.2 --loss snapshot --lease 10s --accounts 4",
         signs: &["a1 shows ", "a2 shows ", "a3 shows "],
     },
     Bug {
         name: "trust-readdir",
         // A file that moves between two directory listings can be missing from both.
-        look: "nfs --vers 4.2 --seconds 40 --lease 10s --nemeses renames --workloads deliver,uid,uid,uid --accounts 2",
+        arguments: "nfs --vers 4.2 --seconds 40 --lease 10s --nemeses renames --workloads deliver,uid,uid,uid --accounts 2",
         signs: &[SET],
     },
     Bug {
         name: "trust-flock",
         // NFSv4 revokes the locks of a client that is silent for longer than its lease.
-        look: "nfs --vers 4.2 --seconds 60 --lease 3s --nemeses client-pause --workloads deliver,deliver,deliver,uid,flags \
+        arguments: "nfs --vers 4.2 --seconds 60 --lease 3s --nemeses client-pause --workloads deliver,deliver,deliver,uid,flags \
                --accounts 6",
         signs: &[SET, UID, FLAGS],
     },
-    Bug { name: "trust-o-excl", look: "newcomers --vers 3 --lease 10s", signs: &[SET, UID] },
+    Bug { name: "trust-o-excl", arguments: "newcomers --vers 3 --lease 10s", signs: &[SET, UID] },
 ];
 
 #[derive(Clone, Debug)]
@@ -167,13 +167,13 @@ fn report_line(line: &str, options: &Options) -> anyhow::Result<()> {
 
 /// Runs a test with no bug enabled. Slow recovery does not fail this control run.
 fn control(server: &Path, look: Bug, seed: u64) -> anyhow::Result<String> {
-    let (status, told) = run_once(server, Bug { name: "", ..look }, seed, FOUND_WITHIN)?;
-    if let Some(what) = finding(&told, look.signs) {
-        bail!("the control run with seed {seed} found a violation with no bug enabled: {what}\n{told}");
+    let (status, output) = run_once(server, Bug { name: "", ..look }, seed, FOUND_WITHIN)?;
+    if let Some(what) = finding(&output, look.signs) {
+        bail!("the control run with seed {seed} found a violation with no bug enabled: {what}\n{output}");
     }
-    let is_over = status.is_some_and(|status| status.success()) || told.contains("verdict=");
+    let is_over = status.is_some_and(|status| status.success()) || output.contains("verdict=");
     if status.is_none() || !is_over {
-        bail!("the control run with seed {seed} did not reach a verdict:\n{told}");
+        bail!("the control run with seed {seed} did not reach a verdict:\n{output}");
     }
     let of =
         if look.name.is_empty() { String::new() } else { format!(", where {} is looked for", look.name) };
@@ -181,24 +181,24 @@ fn control(server: &Path, look: Bug, seed: u64) -> anyhow::Result<String> {
 }
 
 fn detect(server: &Path, bug: Bug, seed: u64) -> anyhow::Result<Option<BugDetection>> {
-    let begun = Instant::now();
+    let started = Instant::now();
     for (runs, seed) in (1..).zip(seed..) {
-        let left = FOUND_WITHIN.saturating_sub(begun.elapsed());
+        let left = FOUND_WITHIN.saturating_sub(started.elapsed());
         if left.is_zero() {
             return Ok(None);
         }
-        let (_, told) = run_once(server, bug, seed, left)?;
-        if let Some(what) = finding(&told, bug.signs) {
-            return Ok(Some(BugDetection { seed, runs, after: begun.elapsed(), what }));
+        let (_, output) = run_once(server, bug, seed, left)?;
+        if let Some(what) = finding(&output, bug.signs) {
+            return Ok(Some(BugDetection { seed, runs, after: started.elapsed(), what }));
         }
     }
     Ok(None)
 }
 
 /// Returns the first output line that starts with one of `signs`.
-fn finding(told: &str, signs: &[&str]) -> Option<String> {
+fn finding(output: &str, signs: &[&str]) -> Option<String> {
     let is_one = |line: &&str| signs.iter().any(|sign| line.starts_with(sign));
-    let found = told.lines().map(|line| line.trim().trim_start_matches("Error: ")).find(is_one)?;
+    let found = output.lines().map(|line| line.trim().trim_start_matches("Error: ")).find(is_one)?;
     Some(found.chars().take(SHOWN_MAX).collect())
 }
 
@@ -207,13 +207,13 @@ fn run_once(
     server: &Path,
     bug: Bug,
     seed: u64,
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<(Option<ExitStatus>, String)> {
     let dir = tempfile::tempdir()?;
     let said = dir.path().join("said");
     let file = File::create(&said)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(bug.look.split_whitespace()).args(["--seed", &seed.to_string()]);
+    command.args(bug.arguments.split_whitespace()).args(["--seed", &seed.to_string()]);
     command.env("ROOST_BIN", server).env_remove("ROOST_SEEDED_BUG");
     // Redirect the artifacts of a failing run to a directory that is deleted afterwards.
     command.env("TMPDIR", dir.path());
@@ -225,18 +225,18 @@ fn run_once(
         .stdout(file.try_clone()?)
         .stderr(file)
         .spawn()
-        .with_context(|| format!("jepsen {}", bug.look))?;
-    let ended = wait::until(patience, || child.try_wait().transpose()).transpose()?;
+        .with_context(|| format!("jepsen {}", bug.arguments))?;
+    let ended = wait::until(timeout, || child.try_wait().transpose()).transpose()?;
     if ended.is_none() {
         // The child's descendants die with it.
         child.kill()?;
         let _reaped = child.wait();
     }
-    let told = String::from_utf8_lossy(&fs::read(&said)?).into_owned();
+    let output = String::from_utf8_lossy(&fs::read(&said)?).into_owned();
     if ended.and_then(|status| status.code()) == Some(SKIPPED) {
-        bail!("{}", told.trim());
+        bail!("{}", output.trim());
     }
-    Ok((ended, told))
+    Ok((ended, output))
 }
 
 #[cfg(test)]
@@ -245,9 +245,9 @@ mod tests {
 
     #[test]
     fn only_violations_of_the_expected_rules_are_findings() {
-        let told = "seed=1 ok\nliveness: late\n  uid: account 3: INBOX: UIDNEXT fell\n";
-        assert_eq!(finding(told, &[SET, UID]).as_deref(), Some("uid: account 3: INBOX: UIDNEXT fell"));
-        assert_eq!(finding(told, &[SET]), None);
+        let output = "seed=1 ok\nliveness: late\n  uid: account 3: INBOX: UIDNEXT fell\n";
+        assert_eq!(finding(output, &[SET, UID]).as_deref(), Some("uid: account 3: INBOX: UIDNEXT fell"));
+        assert_eq!(finding(output, &[SET]), None);
         assert_eq!(finding("Error: a1 shows ada\n", &["a1 shows "]).as_deref(), Some("a1 shows ada"));
     }
 }

@@ -160,12 +160,12 @@ fn work(ports: Ports, count: usize, users: usize, time: Duration, report: &mut R
             let (stopping, commands, slowest) = (&stopping, &commands, &slowest);
             scope.spawn(move || {
                 while !stopping.load(Ordering::Acquire) {
-                    let begun = Instant::now();
+                    let started = Instant::now();
                     let user = number / WORKERS % users;
                     let delivers = number.is_multiple_of(WORKERS);
                     let done = if delivers { deliver(ports, user) } else { read(ports, user) }?;
                     commands.fetch_add(done, Ordering::Relaxed);
-                    let took = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+                    let took = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                     slowest.fetch_max(took, Ordering::Relaxed);
                 }
                 Ok(())

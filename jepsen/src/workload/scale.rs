@@ -49,7 +49,7 @@ pub struct DeliveryLatency {
     /// Latency at the account's owner, which adds the cost of the witness.
     pub at_owner: Duration,
     /// Latency at a node that forwards to the owner.
-    pub carried: Duration,
+    pub forwarded: Duration,
 }
 
 #[derive(Debug, Deserialize)]
@@ -70,7 +70,7 @@ struct DemoJsonNode {
 /// A running `roost demo` with the test users added. Dropping it kills the demo.
 struct Demo {
     child: Child,
-    doors: Vec<SocketAddr>,
+    addresses: Vec<SocketAddr>,
     _dir: TempDir,
 }
 
@@ -92,13 +92,13 @@ impl Demo {
         command.arg("demo").arg("--dir").arg(&at).arg("--json").process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn().context("cannot start the demo")?;
-        let mut demo = Self { child, doors: Vec::new(), _dir: dir };
+        let mut demo = Self { child, addresses: Vec::new(), _dir: dir };
         let told = wait::until(TIMEOUT, || {
             let told = fs::read(at.join("demo.json")).ok()?;
             serde_json::from_slice::<DemoJson>(&told).ok()
         });
         let site = told.context("no demo.json")?.sites.into_iter().next().context("a demo without a site")?;
-        demo.doors = site.nodes.iter().map(|node| node.lmtp).collect();
+        demo.addresses = site.nodes.iter().map(|node| node.lmtp).collect();
         let users = at.join("users");
         let more: String =
             (0..USERS).map(|each| format!("{}:{{PLAIN}}{}::::::\n", user(each), password(each))).collect();
@@ -113,9 +113,9 @@ pub fn run(options: Options) -> anyhow::Result<(Vec<Rate>, DeliveryLatency)> {
     let alone = Server::start(Setup { users: USERS, ..Setup::of(Kind::Roost) })?;
     let demo = Demo::start()?;
     let single = [alone.ports().lmtp];
-    for doors in [&single[..], &demo.doors] {
+    for endpoints in [&single[..], &demo.addresses] {
         // Warm up, so that every account is open and has an owner.
-        wait::until(TIMEOUT, || deliver(doors, 6, 5 * USERS).ok())
+        wait::until(TIMEOUT, || deliver(endpoints, 6, 5 * USERS).ok())
             .context("the warm-up deliveries failed")?;
     }
     let mut rates = Vec::new();
@@ -124,21 +124,21 @@ pub fn run(options: Options) -> anyhow::Result<(Vec<Rate>, DeliveryLatency)> {
         for round in 0..options.rounds {
             for turn in 0..2 {
                 let which = (round + turn) % 2;
-                let doors = if which == 0 { &single[..] } else { &demo.doors };
-                measured[which].push(deliver(doors, connections, DELIVERIES)?);
+                let endpoints = if which == 0 { &single[..] } else { &demo.addresses };
+                measured[which].push(deliver(endpoints, connections, DELIVERIES)?);
             }
         }
         let [single, site] = measured.map(median);
         rates.push(Rate { connections, single, site });
     }
-    Ok((rates, measure_latency(single[0], &demo.doors)?))
+    Ok((rates, measure_latency(single[0], &demo.addresses)?))
 }
 
 /// Delivers to all accounts over connections spread across these addresses. Returns deliveries per second.
-fn deliver(doors: &[SocketAddr], connections: usize, messages: usize) -> Result<f64, Failure> {
-    let begun = Instant::now();
+fn deliver(endpoints: &[SocketAddr], connections: usize, messages: usize) -> Result<f64, Failure> {
+    let started = Instant::now();
     let share = |connection: usize| -> Result<(), Failure> {
-        let mut lmtp = Lmtp::connect(doors[connection % doors.len()], TIMEOUT)?;
+        let mut lmtp = Lmtp::connect(endpoints[connection % endpoints.len()], TIMEOUT)?;
         for number in 0..messages / connections {
             deliver_one(&mut lmtp, (connection + 7 * number) % USERS, &format!("{connection}-{number}"))?;
         }
@@ -149,7 +149,7 @@ fn deliver(doors: &[SocketAddr], connections: usize, messages: usize) -> Result<
         let died = || Err(Failure::Broken("a client panicked".to_owned()));
         threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(|_| died()))
     })?;
-    Ok((messages / connections * connections) as f64 / begun.elapsed().as_secs_f64())
+    Ok((messages / connections * connections) as f64 / started.elapsed().as_secs_f64())
 }
 
 fn deliver_one(lmtp: &mut Lmtp, recipient: usize, what: &str) -> Result<(), Failure> {
@@ -160,23 +160,23 @@ fn deliver_one(lmtp: &mut Lmtp, recipient: usize, what: &str) -> Result<(), Fail
 
 /// Measures delivery latency at each node. The fastest node of the site is assumed to be the owner.
 fn measure_latency(single: SocketAddr, site: &[SocketAddr]) -> anyhow::Result<DeliveryLatency> {
-    let time = |door: SocketAddr| -> anyhow::Result<f64> {
-        let mut lmtp = Lmtp::connect(door, TIMEOUT)?;
+    let time = |endpoint: SocketAddr| -> anyhow::Result<f64> {
+        let mut lmtp = Lmtp::connect(endpoint, TIMEOUT)?;
         let mut times = Vec::new();
         for number in 0..LATENCY_SAMPLES {
-            let begun = Instant::now();
+            let started = Instant::now();
             deliver_one(&mut lmtp, 0, &number.to_string())?;
-            times.push(begun.elapsed().as_secs_f64());
+            times.push(started.elapsed().as_secs_f64());
         }
         Ok(median(times))
     };
-    let mut of_site = site.iter().map(|door| time(*door)).collect::<anyhow::Result<Vec<f64>>>()?;
+    let mut of_site = site.iter().map(|endpoint| time(*endpoint)).collect::<anyhow::Result<Vec<f64>>>()?;
     of_site.sort_by(f64::total_cmp);
     let (at_owner, carried) = of_site.split_first().context("a site without nodes")?;
     Ok(DeliveryLatency {
         single: Duration::from_secs_f64(time(single)?),
         at_owner: Duration::from_secs_f64(*at_owner),
-        carried: Duration::from_secs_f64(median(carried.to_vec())),
+        forwarded: Duration::from_secs_f64(median(carried.to_vec())),
     })
 }
 
@@ -194,12 +194,12 @@ pub fn table(rates: &[Rate], lone: &DeliveryLatency) -> anyhow::Result<String> {
         text.push_str(&format!("{what:<26} {single:>8.0}/s {site:>10.0}/s {:>6.2}\n", site / single));
     }
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
-    let DeliveryLatency { single, at_owner, carried } = lone;
+    let DeliveryLatency { single, at_owner, forwarded } = lone;
     text.push_str(&format!(
         "a delivery alone: {:.2} ms at one node, {:.2} ms at the owner in a site, {:.2} ms at another node of it\n",
         ms(*single),
         ms(*at_owner),
-        ms(*carried)
+        ms(*forwarded)
     ));
     Ok(text)
 }

@@ -24,7 +24,7 @@ fn voters_that_accept_a_stale_epoch_are_caught() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let (bug, keep) = (Some("stale".to_owned()), Some(dir.path().to_owned()));
     let outcome = run(&Options { seed: 1, seconds: 10, buckets: 4, on_hosts: false, bug, keep });
-    let told = outcome.map(|report| format!("{report:?}")).unwrap_or_else(|error| error.to_string());
-    assert!(told.contains("lock: bucket"), "{told}");
+    let output = outcome.map(|report| format!("{report:?}")).unwrap_or_else(|error| error.to_string());
+    assert!(output.contains("lock: bucket"), "{output}");
     Ok(())
 }

@@ -47,18 +47,18 @@ fn mib(bytes: u64) -> f64 {
 fn fill(accounts: u64) -> FilledState {
     let mut filled = FilledState::founded();
     let before = resident_bytes();
-    let begun = Instant::now();
+    let started = Instant::now();
     let accepted = filled.witness(0..accounts, 1);
-    let each = begun.elapsed().as_nanos() as f64 / accepted as f64;
+    let each = started.elapsed().as_nanos() as f64 / accepted as f64;
     let taken = resident_bytes().saturating_sub(before);
     println!(
         "{accepted} accounts: {:.0} MiB resident, {:.1} bytes each; {each:.0} ns for the first witness of each",
         mib(taken),
         taken as f64 / accepted as f64
     );
-    let begun = Instant::now();
+    let started = Instant::now();
     let again = filled.witness(0..accounts.min(1_000_000), 2);
-    let each = begun.elapsed().as_nanos() as f64 / again as f64;
+    let each = started.elapsed().as_nanos() as f64 / again as f64;
     println!("{each:.0} ns for a further one, spread over all of them");
     filled
 }
@@ -71,25 +71,25 @@ async fn snapshot(mut filled: FilledState, directory: &Path) -> Result<(), Failu
         last_membership: StoredMembership::default(),
     };
     let (frozen, writer, resident) = (filled.state.clone(), Arc::clone(&snapshots), resident_bytes());
-    let begun = Instant::now();
+    let started = Instant::now();
     let writing = tokio::task::spawn_blocking(move || writer.write(&meta, &frozen));
     let meanwhile = filled.witness(0..filled.state.witness_count().min(100_000) as u64, 3);
     let written = writing.await??;
     println!(
         "snapshot: {:.2} s, {:.0} MiB; {:.0} MiB more resident than before, with {meanwhile} witnesses meanwhile",
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         mib(written.length()),
         mib(resident_bytes().saturating_sub(resident))
     );
     drop((filled, written));
-    let begun = Instant::now();
+    let started = Instant::now();
     let newest = snapshots.newest()?.ok_or("no snapshot")?;
-    let verified = begun.elapsed();
+    let verified = started.elapsed();
     let mut machine = Machine::new(None, Snapshots::open(Arc::new(DiskFs::new()), directory)?);
     machine.install_snapshot(&newest.0, newest.1).await?;
     println!(
         "start from the snapshot: {:.2} s, of which {:.2} s to verify it; {} accounts",
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         verified.as_secs_f64(),
         machine.reader().read(locking::state::State::witness_count)
     );
@@ -98,7 +98,7 @@ async fn snapshot(mut filled: FilledState, directory: &Path) -> Result<(), Failu
 
 /// Builds the sled cache, then restarts from it.
 fn measure_cache(machine: &Machine, directory: &Path) -> Result<(), Failure> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let resident = resident_bytes();
     let (copy, _) = SledCache::open(directory, 1)?;
     let (stop, thread) = copy.spawn_updater(machine.reader())?;
@@ -106,15 +106,15 @@ fn measure_cache(machine: &Machine, directory: &Path) -> Result<(), Failure> {
     thread.join().map_err(|_| "the sled cache thread panicked")?;
     println!(
         "local copy, made anew: {:.1} s, {:.0} MiB more resident meanwhile",
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         mib(resident_bytes().saturating_sub(resident))
     );
-    let begun = Instant::now();
+    let started = Instant::now();
     let (_copy, found) = SledCache::open(directory, 1)?;
     let found = found.ok_or("the sled cache is empty")?;
     println!(
         "start from the local copy: {:.1} s; {} accounts",
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         found.state.witness_count()
     );
     Ok(())

@@ -98,13 +98,13 @@ pub(super) type LeaseCheck = Box<dyn Fn() -> bool + Send + Sync>;
 pub(super) struct Batcher {
     queue: Mutex<Option<mpsc::UnboundedSender<QueuedWitness>>>,
     task: Mutex<Option<tokio::task::JoinHandle<()>>>,
-    asked: Arc<PendingSince>,
+    pending_since: Arc<PendingSince>,
 }
 
 impl Batcher {
     pub(super) fn start(voter: Arc<impl Proposer>, counters: Arc<Counters>, hope: LeaseCheck) -> Self {
         let (sender, queue) = mpsc::unbounded_channel();
-        let asked = Arc::<PendingSince>::default();
+        let pending_since = Arc::<PendingSince>::default();
         let work = BatchTask {
             voter,
             counters,
@@ -115,15 +115,19 @@ impl Batcher {
             gathered: Vec::new(),
             leave_at: None,
             window: WINDOW_MIN,
-            under_way: VecDeque::new(),
-            asked: Arc::clone(&asked),
+            in_flight: VecDeque::new(),
+            pending_since: Arc::clone(&pending_since),
         };
-        Self { queue: Mutex::new(Some(sender)), task: Mutex::new(Some(tokio::spawn(work.run()))), asked }
+        Self {
+            queue: Mutex::new(Some(sender)),
+            task: Mutex::new(Some(tokio::spawn(work.run()))),
+            pending_since,
+        }
     }
 
     /// Send time of the oldest unanswered batch.
     pub(super) fn pending_since(&self) -> Option<Duration> {
-        self.asked.at()
+        self.pending_since.at()
     }
 
     pub(super) fn submit(&self, record: Record) -> WitnessTicket {
@@ -150,7 +154,7 @@ impl Batcher {
 struct InFlightBatch {
     request: Arc<Request>,
     done: Vec<oneshot::Sender<Result<(), WitnessError>>>,
-    begun: Duration,
+    started: Duration,
     pending: PendingProposal,
 }
 
@@ -165,9 +169,9 @@ struct BatchTask<P> {
     /// Deadline for sending `gathered`, even if the batch is not full.
     leave_at: Option<Instant>,
     window: Duration,
-    under_way: VecDeque<InFlightBatch>,
+    in_flight: VecDeque<InFlightBatch>,
     /// Send time of the oldest batch in flight.
-    asked: Arc<PendingSince>,
+    pending_since: Arc<PendingSince>,
 }
 
 /// The reason why the task woke up.
@@ -180,8 +184,8 @@ enum Event {
 impl<P: Proposer> BatchTask<P> {
     async fn run(mut self) {
         let mut open = true;
-        while open || !self.gathered.is_empty() || !self.under_way.is_empty() {
-            self.asked.set(self.under_way.front().map(|front| front.begun));
+        while open || !self.gathered.is_empty() || !self.in_flight.is_empty() {
+            self.pending_since.set(self.in_flight.front().map(|front| front.started));
             if self.should_send(open) {
                 self.send_batch().await;
                 continue;
@@ -195,27 +199,27 @@ impl<P: Proposer> BatchTask<P> {
                 Event::WindowOver => self.leave_at = Some(Instant::now()),
             }
         }
-        self.asked.set(None);
+        self.pending_since.set(None);
     }
 
     fn should_send(&self, open: bool) -> bool {
-        let due = self.under_way.is_empty()
+        let due = self.in_flight.is_empty()
             || self.gathered.len() >= RECORDS_MAX
             || !open
             || self.leave_at.is_some_and(|at| at <= Instant::now());
-        !self.gathered.is_empty() && self.under_way.len() < IN_FLIGHT_MAX && due
+        !self.gathered.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX && due
     }
 
     async fn next_event(&mut self, open: bool) -> Event {
-        let room = RECORDS_MAX - self.gathered.len().min(RECORDS_MAX);
-        let may_leave = self.under_way.len() < IN_FLIGHT_MAX && !self.gathered.is_empty();
+        let space = RECORDS_MAX - self.gathered.len().min(RECORDS_MAX);
+        let may_leave = self.in_flight.len() < IN_FLIGHT_MAX && !self.gathered.is_empty();
         let window = self.leave_at.unwrap_or_else(Instant::now);
-        let front = self.under_way.front_mut();
+        let front = self.in_flight.front_mut();
         let has_front = front.is_some();
         tokio::select! {
             biased;
             result = answer_of(front), if has_front => Event::Settled(result),
-            count = self.queue.recv_many(&mut self.gathered, room), if open && room > 0 => Event::Gathered(count),
+            count = self.queue.recv_many(&mut self.gathered, space), if open && space > 0 => Event::Gathered(count),
             () = tokio::time::sleep_until(window), if may_leave => Event::WindowOver,
             // Unreachable: `run` loops only while the queue is open or a batch is pending.
             else => Event::WindowOver,
@@ -231,21 +235,21 @@ impl<P: Proposer> BatchTask<P> {
         self.seq += 1;
         let id = RequestId { client: self.client, seq: self.seq };
         let request = Arc::new(Request { id, command: Command::Witness { records } });
-        let begun = boottime();
-        let after = self.under_way.back().map(|before| before.request.id.seq);
+        let started = boottime();
+        let after = self.in_flight.back().map(|before| before.request.id.seq);
         let pending = self.voter.begin(&request, after).await;
-        self.under_way.push_back(InFlightBatch { request, done, begun, pending });
+        self.in_flight.push_back(InFlightBatch { request, done, started, pending });
     }
 
     async fn complete_oldest(&mut self, result: Result<Answer, ProposalFailure>) {
-        let Some(front) = self.under_way.pop_front() else { return };
+        let Some(front) = self.in_flight.pop_front() else { return };
         match result {
             Ok(answer) => {
-                self.window = next_window(self.window, boottime().saturating_sub(front.begun));
+                self.window = next_window(self.window, boottime().saturating_sub(front.started));
                 self.complete(front, &answer);
             }
             Err(ProposalFailure::Stopped) => self.give_up(front),
-            Err(ProposalFailure::Again(error)) => {
+            Err(ProposalFailure::Retry(error)) => {
                 tracing::warn!(%error, "no reply to a witness batch; retrying");
                 self.recover(front).await;
             }
@@ -255,7 +259,7 @@ impl<P: Proposer> BatchTask<P> {
     /// Completes all batches in flight, in order and with retries, before any newer batch starts.
     async fn recover(&mut self, front: InFlightBatch) {
         let mut ended = vec![(front, None)];
-        for mut request in std::mem::take(&mut self.under_way) {
+        for mut request in std::mem::take(&mut self.in_flight) {
             let answer = (&mut request.pending).await.ok();
             ended.push((request, answer));
         }
@@ -271,9 +275,9 @@ impl<P: Proposer> BatchTask<P> {
         }
     }
 
-    fn complete(&self, under_way: InFlightBatch, answer: &Answer) {
-        let InFlightBatch { done, begun, .. } = under_way;
-        self.counters.batch(done.len(), boottime().saturating_sub(begun));
+    fn complete(&self, in_flight: InFlightBatch, answer: &Answer) {
+        let InFlightBatch { done, started, .. } = in_flight;
+        self.counters.batch(done.len(), boottime().saturating_sub(started));
         let Answer::Witnessed { refused } = answer else {
             tracing::error!(?answer, "unexpected answer to a witness batch");
             self.counters.unknown(done.len());
@@ -308,9 +312,9 @@ impl<P: Proposer> BatchTask<P> {
         }
     }
 
-    fn give_up(&self, under_way: InFlightBatch) {
-        self.counters.unknown(under_way.done.len());
-        for done in under_way.done {
+    fn give_up(&self, in_flight: InFlightBatch) {
+        self.counters.unknown(in_flight.done.len());
+        for done in in_flight.done {
             let _ = done.send(Err(WitnessError::Unknown));
         }
     }
@@ -358,9 +362,9 @@ mod tests {
     /// The scripted outcome of a request.
     #[derive(Clone, Copy, Debug)]
     enum ScriptedOutcome {
-        Carried,
+        Applied,
         /// Not applied, as if the leader had changed.
-        NotTaken,
+        NotApplied,
         /// Applied, but the reply was lost.
         AnswerLost,
     }
@@ -368,14 +372,14 @@ mod tests {
     /// The state machine behind an unreliable leader.
     struct FlakyLeader {
         service: Mutex<(u64, State)>,
-        fates: Mutex<VecDeque<ScriptedOutcome>>,
+        outcomes: Mutex<VecDeque<ScriptedOutcome>>,
     }
 
     impl FlakyLeader {
         /// A service whose session 2 holds every bucket under the first epoch.
-        fn new(fates: &[ScriptedOutcome]) -> Self {
-            let fates = Mutex::new(fates.iter().copied().collect());
-            let moody = Self { service: Mutex::new((0, State::default())), fates };
+        fn new(outcomes: &[ScriptedOutcome]) -> Self {
+            let outcomes = Mutex::new(outcomes.iter().copied().collect());
+            let moody = Self { service: Mutex::new((0, State::default())), outcomes };
             let commands = [
                 Command::Found { site: 1, incarnation: 1 },
                 Command::SessionOpen { node: NodeId(1), replaces_older: true },
@@ -396,11 +400,11 @@ mod tests {
 
     impl Proposer for FlakyLeader {
         async fn begin(&self, request: &Arc<Request>, _after: Option<u64>) -> PendingProposal {
-            let fate = lock(&self.fates).pop_front().unwrap_or(ScriptedOutcome::Carried);
-            let lost = || Err(ProposalFailure::Again("lost".to_owned()));
-            let result = match fate {
-                ScriptedOutcome::Carried => Ok(self.apply(request)),
-                ScriptedOutcome::NotTaken => lost(),
+            let outcome = lock(&self.outcomes).pop_front().unwrap_or(ScriptedOutcome::Applied);
+            let lost = || Err(ProposalFailure::Retry("lost".to_owned()));
+            let result = match outcome {
+                ScriptedOutcome::Applied => Ok(self.apply(request)),
+                ScriptedOutcome::NotApplied => lost(),
                 ScriptedOutcome::AnswerLost => {
                     self.apply(request);
                     lost()
@@ -439,8 +443,8 @@ mod tests {
         // (L-CM3)
         let fates = [
             ScriptedOutcome::AnswerLost,
-            ScriptedOutcome::NotTaken,
-            ScriptedOutcome::Carried,
+            ScriptedOutcome::NotApplied,
+            ScriptedOutcome::Applied,
             ScriptedOutcome::AnswerLost,
             ScriptedOutcome::AnswerLost,
         ];
@@ -454,7 +458,7 @@ mod tests {
             }
         }
         batcher.finish().await;
-        assert!(lock(&moody.fates).is_empty(), "every behaviour of the service was exercised");
+        assert!(lock(&moody.outcomes).is_empty(), "every behaviour of the service was exercised");
         let state = lock(&moody.service).1.clone();
         assert!(
             (0..50).all(|account| state.witness(account, &[1; 16]).is_some_and(|found| found.counter == 20))

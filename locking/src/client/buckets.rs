@@ -32,12 +32,12 @@ impl GroupClient {
         place: usize,
         voter: Arc<Voter>,
         holdings: &Arc<Holdings>,
-        tenure: &Arc<Mutex<SessionLease>>,
+        session_lease: &Arc<Mutex<SessionLease>>,
         counters: &Arc<Counters>,
     ) -> Self {
         let follows = Arc::clone(holdings);
         voter.reader().set_observer(Box::new(move |state, moved| follows.apply_map(place, state, moved)));
-        let hoped = Arc::clone(tenure);
+        let hoped = Arc::clone(session_lease);
         let hope = Box::new(move || lock(&hoped).lease.may_read(boottime()));
         let batcher = Batcher::start(Arc::clone(&voter), Arc::clone(counters), hope);
         let requests = tokio::sync::Mutex::new(RequestSequence::new());

@@ -21,9 +21,9 @@ use crate::raft::machine::AffectedBuckets;
 use crate::state::State;
 
 pub(super) struct Holdings {
-    /// Epoch of each bucket, or 0 if it is not held. Written only while `whose` is locked.
+    /// Epoch of each bucket, or 0 if it is not held. Written only while `session` is locked.
     epochs: Box<[AtomicU64]>,
-    whose: Mutex<HoldingSession>,
+    session: Mutex<HoldingSession>,
     /// Number of groups that store buckets. A bucket belongs to the one at index `bucket % shards`.
     shards: usize,
 }
@@ -31,13 +31,13 @@ pub(super) struct Holdings {
 struct HoldingSession {
     session: SessionId,
     /// Buckets that are being released, each with the epoch that is ending.
-    leaving: BTreeMap<Bucket, Epoch>,
+    releasing: BTreeMap<Bucket, Epoch>,
 }
 
 impl Holdings {
     pub(super) fn new(session: SessionId, shards: usize) -> Self {
         let epochs = (0..BUCKETS).map(|_| AtomicU64::new(0)).collect();
-        Self { epochs, whose: Mutex::new(HoldingSession { session, leaving: BTreeMap::new() }), shards }
+        Self { epochs, session: Mutex::new(HoldingSession { session, releasing: BTreeMap::new() }), shards }
     }
 
     fn load(&self, bucket: Bucket) -> u64 {
@@ -58,13 +58,13 @@ impl Holdings {
 
     /// Records a grant to `session`. Ignored if that session has since been replaced.
     pub(super) fn record_grant(&self, session: SessionId, runs: &[GrantedRange]) {
-        let mut whose = lock(&self.whose);
-        if whose.session != session {
+        let mut holder = lock(&self.session);
+        if holder.session != session {
             return;
         }
         for run in runs {
             for bucket in run.first..=run.last {
-                whose.leaving.remove(&bucket);
+                holder.releasing.remove(&bucket);
                 self.store(bucket, self.load(bucket).max(run.epoch.get()));
             }
         }
@@ -72,54 +72,54 @@ impl Holdings {
 
     /// Applies ownership changes from one group's map. Buckets of other groups are ignored.
     pub(super) fn apply_map(&self, shard: usize, state: &State, moved: AffectedBuckets<'_>) {
-        let mut whose = lock(&self.whose);
+        let mut holder = lock(&self.session);
         let is_kept = |bucket: &Bucket| usize::from(*bucket) % self.shards == shard;
         match moved {
             AffectedBuckets::These(buckets) => {
                 let kept = buckets.iter().copied().filter(is_kept);
-                kept.for_each(|bucket| self.sync_bucket(&mut whose, bucket, state));
+                kept.for_each(|bucket| self.sync_bucket(&mut holder, bucket, state));
             }
             AffectedBuckets::Any => {
                 let kept = (0..=Bucket::MAX).filter(is_kept);
-                kept.for_each(|bucket| self.sync_bucket(&mut whose, bucket, state));
+                kept.for_each(|bucket| self.sync_bucket(&mut holder, bucket, state));
             }
         }
     }
 
-    fn sync_bucket(&self, whose: &mut HoldingSession, bucket: Bucket, state: &State) {
+    fn sync_bucket(&self, holder: &mut HoldingSession, bucket: Bucket, state: &State) {
         let (found, known) = (state.bucket(bucket), self.load(bucket));
-        let ours = found.session() == Some(whose.session) && state.is_live(whose.session);
-        if ours && whose.leaving.get(&bucket) == Some(&found.epoch) {
+        let ours = found.session() == Some(holder.session) && state.is_live(holder.session);
+        if ours && holder.releasing.get(&bucket) == Some(&found.epoch) {
             return;
         }
         // A grant reply can be newer than the local map.
         if found.epoch.get() >= known {
-            whose.leaving.remove(&bucket);
+            holder.releasing.remove(&bucket);
             self.store(bucket, if ours { found.epoch.get() } else { 0 });
         }
     }
 
     /// Starts to release a bucket. Returns its epoch, or `None` if it is not held.
     pub(super) fn begin_release(&self, bucket: Bucket) -> Option<Epoch> {
-        let mut whose = lock(&self.whose);
+        let mut holder = lock(&self.session);
         let epoch = self.held(bucket)?;
-        whose.leaving.insert(bucket, epoch);
+        holder.releasing.insert(bucket, epoch);
         self.store(bucket, 0);
         Some(epoch)
     }
 
     /// Cancels a release and restores the bucket's entry from the map.
     pub(super) fn cancel_release(&self, bucket: Bucket, state: &State) {
-        let mut whose = lock(&self.whose);
-        whose.leaving.remove(&bucket);
-        self.sync_bucket(&mut whose, bucket, state);
+        let mut holder = lock(&self.session);
+        holder.releasing.remove(&bucket);
+        self.sync_bucket(&mut holder, bucket, state);
     }
 
     /// Switches to a new session and clears all holdings. The caller must then rescan the maps to find
     /// buckets that are already assigned to the new session.
     pub(super) fn reset(&self, session: SessionId) {
-        let mut whose = lock(&self.whose);
-        *whose = HoldingSession { session, leaving: BTreeMap::new() };
+        let mut holder = lock(&self.session);
+        *holder = HoldingSession { session, releasing: BTreeMap::new() };
         (0..=Bucket::MAX).for_each(|bucket| self.store(bucket, 0));
     }
 }

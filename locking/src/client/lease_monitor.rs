@@ -28,23 +28,25 @@ impl Inner {
     /// Advances the lease state to the current time. A single node has no peers to probe, so it always
     /// reports `Held` and relies on the lease checks alone.
     pub(super) fn refresh_lease_state(&self) -> LeaseState {
-        let Some(standing) = &self.standing else { return LeaseState::Held };
+        let Some(tracker) = &self.lease_tracker else { return LeaseState::Held };
         // Fast path: every client session calls this, and the lease is almost always valid.
-        if *self.standings.borrow() == LeaseState::Held && lock(&self.tenure).lease.may_read(boottime()) {
+        if *self.standings.borrow() == LeaseState::Held
+            && lock(&self.session_lease).lease.may_read(boottime())
+        {
             return LeaseState::Held;
         }
-        let mut standing = lock(standing);
+        let mut tracker = lock(tracker);
         // Read the lease under the lock. A stale value would cause a spurious expiry.
-        let valid_until = lock(&self.tenure).lease.valid_until();
-        let now = standing.poll(boottime(), valid_until);
+        let valid_until = lock(&self.session_lease).lease.valid_until();
+        let now = tracker.poll(boottime(), valid_until);
         // Publish under the lock, so that an older state cannot overwrite a newer one.
         self.standings.send_if_modified(|told| std::mem::replace(told, now) != now);
         now
     }
 
     fn record_probe(&self, began: Duration, leader: bool) {
-        if let Some(standing) = &self.standing {
-            lock(standing).record_probe(began, boottime(), leader);
+        if let Some(tracker) = &self.lease_tracker {
+            lock(tracker).record_probe(began, boottime(), leader);
         }
         self.refresh_lease_state();
     }

@@ -35,7 +35,7 @@ const BYTES_MAX: u64 = 256 << 20;
 pub(crate) struct LocalWitnesses {
     fs: Arc<dyn Fs>,
     path: PathBuf,
-    kept: Mutex<WitnessSlots>,
+    slots: Mutex<WitnessSlots>,
     is_full: Arc<Notify>,
 }
 
@@ -74,26 +74,27 @@ fn decode(slot: &[u8]) -> Option<Record> {
 impl LocalWitnesses {
     /// Loads any witnesses left by an earlier run. Blocking.
     pub(crate) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> nfs_compat::Result<Self> {
-        let (path, mut kept) = (state_dir.join("raft").join("noted"), WitnessSlots::default());
+        let (path, mut slots) = (state_dir.join("raft").join("noted"), WitnessSlots::default());
         if fs.exists(&path)? {
             for (slot, octets) in (0..).zip(fs.read(&path, BYTES_MAX)?.chunks(SLOT_BYTES)) {
                 // After a power failure, an account can occupy two slots.
                 let is_newer = |new: &Record| {
-                    kept.newest
+                    slots
+                        .newest
                         .get(&(new.bucket, new.subkey))
                         .is_none_or(|(old, _)| old.counter < new.counter)
                 };
                 let spare = match decode(octets).filter(is_newer) {
                     Some(new) => {
-                        kept.newest.insert((new.bucket, new.subkey), (new, slot)).map(|(_, old)| old)
+                        slots.newest.insert((new.bucket, new.subkey), (new, slot)).map(|(_, old)| old)
                     }
                     None => Some(slot),
                 };
-                kept.free.extend(spare);
+                slots.free.extend(spare);
             }
-            kept.file = Some(fs.open_write(&path)?.into());
+            slots.file = Some(fs.open_write(&path)?.into());
         }
-        Ok(Self { fs: Arc::clone(fs), path, kept: Mutex::new(kept), is_full: Arc::default() })
+        Ok(Self { fs: Arc::clone(fs), path, slots: Mutex::new(slots), is_full: Arc::default() })
     }
 
     /// Returns the later of the local and the applied witness. `applied` must be read second, because a
@@ -103,38 +104,40 @@ impl LocalWitnesses {
         key: (Bucket, Subkey),
         applied: impl FnOnce() -> Option<Witness>,
     ) -> Option<Witness> {
-        let noted = lock(&self.kept).newest.get(&key).map(|(record, _)| record.clone());
+        let noted = lock(&self.slots).newest.get(&key).map(|(record, _)| record.clone());
         let noted = noted.map(|Record { epoch, value, counter, .. }| Witness { epoch, value, counter });
         applied().into_iter().chain(noted).max_by_key(|witness| witness.counter)
     }
 
     pub(super) fn all(&self) -> Vec<Record> {
-        lock(&self.kept).newest.values().map(|(record, _)| record.clone()).collect()
+        lock(&self.slots).newest.values().map(|(record, _)| record.clone()).collect()
     }
 
     /// Frees the slots of these records, except where a newer record has replaced one. Blocking.
     fn erase(&self, records: &[Record]) {
         for record in records {
-            let (mut kept, key) = (lock(&self.kept), (record.bucket, record.subkey));
-            let Some((_, slot)) = kept.newest.get(&key).filter(|(newest, _)| newest == record).cloned()
+            let (mut slots, key) = (lock(&self.slots), (record.bucket, record.subkey));
+            let Some((_, slot)) = slots.newest.get(&key).filter(|(newest, _)| newest == record).cloned()
             else {
                 continue;
             };
-            kept.newest.remove(&key);
-            kept.free.push(slot);
+            slots.newest.remove(&key);
+            slots.free.push(slot);
             // A failed write is harmless: the leftover record is no newer than the service's witness.
-            drop(kept.file.as_ref().map(|file| file.write_at(&[0; 5], slot * SLOT_BYTES as u64)));
+            drop(slots.file.as_ref().map(|file| file.write_at(&[0; 5], slot * SLOT_BYTES as u64)));
         }
     }
 }
 
 /// Submits the local witnesses whenever they fill a batch.
 pub(super) async fn flush_when_full(inner: Weak<Inner>) {
-    let Some(is_full) = inner.upgrade().map(|inner| Arc::clone(&inner.noted.is_full)) else { return };
+    let Some(is_full) = inner.upgrade().map(|inner| Arc::clone(&inner.local_witnesses.is_full)) else {
+        return;
+    };
     loop {
         is_full.notified().await;
         let Some(locking) = inner.upgrade().map(Locking) else { return };
-        if lock(&locking.0.noted.kept).newest.len() >= RECORDS_MAX
+        if lock(&locking.0.local_witnesses.slots).newest.len() >= RECORDS_MAX
             && let Err(error) = locking.flush_local_witnesses().await
         {
             tracing::debug!(%error, "cannot submit the local witnesses; keeping them");
@@ -145,29 +148,29 @@ pub(super) async fn flush_when_full(inner: Weak<Inner>) {
 impl Locking {
     /// Enables local witnesses. The caller guarantees that no other node can own a bucket. Blocking.
     pub fn enable_local_witnesses(&self) -> nfs_compat::Result<()> {
-        let LocalWitnesses { fs, path, kept, .. } = &self.0.noted;
+        let LocalWitnesses { fs, path, slots, .. } = &self.0.local_witnesses;
         if !self.has_local_witnesses() {
             let file = fs.create_unique(path)?;
             fs.sync_new(&*file)?;
-            lock(kept).file = Some(file.into());
+            lock(slots).file = Some(file.into());
         }
         Ok(())
     }
 
     /// Whether this run or an earlier one has enabled local witnesses.
     pub fn has_local_witnesses(&self) -> bool {
-        lock(&self.0.noted.kept).file.is_some()
+        lock(&self.0.local_witnesses.slots).file.is_some()
     }
 
     /// Records a witness locally without syncing. Calls for the same account must not overlap.
     pub fn witness_locally(&self, record: Record) {
-        let (noted, octets) = (&self.0.noted, encode(&record));
-        let mut kept = lock(&noted.kept);
-        let (slot, file) = (kept.insert(record.clone()), kept.file.clone());
-        if kept.newest.len() >= RECORDS_MAX {
+        let (noted, octets) = (&self.0.local_witnesses, encode(&record));
+        let mut slots = lock(&noted.slots);
+        let (slot, file) = (slots.insert(record.clone()), slots.file.clone());
+        if slots.newest.len() >= RECORDS_MAX {
             noted.is_full.notify_one();
         }
-        drop(kept);
+        drop(slots);
         if file
             .zip(octets)
             .is_none_or(|(file, octets)| file.write_at(&octets, slot * SLOT_BYTES as u64).is_err())
@@ -180,15 +183,15 @@ impl Locking {
     /// Discards the local witnesses and removes their file. The caller guarantees that the service has
     /// witnessed every committed change and that no more local witnesses follow. Blocking.
     pub fn disable_local_witnesses(&self) -> nfs_compat::Result<()> {
-        let LocalWitnesses { fs, path, kept, .. } = &self.0.noted;
-        *lock(kept) = WitnessSlots::default();
+        let LocalWitnesses { fs, path, slots, .. } = &self.0.local_witnesses;
+        *lock(slots) = WitnessSlots::default();
         fs.unlink(path).and_then(|()| fs.sync_dir(path.parent().unwrap_or(path)))
     }
 
     /// Submits all local witnesses under the current epochs of their buckets. This is safe because no other
     /// node has owned those buckets in between.
     pub async fn flush_local_witnesses(&self) -> Result<(), NoAnswer> {
-        let all = self.0.noted.all();
+        let all = self.0.local_witnesses.all();
         let hand_in = |record: Record| async move {
             let epoch = self.grant(record.bucket).await.map_err(|error| NoAnswer(error.to_string()))?;
             match self.submit(Record { epoch, ..record }).answer().await {
@@ -205,6 +208,6 @@ impl Locking {
 
     pub(super) async fn erase_local_witnesses(&self, records: Vec<Record>) {
         let inner = Arc::clone(&self.0);
-        drop(tokio::task::spawn_blocking(move || inner.noted.erase(&records)).await);
+        drop(tokio::task::spawn_blocking(move || inner.local_witnesses.erase(&records)).await);
     }
 }

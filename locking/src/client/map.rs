@@ -19,10 +19,10 @@ use crate::state::{Holder, SessionState, State};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BucketOwner {
     /// This node's current session.
-    Here(Epoch),
+    Local(Epoch),
     Node(NodeId),
     /// The bucket goes to the first node that requests it.
-    Nobody,
+    Unowned,
 }
 
 /// The placement of a bucket, for the balancer.
@@ -77,9 +77,9 @@ pub struct Surplus {
     /// Buckets of this node's session that are not draining.
     pub owned: Vec<Bucket>,
     /// Nodes that should receive buckets, with their current load.
-    pub takes: BTreeMap<NodeId, BucketLoad>,
+    pub receivers: BTreeMap<NodeId, BucketLoad>,
     /// Maximum number of buckets to transfer.
-    pub most: usize,
+    pub limit: usize,
 }
 
 /// A smaller surplus is handed over one bucket at a time, which takes only seconds.
@@ -126,7 +126,7 @@ impl Locking {
     pub fn owner(&self, bucket: Bucket) -> BucketOwner {
         // A grant to this node takes effect before it is applied locally.
         if let Some(epoch) = self.held(bucket) {
-            return BucketOwner::Here(epoch);
+            return BucketOwner::Local(epoch);
         }
         let found = self.0.shard(bucket).voter.reader().read(|state| {
             let owner = state.bucket(bucket).session().and_then(|id| state.sessions.get(&id));
@@ -134,7 +134,7 @@ impl Locking {
         });
         // The map may name this node because of an unnoticed grant or a lost session. In both cases the node
         // must request the bucket.
-        found.filter(|node| *node != self.0.node).map_or(BucketOwner::Nobody, BucketOwner::Node)
+        found.filter(|node| *node != self.0.node).map_or(BucketOwner::Unowned, BucketOwner::Node)
     }
 
     /// The draining buckets of this node's session, each with its target node.
@@ -168,9 +168,9 @@ impl Locking {
         let lacks = |id: &NodeId, load: &BucketLoad| {
             *id != own.id && (own.draining || load.buckets < fair_share(load.weight, weights.clone(), total))
         };
-        let takes: BTreeMap<NodeId, BucketLoad> =
+        let receivers: BTreeMap<NodeId, BucketLoad> =
             able.iter().filter(|(id, load)| lacks(id, load)).map(|(id, load)| (*id, *load)).collect();
-        if takes.is_empty() || most_of(own.buckets as usize) == 0 {
+        if receivers.is_empty() || most_of(own.buckets as usize) == 0 {
             return None;
         }
         let (session, mut owned) = (self.session(), Vec::new());
@@ -180,8 +180,8 @@ impl Locking {
         });
         owned.sort_unstable();
         // Ownership may have changed since the buckets were counted.
-        let most = most_of(owned.len());
-        (most > 0).then_some(Surplus { owned, takes, most })
+        let limit = most_of(owned.len());
+        (limit > 0).then_some(Surplus { owned, receivers, limit })
     }
 
     pub fn placement(&self, bucket: Bucket) -> BucketPlacement {
@@ -260,10 +260,10 @@ fn live(state: &State) -> impl Iterator<Item = (SessionId, NodeId)> {
 
 impl Inner {
     /// Calls the closure for every bucket, with the state of the group that stores it.
-    fn each_bucket(&self, mut look: impl FnMut(&State, Bucket)) {
+    fn each_bucket(&self, mut inspect: impl FnMut(&State, Bucket)) {
         for (place, shard) in self.shards.iter().enumerate() {
             let kept = (0..=Bucket::MAX).filter(|bucket| usize::from(*bucket) % self.shards.len() == place);
-            shard.voter.reader().read(|state| kept.for_each(|bucket| look(state, bucket)));
+            shard.voter.reader().read(|state| kept.for_each(|bucket| inspect(state, bucket)));
         }
     }
 }
@@ -279,7 +279,7 @@ pub(super) fn watch_versions(
     let beside = shards.iter().map(|shard| shard.voter.reader().map());
     let maps: Vec<watch::Receiver<u64>> = std::iter::once(first.reader().map()).chain(beside).collect();
     let sum = |maps: &[watch::Receiver<u64>]| maps.iter().map(|map| *map.borrow()).sum();
-    let (told, all) = watch::channel(sum(&maps));
+    let (sender, all) = watch::channel(sum(&maps));
     let following = tokio::spawn(async move {
         let mut maps = maps;
         loop {
@@ -287,7 +287,7 @@ pub(super) fn watch_versions(
             if futures::future::select_all(changes).await.0.is_err() {
                 return;
             }
-            told.send_replace(sum(&maps));
+            sender.send_replace(sum(&maps));
         }
     });
     (all, vec![following])

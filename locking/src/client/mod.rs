@@ -83,7 +83,7 @@ pub struct Options {
     /// Whether to reserve disk space in a file that is deleted when the disk is full (L-RS5).
     pub ballast: bool,
     /// Allows a single node that has lost its state to found a new service, which starts without witnesses.
-    pub found_anew: bool,
+    pub may_reinitialize: bool,
     /// How long existing client sessions may keep reading the last committed state after the lease expires,
     /// while the site has no majority. Zero disables these reads.
     pub frozen_read_max: Duration,
@@ -106,7 +106,7 @@ impl Options {
             leaders_rest: leaders::COOLDOWN,
             peers: None,
             ballast: false,
-            found_anew: true,
+            may_reinitialize: true,
             frozen_read_max: Duration::ZERO,
         }
     }
@@ -162,13 +162,13 @@ struct Inner {
     members: BTreeMap<u8, String>,
     incarnation: u32,
     length: LeaseLength,
-    tenure: Arc<Mutex<SessionLease>>,
+    session_lease: Arc<Mutex<SessionLease>>,
     sessions: watch::Sender<SessionId>,
     /// Decides what may be served after the lease expires. `None` for a single node.
-    standing: Option<Mutex<lease_state::LeaseTracker>>,
+    lease_tracker: Option<Mutex<lease_state::LeaseTracker>>,
     standings: watch::Sender<LeaseState>,
     holdings: Arc<Holdings>,
-    noted: LocalWitnesses,
+    local_witnesses: LocalWitnesses,
     /// Sends session commands one at a time, so that the service's answer cache always covers the request in
     /// flight.
     requests: tokio::sync::Mutex<RequestSequence>,
@@ -176,7 +176,7 @@ struct Inner {
     map: watch::Receiver<u64>,
     counters: Arc<Counters>,
     /// Send time of the oldest unanswered renewal.
-    asked: PendingSince,
+    renewal_pending_since: PendingSince,
     /// This node's share of the buckets, relative to the weights of the other nodes.
     weight: watch::Sender<u16>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
@@ -231,7 +231,7 @@ impl Locking {
             groups: options.groups,
             peers: options.peers,
             ballast: options.ballast,
-            found_anew: options.found_anew,
+            may_reinitialize: options.may_reinitialize,
         };
         let voter = Arc::new(Voter::start(voters.clone()).await?);
         match Self::start_on(&voter, &voters, members, weight, frozen_read_max).await {
@@ -253,14 +253,14 @@ impl Locking {
         weight: u16,
         frozen_read_max: Duration,
     ) -> Result<Self, StartError> {
-        let noted = LocalWitnesses::open(&options.fs, &options.state_dir)?;
+        let local_witnesses = LocalWitnesses::open(&options.fs, &options.state_dir)?;
         let mut keepers: Vec<Arc<Voter>> =
             voter.start_shards(options).await?.into_iter().map(Arc::new).collect();
         let node = NodeId(options.node_id);
         let mut requests = RequestSequence::new();
         weight::publish_at_start(voter, &mut requests, node, weight).await;
-        let tenure = match first_session(voter, &mut requests, node, options).await {
-            Ok(tenure) => tenure,
+        let session_lease = match first_session(voter, &mut requests, node, options).await {
+            Ok(session_lease) => session_lease,
             Err(error) => {
                 for shard in keepers {
                     shard.shutdown().await;
@@ -271,11 +271,11 @@ impl Locking {
         if keepers.is_empty() {
             keepers.push(Arc::clone(voter));
         }
-        let holdings = Arc::new(Holdings::new(tenure.session, keepers.len()));
-        let sessions = watch::Sender::new(tenure.session);
-        let tenure = Arc::new(Mutex::new(tenure));
+        let holdings = Arc::new(Holdings::new(session_lease.session, keepers.len()));
+        let sessions = watch::Sender::new(session_lease.session);
+        let session_lease = Arc::new(Mutex::new(session_lease));
         let counters = Arc::new(Counters::default());
-        let start = |(place, keeper)| GroupClient::start(place, keeper, &holdings, &tenure, &counters);
+        let start = |(place, keeper)| GroupClient::start(place, keeper, &holdings, &session_lease, &counters);
         let shards: Vec<GroupClient> = keepers.into_iter().enumerate().map(start).collect();
         let (map, following) = map::watch_versions(voter, &shards);
         let config = voter.reader().read(|state| state.config);
@@ -288,25 +288,25 @@ impl Locking {
             incarnation: config.map_or(0, |config| config.incarnation),
             length: options.lease,
             sessions,
-            standing: options
+            lease_tracker: options
                 .peers
                 .as_ref()
                 .map(|_| Mutex::new(lease_state::LeaseTracker::new(frozen_read_max))),
             standings: watch::Sender::new(LeaseState::Held),
-            tenure,
+            session_lease,
             holdings,
-            noted,
+            local_witnesses,
             requests: tokio::sync::Mutex::new(requests),
             map,
             counters,
-            asked: PendingSince::default(),
+            renewal_pending_since: PendingSince::default(),
             weight: watch::Sender::new(weight),
             tasks: Mutex::new(following),
         });
         lock(&inner.tasks).push(tokio::spawn(renew(Arc::downgrade(&inner), options.lease)));
         lock(&inner.tasks).push(tokio::spawn(weight::keep_published(Arc::downgrade(&inner))));
         lock(&inner.tasks).push(tokio::spawn(local_witness::flush_when_full(Arc::downgrade(&inner))));
-        if inner.standing.is_some() {
+        if inner.lease_tracker.is_some() {
             lock(&inner.tasks).push(tokio::spawn(lease_monitor::run(Arc::downgrade(&inner))));
         }
         Ok(Self(inner))
@@ -318,7 +318,7 @@ impl Locking {
     }
 
     pub fn session(&self) -> SessionId {
-        lock(&self.0.tenure).session
+        lock(&self.0.session_lease).session
     }
 
     /// Signals that the session was lost and replaced. The receiver must drop all state from the old session
@@ -329,19 +329,19 @@ impl Locking {
 
     /// Whether enough of the lease remains to start a change (L-LE1).
     pub fn may_change(&self) -> bool {
-        lock(&self.0.tenure).lease.may_change(boottime())
+        lock(&self.0.session_lease).lease.may_change(boottime())
     }
 
     /// Estimates whether a change in this bucket would commit if it started now.
     pub fn quorum_status(&self, bucket: Bucket) -> QuorumStatus {
-        let lease = lock(&self.0.tenure).lease;
-        let asked = [self.0.asked.at(), self.0.shard(bucket).batcher.pending_since()];
+        let lease = lock(&self.0.session_lease).lease;
+        let asked = [self.0.renewal_pending_since.at(), self.0.shard(bucket).batcher.pending_since()];
         QuorumStatus::of(&lease, asked.into_iter().flatten().min(), boottime())
     }
 
     /// Whether the lease is valid. Must be checked before answering a read (L-LE1).
     pub fn may_read(&self) -> bool {
-        lock(&self.0.tenure).lease.may_read(boottime())
+        lock(&self.0.session_lease).lease.may_read(boottime())
     }
 
     /// Applies a membership [`MemberChange`]. May be called on any node.
@@ -398,7 +398,7 @@ impl Locking {
 
     /// Reads a witness from local state. The result may be stale.
     pub fn known_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
-        self.0.noted.latest((bucket, *subkey), || self.applied_witness(bucket, subkey))
+        self.0.local_witnesses.latest((bucket, *subkey), || self.applied_witness(bucket, subkey))
     }
 
     fn applied_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
@@ -408,7 +408,7 @@ impl Locking {
     /// Removes the witness of a permanently deleted account.
     pub async fn forget(&self, bucket: Bucket, epoch: Epoch, subkey: Subkey) -> Result<(), WitnessError> {
         self.erase_local_witnesses(
-            self.0.noted.all().into_iter().filter(|noted| noted.subkey == subkey).collect(),
+            self.0.local_witnesses.all().into_iter().filter(|noted| noted.subkey == subkey).collect(),
         )
         .await;
         let shard = self.0.shard(bucket);
@@ -455,7 +455,7 @@ impl Locking {
     }
 
     pub fn status(&self) -> Status {
-        let SessionLease { session, lease } = *lock(&self.0.tenure);
+        let SessionLease { session, lease } = *lock(&self.0.session_lease);
         let count = |shard: &GroupClient| shard.voter.reader().read(State::witness_count);
         let is_new = |noted: &&Record| self.applied_witness(noted.bucket, &noted.subkey).is_none();
         Status {
@@ -469,7 +469,7 @@ impl Locking {
             lease_remaining: lease.remaining(boottime()),
             buckets: self.0.holdings.count(),
             witnesses: self.0.shards.iter().map(count).sum::<usize>()
-                + self.0.noted.all().iter().filter(is_new).count(),
+                + self.0.local_witnesses.all().iter().filter(is_new).count(),
             counters: self.0.counters.read(),
         }
     }
@@ -524,23 +524,23 @@ impl Inner {
     /// the leader and the session is live in the committed state.
     async fn renew_once(&self) {
         let sent = boottime();
-        let session = lock(&self.tenure).session;
-        self.asked.set(self.asked.at().or(Some(sent)));
+        let session = lock(&self.session_lease).session;
+        self.renewal_pending_since.set(self.renewal_pending_since.at().or(Some(sent)));
         // This attempt times out when the next one is due.
         let acknowledged = match self.voter.renew(session, self.length.renew_every()).await {
             Ok(live) => {
-                self.asked.set(None);
+                self.renewal_pending_since.set(None);
                 live
             }
             Err(error) => {
                 tracing::warn!(%error, "the lease was not renewed");
-                if lock(&self.tenure).lease.may_read(boottime()) {
+                if lock(&self.session_lease).lease.may_read(boottime()) {
                     return;
                 }
                 false
             }
         };
-        if acknowledged && lock(&self.tenure).lease.renewed(sent, boottime()) {
+        if acknowledged && lock(&self.session_lease).lease.renewed(sent, boottime()) {
             return;
         }
         tracing::error!(%session, "the session expired; its buckets are released");
@@ -552,13 +552,13 @@ impl Inner {
     async fn replace_session(&self) {
         let mut requests = self.requests.lock().await;
         match open_session(&self.voter, &mut requests, self.node, self.length).await {
-            Ok(tenure) => {
+            Ok(session_lease) => {
                 // Reset the holdings before installing the new lease, so that no old epoch is used under it.
-                self.holdings.reset(tenure.session);
+                self.holdings.reset(session_lease.session);
                 self.shards.iter().for_each(|shard| shard.refresh_holdings(&self.holdings));
-                *lock(&self.tenure) = tenure;
-                self.asked.set(None);
-                self.sessions.send_replace(tenure.session);
+                *lock(&self.session_lease) = session_lease;
+                self.renewal_pending_since.set(None);
+                self.sessions.send_replace(session_lease.session);
             }
             Err(error) => tracing::error!(%error, "cannot open a new session"),
         }

@@ -92,13 +92,13 @@ mod tests {
 
     #[test]
     fn the_send_time_is_kept_until_it_is_cleared() {
-        let asked = PendingSince::default();
-        assert_eq!(asked.at(), None);
+        let pending_since = PendingSince::default();
+        assert_eq!(pending_since.at(), None);
         for at in [Duration::ZERO, ms(5)] {
-            asked.set(Some(at));
-            assert!(asked.at().is_some_and(|found| found.abs_diff(at) < ms(1)));
+            pending_since.set(Some(at));
+            assert!(pending_since.at().is_some_and(|found| found.abs_diff(at) < ms(1)));
         }
-        asked.set(None);
-        assert_eq!(asked.at(), None);
+        pending_since.set(None);
+        assert_eq!(pending_since.at(), None);
     }
 }

@@ -19,8 +19,8 @@ pub type Dial = dyn Fn(u8, &str) -> Result<Channel, String> + Send + Sync;
 /// The receiving side, to be added to the server that listens for peers.
 pub type Service = rpc::coordination::Service<PeerHandler>;
 
-pub fn service(site: &str, node: u8, door: Arc<PeerHandler>) -> Service {
-    rpc::coordination::service(site, node, door)
+pub fn service(site: &str, node: u8, handler: Arc<PeerHandler>) -> Service {
+    rpc::coordination::service(site, node, handler)
 }
 
 /// The sending side of one node.
@@ -28,7 +28,7 @@ pub struct GrpcPeers {
     site: String,
     node: u8,
     dial: Box<Dial>,
-    ways: Mutex<PeerChannels>,
+    channels: Mutex<PeerChannels>,
 }
 
 #[derive(Default)]
@@ -40,22 +40,22 @@ struct PeerChannels {
 impl GrpcPeers {
     /// `addresses` lists the configured members.
     pub fn new(site: &str, node: u8, addresses: BTreeMap<u8, String>, dial: Box<Dial>) -> Arc<Self> {
-        let ways = Mutex::new(PeerChannels { addresses, clients: BTreeMap::new() });
-        Arc::new(Self { site: site.to_owned(), node, dial, ways })
+        let channels = Mutex::new(PeerChannels { addresses, clients: BTreeMap::new() });
+        Arc::new(Self { site: site.to_owned(), node, dial, channels })
     }
 
     fn client(&self, to: u8) -> Result<Client, CallError> {
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = ways.clients.get(&to) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = channels.clients.get(&to) {
             return Ok(client.clone());
         }
-        let address = ways
+        let address = channels
             .addresses
             .get(&to)
             .ok_or_else(|| CallError::NoAnswer(format!("the address of node {to} is not known")))?;
         let channel = (self.dial)(to, address).map_err(CallError::NoAnswer)?;
         let client = Client::new(channel);
-        ways.clients.insert(to, client.clone());
+        channels.clients.insert(to, client.clone());
         Ok(client)
     }
 }
@@ -77,10 +77,10 @@ impl Peers for GrpcPeers {
     }
 
     fn set_address(&self, node: u8, address: &str) {
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        if !address.is_empty() && ways.addresses.get(&node).is_none_or(|known| known != address) {
-            ways.addresses.insert(node, address.to_owned());
-            ways.clients.remove(&node);
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        if !address.is_empty() && channels.addresses.get(&node).is_none_or(|known| known != address) {
+            channels.addresses.insert(node, address.to_owned());
+            channels.clients.remove(&node);
         }
     }
 }

@@ -43,7 +43,7 @@ pub enum Kind {
     Snapshot,
     TransferLeader,
     /// An `VoterRequest`, usually addressed to the leader.
-    Ask,
+    Request,
     /// Requests a node's protocol level.
     Level,
 }
@@ -66,7 +66,7 @@ impl Kind {
         Self::PreVote,
         Self::Snapshot,
         Self::TransferLeader,
-        Self::Ask,
+        Self::Request,
         Self::Level,
     ];
 
@@ -79,7 +79,7 @@ impl Kind {
             Self::PreVote => 4,
             Self::Snapshot => 5,
             Self::TransferLeader => 6,
-            Self::Ask => 7,
+            Self::Request => 7,
             Self::Level => 8,
         }
     }
@@ -303,7 +303,7 @@ mod tests {
     fn garbage_is_refused_with_advice_for_the_operator() {
         let garbage: [&[u8]; 4] = [&[], &[2], &[1, 255, 255, 255], &[1, 7, 0, 0, 0, 0]];
         for bytes in garbage {
-            let error = decode::<Frame<VoterRequest>>(Kind::Ask, bytes).expect_err("garbage");
+            let error = decode::<Frame<VoterRequest>>(Kind::Request, bytes).expect_err("garbage");
             assert!(error.contains("one version"), "{error}");
         }
     }

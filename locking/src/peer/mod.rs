@@ -70,7 +70,7 @@ pub struct PeerHandler(Mutex<BTreeMap<u16, GroupEndpoint>>);
 #[derive(Clone, Default)]
 pub(crate) enum GroupEndpoint {
     #[default]
-    Nobody,
+    Absent,
     /// The node is new or is still verifying its identity. It answers only `Hello`.
     Waiting(HelloReply),
     Voter(Weak<VoterCore>),
@@ -107,11 +107,11 @@ impl PeerHandler {
             return Err(Refused(format!("a message of {} bytes is too long", payload.len())));
         }
         match self.endpoint(group) {
-            GroupEndpoint::Nobody if group > 0 => Err(Refused(format!(
+            GroupEndpoint::Absent if group > 0 => Err(Refused(format!(
                 "group {group} of the coordination service is not running at this node: it is starting, or \
                  cluster.groups differs between the nodes of this site"
             ))),
-            GroupEndpoint::Nobody => {
+            GroupEndpoint::Absent => {
                 Err(Refused("the coordination service of this node is not running".to_owned()))
             }
             GroupEndpoint::Waiting(here) => match kind {
@@ -121,7 +121,7 @@ impl PeerHandler {
                 | Kind::PreVote
                 | Kind::Snapshot
                 | Kind::TransferLeader
-                | Kind::Ask
+                | Kind::Request
                 | Kind::Level => {
                     Err(Refused("this node is still starting and has not joined the site yet".to_owned()))
                 }

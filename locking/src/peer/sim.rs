@@ -18,7 +18,7 @@ use super::{PeerHandler, Peers};
 
 struct SimPeerState {
     rng: StdRng,
-    doors: BTreeMap<u8, Arc<PeerHandler>>,
+    handlers: BTreeMap<u8, Arc<PeerHandler>>,
     /// The cut links, as `(from, to)`.
     cut: BTreeSet<(u8, u8)>,
     lost_replies_percent: u32,
@@ -40,7 +40,7 @@ struct SimPeerEndpoint {
 
 /// The faults chosen for one message.
 struct MessageFaults {
-    door: Option<Arc<PeerHandler>>,
+    handler: Option<Arc<PeerHandler>>,
     delays: [Duration; 2],
     arrives: bool,
     reply_lost: bool,
@@ -50,7 +50,7 @@ impl SimPeerNetwork {
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(SimPeerState {
             rng: StdRng::seed_from_u64(seed),
-            doors: BTreeMap::new(),
+            handlers: BTreeMap::new(),
             cut: BTreeSet::new(),
             lost_replies_percent: 0,
             delay_max: Duration::ZERO,
@@ -62,9 +62,9 @@ impl SimPeerNetwork {
     }
 
     /// Connects a node and returns its transport. Replaces any earlier process of that node.
-    pub fn connect(&self, node: u8, door: Arc<PeerHandler>) -> Arc<dyn Peers> {
-        self.lock().doors.insert(node, Arc::clone(&door));
-        Arc::new(SimPeerEndpoint { wires: self.clone(), from: node, process: Some(door) })
+    pub fn connect(&self, node: u8, handler: Arc<PeerHandler>) -> Arc<dyn Peers> {
+        self.lock().handlers.insert(node, Arc::clone(&handler));
+        Arc::new(SimPeerEndpoint { wires: self.clone(), from: node, process: Some(handler) })
     }
 
     /// Connects a second process of a node at a different address. It can make calls but receives none.
@@ -74,7 +74,7 @@ impl SimPeerNetwork {
 
     /// Simulates the exit of a node's process. It no longer sends or receives.
     pub fn disconnect(&self, node: u8) {
-        self.lock().doors.remove(&node);
+        self.lock().handlers.remove(&node);
     }
 
     /// Cuts one direction.
@@ -112,7 +112,7 @@ impl SimPeerNetwork {
 
     fn is_running(&self, node: u8, process: Option<&Arc<PeerHandler>>) -> bool {
         let Some(process) = process else { return true };
-        self.lock().doors.get(&node).is_some_and(|door| Arc::ptr_eq(door, process))
+        self.lock().handlers.get(&node).is_some_and(|handler| Arc::ptr_eq(handler, process))
     }
 
     fn choose_faults(&self, from: u8, to: u8) -> MessageFaults {
@@ -121,7 +121,7 @@ impl SimPeerNetwork {
         let delays = [0, 1].map(|_| Duration::from_micros(inside.rng.random_range(0..=longest)));
         let percent = inside.lost_replies_percent;
         MessageFaults {
-            door: inside.doors.get(&to).cloned(),
+            handler: inside.handlers.get(&to).cloned(),
             delays,
             arrives: !inside.cut.contains(&(from, to)),
             reply_lost: inside.rng.random_ratio(percent, 100),
@@ -139,20 +139,21 @@ impl Peers for SimPeerEndpoint {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let (wires, from, process) = (self.wires.clone(), self.from, self.process.clone());
-        let fate = wires.choose_faults(from, to);
+        let outcome = wires.choose_faults(from, to);
         let way = async move {
-            if !fate.arrives || !wires.is_running(from, process.as_ref()) {
+            if !outcome.arrives || !wires.is_running(from, process.as_ref()) {
                 return std::future::pending().await;
             }
-            let Some(door) = fate.door else {
+            let Some(handler) = outcome.handler else {
                 return Err(CallError::NoAnswer(format!("node {to} is not listening")));
             };
-            tokio::time::sleep(fate.delays[0]).await;
+            tokio::time::sleep(outcome.delays[0]).await;
             // A delivered message is handled even if its sender stops waiting.
-            let carried = tokio::spawn(async move { door.handle(from, group, kind.number(), payload).await });
+            let carried =
+                tokio::spawn(async move { handler.handle(from, group, kind.number(), payload).await });
             let answer = carried.await.map_err(|error| CallError::NoAnswer(error.to_string()))?;
-            tokio::time::sleep(fate.delays[1]).await;
-            if fate.reply_lost || wires.is_cut(to, from) || !wires.is_running(from, process.as_ref()) {
+            tokio::time::sleep(outcome.delays[1]).await;
+            if outcome.reply_lost || wires.is_cut(to, from) || !wires.is_running(from, process.as_ref()) {
                 return std::future::pending().await;
             }
             answer.map_err(|refused| CallError::Refused(refused.0))

@@ -71,13 +71,13 @@ impl StateReader {
     }
 
     /// Runs a closure on the state. Keep it short, because no entry is applied while it runs.
-    pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.lock().applied.state)
+    pub fn read<T>(&self, inspect: impl FnOnce(&State) -> T) -> T {
+        inspect(&self.lock().applied.state)
     }
 
     /// Like `read`, but the closure also sees the log position and the membership.
-    pub(crate) fn read_applied<T>(&self, look: impl FnOnce(&Applied) -> T) -> T {
-        look(&self.lock().applied)
+    pub(crate) fn read_applied<T>(&self, inspect: impl FnOnce(&Applied) -> T) -> T {
+        inspect(&self.lock().applied)
     }
 
     /// Registers the only observer of ownership changes. It runs under the state lock, so it must be quick

@@ -182,7 +182,7 @@ pub struct SledCache {
     totals: Totals,
     witnesses_max: usize,
     /// True if the cache was emptied because the state is too large.
-    given_up: bool,
+    is_disabled: bool,
 }
 
 /// Sleeps between batches, unless the node is stopping.
@@ -222,7 +222,7 @@ impl SledCache {
             None => (None, Totals::default()),
         };
         let (directory, witnesses_max) = (directory.to_owned(), WITNESSES_MAX);
-        Ok((Self { db, directory, store, totals, witnesses_max, given_up: false }, applied))
+        Ok((Self { db, directory, store, totals, witnesses_max, is_disabled: false }, applied))
     }
 
     fn put(&mut self, batch: &mut sled::Batch, key: Vec<u8>, rest: Option<Vec<u8>>) -> io::Result<()> {
@@ -262,23 +262,23 @@ impl SledCache {
         if applied.state.witness_count() > self.witnesses_max {
             return self.disable();
         }
-        let all = (replaced || self.given_up).then(|| all_touched(&applied.state));
+        let all = (replaced || self.is_disabled).then(|| all_touched(&applied.state));
         if all.is_some() || touched.witnesses.len() > BATCH_WITNESSES {
             self.invalidate()?;
         }
         if all.is_some() {
             self.db.clear().map_err(io::Error::other)?;
-            (self.totals, self.given_up) = (Totals::default(), false);
+            (self.totals, self.is_disabled) = (Totals::default(), false);
         }
         let touched = all.as_ref().unwrap_or(touched);
         let mut batch = sled::Batch::default();
-        let mut begun = boottime();
+        let mut started = boottime();
         for (place, (bucket, subkey)) in (1..).zip(&touched.witnesses) {
             self.put_witness(&mut batch, &applied.state, *bucket, subkey)?;
             if place % BATCH_WITNESSES == 0 && place < touched.witnesses.len() {
                 self.db.apply_batch(std::mem::take(&mut batch)).map_err(io::Error::other)?;
-                pace.pause(boottime().saturating_sub(begun));
-                begun = boottime();
+                pace.pause(boottime().saturating_sub(started));
+                started = boottime();
             }
         }
         self.put_pages(&mut batch, &applied.state, &touched.buckets)?;
@@ -286,7 +286,7 @@ impl SledCache {
         batch.insert(HEAD_KEY, seal(HEAD_KEY, &coding::encode(&head)?));
         self.db.apply_batch(batch).map_err(io::Error::other)?;
         self.sync()?;
-        pace.pause(boottime().saturating_sub(begun));
+        pace.pause(boottime().saturating_sub(started));
         Ok(())
     }
 
@@ -332,14 +332,14 @@ impl SledCache {
 
     /// Empties the cache because the state has grown too large.
     fn disable(&mut self) -> io::Result<()> {
-        if !self.given_up {
+        if !self.is_disabled {
             tracing::info!(
                 accounts_max = self.witnesses_max,
                 "too many accounts for the coordination state cache; this node will start from \
                  the snapshot and the log, which is faster"
             );
             self.db.clear().map_err(io::Error::other)?;
-            (self.totals, self.given_up) = (Totals::default(), true);
+            (self.totals, self.is_disabled) = (Totals::default(), true);
             self.sync()?;
         }
         Ok(())

@@ -138,7 +138,7 @@ impl JoiningNode<'_> {
             there: None,
         };
         if let Some(site) = &self.options.peers {
-            site.door.register(0, GroupEndpoint::Waiting(here));
+            site.handler.register(0, GroupEndpoint::Waiting(here));
         }
         let mut strange = 0;
         for turn in 0u32.. {
@@ -160,7 +160,7 @@ impl JoiningNode<'_> {
                         "the other nodes to notice that this node's previous process is gone".to_owned()
                     }
                     Some(JoinVerdict::Elsewhere) => {
-                        return Err(StartError::Elsewhere(duplicate_node_message(node)));
+                        return Err(StartError::AlreadyRunning(duplicate_node_message(node)));
                     }
                     // A store that was never a member cannot have been removed, so keep waiting in both
                     // cases.
@@ -243,7 +243,7 @@ impl JoiningNode<'_> {
                 body,
             };
             let payload = coding::encode(&frame).ok()?;
-            let answer = self.peers.call(other, 0, Kind::Ask, payload.into(), JOIN_MAX).await;
+            let answer = self.peers.call(other, 0, Kind::Request, payload.into(), JOIN_MAX).await;
             match answer.ok().and_then(|answer| coding::decode::<VoterReply>(&answer).ok()) {
                 Some(VoterReply::Join(join)) => return Some(join),
                 // A node that has never been a member cannot be the leader, so another process has its node

@@ -68,7 +68,7 @@ pub(crate) struct VoterCore {
     /// Client id for this voter's own proposals.
     pub(super) client: u64,
     pub(super) seq: AtomicU64,
-    pub(super) life: Arc<MarkFile>,
+    pub(super) mark_file: Arc<MarkFile>,
     /// If the state was rebuilt from the volumes, the log index of the rebuilt snapshot.
     pub(super) rebuilt_at: Option<u64>,
     /// True if the node is about to stop and declines leadership.
@@ -144,7 +144,7 @@ impl VoterCore {
             phase: phase(metrics.last_log_index, self.rebuilt_at),
             voters: self.voters.clone(),
             site: self.site,
-            mark: self.life.marks().last(),
+            mark: self.mark_file.marks().last(),
             remembers,
             there: None,
         }
@@ -199,7 +199,7 @@ impl VoterCore {
                 self.check(from, &frame)?;
                 self.receive_chunk(frame.from, frame.body).await
             }
-            Kind::Ask => {
+            Kind::Request => {
                 let frame: Frame<VoterRequest> = decode(kind, &payload)?;
                 self.check_receiver(&frame)?;
                 // A node that is not a member yet may still send a join request.

@@ -35,8 +35,8 @@ pub fn voter(data: &[u8]) {
     assert!(LocalWitnesses::open(&disk_with("/raft/noted", data), Path::new("/")).is_ok());
     drop(coding::decode::<Record>(data));
     drop(rebuilt_at(&*disk_with("/raft/rebuilt", data), Path::new("/")));
-    if let Ok(life) = MarkFile::open(&disk_with("/raft/marks", data), Path::new("/")) {
-        life.generate().unwrap_or_else(|error| panic!("{error}"));
+    if let Ok(mark_file) = MarkFile::open(&disk_with("/raft/marks", data), Path::new("/")) {
+        mark_file.generate().unwrap_or_else(|error| panic!("{error}"));
     }
 }
 

@@ -97,8 +97,8 @@ impl Voter {
     ) -> Result<Self, StartError> {
         let core = &self.core;
         let (nodes, peers) = (core.reader.clone(), Arc::clone(&core.peers));
-        let place = VoterContext { group, id: core.id, store: core.store, nodes, peers };
-        let voter = Self::run(options, opened, place).await?;
+        let context = VoterContext { group, id: core.id, store: core.store, nodes, peers };
+        let voter = Self::run(options, opened, context).await?;
         let membership = core.reader.membership();
         let is_founding = membership.log_id().as_ref().is_some_and(|changed| changed.index == 0);
         let raft = &voter.core.raft;
@@ -119,8 +119,8 @@ impl Voter {
     /// Waits until a quorum replies and the sessions have been mirrored to the group.
     async fn wait_until_ready(&self, alone: bool) -> Result<(), StartError> {
         let group = self.core.group;
-        let begun = tokio::time::Instant::now();
-        let mut said = begun;
+        let started = tokio::time::Instant::now();
+        let mut said = started;
         loop {
             let why = match self.read_barrier().await {
                 Ok(()) if self.reader().read(|state| state.config.is_some()) => {
@@ -136,7 +136,7 @@ impl Voter {
                 Ok(()) => "the sessions have not been mirrored to the group yet".to_owned(),
                 Err(error) => error.to_string(),
             };
-            if self.core.is_stopped() || (alone && begun.elapsed() >= START_MAX) {
+            if self.core.is_stopped() || (alone && started.elapsed() >= START_MAX) {
                 return Err(StartError::Raft(format!("group {group}: {why}")));
             }
             if said.elapsed() >= WARN_EVERY {

@@ -98,7 +98,7 @@ pub(super) async fn verify_with_peers(
     let log = opened.store.reader();
     let last = log.last_index().max(*opened.machine.reader().applied().borrow());
     let last = last.max(opened.snapshot).unwrap_or(0);
-    let marks = opened.life.marks();
+    let marks = opened.mark_file.marks();
     let phase = super::core::phase(Some(last), opened.rebuilt_at);
     let remembers = opened.machine.reader().read(|state| super::core::known_stores(state, &log, |_| None));
     let here = HelloReply {
@@ -110,7 +110,7 @@ pub(super) async fn verify_with_peers(
         remembers,
         there: None,
     };
-    site.door.register(0, GroupEndpoint::Waiting(here));
+    site.handler.register(0, GroupEndpoint::Waiting(here));
     let hello = Hello { site: options.site, voters: voters.clone(), look: true };
     let payload = bytes::Bytes::from(coding::encode(&hello).map_err(super::failed)?);
     let others: Vec<u8> = voters.iter().copied().filter(|other| *other != node).collect();
@@ -123,7 +123,7 @@ pub(super) async fn verify_with_peers(
             answers.into_iter().filter_map(|answer| decode(Kind::Hello, &answer.ok()?).ok()).collect();
         let stranger = |here: &HelloReply| here.there.is_some_and(|there| there != (store, marks.last()));
         if heard.iter().any(stranger) {
-            return Err(StartError::Elsewhere(duplicate_node_message(node)));
+            return Err(StartError::AlreadyRunning(duplicate_node_message(node)));
         }
         for told in heard.iter().flat_map(|here: &HelloReply| &here.remembers) {
             if told.node == NodeId(node) && told.store == store && !matches_store(told, &marks, last) {
@@ -158,8 +158,8 @@ pub(super) enum MarkVerdict {
 impl VoterCore {
     /// Generates a mark and records it in the replicated state.
     pub(super) async fn renew_mark(self: &Arc<Self>) -> Result<MarkVerdict, NoAnswer> {
-        let life = Arc::clone(&self.life);
-        let drawn = tokio::task::spawn_blocking(move || life.generate()).await;
+        let mark_file = Arc::clone(&self.mark_file);
+        let drawn = tokio::task::spawn_blocking(move || mark_file.generate()).await;
         let drawn = drawn.map_err(|error| NoAnswer(error.to_string()))?;
         let marks = drawn.map_err(|error| NoAnswer(error.to_string()))?;
         self.publish_mark(marks).await
@@ -186,7 +186,7 @@ impl VoterCore {
         let node = NodeId(self.node);
         let known = |state: &State| Some((state.members.get(&node)?.store, *state.marks.get(&node)?));
         let (_, mark) = self.reader.read(known).filter(|(store, _)| *store == self.store)?;
-        (!self.life.marks().may_have_generated(mark)).then_some(mark)
+        (!self.mark_file.marks().may_have_generated(mark)).then_some(mark)
     }
 
     /// Stops this voter permanently and records the reason.

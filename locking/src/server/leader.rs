@@ -50,7 +50,7 @@ pub(super) struct ProposalOrder {
 pub(super) struct RenewalTracker {
     term: LeaderId,
     renewals: Renewals,
-    looked: Duration,
+    last_check: Duration,
 }
 
 /// Why this node cannot serve a request as the leader. Read each variant as negated: not the leader, not now,
@@ -112,7 +112,7 @@ impl VoterCore {
                 let pending = async move {
                     match tokio::time::timeout_at(until, pending).await {
                         Ok(result) => write_result_to_answer(result),
-                        Err(_) => Err(ProposalFailure::Again("no quorum in time".to_owned())),
+                        Err(_) => Err(ProposalFailure::Retry("no quorum in time".to_owned())),
                     }
                 };
                 return Ok(pending.boxed());
@@ -167,18 +167,18 @@ impl VoterCore {
         let request = Arc::new(Request { id: RequestId { client: self.client, seq }, command });
         match self.begin_as_leader(&request, None).await?.await {
             Ok(answer) => Ok(answer),
-            Err(ProposalFailure::Again(why)) => Err(LeaderUnavailable::Now(why)),
+            Err(ProposalFailure::Retry(why)) => Err(LeaderUnavailable::Now(why)),
             Err(ProposalFailure::Stopped) => Err(LeaderUnavailable::Running),
         }
     }
 
     /// Handles a request from this node or a peer.
-    pub(super) async fn handle_request(self: &Arc<Self>, ask: VoterRequest) -> VoterReply {
-        let answered = match ask {
+    pub(super) async fn handle_request(self: &Arc<Self>, sync_request: VoterRequest) -> VoterReply {
+        let answered = match sync_request {
             VoterRequest::Propose { request, after } => match self.begin_as_leader(&request, after).await {
                 Ok(pending) => match pending.await {
                     Ok(answer) => Ok(VoterReply::Answer(answer)),
-                    Err(ProposalFailure::Again(why)) => Err(LeaderUnavailable::Now(why)),
+                    Err(ProposalFailure::Retry(why)) => Err(LeaderUnavailable::Now(why)),
                     Err(ProposalFailure::Stopped) => Err(LeaderUnavailable::Running),
                 },
                 Err(not) => Err(not),
@@ -273,13 +273,13 @@ impl VoterCore {
         let live = self.reader.read(live_sessions);
         // A paused leader could not receive renewals, so it restarts all timers as if it had just been
         // elected.
-        let slept = |watch: &RenewalTracker| now.saturating_sub(watch.looked) > self.lease.renew_every();
+        let slept = |watch: &RenewalTracker| now.saturating_sub(watch.last_check) > self.lease.renew_every();
         watch.take_if(|watch| watch.term != term || slept(watch));
         let watch = watch.get_or_insert_with(|| {
             let renewals = Renewals::elected(self.lease, live.iter().copied(), now);
-            RenewalTracker { term, renewals, looked: now }
+            RenewalTracker { term, renewals, last_check: now }
         });
-        watch.looked = now;
+        watch.last_check = now;
         watch.renewals.sync_sessions(&live, now);
         watch.renewals.overdue(now)
     }

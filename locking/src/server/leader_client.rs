@@ -26,7 +26,7 @@ impl VoterCore {
         self.ended.borrow().is_some() || self.raft.metrics().borrow_watched().running_state.is_err()
     }
 
-    pub(super) async fn send(&self, to: u8, ask: &VoterRequest, deadline: Duration) -> VoterReply {
+    pub(super) async fn send(&self, to: u8, request: &VoterRequest, deadline: Duration) -> VoterReply {
         if !self.voters.contains(&to) {
             let membership = self.reader.membership();
             let known = membership.nodes().find(|(id, _)| node_of(**id) == to);
@@ -34,12 +34,12 @@ impl VoterCore {
         }
         let member = self.nodes.read(|state| state.members.get(&NodeId(to)).copied());
         let to_store = member.filter(|member| !member.removed).map(|member| member.store);
-        let frame = Frame { from: self.id, store: self.store, to: raft_id(to, 0), to_store, body: ask };
+        let frame = Frame { from: self.id, store: self.store, to: raft_id(to, 0), to_store, body: request };
         let payload = match coding::encode(&frame) {
             Ok(payload) => payload,
             Err(error) => return VoterReply::Failed(error.to_string()),
         };
-        let answer = match self.peers.call(to, self.group, Kind::Ask, payload.into(), deadline).await {
+        let answer = match self.peers.call(to, self.group, Kind::Request, payload.into(), deadline).await {
             Ok(answer) => answer,
             Err(error) => return VoterReply::Again(format!("node {to}: {error}")),
         };
@@ -53,9 +53,9 @@ impl VoterCore {
     }
 
     /// Sends the request to the presumed leader, and follows a redirect.
-    async fn try_leader(self: &Arc<Self>, ask: &VoterRequest, deadline: Duration) -> VoterReply {
+    async fn try_leader(self: &Arc<Self>, request: &VoterRequest, deadline: Duration) -> VoterReply {
         let mut asked = match self.leader() {
-            Some(leader) if leader == self.id => return self.handle_request(ask.clone()).await,
+            Some(leader) if leader == self.id => return self.handle_request(request.clone()).await,
             Some(leader) => node_of(leader),
             None => match self.random_peer() {
                 Some(other) => other,
@@ -63,9 +63,9 @@ impl VoterCore {
             },
         };
         for _ in 0..2 {
-            match self.send(asked, ask, deadline).await {
+            match self.send(asked, request, deadline).await {
                 VoterReply::NotLeader(Some(other)) if other == self.node => {
-                    return self.handle_request(ask.clone()).await;
+                    return self.handle_request(request.clone()).await;
                 }
                 VoterReply::NotLeader(Some(other)) if other != asked => asked = other,
                 reply @ (VoterReply::NotLeader(_)
@@ -86,7 +86,7 @@ impl VoterCore {
     /// Retries the request until it gets a final reply or `until` passes.
     pub(super) async fn call_leader(
         self: &Arc<Self>,
-        ask: VoterRequest,
+        request: VoterRequest,
         attempt: Duration,
         until: Instant,
     ) -> Result<VoterReply, NoAnswer> {
@@ -96,7 +96,7 @@ impl VoterCore {
                 return Err(NoAnswer(STOPPED.to_owned()));
             }
             let attempt = attempt.min(until.saturating_duration_since(Instant::now()));
-            let why = match tokio::time::timeout(attempt, self.try_leader(&ask, attempt)).await {
+            let why = match tokio::time::timeout(attempt, self.try_leader(&request, attempt)).await {
                 Ok(
                     reply @ (VoterReply::Answer(_)
                     | VoterReply::Index(_)
@@ -132,16 +132,17 @@ impl VoterCore {
                     Ok(pending) => pending,
                     Err(LeaderUnavailable::Running) => failed(ProposalFailure::Stopped),
                     Err(not @ (LeaderUnavailable::Leader | LeaderUnavailable::Now(_))) => {
-                        failed(ProposalFailure::Again(NoAnswer::from(not).0))
+                        failed(ProposalFailure::Retry(NoAnswer::from(not).0))
                     }
                 };
             }
             Some(leader) => node_of(leader),
             None if self.is_stopped() => return failed(ProposalFailure::Stopped),
-            None => return failed(ProposalFailure::Again("no leader is known".to_owned())),
+            None => return failed(ProposalFailure::Retry("no leader is known".to_owned())),
         };
-        let (core, ask) = (Arc::clone(self), VoterRequest::Propose { request: Arc::clone(request), after });
-        let sent = tokio::spawn(async move { core.send(leader, &ask, ATTEMPT_MAX).await });
+        let (core, sync_request) =
+            (Arc::clone(self), VoterRequest::Propose { request: Arc::clone(request), after });
+        let sent = tokio::spawn(async move { core.send(leader, &sync_request, ATTEMPT_MAX).await });
         async move {
             match sent.await {
                 Ok(reply) => reply_to_answer(reply),
@@ -152,11 +153,11 @@ impl VoterCore {
     }
 
     pub(super) async fn propose(self: &Arc<Self>, request: &Arc<Request>) -> Result<Answer, NoAnswer> {
-        let ask = VoterRequest::Propose { request: Arc::clone(request), after: None };
-        let reply = self.call_leader(ask, ATTEMPT_MAX, Instant::now() + PROPOSE_MAX).await?;
+        let sync_request = VoterRequest::Propose { request: Arc::clone(request), after: None };
+        let reply = self.call_leader(sync_request, ATTEMPT_MAX, Instant::now() + PROPOSE_MAX).await?;
         match reply_to_answer(reply) {
             Ok(answer) => Ok(answer),
-            Err(ProposalFailure::Again(why)) => Err(NoAnswer(why)),
+            Err(ProposalFailure::Retry(why)) => Err(NoAnswer(why)),
             Err(ProposalFailure::Stopped) => Err(NoAnswer(STOPPED.to_owned())),
         }
     }
@@ -185,8 +186,9 @@ impl VoterCore {
     }
 
     pub(super) async fn ask_to_join(self: &Arc<Self>, within: Duration) -> Result<JoinVerdict, NoAnswer> {
-        let ask = VoterRequest::Join { node: self.node, store: self.store, marks: self.life.marks() };
-        let reply = self.call_leader(ask, ATTEMPT_MAX, Instant::now() + within).await?;
+        let request =
+            VoterRequest::Join { node: self.node, store: self.store, marks: self.mark_file.marks() };
+        let reply = self.call_leader(request, ATTEMPT_MAX, Instant::now() + within).await?;
         let VoterReply::Join(join) = reply else { return Err(unexpected(reply)) };
         Ok(join)
     }
@@ -202,16 +204,16 @@ pub(super) fn unexpected(reply: VoterReply) -> NoAnswer {
 fn reply_to_answer(reply: VoterReply) -> Result<Answer, ProposalFailure> {
     match reply {
         VoterReply::Answer(Answer::Refused(Refusal::TooOld)) => {
-            Err(ProposalFailure::Again("the answer to the request is no longer cached".to_owned()))
+            Err(ProposalFailure::Retry("the answer to the request is no longer cached".to_owned()))
         }
         VoterReply::Answer(answer) => Ok(answer),
-        VoterReply::Again(why) | VoterReply::Failed(why) => Err(ProposalFailure::Again(why)),
-        VoterReply::NotLeader(_) => Err(ProposalFailure::Again("the leader has changed".to_owned())),
+        VoterReply::Again(why) | VoterReply::Failed(why) => Err(ProposalFailure::Retry(why)),
+        VoterReply::NotLeader(_) => Err(ProposalFailure::Retry("the leader has changed".to_owned())),
         other @ (VoterReply::Index(_)
         | VoterReply::Renewed { .. }
         | VoterReply::Join(_)
         | VoterReply::Changed
         | VoterReply::Leader(_)
-        | VoterReply::Willing) => Err(ProposalFailure::Again(format!("unexpected reply {other:?}"))),
+        | VoterReply::Willing) => Err(ProposalFailure::Retry(format!("unexpected reply {other:?}"))),
     }
 }

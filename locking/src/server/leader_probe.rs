@@ -26,13 +26,13 @@ const PROBE_RETRY_EVERY: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderContact {
     pub leader: u8,
-    pub heard: Duration,
+    pub last_contact: Duration,
 }
 
 impl VoterCore {
     /// Records that an append from `leader` was accepted.
     pub(super) fn record_leader_contact(&self, leader: u8) {
-        *self.leader_contact() = Some(LeaderContact { leader, heard: boottime() });
+        *self.leader_contact() = Some(LeaderContact { leader, last_contact: boottime() });
     }
 
     fn leader_contact(&self) -> std::sync::MutexGuard<'_, Option<LeaderContact>> {
@@ -50,7 +50,8 @@ impl VoterCore {
             return acknowledged.filter(|ago| *ago < CONTACT_AGE_MAX).map(|_| self.node);
         }
         let followed = *self.leader_contact();
-        let fresh = followed.filter(|followed| boottime().saturating_sub(followed.heard) < CONTACT_AGE_MAX);
+        let fresh =
+            followed.filter(|followed| boottime().saturating_sub(followed.last_contact) < CONTACT_AGE_MAX);
         fresh.map(|followed| followed.leader)
     }
 

@@ -33,8 +33,8 @@ impl VoterCore {
         })
     }
 
-    async fn propose_mirror(self: &std::sync::Arc<Self>, news: Mirror) -> Result<Answer, NoAnswer> {
-        let command = Command::Mirror(Box::new(news));
+    async fn propose_mirror(self: &std::sync::Arc<Self>, update: Mirror) -> Result<Answer, NoAnswer> {
+        let command = Command::Mirror(Box::new(update));
         if self.leader_term().is_some() {
             return Ok(self.propose_as_leader(command).await?);
         }
@@ -46,8 +46,8 @@ impl VoterCore {
 impl Voter {
     /// Sends any pending update from group 0 to this group immediately.
     pub(crate) async fn mirror_now(&self) -> Result<(), NoAnswer> {
-        let Some(news) = self.core.pending_mirror() else { return Ok(()) };
-        match self.core.propose_mirror(news).await? {
+        let Some(update) = self.core.pending_mirror() else { return Ok(()) };
+        match self.core.propose_mirror(update).await? {
             Answer::Refused(refusal) => Err(NoAnswer(refusal.to_string())),
             Answer::Done
             | Answer::Nothing
@@ -69,14 +69,14 @@ pub(super) async fn keep_mirrored(core: Weak<VoterCore>) {
         let Some(strong) = core.upgrade() else { return };
         theirs.borrow_and_update();
         ours.borrow_and_update();
-        let news = strong.pending_mirror();
+        let update = strong.pending_mirror();
         let mut again = CHECK_EVERY;
-        match news {
+        match update {
             None => behind_since = None,
-            Some(news) => {
+            Some(update) => {
                 let since = *behind_since.get_or_insert_with(Instant::now);
                 if strong.leader_term().is_some() || since.elapsed() >= FOLLOWER_DELAY {
-                    match strong.propose_mirror(news).await {
+                    match strong.propose_mirror(update).await {
                         Ok(Answer::Refused(refusal)) => {
                             tracing::error!(group = strong.group, %refusal, "the bucket group refused a session update; retrying");
                         }

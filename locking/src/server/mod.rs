@@ -80,7 +80,7 @@ pub struct SitePeers {
     pub members: BTreeMap<u8, String>,
     pub peers: Arc<dyn Peers>,
     /// Receives the peers' messages. Must be served before the voter starts.
-    pub door: Arc<PeerHandler>,
+    pub handler: Arc<PeerHandler>,
 }
 
 /// Startup options for a voter.
@@ -104,7 +104,7 @@ pub struct VoterOptions {
     /// Whether to reserve disk space in a ballast file (L-RS5).
     pub ballast: bool,
     /// Allows a single node that has lost its state to found a new service, which starts without witnesses.
-    pub found_anew: bool,
+    pub may_reinitialize: bool,
 }
 
 impl VoterOptions {
@@ -179,7 +179,7 @@ pub enum StartError {
     PutBack(String),
     /// Another process of this node is alive.
     #[error("{0}")]
-    Elsewhere(String),
+    AlreadyRunning(String),
     /// The node was removed from its site and cannot rejoin with this store.
     #[error("{0}")]
     Removed(String),
@@ -221,7 +221,7 @@ pub struct Follower {
     /// The last index at which the follower's log matches the leader's.
     pub matched: Option<u64>,
     /// Time since the follower's last reply. `None` if it has not replied to this leader.
-    pub heard: Option<Duration>,
+    pub since_reply: Option<Duration>,
 }
 
 /// Background threads. Each exits when its channel's sender is dropped.
@@ -233,7 +233,7 @@ struct Threads {
 /// A running voter.
 pub struct Voter {
     core: Arc<VoterCore>,
-    door: Option<Arc<PeerHandler>>,
+    handler: Option<Arc<PeerHandler>>,
     threads: std::sync::Mutex<Option<Threads>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
@@ -256,7 +256,7 @@ struct GroupStorage {
     threads: Threads,
     blank: bool,
     identity: Option<Identity>,
-    life: Arc<MarkFile>,
+    mark_file: Arc<MarkFile>,
     /// The last log index that the newest snapshot covers.
     snapshot: Option<u64>,
     rebuilt_at: Option<u64>,
@@ -273,8 +273,8 @@ impl Voter {
             options.peers.as_ref().map_or(Arc::new(NoPeers), |site| Arc::clone(&site.peers));
         let part = resolve_role(&options, &opened, &peers).await?;
         if options.peers.is_some() {
-            let life = Arc::clone(&opened.life);
-            let drawn = tokio::task::spawn_blocking(move || life.generate());
+            let mark_file = Arc::clone(&opened.mark_file);
+            let drawn = tokio::task::spawn_blocking(move || mark_file.generate());
             drawn.await.map_err(failed)?.map_err(failed)?;
             if !opened.blank {
                 identity::verify_with_peers(&options, &opened, &peers).await?;
@@ -284,9 +284,9 @@ impl Voter {
             StartRole::Founder => raft_id(options.node_id, 0),
             StartRole::Member(id) => id,
         };
-        let place =
+        let context =
             VoterContext { group: 0, id, store: opened.store.store(), nodes: opened.machine.reader(), peers };
-        let mut voter = Self::run(&options, opened, place).await?;
+        let mut voter = Self::run(&options, opened, context).await?;
         match voter.join_or_found(&options, part).await {
             Ok(()) => {
                 if options.peers.is_some() {
@@ -304,11 +304,11 @@ impl Voter {
     async fn run(
         options: &VoterOptions,
         opened: GroupStorage,
-        place: VoterContext,
+        context: VoterContext,
     ) -> Result<Self, StartError> {
-        let GroupStorage { store, machine, threads, life, rebuilt_at, .. } = opened;
+        let GroupStorage { store, machine, threads, mark_file, rebuilt_at, .. } = opened;
         let (reader, log, snapshots) = (machine.reader(), store.reader(), machine.snapshots());
-        let VoterContext { group, id, store: number, nodes, peers } = place;
+        let VoterContext { group, id, store: number, nodes, peers } = context;
         let ways = Arc::clone(&peers);
         let network = Network { peers: ways, me: id, store: number, group, nodes: nodes.clone() };
         let raft = Raft::new(id, Arc::new(raft_config()?), network, store, machine).await.map_err(failed)?;
@@ -334,14 +334,14 @@ impl Voter {
             incoming: std::sync::Mutex::new(None),
             client: rand::random(),
             seq: AtomicU64::new(1),
-            life,
+            mark_file,
             rebuilt_at,
             leaves: AtomicBool::new(false),
             ended: tokio::sync::watch::Sender::new(None),
         });
-        let door = options.peers.as_ref().map(|site| Arc::clone(&site.door));
-        if let Some(door) = &door {
-            door.register(group, GroupEndpoint::Voter(Arc::downgrade(&core)));
+        let handler = options.peers.as_ref().map(|site| Arc::clone(&site.handler));
+        if let Some(handler) = &handler {
+            handler.register(group, GroupEndpoint::Voter(Arc::downgrade(&core)));
         }
         let weak = Arc::downgrade(&core);
         let keeping = match group {
@@ -352,7 +352,7 @@ impl Voter {
         if group == 0 {
             tasks.push(tokio::spawn(disk::watch(Arc::downgrade(&core), options.disk())));
         }
-        Ok(Self { core, door, threads: std::sync::Mutex::new(Some(threads)), tasks })
+        Ok(Self { core, handler, threads: std::sync::Mutex::new(Some(threads)), tasks })
     }
 
     /// Recovers, founds the service if it is new, and checks that it matches the configuration.
@@ -407,7 +407,7 @@ impl Voter {
                     return Err(StartError::PutBack(identity::stale_store_message(self.core.node)));
                 }
                 Ok(JoinVerdict::Elsewhere) => {
-                    return Err(StartError::Elsewhere(identity::duplicate_node_message(self.core.node)));
+                    return Err(StartError::AlreadyRunning(identity::duplicate_node_message(self.core.node)));
                 }
                 Ok(JoinVerdict::Removed | JoinVerdict::NotMember) => {
                     let node = self.core.node;
@@ -584,8 +584,8 @@ impl Voter {
 
     fn detach(&self) {
         self.tasks.iter().for_each(tokio::task::JoinHandle::abort);
-        if let Some(door) = &self.door {
-            door.unregister(&self.core);
+        if let Some(handler) = &self.handler {
+            handler.unregister(&self.core);
         }
     }
 
@@ -623,7 +623,7 @@ fn followers(metrics: &RaftMetrics<TypeConfig>) -> Vec<Follower> {
     let follower = |(id, matched): (&RaftId, &Option<LogId>)| Follower {
         node: node_of(*id),
         matched: matched.map(|matched| matched.index),
-        heard: heard(id),
+        since_reply: heard(id),
     };
     others.map(follower).collect()
 }
@@ -641,7 +641,7 @@ pub enum ChangeError {
 #[derive(Debug)]
 pub(crate) enum ProposalFailure {
     /// The request may or may not have been applied. Retry it under the same id.
-    Again(String),
+    Retry(String),
     Stopped,
 }
 
@@ -650,7 +650,7 @@ pub(crate) fn write_result_to_answer(
 ) -> Result<Answer, ProposalFailure> {
     match result {
         Ok(Ok(response)) if response.data == Answer::Refused(Refusal::TooOld) => {
-            Err(ProposalFailure::Again("the answer to the request is no longer cached".to_owned()))
+            Err(ProposalFailure::Retry("the answer to the request is no longer cached".to_owned()))
         }
         Ok(Ok(response)) => Ok(response.data),
         Ok(Err(
@@ -658,7 +658,7 @@ pub(crate) fn write_result_to_answer(
             | ClientWriteError::LogEntryDiscarded(_)
             | ClientWriteError::ChangeMembershipError(_)
             | ClientWriteError::PreconditionFailed(_)),
-        )) => Err(ProposalFailure::Again(error.to_string())),
+        )) => Err(ProposalFailure::Retry(error.to_string())),
         Err(_) => Err(ProposalFailure::Stopped),
     }
 }
@@ -700,7 +700,7 @@ async fn resolve_role(
     }
     let (voters, store) = (options.voters(), opened.store.store());
     let part = if voters == [options.node_id] {
-        if options.incarnation_floor > 0 && !options.found_anew {
+        if options.incarnation_floor > 0 && !options.may_reinitialize {
             return Err(StartError::StateLost);
         }
         StartRole::Founder
@@ -735,7 +735,7 @@ fn open_at(
     let fs = &options.fs;
     let (store, log) = LogStore::open(Arc::clone(fs), &directory.join("log"), options.log, rand::random())?;
     let snapshots = Snapshots::open(Arc::clone(fs), &directory.join("snapshot"))?;
-    let life = Arc::new(MarkFile::open(fs, &options.state_dir)?);
+    let mark_file = Arc::new(MarkFile::open(fs, &options.state_dir)?);
     let snapshot = snapshots.index()?;
     let rebuilt_at = rebuild::rebuilt_at(&**fs, &options.state_dir)?;
     let blank = store.reader().is_blank() && snapshot.is_none();
@@ -744,7 +744,7 @@ fn open_at(
     let machine = Machine::new(applied.flatten(), snapshots);
     let copy = copy.map(|copy| copy.spawn_updater(machine.reader())).transpose().map_err(StartError::Copy)?;
     let threads = Threads { log, copy };
-    Ok(GroupStorage { store, machine, threads, blank, identity: None, life, snapshot, rebuilt_at })
+    Ok(GroupStorage { store, machine, threads, blank, identity: None, mark_file, snapshot, rebuilt_at })
 }
 
 /// Takes a snapshot when the log has grown large. OpenRaft's own policy ignores the size of entries.

@@ -95,7 +95,7 @@ async fn cut_off(groups: u16) {
     let locking = cluster.node(owner).clone();
     let epoch = granted(&locking, 5).await;
     locking.witness(5, epoch, SUBKEY, value("v"), 1).await.expect("witnessed");
-    assert_eq!(locking.owner(5), BucketOwner::Here(epoch));
+    assert_eq!(locking.owner(5), BucketOwner::Local(epoch));
     eventually("others know", || {
         (cluster.node(other).owner(5) == BucketOwner::Node(NodeId(owner))).then_some(())
     })
@@ -112,7 +112,10 @@ async fn cut_off(groups: u16) {
         async move { locking.witness(5, epoch, SUBKEY, value("late"), 9).await }
     });
     let higher = granted(cluster.node(other), 5).await;
-    assert!(!locking.may_read() && !locking.may_change(), "the node had already considered its lease expired");
+    assert!(
+        !locking.may_read() && !locking.may_change(),
+        "the node had already considered its lease expired"
+    );
     // The session expires 1.1 leases after its last renewal, which can precede the cut by 0.25 leases.
     let least = cluster.lease * 85 / 100;
     assert!(cut_at.elapsed() >= least, "not before the lease has expired on every node");
@@ -206,7 +209,11 @@ async fn lost_and_late_replies_cause_no_duplicates() {
             match timeout(LONG, ticket.answer()).await.expect("in time") {
                 Ok(()) => acknowledged = counter,
                 Err(WitnessError::Unknown | WitnessError::StaleEpoch) => {
-                    assert_ne!(locking.session(), before, "retries end only when the session is lost (L-CM3)");
+                    assert_ne!(
+                        locking.session(),
+                        before,
+                        "retries end only when the session is lost (L-CM3)"
+                    );
                 }
                 Err(WitnessError::Backwards) => panic!("{counter} overtook another"),
             }
@@ -374,11 +381,11 @@ async fn declare_leader_dead(groups: u16) {
             }
         }
         let epoch = granted(cluster.node(leader), 5).await;
-        let begun = Instant::now();
+        let started = Instant::now();
         cluster.kill(leader).await;
         cluster.node(other).change(MemberChange::Dead { node: leader }).await.expect("expired");
         let higher = granted(cluster.node(other), 5).await;
-        let took = begun.elapsed();
+        let took = started.elapsed();
         println!("{groups} groups, the leader of the first one is {leads_first}, {leader} is dead: {took:?}");
         assert!(higher > epoch);
         assert!(took < cluster.lease, "the dead leader's lease was waited for");
@@ -443,11 +450,11 @@ async fn shut_down_leader(groups: u16) {
     let leader = cluster.leader(&[]).await;
     let stopped = cluster.nodes.remove(&leader).expect("runs");
     let epoch = granted(&stopped, 5).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     stopped.shutdown().await;
     let heir = cluster.leader(&[leader]).await;
     let higher = granted(cluster.node(heir), 5).await;
     assert!(higher > epoch);
-    assert!(begun.elapsed() < cluster.lease, "nobody waited for the lease");
+    assert!(started.elapsed() < cluster.lease, "nobody waited for the lease");
     cluster.shutdown().await;
 }

@@ -12,11 +12,11 @@ use crate::harness::{Cluster, LONG};
 async fn wait_for_state(locking: &Locking, wanted: &[LeaseState]) -> LeaseState {
     let until = Instant::now() + LONG;
     loop {
-        let standing = locking.lease_state();
-        if wanted.contains(&standing) {
-            return standing;
+        let lease_state = locking.lease_state();
+        if wanted.contains(&lease_state) {
+            return lease_state;
         }
-        assert!(Instant::now() < until, "timed out waiting for {wanted:?}; the state is {standing:?}");
+        assert!(Instant::now() < until, "timed out waiting for {wanted:?}; the state is {lease_state:?}");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -38,7 +38,7 @@ async fn a_site_without_a_majority_stays_frozen_until_the_time_limit() {
     cluster.kill(3).await;
     let locking = cluster.node(1);
     let since = Instant::now();
-    wait_for_state(locking, &[LeaseState::Asking]).await;
+    wait_for_state(locking, &[LeaseState::Probing]).await;
     assert!(!locking.may_read());
     assert_eq!(wait_for_state(locking, &[LeaseState::Frozen, LeaseState::Over]).await, LeaseState::Frozen);
     wait_for_state(locking, &[LeaseState::Over]).await;
@@ -104,8 +104,8 @@ async fn two_of_five_that_see_each_other_are_frozen_though_one_of_them_led() {
         cluster.kill(node).await;
     }
     for node in [leader, other] {
-        let standing = wait_for_state(cluster.node(node), &[LeaseState::Frozen, LeaseState::Over]).await;
-        assert_eq!(standing, LeaseState::Frozen, "node {node}");
+        let lease_state = wait_for_state(cluster.node(node), &[LeaseState::Frozen, LeaseState::Over]).await;
+        assert_eq!(lease_state, LeaseState::Frozen, "node {node}");
     }
     cluster.shutdown().await;
 }
@@ -115,7 +115,7 @@ async fn a_zero_limit_disables_frozen_reads() {
     let mut cluster = site(75, 3, Duration::ZERO).await;
     cluster.kill(2).await;
     cluster.kill(3).await;
-    let wanted = [LeaseState::Asking, LeaseState::Frozen, LeaseState::Over];
+    let wanted = [LeaseState::Probing, LeaseState::Frozen, LeaseState::Over];
     assert_eq!(wait_for_state(cluster.node(1), &wanted).await, LeaseState::Over);
     cluster.shutdown().await;
 }

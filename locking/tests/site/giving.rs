@@ -56,7 +56,7 @@ async fn hand_over_and_back(groups: u16) {
         let (owner, next) = (cluster.node(from), cluster.node(to));
         let epoch = wait_until_held(owner, 5).await;
         owner.witness(5, epoch, SUBKEY, value("mine"), round).await.expect("witnessed");
-        let begun = Instant::now();
+        let started = Instant::now();
         drain(owner, 5, Some(to)).await;
         eventually("the owner sees it", || owner.pending_handovers().first().map(drop)).await;
         owner.hand_over(5).await.expect("handed over");
@@ -68,7 +68,7 @@ async fn hand_over_and_back(groups: u16) {
             }
             timeout(LONG, map.changed()).await.expect("in time").expect("told");
         };
-        times.push(begun.elapsed());
+        times.push(started.elapsed());
         assert_eq!(higher, epoch.next().expect("low"), "one grant, with no unowned interval");
         let late = owner.witness(5, epoch, SUBKEY, value("late"), round).await;
         assert_eq!(late, Err(WitnessError::StaleEpoch));
@@ -116,12 +116,12 @@ async fn bulk_transfer(groups: u16) {
     owner.grant_all().await.expect("all are free");
     let epoch = wait_until_held(&owner, 5).await;
     let surplus = eventually("two nodes have nothing", || {
-        owner.surplus().filter(|surplus| surplus.takes.len() == 2 && surplus.owned.len() == BUCKETS)
+        owner.surplus().filter(|surplus| surplus.receivers.len() == 2 && surplus.owned.len() == BUCKETS)
     });
     let surplus = surplus.await;
-    assert_eq!((surplus.most, surplus.takes.len()), (BUCKETS - BUCKETS.div_ceil(3), 2));
+    assert_eq!((surplus.limit, surplus.receivers.len()), (BUCKETS - BUCKETS.div_ceil(3), 2));
     cluster.node(3).change(MemberChange::Drain { node: 1 }).await.expect("drained");
-    eventually("the node is draining", || owner.surplus().filter(|surplus| surplus.most > BUCKETS)).await;
+    eventually("the node is draining", || owner.surplus().filter(|surplus| surplus.limit > BUCKETS)).await;
     assert!(owner.may_give_away().await);
     let wanted: Vec<u16> = (0..2000).collect();
     let entries = || owner.voters().into_iter().filter_map(|voter| voter.status().last_applied).sum::<u64>();

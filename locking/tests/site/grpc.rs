@@ -20,7 +20,7 @@ use crate::harness::{LONG, SUBKEY, granted, value};
 
 /// Starts the listener for one pair of nodes. There are no certificates, so it attributes every call to
 /// `from`.
-async fn listen(to: u8, from: u8, door: Arc<PeerHandler>) -> SocketAddr {
+async fn listen(to: u8, from: u8, handler: Arc<PeerHandler>) -> SocketAddr {
     #[expect(clippy::disallowed_methods, reason = "the test plays the part of node")]
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -28,7 +28,7 @@ async fn listen(to: u8, from: u8, door: Arc<PeerHandler>) -> SocketAddr {
         request.extensions_mut().insert(PeerIdentity { site: "a".to_owned(), node: from });
         Ok(request)
     };
-    let vouched = tonic::service::interceptor::InterceptedService::new(service("a", to, door), vouch);
+    let vouched = tonic::service::interceptor::InterceptedService::new(service("a", to, handler), vouch);
     // The server's own `TCP_NODELAY` setting applies only to sockets that it binds itself.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let serving = Server::builder().add_service(vouched);
@@ -44,20 +44,20 @@ fn dial(_: u8, address: &str) -> Result<Channel, String> {
 struct Sockets {
     /// Listener addresses, keyed by `(from, to)`.
     addresses: BTreeMap<(u8, u8), SocketAddr>,
-    doors: BTreeMap<u8, Arc<PeerHandler>>,
+    handlers: BTreeMap<u8, Arc<PeerHandler>>,
 }
 
 impl Sockets {
     async fn of(nodes: &[u8]) -> Self {
-        let doors: BTreeMap<u8, Arc<PeerHandler>> =
+        let handlers: BTreeMap<u8, Arc<PeerHandler>> =
             nodes.iter().map(|node| (*node, PeerHandler::new())).collect();
         let mut addresses = BTreeMap::new();
-        for (to, door) in &doors {
+        for (to, handler) in &handlers {
             for from in nodes.iter().filter(|from| *from != to) {
-                addresses.insert((*from, *to), listen(*to, *from, Arc::clone(door)).await);
+                addresses.insert((*from, *to), listen(*to, *from, Arc::clone(handler)).await);
             }
         }
-        Self { addresses, doors }
+        Self { addresses, handlers }
     }
 
     fn peers(&self, node: u8) -> (BTreeMap<u8, String>, Arc<GrpcPeers>) {
@@ -79,7 +79,7 @@ async fn three_nodes_form_a_site_over_sockets_and_survive_their_leader() {
             let mut options = Options::new("/state".into(), disk, node, 1, 0);
             options.local_copy = false;
             let (members, peers) = sockets.peers(node);
-            options.peers = Some(SitePeers { members, peers, door: Arc::clone(&sockets.doors[&node]) });
+            options.peers = Some(SitePeers { members, peers, handler: Arc::clone(&sockets.handlers[&node]) });
             tokio::spawn(Locking::start(options))
         })
         .into();
@@ -118,8 +118,8 @@ async fn the_peer_handler_refuses_malformed_and_premature_messages() {
     let refused = peers.call(2, 0, Kind::Append, Bytes::from_static(b"garbage"), LONG).await;
     let Err(CallError::Refused(why)) = refused else { panic!("{refused:?}") };
     assert!(why.contains("not running"), "{why}");
-    let door = &sockets.doors[&2];
-    let refused = door.handle(1, 0, 99, Bytes::new()).await.expect_err("no such kind");
+    let handler = &sockets.handlers[&2];
+    let refused = handler.handle(1, 0, 99, Bytes::new()).await.expect_err("no such kind");
     assert!(refused.0.contains("one version of roost"), "{refused}");
 
     let disk = Arc::new(SimFs::new(9));
@@ -129,7 +129,7 @@ async fn the_peer_handler_refuses_malformed_and_premature_messages() {
     options.peers = Some(SitePeers {
         members: members.into_iter().filter(|(node, _)| *node == 2).collect(),
         peers: unused,
-        door: Arc::clone(door),
+        handler: Arc::clone(handler),
     });
     let alone = Locking::start(options).await.unwrap_or_else(|error| panic!("{error}"));
     for kind in Kind::ALL {

@@ -70,12 +70,12 @@ impl Cluster {
     }
 
     pub(crate) fn options(&self, node: u8) -> Options {
-        let door = PeerHandler::new();
-        let peers = self.wires.connect(node, Arc::clone(&door));
-        self.options_at(node, door, peers)
+        let handler = PeerHandler::new();
+        let peers = self.wires.connect(node, Arc::clone(&handler));
+        self.options_at(node, handler, peers)
     }
 
-    pub(crate) fn options_at(&self, node: u8, door: Arc<PeerHandler>, peers: Arc<dyn Peers>) -> Options {
+    pub(crate) fn options_at(&self, node: u8, handler: Arc<PeerHandler>, peers: Arc<dyn Peers>) -> Options {
         let disk = self.disks[&node].clone();
         let mut options = Options::new(PathBuf::from("/state"), Arc::new(disk), node, 1, self.floor);
         options.local_copy = false;
@@ -84,7 +84,7 @@ impl Cluster {
         options.ballast = self.ballast;
         options.frozen_read_max = self.frozen_read_max;
         options.lease = LeaseLength::new(self.lease).expect("a length");
-        options.peers = Some(SitePeers { members: self.members.clone(), peers, door });
+        options.peers = Some(SitePeers { members: self.members.clone(), peers, handler });
         options
     }
 
@@ -181,10 +181,10 @@ pub(crate) async fn stop(locking: &Locking) {
 }
 
 /// Polls until the closure returns `Some`. Panics after `LONG`.
-pub(crate) async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) async fn eventually<T>(what: &str, mut inspect: impl FnMut() -> Option<T>) -> T {
     let until = Instant::now() + LONG;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = inspect() {
             return found;
         }
         assert!(Instant::now() < until, "timed out: {what}");

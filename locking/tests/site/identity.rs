@@ -102,7 +102,7 @@ async fn a_second_process_with_a_copy_of_the_state_directory_is_refused_while_th
     let second =
         timeout(LONG, tokio::spawn(Locking::start(options))).await.expect("in time").expect("no panic");
     let why = match second {
-        Err(StartError::Elsewhere(why) | StartError::PutBack(why)) => why,
+        Err(StartError::AlreadyRunning(why) | StartError::PutBack(why)) => why,
         Err(other) => panic!("{other}"),
         Ok(_) => panic!("two processes of one node"),
     };
@@ -123,7 +123,9 @@ async fn a_voter_that_is_killed_at_any_moment_of_its_start_is_never_refused() {
         let abort = starting.abort_handle();
         match timeout(std::time::Duration::from_millis(400), starting).await {
             Ok(Ok(Ok(locking))) => locking.voter().shutdown().await,
-            Ok(Ok(Err(StartError::PutBack(why) | StartError::Elsewhere(why)))) => panic!("{calls}: {why}"),
+            Ok(Ok(Err(StartError::PutBack(why) | StartError::AlreadyRunning(why)))) => {
+                panic!("{calls}: {why}")
+            }
             Ok(Ok(Err(_)) | Err(_)) | Err(_) => abort.abort(),
         }
         cluster.wires.disconnect(3);
@@ -173,7 +175,7 @@ async fn a_second_node_with_the_same_id_and_its_own_disk_is_refused() {
     options.fs = Arc::new(SimFs::new(500));
     let second =
         timeout(LONG, tokio::spawn(Locking::start(options))).await.expect("in time").expect("no panic");
-    let Err(StartError::OtherStore(why) | StartError::Elsewhere(why)) = second else {
+    let Err(StartError::OtherStore(why) | StartError::AlreadyRunning(why)) = second else {
         panic!("two nodes with one number")
     };
     assert!(why.contains("a node.id of its own"), "{why}");

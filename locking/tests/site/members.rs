@@ -40,10 +40,10 @@ async fn grow_and_shrink(groups: u16) {
         ticket.answer().await.expect("witnessed");
     }
     // Purge the log of node 1, so that new nodes must receive a snapshot.
-    let keeper =
+    let voter =
         cluster.node(1).voters().into_iter().nth(if groups == 1 { 0 } else { 2 }).expect("keeps bucket 5");
-    keeper.snapshot().await.expect("begins");
-    eventually("purged", || keeper.status().purged).await;
+    voter.snapshot().await.expect("begins");
+    eventually("purged", || voter.status().purged).await;
     for node in [2, 3] {
         cluster.members.insert(node, format!("node{node}:7001"));
         cluster.disks.insert(node, SimFs::new(3000 + u64::from(node)));

@@ -14,7 +14,7 @@ use crate::harness::{Cluster, SUBKEY, granted, value};
 /// Records the messages that one node sends.
 struct Recorder {
     peers: Arc<dyn Peers>,
-    said: Arc<Mutex<Vec<(u8, Kind, Bytes)>>>,
+    messages: Arc<Mutex<Vec<(u8, Kind, Bytes)>>>,
 }
 
 impl Peers for Recorder {
@@ -26,7 +26,7 @@ impl Peers for Recorder {
         payload: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        self.said.lock().expect("whole").push((to, kind, payload.clone()));
+        self.messages.lock().expect("whole").push((to, kind, payload.clone()));
         self.peers.call(to, group, kind, payload, deadline)
     }
 
@@ -39,15 +39,15 @@ impl Peers for Recorder {
 async fn a_replayed_witness_is_refused_from_another_node_and_idempotent_from_its_sender() {
     let mut cluster = Cluster::new(110, [1, 2, 3]);
     let said = Arc::new(Mutex::new(Vec::new()));
-    let (mut doors, mut starting) = (Vec::new(), Vec::new());
+    let (mut endpoints, mut starting) = (Vec::new(), Vec::new());
     for node in [1, 2, 3] {
-        let door = PeerHandler::new();
-        doors.push(Arc::clone(&door));
-        let mut peers = cluster.wires.connect(node, Arc::clone(&door));
+        let handler = PeerHandler::new();
+        endpoints.push(Arc::clone(&handler));
+        let mut peers = cluster.wires.connect(node, Arc::clone(&handler));
         if node == 1 {
-            peers = Arc::new(Recorder { peers, said: Arc::clone(&said) });
+            peers = Arc::new(Recorder { peers, messages: Arc::clone(&said) });
         }
-        starting.push((node, tokio::spawn(Locking::start(cluster.options_at(node, door, peers)))));
+        starting.push((node, tokio::spawn(Locking::start(cluster.options_at(node, handler, peers)))));
     }
     for (node, starting) in starting {
         cluster.started(node, starting).await;
@@ -60,7 +60,7 @@ async fn a_replayed_witness_is_refused_from_another_node_and_idempotent_from_its
     let recorded: Vec<(u8, Kind, Bytes)> = said.lock().expect("whole").clone();
     let asked: Vec<Bytes> = recorded
         .into_iter()
-        .filter(|(to, kind, payload)| (*to, *kind) == (2, Kind::Ask) && contains(payload, b"old"))
+        .filter(|(to, kind, payload)| (*to, *kind) == (2, Kind::Request) && contains(payload, b"old"))
         .map(|(.., payload)| payload)
         .collect();
     assert!(!asked.is_empty(), "the witness was on the wire");
@@ -69,10 +69,11 @@ async fn a_replayed_witness_is_refused_from_another_node_and_idempotent_from_its
     let new = granted(cluster.node(3), 5).await;
     cluster.node(3).witness(5, new, SUBKEY, value("new"), 8).await.expect("witnessed");
     for payload in asked {
-        let refused = doors[1].handle(3, 0, Kind::Ask.number(), payload.clone()).await.expect_err("refused");
+        let refused =
+            endpoints[1].handle(3, 0, Kind::Request.number(), payload.clone()).await.expect_err("refused");
         assert!(refused.0.contains("node 3 claims to be node 1"), "{refused}");
         // From the original sender, the replay is a retry of an applied request.
-        doors[1].handle(1, 0, Kind::Ask.number(), payload).await.expect("answered as before");
+        endpoints[1].handle(1, 0, Kind::Request.number(), payload).await.expect("answered as before");
     }
     for node in [1, 2, 3] {
         let found = cluster.node(node).read_witness(5, &SUBKEY).await.expect("answers").expect("is there");

@@ -60,7 +60,7 @@ struct World {
     index: u64,
     sessions: [Option<SessionId>; 2],
     /// All epochs that were ever granted to a node, with their session.
-    tenures: [Vec<(Epoch, SessionId)>; 2],
+    grants: [Vec<(Epoch, SessionId)>; 2],
     granted: Vec<Epoch>,
     accepted_by: BTreeMap<Epoch, SessionId>,
     counter: u64,
@@ -72,7 +72,7 @@ impl World {
             state: State::default(),
             index: 0,
             sessions: [None; 2],
-            tenures: [Vec::new(), Vec::new()],
+            grants: [Vec::new(), Vec::new()],
             granted: Vec::new(),
             accepted_by: BTreeMap::new(),
             counter: 0,
@@ -101,15 +101,15 @@ impl World {
             }
             Step::Grant { node } => return self.grant(usize::from(node)),
             Step::Release { node } => {
-                let Some((epoch, _)) = self.tenures[usize::from(node)].last().copied() else { return false };
+                let Some((epoch, _)) = self.grants[usize::from(node)].last().copied() else { return false };
                 self.apply(Command::Release { bucket: BUCKET, epoch });
             }
             Step::Drain { node } => {
-                let Some((epoch, _)) = self.tenures[usize::from(node)].last().copied() else { return false };
+                let Some((epoch, _)) = self.grants[usize::from(node)].last().copied() else { return false };
                 self.apply(Command::Drain { bucket: BUCKET, epoch, to: Some(NodeId(1 - node)) });
             }
             Step::HandOver { node } => {
-                let Some((epoch, _)) = self.tenures[usize::from(node)].last().copied() else { return false };
+                let Some((epoch, _)) = self.grants[usize::from(node)].last().copied() else { return false };
                 let answer = self.apply(Command::HandOver { bucket: BUCKET, epoch });
                 if answer == Answer::Done {
                     self.read_map(1 - usize::from(node));
@@ -139,10 +139,10 @@ impl World {
     }
 
     fn record_grant(&mut self, node: usize, epoch: Epoch, session: SessionId) {
-        if self.tenures[node].last() != Some(&(epoch, session)) {
+        if self.grants[node].last() != Some(&(epoch, session)) {
             assert!(self.granted.last() < Some(&epoch), "epochs rise with every grant (J1)");
             self.granted.push(epoch);
-            self.tenures[node].push((epoch, session));
+            self.grants[node].push((epoch, session));
         }
     }
 
@@ -158,7 +158,7 @@ impl World {
     }
 
     fn witness(&mut self, node: usize, past: usize, counter: u64) -> bool {
-        let tenures = &self.tenures[node];
+        let tenures = &self.grants[node];
         let Some((epoch, session)) = tenures.len().checked_sub(past + 1).map(|place| tenures[place]) else {
             return false;
         };
@@ -185,7 +185,11 @@ impl World {
             self.counter = counter;
         }
         let witness = self.state.witness(BUCKET, &SUBKEY);
-        assert_eq!(witness.map_or(0, |witness| witness.counter), self.counter, "every accepted witness is stored");
+        assert_eq!(
+            witness.map_or(0, |witness| witness.counter),
+            self.counter,
+            "every accepted witness is stored"
+        );
         true
     }
 }

@@ -350,7 +350,11 @@ fn a_handover_changes_the_owner_in_one_step() {
     assert_eq!(service.apply(give.clone()), Answer::Refused(Refusal::NotDraining), "nobody asked for it");
     service.apply(drain(3, epoch, 2));
     service.apply(Command::Drain { bucket: 3, epoch, to: None });
-    assert_eq!(service.apply(give.clone()), Answer::Refused(Refusal::NotDraining), "the drain request was cancelled");
+    assert_eq!(
+        service.apply(give.clone()),
+        Answer::Refused(Refusal::NotDraining),
+        "the drain request was cancelled"
+    );
     assert_eq!(service.witness(3, epoch, 11), Ok(()), "it stays");
 
     service.apply(drain(3, epoch, 2));
@@ -505,27 +509,27 @@ fn the_recorded_mark_detects_a_restored_or_cloned_store() {
     // (L-RS2)
     let mut service = Service::founded(1);
     let node = NodeId(3);
-    let tell = |service: &mut Service, store, marks: &Marks| {
+    let report = |service: &mut Service, store, marks: &Marks| {
         service.apply(Command::Mark { node, store, marks: marks.clone() })
     };
     let refused = Answer::Refused(Refusal::OtherLife);
     let first = Marks::default().with(11);
-    assert_eq!(tell(&mut service, 30, &first), refused, "it is no member");
+    assert_eq!(report(&mut service, 30, &first), refused, "it is no member");
     service.apply(Command::Bind { node, store: 30 });
-    assert_eq!(tell(&mut service, 31, &first), refused, "it is another store");
-    assert_eq!(tell(&mut service, 30, &first), Answer::Done);
-    assert_eq!(tell(&mut service, 30, &first), Answer::Done, "told twice");
+    assert_eq!(report(&mut service, 31, &first), refused, "it is another store");
+    assert_eq!(report(&mut service, 30, &first), Answer::Done);
+    assert_eq!(report(&mut service, 30, &first), Answer::Done, "told twice");
     let (one, other) = (first.with(12), first.with(13));
-    assert_eq!(tell(&mut service, 30, &one), Answer::Done);
-    assert_eq!(tell(&mut service, 30, &first), refused, "put back");
-    assert_eq!(tell(&mut service, 30, &other), refused, "the second of two copies");
-    assert_eq!(tell(&mut service, 30, &other.with(14)), refused, "and later, too");
+    assert_eq!(report(&mut service, 30, &one), Answer::Done);
+    assert_eq!(report(&mut service, 30, &first), refused, "put back");
+    assert_eq!(report(&mut service, 30, &other), refused, "the second of two copies");
+    assert_eq!(report(&mut service, 30, &other.with(14)), refused, "and later, too");
     assert_eq!(service.state.marks[&node], one.last().expect("one"));
 
     service.apply(Command::Retire { node });
-    assert_eq!(tell(&mut service, 30, &one.with(15)), refused, "it was removed");
+    assert_eq!(report(&mut service, 30, &one.with(15)), refused, "it was removed");
     service.apply(Command::Enlist { node, store: 31 });
-    assert_eq!(tell(&mut service, 31, &Marks::default().with(16)), Answer::Done, "a new store begins anew");
+    assert_eq!(report(&mut service, 31, &Marks::default().with(16)), Answer::Done, "a new store begins anew");
 }
 
 #[test]

@@ -262,8 +262,8 @@ mod tests {
             assert!(parse(bad).is_err(), "{:?}", String::from_utf8_lossy(bad));
         }
         // Invalid data from one client must not close the connection to the MTA.
-        for garbled in [&b"CONT\t1\t***"[..], b"AUTH\t1\tPLAIN\tresp=AAA"] {
-            assert_eq!(parse(garbled), Ok(Request::Undecodable { id: 1 }));
+        for corrupt in [&b"CONT\t1\t***"[..], b"AUTH\t1\tPLAIN\tresp=AAA"] {
+            assert_eq!(parse(corrupt), Ok(Request::Undecodable { id: 1 }));
         }
         assert_eq!(parse(b""), Ok(Request::Other));
         assert!(parse(b"AUTH\t1\tPLAIN\tnew=thing\tother\trip=nowhere").is_ok());

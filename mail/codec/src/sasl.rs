@@ -37,7 +37,7 @@ pub enum ChannelBinding {
     /// `n`: the client does not support channel binding.
     None,
     /// `y`: the client supports channel binding but believes that the server does not.
-    ServerLacksIt,
+    ServerUnsupported,
     /// `p=`: the client requires channel binding.
     Required,
 }
@@ -61,7 +61,7 @@ pub fn parse_scram_client_first(message: &[u8]) -> Option<ScramClientFirst<'_>> 
     let (authzid, bare) = rest.split_once(',')?;
     let channel_binding = match flag {
         "n" => ChannelBinding::None,
-        "y" => ChannelBinding::ServerLacksIt,
+        "y" => ChannelBinding::ServerUnsupported,
         _ => flag.strip_prefix("p=").filter(|name| !name.is_empty()).map(|_| ChannelBinding::Required)?,
     };
     let authzid = match authzid {

@@ -95,7 +95,7 @@ pub enum ReadError {
     Mismatch { segment: SegmentName },
     /// The files themselves show that synced data is unreadable. The caller decides how to recover.
     #[error("segment {} is corrupt at {}", .0.segment, .0.offset)]
-    Garbled(Box<JournalCorruption>),
+    Corrupt(Box<JournalCorruption>),
     /// A newer version wrote the data. The account is unavailable until this node is upgraded (R-OP3).
     #[error("segment {segment} at {offset} is of version {version}, which this program cannot read")]
     Foreign { segment: SegmentName, offset: u32, version: u8 },
@@ -349,7 +349,7 @@ impl Chain<'_> {
                 let bytes = last.length().saturating_sub(length);
                 tail.torn = Some(Torn { segment: last.name(), offset: length, bytes });
             }
-            SegmentEnd::Garbled(after) => {
+            SegmentEnd::Corrupt(after) => {
                 return Err(self.corruption_error(last, scan.entries, length, checkpoint, after));
             }
             SegmentEnd::Foreign { version } => {
@@ -438,7 +438,7 @@ impl Chain<'_> {
             (
                 ReadError::Stale { .. }
                 | ReadError::Mismatch { .. }
-                | ReadError::Garbled(_)
+                | ReadError::Corrupt(_)
                 | ReadError::Foreign { .. }
                 | ReadError::Fs(_),
                 _,
@@ -448,7 +448,7 @@ impl Chain<'_> {
             Ok(SegmentFile::Segment(loaded)) => {
                 let scan = loaded.scan(pin.length);
                 let mut after = match scan.end {
-                    SegmentEnd::Torn(behind) | SegmentEnd::Garbled(behind) => behind,
+                    SegmentEnd::Torn(behind) | SegmentEnd::Corrupt(behind) => behind,
                     SegmentEnd::Clean | SegmentEnd::Foreign { .. } => Vec::new(),
                 };
                 after.extend(broken.later);
@@ -459,7 +459,7 @@ impl Chain<'_> {
                 let mut after =
                     if let SegmentFile::Headless(found) = found { found.entries } else { Vec::new() };
                 after.extend(broken.later);
-                ReadError::Garbled(Box::new(JournalCorruption {
+                ReadError::Corrupt(Box::new(JournalCorruption {
                     segment,
                     offset: 0,
                     checkpoint,
@@ -486,7 +486,7 @@ impl Chain<'_> {
             Err(broken) => broken.later,
         };
         let before = before.into_iter().filter(|entry| entry.lsn > covered).collect();
-        ReadError::Garbled(Box::new(JournalCorruption {
+        ReadError::Corrupt(Box::new(JournalCorruption {
             segment: damaged.name(),
             offset,
             checkpoint,
@@ -503,7 +503,7 @@ impl Chain<'_> {
             return Ok(());
         }
         let after = match &scan.end {
-            SegmentEnd::Torn(behind) | SegmentEnd::Garbled(behind) => behind.clone(),
+            SegmentEnd::Torn(behind) | SegmentEnd::Corrupt(behind) => behind.clone(),
             SegmentEnd::Clean | SegmentEnd::Foreign { .. } => return Ok(()),
         };
         let chain = Chain { expected: None, ..*self };
@@ -521,7 +521,7 @@ impl Chain<'_> {
             if let SegmentFile::Headless(found) = self.load(orphan.name)?
                 && found.was_synced
             {
-                return Err(ReadError::Garbled(Box::new(JournalCorruption {
+                return Err(ReadError::Corrupt(Box::new(JournalCorruption {
                     segment: orphan.name,
                     offset: 0,
                     checkpoint,
@@ -539,7 +539,7 @@ impl Chain<'_> {
         let Some(mark) = expected else { return Ok(()) };
         match self.load(mark.name())? {
             SegmentFile::Headless(found) if found.bytes >= mark.length => {
-                Err(ReadError::Garbled(Box::new(JournalCorruption {
+                Err(ReadError::Corrupt(Box::new(JournalCorruption {
                     segment: mark.name(),
                     offset: 0,
                     checkpoint: tail.checkpoint,
@@ -580,7 +580,7 @@ fn scan_pinned(loaded: &LoadedSegment, pin: &SegmentPin) -> Result<Scan, ReadErr
             Err(ReadError::Foreign { segment: pin.name, offset: scan.length, version })
         }
         SegmentEnd::Clean if scan.length == pin.length => Ok(scan),
-        SegmentEnd::Clean | SegmentEnd::Torn(_) | SegmentEnd::Garbled(_) => {
+        SegmentEnd::Clean | SegmentEnd::Torn(_) | SegmentEnd::Corrupt(_) => {
             Err(ReadError::Mismatch { segment: pin.name })
         }
     }

@@ -55,7 +55,7 @@ pub enum Damage {
     Torn(usize),
     /// The length is implausible or the checksum is wrong.
     #[error("corrupt record at {0}")]
-    Garbled(usize),
+    Corrupt(usize),
     /// The checksum is valid, but this version cannot decode the content.
     #[error("record at {position} of version {version}, which this program cannot read")]
     Foreign { position: usize, version: u8 },
@@ -117,13 +117,13 @@ pub fn decode(bytes: &[u8], position: usize) -> Result<Option<Framed>, Damage> {
     let (length, crc) = frame(rest).ok_or(Damage::Torn(position))?;
     let body_length = usize::try_from(length).unwrap_or(usize::MAX);
     if !plausible(body_length) {
-        return Err(Damage::Garbled(position));
+        return Err(Damage::Corrupt(position));
     }
     let body = rest.get(FRAME_BYTES..FRAME_BYTES + body_length).ok_or(Damage::Torn(position))?;
     if checksum(length, body) != crc {
-        return Err(Damage::Garbled(position));
+        return Err(Damage::Corrupt(position));
     }
-    let (version, lsn, synced, payload) = fields(body).ok_or(Damage::Garbled(position))?;
+    let (version, lsn, synced, payload) = fields(body).ok_or(Damage::Corrupt(position))?;
     let more = version & MORE != 0;
     let version = version & !MORE;
     let foreign = Damage::Foreign { position, version };

@@ -52,7 +52,7 @@ pub(crate) enum SegmentEnd {
     /// The rest was never synced, including these intact records.
     Torn(Vec<Entry>),
     /// Synced bytes are unreadable. These records follow the damage.
-    Garbled(Vec<Entry>),
+    Corrupt(Vec<Entry>),
     Foreign {
         version: u8,
     },
@@ -200,7 +200,7 @@ impl LoadedSegment {
                     }
                 }
                 // An intact record with the wrong LSN is damage too: it is misplaced, or records are missing.
-                Ok(Some(_)) | Err(Damage::Torn(_) | Damage::Garbled(_)) => {
+                Ok(Some(_)) | Err(Damage::Torn(_) | Damage::Corrupt(_)) => {
                     scan.end = self.torn_or_garbled(bytes, position, scan.lsn);
                     return scan;
                 }
@@ -224,7 +224,7 @@ impl LoadedSegment {
             lsn = framed.lsn;
             behind.push(entry(self.name(), position, framed));
         }
-        if was_synced { SegmentEnd::Garbled(behind) } else { SegmentEnd::Torn(behind) }
+        if was_synced { SegmentEnd::Corrupt(behind) } else { SegmentEnd::Torn(behind) }
     }
 }
 

@@ -213,7 +213,7 @@ pub struct Writer {
     /// The offset of the last record in `buffer`.
     last: Option<usize>,
     /// Bytes preallocated on disk.
-    room: u64,
+    preallocated: u64,
 }
 
 impl Writer {
@@ -235,7 +235,7 @@ impl Writer {
             records: 0,
             dead: false,
             last: None,
-            room: 0,
+            preallocated: 0,
         })
     }
 
@@ -309,10 +309,10 @@ impl Writer {
             return Ok(mark);
         }
         // Allocate first, so that a full disk fails before any write and leaves the writer usable.
-        if self.len() > self.room {
-            let room = self.len().next_multiple_of(PREALLOCATE_BYTES);
-            self.file.allocate(room)?;
-            self.room = room;
+        if self.len() > self.preallocated {
+            let space = self.len().next_multiple_of(PREALLOCATE_BYTES);
+            self.file.allocate(space)?;
+            self.preallocated = space;
         }
         // The flag is cleared only if every step succeeds (L-FS2).
         self.dead = true;

@@ -20,7 +20,7 @@ pub enum JournalItem {
     /// Trailing bytes that do not form a record.
     Torn(Torn),
     /// Synced bytes that cannot be read. The segment's later records follow.
-    Garbled {
+    Corrupt {
         segment: SegmentName,
         offset: u32,
     },
@@ -61,7 +61,7 @@ impl<'a> JournalListing<'a> {
 
     fn read(&mut self, name: SegmentName, limit: u32) -> Result<(), ReadError> {
         let SegmentFile::Segment(loaded) = load(self.fs, self.directory, self.account, name)? else {
-            self.lines.push_back(JournalItem::Garbled { segment: name, offset: 0 });
+            self.lines.push_back(JournalItem::Corrupt { segment: name, offset: 0 });
             return Ok(());
         };
         let scan = loaded.scan(limit);
@@ -71,8 +71,8 @@ impl<'a> JournalListing<'a> {
             SegmentEnd::Clean if scan.length < limit => self.lines.push_back(torn(limit - scan.length)),
             SegmentEnd::Clean => {}
             SegmentEnd::Torn(_) => self.lines.push_back(torn(limit.saturating_sub(scan.length))),
-            SegmentEnd::Garbled(behind) => {
-                self.lines.push_back(JournalItem::Garbled { segment: name, offset: scan.length });
+            SegmentEnd::Corrupt(behind) => {
+                self.lines.push_back(JournalItem::Corrupt { segment: name, offset: scan.length });
                 self.lines.extend(behind.into_iter().map(JournalItem::Record));
             }
             SegmentEnd::Foreign { version } => {

@@ -161,13 +161,13 @@ fn syncing_an_empty_segment_gives_a_mark_after_its_header() {
 fn late_writes_of_a_stale_owner_are_never_read() {
     // J4: N1 pauses after an unwitnessed sync, N2 takes over, and N1 resumes.
     let fs = SimFs::new(1);
-    let mut deposed = create(&fs, Header::first(ACCOUNT, epoch(7), 1));
-    let witnessed = write(&mut deposed, 3);
-    write(&mut deposed, 1);
+    let mut fenced = create(&fs, Header::first(ACCOUNT, epoch(7), 1));
+    let witnessed = write(&mut fenced, 3);
+    write(&mut fenced, 1);
     assert_eq!(numbers(&read_exact(&fs, journal_dir(), ACCOUNT, &witnessed).unwrap().entries), upto(3));
     let mut owner = create(&fs, after(&witnessed, name(8, 0), None));
     let mark = write(&mut owner, 2);
-    write(&mut deposed, 5);
+    write(&mut fenced, 5);
     let replay = read_exact(&fs, journal_dir(), ACCOUNT, &mark).unwrap();
     assert_eq!(numbers(&replay.entries), upto(5));
     assert_eq!(replay.entries[3].segment, name(8, 0));
@@ -295,13 +295,13 @@ fn corruption_is_distinguished_from_a_torn_end() {
     let mut changed = whole.clone();
     changed[early.length as usize - 1] ^= 1;
     put(&fs, name(1, 0), &changed);
-    let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
-    assert_eq!((numbers(&garbled.before), numbers(&garbled.after)), (vec![1, 2], vec![4, 5]));
-    assert_eq!(garbled.segment, name(1, 0));
+    let Err(ReadError::Corrupt(corruption)) = tail(&fs) else { panic!("not garbled") };
+    assert_eq!((numbers(&corruption.before), numbers(&corruption.after)), (vec![1, 2], vec![4, 5]));
+    assert_eq!(corruption.segment, name(1, 0));
     let shown: Vec<_> =
         JournalListing::new(&fs, journal_dir(), ACCOUNT).unwrap().map(Result::unwrap).collect();
     assert_eq!(shown.len(), 5);
-    assert_eq!(shown[2], JournalItem::Garbled { segment: name(1, 0), offset: garbled.offset });
+    assert_eq!(shown[2], JournalItem::Corrupt { segment: name(1, 0), offset: corruption.offset });
 
     // Corrupt the first record of the last batch. Nothing proves that it was ever synced.
     let mut changed = whole;
@@ -321,11 +321,11 @@ fn a_damaged_predecessor_is_garbled_and_both_sides_are_returned() {
     let last = changed.len() - 1;
     changed[last] ^= 1;
     put(&fs, name(2, 0), &changed);
-    let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
-    assert_eq!((numbers(&garbled.before), numbers(&garbled.after)), (upto(7), vec![9, 10, 11, 12]));
+    let Err(ReadError::Corrupt(corruption)) = tail(&fs) else { panic!("not garbled") };
+    assert_eq!((numbers(&corruption.before), numbers(&corruption.after)), (upto(7), vec![9, 10, 11, 12]));
     fs.unlink(&journal_dir().join(name(2, 0).to_string())).unwrap();
-    let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
-    assert_eq!((garbled.segment, numbers(&garbled.after)), (name(2, 0), vec![9, 10, 11, 12]));
+    let Err(ReadError::Corrupt(corruption)) = tail(&fs) else { panic!("not garbled") };
+    assert_eq!((corruption.segment, numbers(&corruption.after)), (name(2, 0), vec![9, 10, 11, 12]));
 }
 
 #[test]
@@ -335,8 +335,8 @@ fn a_newest_segment_that_lost_its_synced_header_is_garbled() {
     let mut changed = bytes_of(&fs, name(5, 0));
     changed[20] ^= 1;
     put(&fs, name(5, 0), &changed);
-    let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
-    assert_eq!((numbers(&garbled.before), numbers(&garbled.after)), (upto(8), vec![9, 10, 11, 12]));
+    let Err(ReadError::Corrupt(corruption)) = tail(&fs) else { panic!("not garbled") };
+    assert_eq!((numbers(&corruption.before), numbers(&corruption.after)), (upto(8), vec![9, 10, 11, 12]));
 
     // Repeat with a single segment. Once that is truncated after its first sync, nothing proves the sync.
     let fs = SimFs::new(1);
@@ -346,8 +346,8 @@ fn a_newest_segment_that_lost_its_synced_header_is_garbled() {
     let mut changed = bytes_of(&fs, name(1, 0));
     changed[20] ^= 1;
     put(&fs, name(1, 0), &changed);
-    let Err(ReadError::Garbled(garbled)) = tail(&fs) else { panic!("not garbled") };
-    assert_eq!((numbers(&garbled.before), numbers(&garbled.after)), (vec![], upto(4)));
+    let Err(ReadError::Corrupt(corruption)) = tail(&fs) else { panic!("not garbled") };
+    assert_eq!((numbers(&corruption.before), numbers(&corruption.after)), (vec![], upto(4)));
     put(&fs, name(1, 0), &changed[..first.length as usize]);
     let tail = tail(&fs).unwrap();
     assert_eq!((tail.entries.len(), tail.orphans.len(), tail.orphans[0].records), (0, 1, 2));
@@ -560,8 +560,8 @@ proptest! {
                 prop_assert_eq!(numbers(&tail.entries), upto(tail.mark.unwrap().lsn));
                 prop_assert!(tail.torn.is_some() && tail.mark.unwrap().lsn >= 10);
             }
-            Err(ReadError::Garbled(garbled)) => {
-                prop_assert!(numbers(&garbled.before).len() + numbers(&garbled.after).len() <= 12);
+            Err(ReadError::Corrupt(corruption)) => {
+                prop_assert!(numbers(&corruption.before).len() + numbers(&corruption.after).len() <= 12);
             }
             Err(other) => prop_assert!(false, "{other}"),
         }

@@ -31,7 +31,7 @@ impl TransferEncoding {
         }
     }
 
-    /// Decodes `body` and passes each chunk to `take`. Stops when `take` returns `false`.
+    /// Decodes `body` and passes each chunk to `consume`. Stops when `consume` returns `false`.
     pub fn decode(self, mut body: &[u8], take: &mut dyn FnMut(&[u8]) -> bool) {
         let all = Span { offset: 0, len: body.len() as u64 };
         self.decode_span(&mut body, all, take);
@@ -52,7 +52,7 @@ impl TransferEncoding {
                 input = memchr::memrchr(b'=', &input[from..]).map_or(input, |at| &input[..from + at]);
             }
             let more = match self {
-                Self::Identity => input.chunks(PIECE_BYTES).all(&mut *pieces.take),
+                Self::Identity => input.chunks(PIECE_BYTES).all(&mut *pieces.consume),
                 Self::QuotedPrintable => quoted_printable(input, &mut pieces),
                 Self::Base64 => base64(input, &mut group, &mut pieces),
             };
@@ -68,12 +68,12 @@ impl TransferEncoding {
 /// Buffers decoded octets and passes them to a callback in chunks.
 struct ChunkSink<'t> {
     piece: Vec<u8>,
-    take: &'t mut dyn FnMut(&[u8]) -> bool,
+    consume: &'t mut dyn FnMut(&[u8]) -> bool,
 }
 
 impl<'t> ChunkSink<'t> {
-    fn new(take: &'t mut dyn FnMut(&[u8]) -> bool) -> Self {
-        Self { piece: Vec::new(), take }
+    fn new(consume: &'t mut dyn FnMut(&[u8]) -> bool) -> Self {
+        Self { piece: Vec::new(), consume }
     }
 
     /// Returns `false` if the callback wants no more output.
@@ -83,7 +83,7 @@ impl<'t> ChunkSink<'t> {
     }
 
     fn flush(&mut self) -> bool {
-        let more = self.piece.is_empty() || (self.take)(&self.piece);
+        let more = self.piece.is_empty() || (self.consume)(&self.piece);
         self.piece.clear();
         more
     }

@@ -75,9 +75,9 @@ fn keep_first(text: &mut Option<Vec<u8>>, field: &Field<'_>, limits: &Limits) {
 }
 
 fn add_addresses(list: &mut Vec<Address>, field: &Field<'_>, limits: &Limits) {
-    let room = limits.addresses_max.saturating_sub(list.len());
-    if room > 0 {
-        let more = addresses(&field.unfolded(limits.value_bytes_max), room);
+    let space = limits.addresses_max.saturating_sub(list.len());
+    if space > 0 {
+        let more = addresses(&field.unfolded(limits.value_bytes_max), space);
         if list.is_empty() { *list = more } else { list.extend(more) }
     }
 }

@@ -21,7 +21,7 @@ pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
     let mut parser = Parser {
         source,
         limits,
-        here: LinePosition::default(),
+        position: LinePosition::default(),
         line_end: LinePosition::default(),
         stack: Vec::new(),
         watched: 0,
@@ -29,7 +29,7 @@ pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
     };
     parser.open(ContentType::text_plain());
     parser.read_lines();
-    let end = parser.here;
+    let end = parser.position;
     parser.close_above(0, end);
     let (envelope, root) = match parser.stack.pop() {
         Some(open) => open.close(end).0,
@@ -121,8 +121,8 @@ fn span(start: usize, end: usize) -> Span {
 struct Parser<'a> {
     source: &'a mut dyn Source,
     limits: &'a Limits,
-    here: LinePosition,
-    /// The start of the line ending before `here`. If a delimiter follows, that line ending is part of it.
+    position: LinePosition,
+    /// The start of the line ending before `position`. If a delimiter follows, that line ending is part of it.
     line_end: LinePosition,
     stack: Vec<OpenPart>,
     /// Number of multiparts on the stack that still expect a delimiter.
@@ -146,9 +146,9 @@ enum MimeLineKind {
 }
 
 impl Parser<'_> {
-    /// Classifies the line at `here`. Returns `None` at the end of the message.
+    /// Classifies the line at `position`. Returns `None` at the end of the message.
     fn peek(&mut self) -> Option<MimeLineKind> {
-        let piece = self.source.piece(self.here.at as u64);
+        let piece = self.source.piece(self.position.at as u64);
         Some(match piece {
             [] => return None,
             [b'\n', ..] | [b'\r', b'\n', ..] => MimeLineKind::Blank,
@@ -160,16 +160,17 @@ impl Parser<'_> {
         })
     }
 
-    /// Consumes the line at `here` and passes its chunks to `take`.
+    /// Consumes the line at `position` and passes its chunks to `take`.
     fn skip(&mut self, mut take: impl FnMut(&[u8])) {
         let mut after_cr = false;
-        while let line @ [.., last] = header::line(self.source.piece(self.here.at as u64)) {
+        while let line @ [.., last] = header::line(self.source.piece(self.position.at as u64)) {
             take(line);
-            self.here.at += line.len();
+            self.position.at += line.len();
             if *last == b'\n' {
                 let has_cr = line.ends_with(b"\r\n") || line.len() == 1 && after_cr;
-                self.line_end = LinePosition { at: self.here.at - 1 - usize::from(has_cr), ..self.here };
-                self.here.lines += 1;
+                self.line_end =
+                    LinePosition { at: self.position.at - 1 - usize::from(has_cr), ..self.position };
+                self.position.lines += 1;
                 return;
             }
             after_cr = *last == b'\r';
@@ -188,9 +189,9 @@ impl Parser<'_> {
                 self.pass_delimiter(&delimiter);
             }
         }
-        while let piece @ [_, ..] = self.source.piece(self.here.at as u64) {
-            self.here.lines += memchr_iter(b'\n', piece).count() as u64;
-            self.here.at += piece.len();
+        while let piece @ [_, ..] = self.source.piece(self.position.at as u64) {
+            self.position.lines += memchr_iter(b'\n', piece).count() as u64;
+            self.position.at += piece.len();
         }
     }
 
@@ -232,7 +233,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses the header at `here` and opens its part. For `message/rfc822`, also opens the embedded message.
+    /// Parses the header at `position` and opens its part. For `message/rfc822`, also opens the embedded message.
     fn open(&mut self, mut default: ContentType) {
         loop {
             self.parts += 1;
@@ -240,11 +241,11 @@ impl Parser<'_> {
                 None => true,
                 Some(parent) => matches!(parent.inside, OpenContent::Message(_)),
             };
-            // An embedded message starts at its parent's body. That is before `here` if a delimiter truncated
+            // An embedded message starts at its parent's body. That is before `position` if a delimiter truncated
             // the parent's header.
             let start = match self.stack.last() {
                 Some(OpenPart { inside: OpenContent::Message(_), body_start, .. }) => *body_start,
-                Some(_) | None => self.here,
+                Some(_) | None => self.position,
             };
             let (fields, body_start) = self.read_header(start);
             let mut envelope = is_message.then(Envelope::default);
@@ -279,7 +280,7 @@ impl Parser<'_> {
                 }),
             }
         }
-        (fields, self.here)
+        (fields, self.position)
     }
 
     fn interpret(&self, fields: &[u8], default: ContentType, mut envelope: Option<&mut Envelope>) -> Mime {

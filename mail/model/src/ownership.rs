@@ -3,8 +3,8 @@
 /// The owner of an account, as far as this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerNode {
-    Here,
+    Local,
     Node(u8),
     /// The owner has died or there never was one, and no node has been granted the bucket yet.
-    Nobody,
+    Unowned,
 }

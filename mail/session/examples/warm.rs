@@ -128,12 +128,12 @@ impl Account {
             user: "ada".to_owned(),
             site: SiteId::new(0).ok_or("no site")?,
             sites: Arc::new(NoPeerSites),
-            past: Arc::new(RollbackState::confirmed()),
+            rollback: Arc::new(RollbackState::confirmed()),
             messages: Arc::default(),
             node: 1,
             format: store::format::of_account(&fs, &home, StoreKind::Mdbox, epoch)?,
             home,
-            tenure: Fencing {
+            fencing: Fencing {
                 epoch,
                 volume: Volume::Private,
                 watched: Arc::new(StubEnvironment),
@@ -177,9 +177,9 @@ impl Account {
 
     /// Serves a backend request as a node would, but on the calling thread.
     #[expect(clippy::wildcard_enum_match_arm, reason = "measured commands make no other requests")]
-    fn answer(&mut self, question: BackendRequest) -> Result<BackendReply, Failure> {
+    fn answer(&mut self, backend_request: BackendRequest) -> Result<BackendReply, Failure> {
         let (reader, now) = (&self.reader, Now { unix_us: u64::try_from(unix_time().as_micros())? });
-        Ok(match question {
+        Ok(match backend_request {
             BackendRequest::Login { .. } => {
                 let (user, snapshot) = ("ada".to_owned(), self.owner.snapshot());
                 BackendReply::LoggedIn(LoggedIn { user, snapshot, final_data: None })
@@ -191,11 +191,11 @@ impl Account {
             BackendRequest::Read(Read::Search { mailbox, messages, query }) => {
                 BackendReply::Found(convert_errors(reader.search(now, mailbox, &messages, &query)))
             }
-            BackendRequest::Read(Read::Place { mailbox, messages, arrangement }) => BackendReply::Placed(
-                convert_errors(reader.sort_values(now, mailbox, &messages, &arrangement)),
-            ),
-            BackendRequest::Read(Read::Arrange { places, arrangement }) => {
-                BackendReply::Arranged(Ok(arrangement.sort(places)))
+            BackendRequest::Read(Read::Place { mailbox, messages, sort_spec }) => {
+                BackendReply::Placed(convert_errors(reader.sort_values(now, mailbox, &messages, &sort_spec)))
+            }
+            BackendRequest::Read(Read::Sort { values, sort_spec }) => {
+                BackendReply::Sorted(Ok(sort_spec.sort(values)))
             }
             BackendRequest::Read(Read::Whole { mailbox, messages }) => {
                 BackendReply::Octets(Ok(Bytes::from(reader.read_concatenated(mailbox, &messages))))
@@ -255,8 +255,8 @@ impl Client {
                     octets += sent.len();
                     (last, drained) = (sent, false);
                 }
-                Some(Output::Ask(ticket, question)) => {
-                    let answer = account.answer(question)?;
+                Some(Output::Request(ticket, request)) => {
+                    let answer = account.answer(request)?;
                     self.session.handle(self.now, Input::Answered(ticket, answer));
                 }
                 Some(other) => return Err(format!("unexpected session output: {other:?}").into()),

@@ -129,9 +129,9 @@ pub enum Input<'a> {
     /// The node is shutting down. The session closes at the next command boundary.
     Stopping,
     /// The account is moving to another node. The session finishes its command and starts no other.
-    Leaving,
+    HandoverStarted,
     /// The move announced by `HandoverNotice` was cancelled.
-    Staying,
+    HandoverCancelled,
     /// The site lost quorum. The session becomes read-only, serves committed data that may be stale, and
     /// notifies the client.
     Frozen,
@@ -145,7 +145,7 @@ pub enum Input<'a> {
 #[derive(Debug)]
 pub enum Output {
     Send(Bytes),
-    Ask(Ticket, BackendRequest),
+    Request(Ticket, BackendRequest),
     /// Start the TLS handshake. Earlier output is plaintext and later output is encrypted.
     StartTls,
     Close(CloseReason),
@@ -195,7 +195,7 @@ pub enum BackendRequest {
     Account(api::Request),
     /// Read message bytes or data derived from them.
     Read(Read),
-    /// IMAP: drive a shared-mailbox session. Only [`SharedSession::Listen`] has a reply, `Heard`.
+    /// IMAP: drive a shared-mailbox session. Only [`SharedSession::Listen`] has a reply, `SharedOutput`.
     Visit(SharedSession),
     /// IMAP: notify user `to` of gaining (`on`) or losing access to a mailbox of this account. No reply.
     Announce {
@@ -247,7 +247,7 @@ pub enum SharedSession {
         qresync: bool,
         subscribed: BTreeSet<MailboxName>,
     },
-    Tell {
+    Send {
         user: Arc<str>,
         octets: Bytes,
     },
@@ -268,7 +268,7 @@ pub enum SharedSessionError {
     NoSuchUser,
     /// The session did not start, so none of its commands ran.
     #[error("the account is unreachable: {0}")]
-    NotBegun(String),
+    NotStarted(String),
     /// The session was interrupted. The outcome of its last command is unknown.
     #[error("the session ended: {0}")]
     Broken(String),
@@ -352,9 +352,9 @@ pub enum Read {
     /// Test each message against the query.
     Search { mailbox: MailboxId, messages: Vec<MessageView>, query: Arc<Query> },
     /// Get the values needed to sort or thread each message.
-    Place { mailbox: MailboxId, messages: Vec<MessageView>, arrangement: Arc<SortSpec> },
+    Place { mailbox: MailboxId, messages: Vec<MessageView>, sort_spec: Arc<SortSpec> },
     /// Sort or thread the messages. This reads nothing, but may be slow.
-    Arrange { places: Vec<SortValues>, arrangement: Arc<SortSpec> },
+    Sort { values: Vec<SortValues>, sort_spec: Arc<SortSpec> },
 }
 
 #[derive(Debug)]
@@ -362,17 +362,17 @@ pub enum BackendReply {
     /// A SASL challenge to send to the client.
     Sasl(Vec<u8>),
     LoggedIn(LoggedIn),
-    Elsewhere(RemoteLogin),
+    Remote(RemoteLogin),
     LoginFailed(LoginFailed),
     Account(Result<api::AccountResponse, api::Refused>),
     Described(Vec<Result<Description, ReadFailed>>),
     Octets(Result<Bytes, ReadFailed>),
-    Heard(Result<Bytes, SharedSessionError>),
+    SharedOutput(Result<Bytes, SharedSessionError>),
     /// Whether each requested message matches the query.
     Found(Vec<Result<bool, ReadFailed>>),
     /// The sort values of each requested message.
     Placed(Vec<Result<SortValues, ReadFailed>>),
-    Arranged(Result<SortOutput, ReadFailed>),
+    Sorted(Result<SortOutput, ReadFailed>),
     /// The result of [`managesieve::check`].
     Checked(Result<(), String>),
     Locked(Result<(), LockRefused>),
@@ -402,8 +402,8 @@ pub struct RemoteLogin {
 /// A successful authentication, for an account on this node or on another.
 #[derive(Debug)]
 enum AuthSuccess {
-    Here(LoggedIn),
-    Elsewhere(RemoteLogin),
+    Local(LoggedIn),
+    Remote(RemoteLogin),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,15 +18,15 @@ pub(crate) struct Outbox {
     /// Bytes of output in `queue`.
     queued: usize,
     /// Bytes given to the driver since the last `Drained`.
-    under_way: usize,
+    in_flight: usize,
     last_ticket: u64,
 }
 
 impl Outbox {
-    pub(crate) fn request(&mut self, question: BackendRequest) -> Ticket {
+    pub(crate) fn request(&mut self, request: BackendRequest) -> Ticket {
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
-        self.push(Output::Ask(ticket, question));
+        self.push(Output::Request(ticket, request));
         ticket
     }
 
@@ -45,7 +45,7 @@ impl Outbox {
 
     /// Whether another `octets` bytes of output may be produced now.
     pub(crate) fn has_capacity(&self, octets: usize) -> bool {
-        self.under_way + self.queued + self.text.len() + octets <= OUTPUT_HIGH
+        self.in_flight + self.queued + self.text.len() + octets <= OUTPUT_HIGH
     }
 
     /// Whether the driver has collected all output and requests.
@@ -55,7 +55,7 @@ impl Outbox {
 
     /// Records that the driver has sent all output that it collected.
     pub(crate) fn drained(&mut self) {
-        self.under_way = 0;
+        self.in_flight = 0;
     }
 
     /// If there is unsent output, clears the whole queue and returns `true`.
@@ -72,17 +72,17 @@ impl Outbox {
     /// Returns the driver's next action.
     pub(crate) fn next(&mut self) -> Option<Output> {
         self.flush();
-        let room = OUTPUT_HIGH.saturating_sub(self.under_way);
+        let space = OUTPUT_HIGH.saturating_sub(self.in_flight);
         if let Some(Output::Send(bytes)) = self.queue.front_mut() {
-            if room == 0 {
+            if space == 0 {
                 return None;
             }
-            let now = bytes.split_to(bytes.len().min(room));
+            let now = bytes.split_to(bytes.len().min(space));
             if bytes.is_empty() {
                 self.queue.pop_front();
             }
             self.queued -= now.len();
-            self.under_way += now.len();
+            self.in_flight += now.len();
             return Some(Output::Send(now));
         }
         self.queue.pop_front()
@@ -104,7 +104,7 @@ mod tests {
         assert!(out.next().is_none(), "the driver has all that it may have");
         out.drained();
         assert!(matches!(out.next(), Some(Output::Send(rest)) if rest.len() == 7));
-        assert!(matches!(out.next(), Some(Output::Ask(asked, _)) if asked == ticket));
+        assert!(matches!(out.next(), Some(Output::Request(pending, _)) if pending == ticket));
         assert!(matches!(out.next(), Some(Output::Send(later)) if later == "later"));
         assert!(out.is_empty() && out.next().is_none());
     }

@@ -61,7 +61,7 @@ pub fn imap(refused: &Refused, is_target: bool) -> Option<ImapNo> {
         Refused::OverQuota { .. } => (Some(Code::OverQuota), "Quota exceeded".to_owned()),
         // There is no code for a full disk. Clients show OVERQUOTA to the user, who can then delete mail.
         Refused::NoSpace(_) => (Some(Code::OverQuota), NO_SPACE.to_owned()),
-        Refused::Deposed => {
+        Refused::NotOwner => {
             (Some(Code::Unavailable), "Account has moved to another node, try again".to_owned())
         }
         Refused::NoMajority => {
@@ -89,7 +89,7 @@ pub fn lmtp(refused: &Refused) -> LmtpReply {
         }
         Refused::OverQuota { .. } => (552, "5.2.2", "Quota exceeded".to_owned()),
         Refused::NoSpace(_) => (452, "4.3.1", "No space left for mail".to_owned()),
-        Refused::Deposed => (451, "4.3.2", "Account has moved to another node, try again".to_owned()),
+        Refused::NotOwner => (451, "4.3.2", "Account has moved to another node, try again".to_owned()),
         Refused::NoMajority => (451, "4.3.2", "Read-only for now, try again".to_owned()),
         Refused::NotStored(_) => (451, "4.3.0", "Storage failed, try again".to_owned()),
         Refused::Unavailable(_) => (451, "4.2.1", "Account is not available now, try again".to_owned()),
@@ -127,7 +127,7 @@ pub fn pop3(refused: &Refused) -> Option<Pop3Err> {
         }
         Refused::OverQuota { .. } => (Some(pop3::Code::SysPerm), "Quota exceeded".to_owned()),
         Refused::NoSpace(_) => (Some(pop3::Code::SysTemp), "No space left, nothing was removed".to_owned()),
-        Refused::Deposed => {
+        Refused::NotOwner => {
             (Some(pop3::Code::SysTemp), "Account has moved to another node, try again".to_owned())
         }
         Refused::NoMajority => {
@@ -156,7 +156,9 @@ pub fn managesieve(refused: &Refused) -> Option<ManageSieveNo> {
         | Refused::Access(_) => (None, refused.to_string()),
         Refused::Limit { .. } | Refused::OverQuota { .. } => (Some(Code::Quota), refused.to_string()),
         Refused::NoSpace(_) => (Some(Code::Quota), NO_SPACE.to_owned()),
-        Refused::Deposed => (Some(Code::TryLater), "Account has moved to another node, try again".to_owned()),
+        Refused::NotOwner => {
+            (Some(Code::TryLater), "Account has moved to another node, try again".to_owned())
+        }
         Refused::NoMajority => {
             (Some(Code::TryLater), "Read-only for now, nothing was done, try again".to_owned())
         }
@@ -196,7 +198,7 @@ mod tests {
     #[test]
     fn retryable_errors_are_temporary_in_every_protocol() {
         let full = Refused::NoSpace(String::new());
-        for refused in [Refused::Deposed, Refused::NoMajority, Refused::NotStored(String::new()), full] {
+        for refused in [Refused::NotOwner, Refused::NoMajority, Refused::NotStored(String::new()), full] {
             let code = imap(&refused, true).unwrap().code;
             let is_full = matches!(refused, Refused::NoSpace(_));
             assert_eq!(code, Some(if is_full { Code::OverQuota } else { Code::Unavailable }));

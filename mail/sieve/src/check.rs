@@ -19,7 +19,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Checker {
     required: BTreeSet<&'static str>,
-    mistakes: Vec<SieveError>,
+    errors: Vec<SieveError>,
     regexes: regexes::RegexUsage,
     /// True once an `ihave` has named an unsupported extension. Later errors are deferred to run time.
     is_missing: bool,
@@ -33,8 +33,8 @@ pub(crate) fn program(tree: &[Node]) -> Result<Program, SieveErrors> {
     let mut checker = Checker::default();
     let rest = checker.requires(tree);
     let block = checker.block(rest);
-    match SieveErrors::of(checker.mistakes) {
-        Some(mistakes) => Err(mistakes),
+    match SieveErrors::of(checker.errors) {
+        Some(errors) => Err(errors),
         None => Ok(Program { block, reads_body: checker.reads_body, regex_bytes: checker.regexes.bytes }),
     }
 }
@@ -46,8 +46,8 @@ impl Checker {
         let count = tree.iter().take_while(|node| node.name == "require").count();
         let (requires, rest) = tree.split_at_checked(count).unwrap_or((tree, &[]));
         for node in requires {
-            if let Err(mistake) = self.require(node) {
-                self.mistakes.push(mistake);
+            if let Err(error) = self.require(node) {
+                self.errors.push(error);
             }
         }
         rest
@@ -60,13 +60,13 @@ impl Checker {
             match extension::known(name) {
                 Some(known) => self.add(known),
                 // Each error lists every supported extension, so limit how many are built.
-                None if self.mistakes.len() >= ERRORS_MAX => break,
+                None if self.errors.len() >= ERRORS_MAX => break,
                 None => {
                     let text = format!(
                         "this server has no extension \"{name}\"; it has {}",
                         extension::EXTENSIONS.join(", ")
                     );
-                    self.mistakes.push(SieveError::new(node.line, text));
+                    self.errors.push(SieveError::new(node.line, text));
                 }
             }
         }
@@ -114,8 +114,8 @@ impl Checker {
             };
             match statement {
                 Ok(statement) => block.push((node.line, statement)),
-                Err(mistake) if self.is_missing => block.push((node.line, Statement::Unknown(mistake))),
-                Err(mistake) => self.mistakes.push(mistake),
+                Err(error) if self.is_missing => block.push((node.line, Statement::Unknown(error))),
+                Err(error) => self.errors.push(error),
             }
         }
         block
@@ -204,11 +204,11 @@ impl Checker {
     fn test(&mut self, node: &Node) -> Test {
         match self.try_test(node) {
             Ok(test) => test,
-            Err(mistake) => {
+            Err(error) => {
                 if !self.is_missing {
-                    self.mistakes.push(mistake.clone());
+                    self.errors.push(error.clone());
                 }
-                Test::Unknown(mistake)
+                Test::Unknown(error)
             }
         }
     }
@@ -273,17 +273,13 @@ impl Checker {
 
     /// Compiles a string, applying `encoded-character` and `variables` if the script required them.
     pub(crate) fn text(&self, text: &str, line: u32) -> Result<Text, SieveError> {
-        let mistake = |reason| SieveError::new(line, reason);
+        let error = |reason| SieveError::new(line, reason);
         let text = if self.has("encoded-character") {
-            decode_characters(text).map_err(mistake)?
+            decode_characters(text).map_err(error)?
         } else {
             text.to_owned()
         };
-        if self.has("variables") {
-            Text::with_variables(&text).map_err(mistake)
-        } else {
-            Ok(Text::plain(text))
-        }
+        if self.has("variables") { Text::with_variables(&text).map_err(error) } else { Ok(Text::plain(text)) }
     }
 
     pub(crate) fn texts(&self, texts: &[&str], line: u32) -> Result<Vec<Text>, SieveError> {

@@ -16,7 +16,7 @@ enum Zone {
     /// The server's zone.
     Local,
     /// An offset such as `+0100`. If variables expand to an invalid offset, the server's zone is used.
-    Given(Text),
+    Offset(Text),
     /// The zone written in the header field.
     Original,
 }
@@ -75,9 +75,11 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
         (Some(zone), false) => {
             let zone = checker.text(zone, a.line)?;
             if let Some(bad) = zone.constant().filter(|zone| zone_minutes(zone).is_none()) {
-                return Err(a.error(format!("\"{}\" is not a time zone; write \"+0100\"", text::cut(bad, 40))));
+                return Err(
+                    a.error(format!("\"{}\" is not a time zone; write \"+0100\"", text::cut(bad, 40)))
+                );
             }
-            Zone::Given(zone)
+            Zone::Offset(zone)
         }
         (Some(_), true) => return Err(a.error("only one of :zone and :originalzone can be used")),
     };
@@ -88,7 +90,11 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
     let part = checker.text(a.text("the part of the date")?, a.line)?;
     if let Some(name) = part.constant().filter(|name| DatePart::named(name).is_none()) {
         let names: Vec<&str> = PARTS.iter().map(|(name, _)| *name).collect();
-        return Err(a.error(format!("\"{}\" is not a date part; use one of {}", text::cut(name, 40), names.join(", "))));
+        return Err(a.error(format!(
+            "\"{}\" is not a date part; use one of {}",
+            text::cut(name, 40),
+            names.join(", ")
+        )));
     }
     Ok(DateTest { zone, index, matcher, field, part, keys: checker.keys(matcher, a)? })
 }
@@ -112,7 +118,7 @@ impl DateTest {
         };
         let zone_minutes = match &self.zone {
             Zone::Local => local,
-            Zone::Given(zone) => zone_minutes(&run.text(zone)?).unwrap_or(local),
+            Zone::Offset(zone) => zone_minutes(&run.text(zone)?).unwrap_or(local),
             Zone::Original => moment.zone_minutes,
         };
         run.matches(self.matcher, &[part.of(Date { zone_minutes, ..moment })], &self.keys)

@@ -33,7 +33,7 @@ pub struct SieveErrors(Vec<SieveError>);
 impl SieveErrors {
     /// Sorts and truncates the errors. Returns `None` if there are none.
     pub(crate) fn of(mut found: Vec<SieveError>) -> Option<Self> {
-        found.sort_by_key(|mistake| mistake.line);
+        found.sort_by_key(|error| error.line);
         found.truncate(ERRORS_MAX);
         (!found.is_empty()).then_some(Self(found))
     }
@@ -44,16 +44,16 @@ impl SieveErrors {
 }
 
 impl From<SieveError> for SieveErrors {
-    fn from(mistake: SieveError) -> Self {
-        Self(vec![mistake])
+    fn from(error: SieveError) -> Self {
+        Self(vec![error])
     }
 }
 
 impl fmt::Display for SieveErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, mistake) in self.0.iter().enumerate() {
+        for (index, error) in self.0.iter().enumerate() {
             let between = if index == 0 { "" } else { "\r\n" };
-            write!(f, "{between}{mistake}")?;
+            write!(f, "{between}{error}")?;
         }
         Ok(())
     }

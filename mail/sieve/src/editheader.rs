@@ -32,7 +32,7 @@ const UNDELETABLE: [&str; 2] = ["Received", "Auto-Submitted"];
 /// An original or edited header, including its final blank line.
 #[derive(Clone)]
 pub(crate) enum Header<'a> {
-    AsItCame(&'a [u8]),
+    Original(&'a [u8]),
     Changed(Arc<[u8]>),
 }
 
@@ -41,7 +41,7 @@ impl Deref for Header<'_> {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::AsItCame(header) => header,
+            Self::Original(header) => header,
             Self::Changed(header) => header,
         }
     }
@@ -203,7 +203,7 @@ impl<'a> Run<'a> {
     pub(crate) fn header(&self) -> Header<'a> {
         match &self.changed_header {
             Some(header) => Header::Changed(Arc::clone(header)),
-            None => Header::AsItCame(visible_header(self.mail.octets)),
+            None => Header::Original(visible_header(self.mail.octets)),
         }
     }
 

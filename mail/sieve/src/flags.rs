@@ -36,7 +36,7 @@ enum FlagCommandKind {
 /// A `setflag`, `addflag` or `removeflag` command.
 #[derive(Debug)]
 pub(crate) struct FlagCommand {
-    way: FlagCommandKind,
+    kind: FlagCommandKind,
     /// The variable to change, or `None` for the internal variable.
     variable: Option<String>,
     flags: List,
@@ -44,7 +44,7 @@ pub(crate) struct FlagCommand {
 
 pub(crate) fn change(checker: &Checker, a: &mut Arguments<'_>) -> Result<FlagCommand, SieveError> {
     checker.needs("imap4flags", &format!("'{}'", a.name), a.line)?;
-    let way = match a.name {
+    let kind = match a.name {
         "setflag" => FlagCommandKind::Set,
         "addflag" => FlagCommandKind::Add,
         _ => FlagCommandKind::Remove,
@@ -54,7 +54,7 @@ pub(crate) fn change(checker: &Checker, a: &mut Arguments<'_>) -> Result<FlagCom
         _ => None,
     };
     let flags = a.texts("a flag")?;
-    Ok(FlagCommand { way, variable, flags: checker.texts(&flags, a.line)? })
+    Ok(FlagCommand { kind, variable, flags: checker.texts(&flags, a.line)? })
 }
 
 fn variable(checker: &Checker, name: &str, a: &Arguments<'_>) -> Result<String, SieveError> {
@@ -69,13 +69,13 @@ impl FlagCommand {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let flags = split(&run.texts(&self.flags)?);
         let before = match &self.variable {
-            _ if self.way == FlagCommandKind::Set => Vec::new(),
+            _ if self.kind == FlagCommandKind::Set => Vec::new(),
             Some(name) => split(&[run.scope.get(name).to_owned()]),
             None => std::mem::take(&mut run.flags),
         };
         let is_in =
             |list: &[String], flag: &String| list.iter().any(|other| other.eq_ignore_ascii_case(flag));
-        let after: Vec<String> = match self.way {
+        let after: Vec<String> = match self.kind {
             FlagCommandKind::Set | FlagCommandKind::Add => split(&[before, flags].concat()),
             FlagCommandKind::Remove => before.into_iter().filter(|flag| !is_in(&flags, flag)).collect(),
         };

@@ -36,8 +36,8 @@ impl Account for SieveFuzzAccount {
 pub fn script(text: &[u8], mail: &[u8]) {
     let script = match check(text) {
         Ok(script) => script,
-        Err(mistakes) => {
-            assert!(mistakes.iter().count() > 0);
+        Err(errors) => {
+            assert!(errors.iter().count() > 0);
             return;
         }
     };

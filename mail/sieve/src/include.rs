@@ -94,7 +94,7 @@ impl Include {
         run.scope.leave(outer);
         run.within.pop();
         run.line = line;
-        let flow = ended.map_err(|mistake| run.failure(format!("in {named}, {mistake}")))?;
+        let flow = ended.map_err(|error| run.failure(format!("in {named}, {error}")))?;
         Ok(if flow == Flow::Stop { Flow::Stop } else { Flow::Next })
     }
 }

@@ -178,7 +178,10 @@ impl<'a> Lexer<'a> {
             });
             text.push(b'\n');
         }
-        Err(SieveError::new(line, "this multi-line string is not closed: write a line with only '.' after it"))
+        Err(SieveError::new(
+            line,
+            "this multi-line string is not closed: write a line with only '.' after it",
+        ))
     }
 
     /// Consumes and trims the rest of a comment or `text:` line. A bare CR is an error, because in a script
@@ -257,9 +260,9 @@ mod tests {
     #[test]
     fn unterminated_tokens_report_their_first_line() {
         for script in ["\n\"abc\n", "\ntext:\nabc\n", "\n/* abc\n"] {
-            let mistake = read(script).unwrap_err();
-            assert_eq!(mistake.line, 2, "{script:?}");
-            assert!(mistake.text.contains("not closed"), "{mistake}");
+            let error = read(script).unwrap_err();
+            assert_eq!(error.line, 2, "{script:?}");
+            assert!(error.text.contains("not closed"), "{error}");
         }
     }
 }

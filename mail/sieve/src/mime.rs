@@ -47,7 +47,7 @@ impl<'a> Run<'a> {
         self.charge_memory(within.len())?;
         let header = |(index, part): (usize, &crate::parts::FlatPart)| match at + index {
             0 => self.header(),
-            _ => Header::AsItCame(part.header.of(octets)),
+            _ => Header::Original(part.header.of(octets)),
         };
         Ok(within.iter().enumerate().map(header).collect())
     }

@@ -18,7 +18,7 @@ pub struct Outcome {
     pub remember: Vec<ExpiringKey>,
     /// Run-time warnings and errors. If the run failed, the last entry is the cause and the message is kept
     /// (RFC 5228 §2.10.6).
-    pub troubles: Vec<RunDiagnostic>,
+    pub diagnostics: Vec<RunDiagnostic>,
 }
 
 /// A run-time warning or error.
@@ -26,12 +26,12 @@ pub struct Outcome {
 pub struct RunDiagnostic {
     /// The zero-based index of the script in the sequence that was run.
     pub script: usize,
-    pub mistake: SieveError,
+    pub error: SieveError,
 }
 
 impl fmt::Display for RunDiagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.mistake.fmt(f)
+        self.error.fmt(f)
     }
 }
 

@@ -7,7 +7,7 @@
 pub(crate) struct TranslatedRegex {
     pub(crate) text: String,
     /// The number of positions (characters and classes) after expanding counted repetitions.
-    pub(crate) places: usize,
+    pub(crate) positions: usize,
     /// The total size of all character ranges. Compiling a case-insensitive pattern looks up each character.
     pub(crate) characters: usize,
 }
@@ -15,7 +15,7 @@ pub(crate) struct TranslatedRegex {
 impl TranslatedRegex {
     /// Translates `key`, or returns why that is impossible. The library detects the remaining syntax errors.
     pub(crate) fn read(key: &str) -> Result<Self, &'static str> {
-        let mut source = Self { text: String::with_capacity(key.len()), places: 0, characters: 0 };
+        let mut source = Self { text: String::with_capacity(key.len()), positions: 0, characters: 0 };
         // The position count before each open group, and that of the item a repetition would apply to.
         let (mut outer, mut last) = (Vec::new(), 0_usize);
         let mut rest = key;
@@ -26,16 +26,16 @@ impl TranslatedRegex {
                 '(' if rest.starts_with('?') => return Err("'?' cannot follow '('"),
                 '(' => {
                     source.text.push('(');
-                    outer.push(std::mem::replace(&mut source.places, 1));
+                    outer.push(std::mem::replace(&mut source.positions, 1));
                     continue;
                 }
                 ')' if outer.is_empty() => source.literal(')'),
                 ')' => {
                     source.text.push(')');
-                    std::mem::replace(&mut source.places, outer.pop().unwrap_or_default())
+                    std::mem::replace(&mut source.positions, outer.pop().unwrap_or_default())
                 }
                 '{' => {
-                    source.places = source.places.saturating_sub(last);
+                    source.positions = source.positions.saturating_sub(last);
                     last.saturating_mul(source.bounds(&mut rest)?)
                 }
                 // In POSIX `a+?` is an optional `a+`. The library would read it as a lazy one.
@@ -52,9 +52,9 @@ impl TranslatedRegex {
                     1
                 }
             };
-            source.places = source.places.saturating_add(last);
+            source.positions = source.positions.saturating_add(last);
         }
-        source.places = outer.into_iter().fold(source.places, usize::saturating_add);
+        source.positions = outer.into_iter().fold(source.positions, usize::saturating_add);
         Ok(source)
     }
 
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn the_size_estimate_expands_repetitions() {
-        let places = |key: &str| TranslatedRegex::read(key).unwrap().places;
+        let places = |key: &str| TranslatedRegex::read(key).unwrap().positions;
         assert_eq!(places("abc"), 3);
         assert_eq!(places("a{3}b{2,5}"), 8);
         assert_eq!(places("x(ab){10}"), 31);

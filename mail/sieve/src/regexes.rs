@@ -73,7 +73,7 @@ impl RegexUsage {
 #[derive(Debug)]
 pub(crate) struct Pattern {
     regex: Regex,
-    places: usize,
+    positions: usize,
 }
 
 impl Pattern {
@@ -94,7 +94,7 @@ impl Pattern {
         // The full DFA and the one-pass DFA are not worth their memory.
         let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).dfa(false).onepass(false);
         match Regex::builder().syntax(syntax).configure(config).build(&source.text) {
-            Ok(regex) => Ok(Self { regex, places: source.places }),
+            Ok(regex) => Ok(Self { regex, positions: source.positions }),
             Err(error) => Err(error.syntax_error().map_or_else(
                 || too_large(key),
                 |error| {
@@ -108,7 +108,7 @@ impl Pattern {
     }
 
     pub(crate) fn find(&self, value: &str, steps: &mut Steps) -> Result<Option<MatchCaptures>, Exhausted> {
-        steps.take((1 + value.len()) * (1 + self.places / POSITIONS_PER_STEP))?;
+        steps.take((1 + value.len()) * (1 + self.positions / POSITIONS_PER_STEP))?;
         // The search has its own scratch space. The library's pool would keep megabytes with each pattern.
         let (mut scratch, mut groups) = (self.regex.create_cache(), self.regex.create_captures());
         self.regex.search_captures_with(&mut scratch, &Input::new(value), &mut groups);
@@ -135,11 +135,11 @@ fn source(key: &str) -> Result<TranslatedRegex, String> {
         ));
     }
     let source = TranslatedRegex::read(key).map_err(|reason| invalid(key, reason))?;
-    if source.places > POSITIONS_MAX { Err(too_large(key)) } else { Ok(source) }
+    if source.positions > POSITIONS_MAX { Err(too_large(key)) } else { Ok(source) }
 }
 
 fn compile_steps(source: &TranslatedRegex) -> usize {
-    COMPILE_STEPS + STEPS_PER_POSITION * source.places + source.characters / CHARACTERS_PER_STEP
+    COMPILE_STEPS + STEPS_PER_POSITION * source.positions + source.characters / CHARACTERS_PER_STEP
 }
 
 fn invalid(key: &str, reason: &str) -> String {

@@ -62,7 +62,7 @@ pub(crate) struct Run<'a> {
     deferred: Option<bool>,
     actions: Vec<Action>,
     remember: Vec<ExpiringKey>,
-    troubles: Vec<RunDiagnostic>,
+    diagnostics: Vec<RunDiagnostic>,
 }
 
 impl<'a> Run<'a> {
@@ -87,19 +87,21 @@ impl<'a> Run<'a> {
             deferred: None,
             actions: Vec::new(),
             remember: Vec::new(),
-            troubles: Vec::new(),
+            diagnostics: Vec::new(),
         }
     }
 
     pub(crate) fn evaluate(mut self, scripts: &[Script]) -> Outcome {
         let ended = self.run_scripts(scripts).and_then(|()| self.finish());
         match ended {
-            Ok(()) => Outcome { actions: self.actions, remember: self.remember, troubles: self.troubles },
-            Err(mistake) => {
+            Ok(()) => {
+                Outcome { actions: self.actions, remember: self.remember, diagnostics: self.diagnostics }
+            }
+            Err(error) => {
                 // "An implementation MUST do an implicit keep" (RFC 5228 §2.10.6). Drop all other actions.
-                self.troubles.push(RunDiagnostic { script: self.script, mistake });
+                self.diagnostics.push(RunDiagnostic { script: self.script, error });
                 let keep = Action::Store(flags::store(MailboxName::inbox(), false, &[]));
-                Outcome { actions: vec![keep], remember: Vec::new(), troubles: self.troubles }
+                Outcome { actions: vec![keep], remember: Vec::new(), diagnostics: self.diagnostics }
             }
         }
     }
@@ -138,8 +140,8 @@ impl<'a> Run<'a> {
     }
 
     pub(crate) fn warn(&mut self, text: impl Into<String>) {
-        let mistake = self.failure(text);
-        self.troubles.push(RunDiagnostic { script: self.script, mistake });
+        let error = self.failure(text);
+        self.diagnostics.push(RunDiagnostic { script: self.script, error });
     }
 
     pub(crate) fn bounded<T>(&self, result: Result<T, Exhausted>) -> Result<T, SieveError> {
@@ -300,7 +302,7 @@ impl<'a> Run<'a> {
                 let text = self.text(text)?;
                 return Err(self.failure(text));
             }
-            Statement::Unknown(mistake) => return Err(mistake.clone()),
+            Statement::Unknown(error) => return Err(error.clone()),
         }
         Ok(Flow::Next)
     }
@@ -356,7 +358,7 @@ impl<'a> Run<'a> {
             Test::ValidNotifyMethod(methods) => crate::notify::all_valid(self, methods),
             Test::NotifyCapability(test) => test.run(self),
             Test::SpecialUseExists(test) => test.run(self),
-            Test::Unknown(mistake) => Err(mistake.clone()),
+            Test::Unknown(error) => Err(error.clone()),
         }
     }
 }

@@ -115,10 +115,7 @@ impl Reader<'_> {
             node.arguments.push(argument);
         }
         if depth >= TESTS_MAX {
-            return Err(SieveError::new(
-                line,
-                format!("tests can be nested at most {TESTS_MAX} deep"),
-            ));
+            return Err(SieveError::new(line, format!("tests can be nested at most {TESTS_MAX} deep")));
         }
         if self.eat('(')? {
             loop {

@@ -164,7 +164,9 @@ pub(crate) fn name(checker: &Checker, a: &mut Arguments<'_>) -> Result<String, S
         checker.needs("include", "'global.'", a.line)?;
     }
     if !is_identifier(in_space.unwrap_or(&plain)) {
-        return Err(a.error(format!("\"{}\" is not a valid name: use letters, digits and '_'", text::cut(name, 40))));
+        return Err(
+            a.error(format!("\"{}\" is not a valid name: use letters, digits and '_'", text::cut(name, 40)))
+        );
     }
     Ok(plain)
 }

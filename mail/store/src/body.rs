@@ -153,8 +153,8 @@ impl Body {
     }
 
     /// Replaces `ready` by the next chunk. False at the end of the file.
-    fn convert_more(&mut self, most: usize) -> Result<bool> {
-        let chunk = self.read_stored(self.converted.stored, most)?;
+    fn convert_more(&mut self, limit: usize) -> Result<bool> {
+        let chunk = self.read_stored(self.converted.stored, limit)?;
         if chunk.is_empty() {
             return Ok(false);
         }

@@ -23,13 +23,13 @@ pub enum DamageKind {
     /// Node-local data that can be rebuilt.
     Cache,
     JournalTorn,
-    JournalGarbled,
+    JournalCorrupt,
     JournalGone,
     /// The account or the whole site was rolled back past acknowledged changes.
     Backup,
     Uidlist,
     /// The indexes or message files of a legacy store.
-    FormerStore,
+    LegacyStore,
     /// Legacy data that Roost cannot serve unchanged.
     LeftOut,
     WrongSize,
@@ -50,11 +50,11 @@ impl DamageKind {
             Self::Checkpoint => "checkpoint",
             Self::Cache => "cache",
             Self::JournalTorn => "journal_torn",
-            Self::JournalGarbled => "journal_garbled",
+            Self::JournalCorrupt => "journal_garbled",
             Self::JournalGone => "journal_gone",
             Self::Backup => "backup",
             Self::Uidlist => "uidlist",
-            Self::FormerStore => "former_store",
+            Self::LegacyStore => "former_store",
             Self::LeftOut => "left_out",
             Self::WrongSize => "wrong_size",
             Self::BrokenName => "broken_name",

@@ -134,8 +134,8 @@ pub(crate) fn read_location(fs: &dyn Fs, home: &Path, note: &Path) -> Result<Opt
         text => text?,
     };
     let what = "the file is corrupt: copy the location file of another account and edit its paths";
-    let garbled = || Error::new("read the store location from", note, std::io::Error::new(InvalidData, what));
-    parse(home, &text).map(Some).ok_or_else(garbled)
+    let corrupt = || Error::new("read the store location from", note, std::io::Error::new(InvalidData, what));
+    parse(home, &text).map(Some).ok_or_else(corrupt)
 }
 
 fn parse(home: &Path, text: &[u8]) -> Option<Location> {

@@ -221,7 +221,7 @@ enum Removal {
     /// By the thread that drops the message.
     AtOnce(Arc<dyn Fs>),
     /// By a background thread that may block.
-    Elsewhere(mpsc::Sender<Leftover>),
+    Background(mpsc::Sender<Leftover>),
 }
 
 impl Removal {
@@ -229,7 +229,7 @@ impl Removal {
         match self {
             Self::AtOnce(fs) => remove(&**fs, leftover),
             // If the thread has exited, the file remains.
-            Self::Elsewhere(remover) => drop(remover.send(leftover)),
+            Self::Background(remover) => drop(remover.send(leftover)),
         }
     }
 }
@@ -315,7 +315,7 @@ impl Spool {
     /// Delegates the cleanup of all future messages to the returned remover.
     pub fn remover(&mut self) -> Remover {
         let (sender, leftovers) = mpsc::channel();
-        self.removal = Removal::Elsewhere(sender);
+        self.removal = Removal::Background(sender);
         Remover { fs: Arc::clone(&self.fs), leftovers, unswept: self.unswept.take() }
     }
 
@@ -532,8 +532,8 @@ mod tests {
         let mut incoming = spool.begin();
         text.chunks(50_000).for_each(|piece| incoming.write(piece).unwrap());
         let message = incoming.complete().unwrap();
-        for (from, most) in [(0, 1), (149_999, 2), (7, 1 << 20), (text.len() - 1, 9), (text.len(), 9)] {
-            assert_eq!(message.read(from as u64, most).unwrap(), text[from..text.len().min(from + most)]);
+        for (from, limit) in [(0, 1), (149_999, 2), (7, 1 << 20), (text.len() - 1, 9), (text.len(), 9)] {
+            assert_eq!(message.read(from as u64, limit).unwrap(), text[from..text.len().min(from + limit)]);
         }
         assert!(!message.is_durable());
         fs.open_write(&message.path).unwrap().write_at(&[0; 4096], 200_000).unwrap();

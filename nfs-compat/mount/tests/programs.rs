@@ -21,7 +21,7 @@ use tempfile::TempDir;
 struct Lab {
     server: Server,
     hosts: Vec<Mounted>,
-    places: [TempDir; 2],
+    mount_points: [TempDir; 2],
 }
 
 impl Lab {
@@ -30,20 +30,20 @@ impl Lab {
             return None;
         }
         let server = Server::new(7);
-        let places = [0, 1].map(|_| tempfile::tempdir().unwrap());
+        let mount_points = [0, 1].map(|_| tempfile::tempdir().unwrap());
         let options = NfsOptions::parse(options).unwrap();
-        let hosts = places.iter().map(|place| server.mount(options, place.path()).unwrap()).collect();
-        let lab = Self { server, hosts, places };
+        let hosts = mount_points.iter().map(|place| server.mount(options, place.path()).unwrap()).collect();
+        let lab = Self { server, hosts, mount_points };
         fs::create_dir(lab.a("d")).unwrap();
         Some(lab)
     }
 
     fn a(&self, name: &str) -> PathBuf {
-        self.places[0].path().join(name)
+        self.mount_points[0].path().join(name)
     }
 
     fn b(&self, name: &str) -> PathBuf {
-        self.places[1].path().join(name)
+        self.mount_points[1].path().join(name)
     }
 
     /// Advances the clock by more than a server tick, so that consecutive changes get different timestamps.
@@ -63,9 +63,9 @@ impl Drop for Lab {
 #[track_caller]
 fn run(directory: &Path, program: &str, words: &[&str]) -> String {
     let ran = Command::new(program).args(words).current_dir(directory).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-    assert!(ran.status.success(), "{words:?}: {said}{}", String::from_utf8_lossy(&ran.stderr));
-    said
+    let output = String::from_utf8_lossy(&ran.stdout).into_owned();
+    assert!(ran.status.success(), "{words:?}: {output}{}", String::from_utf8_lossy(&ran.stderr));
+    output
 }
 
 fn shell(directory: &Path, script: &str) -> String {
@@ -84,14 +84,14 @@ fn is_installed(program: &str) -> bool {
 fn ordinary_shell_commands_work_on_a_mount() {
     for options in ["vers=3", "vers=4.2", "noac"] {
         let Some(lab) = Lab::new(options) else { return };
-        let said = shell(
+        let output = shell(
             &lab.a("d"),
             "mkdir -p deep/er; echo one > f; echo two >> f; ln f g; mv f deep/er/h; cat deep/er/h g; stat -c %h g
              cp g i; echo 1 > i; cat i; chmod 640 i; stat -c '%a %s' i; rm g; ls -R; rm -r deep i; ls -A",
         );
         let expected = "one\ntwo\none\ntwo\n2\n1\n640 2\n.:\ndeep\ni\n\n./deep:\ner\n\n./deep/er:\nh\n";
-        assert_eq!(said, expected, "{options}");
-        assert!(lab.a("d").join("..").canonicalize().unwrap().ends_with(lab.places[0].path()));
+        assert_eq!(output, expected, "{options}");
+        assert!(lab.a("d").join("..").canonicalize().unwrap().ends_with(lab.mount_points[0].path()));
     }
 }
 
@@ -248,9 +248,9 @@ fn sqlite_and_git_data_are_intact_on_the_other_host() {
                        insert into t select i, hex(randomblob(50)) from n; commit; vacuum; delete from t where a > 1500;";
             run(&lab.a("d"), "sqlite3", &["db", sql]);
             lab.pause();
-            let said =
+            let output =
                 run(&lab.b("d"), "sqlite3", &["db", "pragma integrity_check; select count(*) from t;"]);
-            assert_eq!(said, "ok\n1500\n");
+            assert_eq!(output, "ok\n1500\n");
         }
         if is_installed("git") {
             shell(
@@ -259,12 +259,12 @@ fn sqlite_and_git_data_are_intact_on_the_other_host() {
                  for i in 1 2 3 4; do seq $i 500 > f; git add f; git commit -qm $i; done; git gc -q",
             );
             lab.pause();
-            let said = shell(
+            let output = shell(
                 &lab.b("d"),
                 "export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=safe.directory GIT_CONFIG_VALUE_0='*'
                  cd r; git fsck --strict; git rev-list --count HEAD; git status --porcelain",
             );
-            assert_eq!(said, "4\n");
+            assert_eq!(output, "4\n");
         }
     }
 }

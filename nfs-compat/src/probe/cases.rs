@@ -15,10 +15,10 @@ pub(super) enum StalenessCase {
     /// A file is created after a failed lookup of its name.
     Missing,
     /// Like `Missing`, with revalidation before each check.
-    MissingAsked,
+    MissingRevalidated,
     /// A file grows.
     Grown,
-    GrownAsked,
+    GrownRevalidated,
     /// A file grows, and each check reopens and reads it.
     Reopened,
     /// A file is removed.
@@ -37,9 +37,9 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 impl StalenessCase {
     pub(super) const ALL: [Self; 8] = [
         Self::Missing,
-        Self::MissingAsked,
+        Self::MissingRevalidated,
         Self::Grown,
-        Self::GrownAsked,
+        Self::GrownRevalidated,
         Self::Reopened,
         Self::Removed,
         Self::Moved,
@@ -49,9 +49,9 @@ impl StalenessCase {
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Missing => "missing",
-            Self::MissingAsked => "missing-asked",
+            Self::MissingRevalidated => "missing-asked",
             Self::Grown => "grown",
-            Self::GrownAsked => "grown-asked",
+            Self::GrownRevalidated => "grown-asked",
             Self::Reopened => "reopened",
             Self::Removed => "removed",
             Self::Moved => "moved",
@@ -62,9 +62,9 @@ impl StalenessCase {
     pub(super) fn description(self) -> &'static str {
         match self {
             Self::Missing => "a name that was missing before",
-            Self::MissingAsked => "the same, the server being asked again",
+            Self::MissingRevalidated => "the same, the server being asked again",
             Self::Grown => "the length of a file that grew",
-            Self::GrownAsked => "the same, the server being asked again",
+            Self::GrownRevalidated => "the same, the server being asked again",
             Self::Reopened => "what was added to a file, opening it anew",
             Self::Removed => "the end of a name",
             Self::Moved => "a rename, in listings",
@@ -75,13 +75,13 @@ impl StalenessCase {
     /// True if an account takeover depends on seeing this change in time.
     fn affects_takeover(self) -> bool {
         match self {
-            Self::MissingAsked | Self::GrownAsked | Self::Reopened | Self::Fresh => true,
+            Self::MissingRevalidated | Self::GrownRevalidated | Self::Reopened | Self::Fresh => true,
             Self::Missing | Self::Grown | Self::Removed | Self::Moved => false,
         }
     }
 
     fn revalidates(self) -> bool {
-        matches!(self, Self::MissingAsked | Self::GrownAsked)
+        matches!(self, Self::MissingRevalidated | Self::GrownRevalidated)
     }
 
     fn file(self, theirs: &Path) -> PathBuf {
@@ -99,9 +99,9 @@ pub(super) fn prepare(fs: &dyn Fs, mine: &Path, case: StalenessCase) -> Result<(
         fs.create_dir_all(&mine.join(case.as_str()).join(directory))?;
     }
     match case {
-        StalenessCase::Missing | StalenessCase::MissingAsked | StalenessCase::Fresh => Ok(()),
+        StalenessCase::Missing | StalenessCase::MissingRevalidated | StalenessCase::Fresh => Ok(()),
         StalenessCase::Grown
-        | StalenessCase::GrownAsked
+        | StalenessCase::GrownRevalidated
         | StalenessCase::Reopened
         | StalenessCase::Removed
         | StalenessCase::Moved => {
@@ -114,12 +114,12 @@ pub(super) fn prepare(fs: &dyn Fs, mine: &Path, case: StalenessCase) -> Result<(
 
 pub(super) fn change(fs: &dyn Fs, mine: &Path, case: StalenessCase) -> Result<()> {
     match case {
-        StalenessCase::Missing | StalenessCase::MissingAsked | StalenessCase::Fresh => {
+        StalenessCase::Missing | StalenessCase::MissingRevalidated | StalenessCase::Fresh => {
             let file = fs.create(&case.file(mine))?;
             file.write_at(NEW, 0)?;
             file.sync()
         }
-        StalenessCase::Grown | StalenessCase::GrownAsked | StalenessCase::Reopened => {
+        StalenessCase::Grown | StalenessCase::GrownRevalidated | StalenessCase::Reopened => {
             let file = fs.open_write(&case.file(mine))?;
             file.write_at(NEW, 0)?;
             file.sync()
@@ -176,8 +176,8 @@ impl CaseWatch {
 fn has_changed(fs: &dyn Fs, theirs: &Path, case: StalenessCase) -> bool {
     let path = case.file(theirs);
     match case {
-        StalenessCase::Missing | StalenessCase::MissingAsked => fs.exists(&path).unwrap_or(false),
-        StalenessCase::Grown | StalenessCase::GrownAsked => {
+        StalenessCase::Missing | StalenessCase::MissingRevalidated => fs.exists(&path).unwrap_or(false),
+        StalenessCase::Grown | StalenessCase::GrownRevalidated => {
             fs.metadata(&path).is_ok_and(|found| found.length == NEW.len() as u64)
         }
         StalenessCase::Reopened | StalenessCase::Fresh => fs.read(&path, 64).is_ok_and(|bytes| bytes == NEW),

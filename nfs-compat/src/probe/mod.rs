@@ -56,7 +56,7 @@ pub struct Finding {
     pub change: String,
     /// True if the condition is transient: the volume is full or read-only. This implies no risk of data
     /// loss, so a node that already knows the mail tree can still serve reads.
-    pub passes: bool,
+    pub is_transient: bool,
 }
 
 impl Finding {
@@ -66,7 +66,7 @@ impl Finding {
         what: impl Into<String>,
         change: impl Into<String>,
     ) -> Self {
-        Self { severity, code, what: what.into(), change: change.into(), passes: false }
+        Self { severity, code, what: what.into(), change: change.into(), is_transient: false }
     }
 
     /// The finding for a write failure that prevented a test from running.
@@ -77,7 +77,7 @@ impl Finding {
             "make the node.run_as user the directory's owner, and check that the volume is writable"
         };
         let finding = Self::new(Severity::Refuse, "write", error.to_string(), change);
-        Self { passes: error.is_unwritable(), ..finding }
+        Self { is_transient: error.is_unwritable(), ..finding }
     }
 }
 
@@ -132,10 +132,10 @@ pub struct VolumeMeasurements {
 }
 
 /// Examines a directory on the operating system's filesystem.
-pub fn examine(fs: &dyn Fs, asked: &ProbeOptions<'_>) -> Report {
+pub fn examine(fs: &dyn Fs, options: &ProbeOptions<'_>) -> Report {
     let mut report = Report::default();
     // Access the path before reading the mount table, because the access may trigger an automounter.
-    let root = match fs.metadata(asked.root).and_then(|_| disk::real_path(asked.root)) {
+    let root = match fs.metadata(options.root).and_then(|_| disk::real_path(options.root)) {
         Ok(root) => root,
         Err(error) => {
             let change = "mount the volume, or create the directory with the node.run_as user as its owner";
@@ -154,8 +154,8 @@ pub fn examine(fs: &dyn Fs, asked: &ProbeOptions<'_>) -> Report {
     if report.refused().any(|finding| matches!(finding.code, "unmounted" | "ro")) {
         return report;
     }
-    let asked = ProbeOptions { root: &root, ..*asked };
-    check_operations(fs, &asked, &mut report);
+    let options = ProbeOptions { root: &root, ..*options };
+    check_operations(fs, &options, &mut report);
     report
 }
 
@@ -171,13 +171,13 @@ fn without_journal(mount: &Mount) -> Option<Finding> {
 }
 
 /// Tests the filesystem operations that mail storage depends on. Works with any `Fs`.
-pub fn check_operations(fs: &dyn Fs, asked: &ProbeOptions<'_>, report: &mut Report) {
-    let scratch = match Scratch::make(fs, asked.root, &asked.root.join(asked.inside), asked.name) {
+pub fn check_operations(fs: &dyn Fs, options: &ProbeOptions<'_>, report: &mut Report) {
+    let scratch = match Scratch::make(fs, options.root, &options.root.join(options.inside), options.name) {
         Ok(scratch) => scratch,
         Err(error) => return report.add(Finding::write_failed(&error)),
     };
-    operations::run(fs, &scratch.directory, asked.now, report);
-    if asked.thorough && !report.findings.iter().any(|finding| finding.passes) {
+    operations::run(fs, &scratch.directory, options.now, report);
+    if options.thorough && !report.findings.iter().any(|finding| finding.is_transient) {
         racing::run(fs, &scratch.directory, report);
         let (point, nfs) = report
             .mount
@@ -188,7 +188,7 @@ pub fn check_operations(fs: &dyn Fs, asked: &ProbeOptions<'_>, report: &mut Repo
             delegation::run(fs, &scratch.directory, &count, report);
         }
     }
-    scratch.clear(asked.thorough);
+    scratch.clear(options.thorough);
 }
 
 pub(crate) fn table(path: &str) -> Option<String> {

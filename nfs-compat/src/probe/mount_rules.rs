@@ -191,7 +191,7 @@ pub fn check_mount(mount: &Mount) -> Vec<Finding> {
     let nfs: &[Rule] = if mount.is_nfs() { &NFS } else { &[] };
     let found = nfs.iter().chain(&ANY).filter(|rule| (rule.applies)(mount));
     let finding = |rule: &Rule| Finding {
-        passes: rule.code == "ro",
+        is_transient: rule.code == "ro",
         ..Finding::new(rule.severity, rule.code, rule.what, rule.change)
     };
     found.map(finding).collect()

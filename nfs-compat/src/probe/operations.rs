@@ -49,7 +49,7 @@ pub(super) fn run(fs: &dyn Fs, directory: &Path, now: Clock<'_>, report: &mut Re
             Ok(()) => {}
             // Report an unwritable volume only once.
             Err(error) if error.is_unwritable() => {
-                if !trial.report.findings.iter().any(|finding| finding.passes) {
+                if !trial.report.findings.iter().any(|finding| finding.is_transient) {
                     trial.report.add(Finding::write_failed(&error));
                 }
             }
@@ -223,18 +223,18 @@ impl Trial<'_> {
         let (mut sync, mut question) = (Duration::MAX, Duration::MAX);
         let mut ahead_ms = None;
         for number in 0..SYNCS {
-            let begun = (self.now)();
+            let started = (self.now)();
             // Time the write too. A `sync` mount, which `noac` implies, writes through and leaves nothing for
             // the sync.
             file.write_at(&[b'x'; 4096], number * 4096)?;
             file.sync()?;
             let ended = (self.now)();
-            sync = sync.min(ended.duration_since(begun).unwrap_or_default());
+            sync = sync.min(ended.duration_since(started).unwrap_or_default());
             question = question.min(self.round_trip(&*file)?);
             let modified = self.fs.metadata(&path)?.modified;
             // The server sets the time between the write and the end of the sync, with a resolution of a few
             // milliseconds.
-            ahead_ms = Some(milliseconds_between(begun, ended, modified));
+            ahead_ms = Some(milliseconds_between(started, ended, modified));
         }
         self.fs.sync_dir(self.directory)?;
         self.report.measured.sync = Some(sync);
@@ -261,14 +261,14 @@ impl Trial<'_> {
     /// Times one request that the server can answer without its disk.
     fn round_trip(&self, file: &dyn File) -> Result<Duration> {
         let is_uncached = |mount: &Mount| mount.has("noac") || mount.acregmax().is_zero();
-        let begun = (self.now)();
+        let started = (self.now)();
         if self.report.mount.as_ref().is_some_and(is_uncached) {
             // Use the descriptor, because without caching each path component would cost a request.
             file.metadata()?;
         } else {
             self.fs.fresh_dir_metadata(self.directory)?;
         }
-        Ok((self.now)().duration_since(begun).unwrap_or_default())
+        Ok((self.now)().duration_since(started).unwrap_or_default())
     }
 
     /// Detects an `async` export. A write and its sync take at most two round trips, and any further time is
@@ -327,9 +327,9 @@ impl Trial<'_> {
 }
 
 /// The signed distance of `stamp` from the interval `begun..=ended`, or 0 if it is inside.
-fn milliseconds_between(begun: SystemTime, ended: SystemTime, stamp: SystemTime) -> i64 {
+fn milliseconds_between(started: SystemTime, ended: SystemTime, stamp: SystemTime) -> i64 {
     let milliseconds = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
-    match (stamp.duration_since(ended), begun.duration_since(stamp)) {
+    match (stamp.duration_since(ended), started.duration_since(stamp)) {
         (Ok(ahead), _) => milliseconds(ahead),
         (Err(_), Ok(behind)) => -milliseconds(behind),
         (Err(_), Err(_)) => 0,

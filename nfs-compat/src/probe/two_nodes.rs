@@ -54,7 +54,7 @@ impl Phase {
 
 /// Tells the caller whether to call `step` again.
 pub enum ProbeStep {
-    Again(Duration),
+    RetryAfter(Duration),
     /// The time until each of the peer's changes became visible here. The findings are in the report.
     Done(Vec<(&'static str, Option<Duration>)>),
 }
@@ -75,7 +75,7 @@ pub struct TwoNodeProbe {
     /// When the peer made each change, by the server's clock.
     changed_ms: Vec<(StalenessCase, i64)>,
     won: WonNames,
-    looks: u32,
+    checks: u32,
 }
 
 /// The contested names that this node won.
@@ -100,7 +100,7 @@ impl TwoNodeProbe {
             watched: Vec::new(),
             changed_ms: Vec::new(),
             won: WonNames::default(),
-            looks: 0,
+            checks: 0,
         }
     }
 
@@ -153,7 +153,7 @@ impl TwoNodeProbe {
         if self.phase != phase {
             self.since = now;
         }
-        Ok(ProbeStep::Again(POLL_INTERVAL))
+        Ok(ProbeStep::RetryAfter(POLL_INTERVAL))
     }
 
     fn find_peer(&mut self, fs: &dyn Fs, report: &mut Report) -> Result<()> {
@@ -259,9 +259,9 @@ impl TwoNodeProbe {
         if !self.peer_reached(fs, Phase::Raced)? {
             return Ok(());
         }
-        let heard = self.read_peer_mark(fs, Phase::Raced)?;
+        let received = self.read_peer_mark(fs, Phase::Raced)?;
         let numbers = |kind: &str| -> Vec<usize> {
-            let line = heard.lines().find_map(|line| line.strip_prefix(kind));
+            let line = received.lines().find_map(|line| line.strip_prefix(kind));
             line.unwrap_or_default().split_whitespace().filter_map(|number| number.parse().ok()).collect()
         };
         let both =
@@ -298,7 +298,7 @@ impl TwoNodeProbe {
         };
         if self.me > other {
             if !self.peer_reached(fs, Phase::Bye)? {
-                return Ok(ProbeStep::Again(POLL_INTERVAL));
+                return Ok(ProbeStep::RetryAfter(POLL_INTERVAL));
             }
             remove_all(fs, &self.base)?;
             self.remove_ancestors(fs, &self.base);
@@ -367,11 +367,11 @@ impl TwoNodeProbe {
     /// The nodes that have reached `phase`. This lists the directory, because a failed lookup can stay cached
     /// for a minute.
     fn nodes_at(&mut self, fs: &dyn Fs, phase: Phase) -> Result<Vec<String>> {
-        self.looks += 1;
-        if self.looks.is_multiple_of(POLLS_PER_REFRESH) {
+        self.checks += 1;
+        if self.checks.is_multiple_of(POLLS_PER_REFRESH) {
             // NFS 3 can miss a second change within one timestamp tick. A local change forces a fresh
             // listing.
-            let poke = self.marks().join(format!("poke-{}.{}", self.looks, self.me));
+            let poke = self.marks().join(format!("poke-{}.{}", self.checks, self.me));
             drop(fs.create(&poke)?);
             fs.unlink(&poke)?;
         }

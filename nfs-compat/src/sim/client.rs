@@ -193,8 +193,8 @@ impl File for StaleFile {
         match self.old {
             StaleFileView::Missing => Ok(0),
             StaleFileView::Shorter(length) => {
-                let most = buffer.len().min(left(length));
-                if most == 0 { Ok(0) } else { self.file.read_at(&mut buffer[..most], offset) }
+                let limit = buffer.len().min(left(length));
+                if limit == 0 { Ok(0) } else { self.file.read_at(&mut buffer[..limit], offset) }
             }
             StaleFileView::Blank(from) => {
                 let count = self.file.read_at(buffer, offset)?;

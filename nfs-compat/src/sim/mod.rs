@@ -157,7 +157,7 @@ impl SimFs {
 
     /// Sets how far each file sync advances the clock.
     pub fn set_sync_latency(&self, time: Duration) {
-        self.world().sync_takes = time;
+        self.world().sync_duration = time;
     }
 
     pub fn now(&self) -> SystemTime {
@@ -360,10 +360,10 @@ impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let read = |world: &mut World| {
             let unlucky = buffer.len() > 1 && world.rng.random_bool(0.125);
-            let most = if unlucky { world.rng.random_range(1..buffer.len()) } else { buffer.len() };
+            let limit = if unlucky { world.rng.random_range(1..buffer.len()) } else { buffer.len() };
             let bytes = &world.file(self.inode)?.live;
             let start = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
-            let count = most.min(bytes.len() - start);
+            let count = limit.min(bytes.len() - start);
             buffer[..count].copy_from_slice(&bytes[start..start + count]);
             Ok(count)
         };

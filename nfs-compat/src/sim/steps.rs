@@ -105,13 +105,13 @@ pub fn at_every_step<S, T>(
         (sim, subject)
     };
     let (sim, mut subject) = prepare();
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     // This predicate only records the calls. It fails none of them.
-    sim.fail_when(ErrorKind::Failed, move |call| tell.send(call.operation).is_err());
+    sim.fail_when(ErrorKind::Failed, move |call| sender.send(call.operation).is_err());
     operate(&mut subject);
     sim.clear_faults();
     drop(subject);
-    let calls: Vec<Operation> = told.try_iter().collect();
+    let calls: Vec<Operation> = receiver.try_iter().collect();
     for mishap in [StepFault::Kill, StepFault::PowerCut, StepFault::NoSpace, StepFault::Failure] {
         // Also inject the fault after the last call.
         let steps = (0..).zip(calls.iter().copied().map(Some).chain([None]));

@@ -43,7 +43,7 @@ pub(super) struct World {
     pub(super) capacity: Option<u64>,
     pub(super) habits: BTreeSet<ServerQuirk>,
     /// How far each file sync advances the clock.
-    pub(super) sync_takes: Duration,
+    pub(super) sync_duration: Duration,
     /// NFS 3 exclusive-create verifiers: the host that created each file, kept until its attributes are set.
     pub(super) verifiers: BTreeMap<InodeNumber, u64>,
     /// Open counts of the files that NFS 4 hosts have open.
@@ -110,7 +110,7 @@ pub(super) struct FileBytes {
 pub(super) struct UnsyncedWrite {
     pub(super) range: Range<usize>,
     /// True if syncing this range failed. The kernel marked it clean, so no later sync writes it (L-FS2).
-    pub(super) given_up: bool,
+    pub(super) sync_failed: bool,
 }
 
 #[derive(Clone, Default)]
@@ -157,7 +157,7 @@ impl World {
             faults: Faults::default(),
             capacity: None,
             habits: BTreeSet::new(),
-            sync_takes: Duration::ZERO,
+            sync_duration: Duration::ZERO,
             verifiers: BTreeMap::new(),
             held: BTreeMap::new(),
             locks: Locks::default(),
@@ -437,14 +437,14 @@ impl World {
         let end = start.checked_add(bytes.len()).ok_or(Errno::EFBIG)?;
         let file = self.file(inode)?;
         let held = file.live.len().max(usize::try_from(file.reserved).unwrap_or(usize::MAX));
-        let room = match self.capacity {
+        let space = match self.capacity {
             None => usize::MAX,
             Some(capacity) => {
                 let free = capacity.saturating_sub(self.used_bytes());
                 held.saturating_add(usize::try_from(free).unwrap_or(usize::MAX))
             }
         };
-        let fits = end.min(room);
+        let fits = end.min(space);
         if let Some(bytes) = fits.checked_sub(start).and_then(|count| bytes.get(..count)) {
             self.put(inode, bytes, start)?;
         }
@@ -491,7 +491,7 @@ impl World {
             file.live.resize(end, 0);
         }
         file.live[start..end].copy_from_slice(bytes);
-        file.unsynced.push(UnsyncedWrite { range: start..end, given_up: false });
+        file.unsynced.push(UnsyncedWrite { range: start..end, sync_failed: false });
         self.set_modified(inode, now)
     }
 
@@ -499,10 +499,10 @@ impl World {
         if self.has(ServerQuirk::SyncsNothing) {
             return Ok(());
         }
-        self.now += self.sync_takes;
+        self.now += self.sync_duration;
         let file = self.file_mut(inode)?;
         file.durable.truncate(file.live.len());
-        for written in file.unsynced.extract_if(.., |written| !written.given_up) {
+        for written in file.unsynced.extract_if(.., |written| !written.sync_failed) {
             if file.durable.len() < written.range.end {
                 file.durable.resize(written.range.end, 0);
             }
@@ -516,7 +516,7 @@ impl World {
     /// Records a failed sync. The next crash decides which of the affected writes survive.
     pub(super) fn fail_sync(&mut self, inode: InodeNumber) {
         if let Ok(file) = self.file_mut(inode) {
-            file.unsynced.iter_mut().for_each(|written| written.given_up = true);
+            file.unsynced.iter_mut().for_each(|written| written.sync_failed = true);
         }
     }
 

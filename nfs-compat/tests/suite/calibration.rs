@@ -41,12 +41,12 @@ impl Lab {
         self.volume.set_now(self.volume.now() + time);
     }
 
-    /// Polls `look` on host `b` every 100 ms, and returns the seconds until it is true.
-    fn seen_after(&self, mut look: impl FnMut(&NfsClient) -> bool) -> f64 {
+    /// Polls `inspect` on host `b` every 100 ms, and returns the seconds until it is true.
+    fn seen_after(&self, mut inspect: impl FnMut(&NfsClient) -> bool) -> f64 {
         let start = self.volume.now();
         loop {
             let waited = self.volume.now().duration_since(start).unwrap();
-            if look(&self.b) {
+            if inspect(&self.b) {
                 return waited.as_secs_f64();
             }
             assert!(waited < Duration::from_secs(200), "never");

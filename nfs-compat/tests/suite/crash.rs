@@ -20,13 +20,13 @@ fn written(fs: &SimFs, name: &str, bytes: &[u8]) -> Box<dyn File> {
     file
 }
 
-/// Prepares and crashes a volume for each seed, and returns the distinct results of `look`.
-fn after_crash<T: Ord>(prepare: impl Fn(&SimFs), look: impl Fn(&SimFs) -> T) -> BTreeSet<T> {
+/// Prepares and crashes a volume for each seed, and returns the distinct results of `inspect`.
+fn after_crash<T: Ord>(prepare: impl Fn(&SimFs), inspect: impl Fn(&SimFs) -> T) -> BTreeSet<T> {
     let outcome = |seed| {
         let fs = SimFs::new(seed);
         prepare(&fs);
         fs.crash(seed);
-        look(&fs)
+        inspect(&fs)
     };
     (0..SEEDS).map(outcome).collect()
 }

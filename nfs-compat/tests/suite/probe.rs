@@ -21,14 +21,14 @@ fn run_probe_with(fs: &SimFs, thorough: bool) -> Report {
     let mut report = Report::default();
     fs.create_dir_all(Path::new("/mail")).unwrap();
     let now = || fs.now();
-    let asked = ProbeOptions {
+    let options = ProbeOptions {
         root: Path::new("/mail"),
         inside: Path::new(INSIDE),
         name: "here",
         thorough,
         now: &now,
     };
-    check_operations(fs, &asked, &mut report);
+    check_operations(fs, &options, &mut report);
     report
 }
 
@@ -51,14 +51,14 @@ fn a_conforming_volume_has_no_findings_and_is_left_clean() {
 fn a_local_directory_passes_and_is_left_clean() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(directory.path().join(".ours/kept")).unwrap();
-    let asked = ProbeOptions {
+    let options = ProbeOptions {
         root: directory.path(),
         inside: Path::new(INSIDE),
         name: "here",
         thorough: true,
         now: &SystemTime::now,
     };
-    let report = examine(&DiskFs::new(), &asked);
+    let report = examine(&DiskFs::new(), &options);
     assert_eq!(report.refused().collect::<Vec<_>>(), Vec::<&nfs_compat::probe::Finding>::new());
     assert!(report.mount.is_some() && report.measured.space.is_some() && report.measured.sync.is_some());
     assert!(report.measured.clock_ahead_ms.unwrap().abs() < 1000);
@@ -68,14 +68,14 @@ fn a_local_directory_passes_and_is_left_clean() {
 
 #[test]
 fn a_directory_that_is_missing_is_refused() {
-    let asked = ProbeOptions {
+    let options = ProbeOptions {
         root: Path::new("/no/such/directory"),
         inside: Path::new(INSIDE),
         name: "here",
         thorough: false,
         now: &SystemTime::now,
     };
-    assert_eq!(codes(&examine(&DiskFs::new(), &asked)), [(Severity::Refuse, "missing")]);
+    assert_eq!(codes(&examine(&DiskFs::new(), &options)), [(Severity::Refuse, "missing")]);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_full_volume_is_reported_as_a_transient_problem() {
             fs.fail_when(kind, move |call| call.operation == operation);
             let report = run_probe(&fs);
             assert_eq!(codes(&report), [(Severity::Refuse, "write")], "{operation:?} {kind:?}");
-            assert!(report.findings[0].passes);
+            assert!(report.findings[0].is_transient);
         }
     }
 }
@@ -301,7 +301,7 @@ fn a_node_without_a_peer_removes_its_files_when_it_gives_up() {
     fs.create_dir_all(Path::new("/mail")).unwrap();
     let mut party = TwoNodeProbe::new(Path::new("/mail"), Path::new(INSIDE), "token", "a", fs.now());
     party.begin(&fs, fs.now()).unwrap();
-    assert!(matches!(party.step(&fs, fs.now(), &mut Report::default()).unwrap(), ProbeStep::Again(_)));
+    assert!(matches!(party.step(&fs, fs.now(), &mut Report::default()).unwrap(), ProbeStep::RetryAfter(_)));
     assert!(party.is_alone());
     party.abandon(&fs).unwrap();
     assert!(fs.read_dir(Path::new("/mail")).unwrap().is_empty());

@@ -140,7 +140,7 @@ fn lateness(snapshot: &Snapshot, at_s: i64) -> LateMail {
             shown.seen.iter().all(|(replica, _)| replica.site() == own.rid().site())
         });
     match late {
-        0 if snapshot.unnumbered == 0 => LateMail::None,
+        0 if snapshot.pending_uids == 0 => LateMail::None,
         late if late == snapshot.messages && is_unreplicated => LateMail::All,
         _ => LateMail::Some,
     }
@@ -153,7 +153,7 @@ fn record_deletion(
     deletion: &Deletion,
     uid_validity: u32,
 ) -> nfs_compat::Result<()> {
-    for site in &deletion.tell {
+    for site in &deletion.notify {
         write_unconfirmed(fs, notes.clone(), site, record, deletion.at_us)?;
     }
     let id = model::user::account_id(&record.account);

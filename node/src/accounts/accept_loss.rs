@@ -19,7 +19,7 @@ use crate::time;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossAction {
     /// Report what is missing.
-    Look,
+    Report,
     /// Accept the loss and open the account.
     GoOn,
     /// Continue after the whole site was restored from a backup, even though nothing appears to be missing.
@@ -28,7 +28,7 @@ pub enum LossAction {
 
 pub struct LossRequest {
     wanted: LossAction,
-    told: oneshot::Sender<Result<Option<LossStatus>, String>>,
+    reply: oneshot::Sender<Result<Option<LossStatus>, String>>,
 }
 
 /// The data that an account is missing.
@@ -36,7 +36,7 @@ pub struct LossRequest {
 pub struct LossStatus {
     pub missing: LossReport,
     /// The time left until the data is declared lost.
-    pub looked_for: Option<Duration>,
+    pub retry_time_left: Option<Duration>,
     /// True if the loss has been accepted.
     pub gone_on: bool,
 }
@@ -48,27 +48,27 @@ impl Account {
         if self.shared.watch.is_suspended() {
             return Err(SUSPENDED.into());
         }
-        let (sender, told) = oneshot::channel();
-        self.schedule(|queue| queue.losing.push(LossRequest { wanted, told: sender }));
-        told.await.unwrap_or_else(|_| Err("the account has moved, or this node is stopping".into()))
+        let (sender, receiver) = oneshot::channel();
+        self.schedule(|queue| queue.losing.push(LossRequest { wanted, reply: sender }));
+        receiver.await.unwrap_or_else(|_| Err("the account has moved, or this node is stopping".into()))
     }
 
     /// Executes a loss request on the worker thread. Returns the owner to keep.
     pub(super) fn handle_loss_request(
         &self,
         owner: Option<Box<Owner>>,
-        wish: LossRequest,
+        request: LossRequest,
     ) -> Option<Box<Owner>> {
         let opened = owner.map_or_else(|| self.open_owner().ok().flatten(), Some);
         let (owner, told) = match opened {
-            Some(owner) if wish.wanted == LossAction::PutBack => match self.reopen_after_restore(owner) {
+            Some(owner) if request.wanted == LossAction::PutBack => match self.reopen_after_restore(owner) {
                 Ok(owner) => (Some(owner), Ok(None)),
                 Err(why) => (None, Err(why)),
             },
             Some(owner) => (Some(owner), Ok(None)),
-            None => match self.inspect_or_accept_loss(wish.wanted == LossAction::GoOn) {
+            None => match self.inspect_or_accept_loss(request.wanted == LossAction::GoOn) {
                 Ok((owner, lack)) => {
-                    let is_lacking = wish.wanted == LossAction::PutBack && lack.is_some();
+                    let is_lacking = request.wanted == LossAction::PutBack && lack.is_some();
                     let why = "something is missing: see `roost account accept-loss USER --dry-run`";
                     (owner, if is_lacking { Err(why.into()) } else { Ok(lack) })
                 }
@@ -76,7 +76,7 @@ impl Account {
             },
         };
         // The caller may have stopped waiting.
-        let _ = wish.told.send(told);
+        let _ = request.reply.send(told);
         owner
     }
 
@@ -84,7 +84,7 @@ impl Account {
         let began = time::now();
         self.close_owner(Some(owner));
         let setup = self.setup().map_err(|closed| closed.reason)?;
-        let epoch = setup.tenure.epoch;
+        let epoch = setup.fencing.epoch;
         let owner = open_after_restore(setup, now()).map_err(|error| error.to_string())?;
         Ok(self.activate(owner, epoch, began))
     }
@@ -98,12 +98,12 @@ impl Account {
         let Some(missing) = LossReport::assess(&setup).map_err(|error| error.to_string())? else {
             return Ok((None, None));
         };
-        let looked_for = self.opening.time_left();
-        let mut lack = LossStatus { missing, looked_for, gone_on: false };
-        if !go_on || looked_for.is_some() {
+        let retry_time_left = self.opening.time_left();
+        let mut lack = LossStatus { missing, retry_time_left, gone_on: false };
+        if !go_on || retry_time_left.is_some() {
             return Ok((None, Some(lack)));
         }
-        let epoch = setup.tenure.epoch;
+        let epoch = setup.fencing.epoch;
         let owner = lack.missing.clone().accept(setup, now()).map_err(|error| error.to_string())?;
         self.opening.reset(&self.shared.metrics);
         let LossReport { witness, proven_lsn, .. } = &lack.missing;

@@ -31,10 +31,10 @@ struct AccountBatch {
 
 impl Job for Account {
     fn run(self: Arc<Self>) {
-        let turn = self.take_batch();
+        let batch = self.take_batch();
         // Take the owner out while it works. A panic then drops it, and the account is reopened from disk.
         let owner = lock(&self.owner).take();
-        let worked = catch_unwind(AssertUnwindSafe(|| self.run_batch(owner, turn)));
+        let worked = catch_unwind(AssertUnwindSafe(|| self.run_batch(owner, batch)));
         match worked {
             Ok(owner) => *lock(&self.owner) = self.within_budget(owner),
             Err(why) => self.reset_after_panic(&*why),
@@ -60,20 +60,21 @@ impl Account {
     }
 
     /// Executes a batch. Returns the owner to keep.
-    fn run_batch(&self, owner: Option<Box<Owner>>, turn: AccountBatch) -> Option<Box<Owner>> {
-        let asked = !turn.waiting.is_empty() || !turn.opening.is_empty() || !turn.verifying.is_empty();
-        let needed = asked || turn.reopen;
-        let owner = if turn.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
-        let owner = turn.losing.into_iter().fold(owner, |owner, wish| self.handle_loss_request(owner, wish));
+    fn run_batch(&self, owner: Option<Box<Owner>>, batch: AccountBatch) -> Option<Box<Owner>> {
+        let asked = !batch.waiting.is_empty() || !batch.opening.is_empty() || !batch.verifying.is_empty();
+        let needed = asked || batch.reopen;
+        let owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
+        let owner =
+            batch.losing.into_iter().fold(owner, |owner, request| self.handle_loss_request(owner, request));
         let owner = match owner {
             None if needed => self.open_owner(),
             owner => Ok(owner),
         };
-        self.notify_openers(turn.opening, owner.as_ref().err());
+        self.notify_openers(batch.opening, owner.as_ref().err());
         let (mut owner, waiting) = match owner {
-            Ok(owner) => (owner, turn.waiting),
+            Ok(owner) => (owner, batch.waiting),
             Err(closed) => {
-                refuse(turn.waiting, &closed.reason);
+                refuse(batch.waiting, &closed.reason);
                 (None, Vec::new())
             }
         };
@@ -81,11 +82,11 @@ impl Account {
             if !waiting.is_empty() {
                 self.commit(open, waiting);
             }
-            for sender in turn.verifying {
+            for sender in batch.verifying {
                 // The caller may have stopped waiting.
                 let _ = sender.send(open.verify(now()));
             }
-            if turn.tick && open.is_healthy() {
+            if batch.tick && open.is_healthy() {
                 self.tick(open);
             }
             self.finish_batch(open);
@@ -93,21 +94,21 @@ impl Account {
         if owner.as_ref().is_some_and(|open| !open.is_healthy()) {
             tracing::error!(user = %self.user, account = %self.id, "the owner's state is no longer reliable; the account will be reopened from disk");
             if self.shared.volume == Volume::Shared {
-                self.shared.tenures.release(self.id);
+                self.shared.epochs.release(self.id);
             }
             self.mark_closed();
             owner = None;
             // Reopen now, so that data missing from the volume is reported even without a request.
-            if turn.tick {
+            if batch.tick {
                 self.schedule_reopen(Duration::ZERO);
             }
         }
         owner = self.drop_if_fenced(owner);
-        let idle = turn.tick && self.is_idle(time::unix_us());
-        if idle || turn.close.is_some() {
+        let idle = batch.tick && self.is_idle(time::unix_us());
+        if idle || batch.close.is_some() {
             self.close_owner(owner.take());
         }
-        if let Some(sender) = turn.hold {
+        if let Some(sender) = batch.hold {
             if let Some(open) = &mut owner {
                 open.hand_over(now());
                 self.finish_batch(open);
@@ -118,7 +119,7 @@ impl Account {
                 lock(&self.queue).held = false;
             }
         }
-        if let Some(sender) = turn.close {
+        if let Some(sender) = batch.close {
             lock(&self.queue).closed = true;
             // The caller may have stopped waiting.
             let _ = sender.send(());
@@ -128,12 +129,12 @@ impl Account {
 
     /// Drops the owner if its epoch has ended. The next owner does the pending write-back.
     pub(super) fn drop_if_fenced(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
-        let deposed = owner.is_some() && self.epoch_is_over();
-        if deposed {
+        let fenced = owner.is_some() && self.epoch_is_over();
+        if fenced {
             tracing::warn!(user = %self.user, "the session with the coordination service was lost: opening again");
             self.mark_closed();
         }
-        owner.filter(|_| !deposed)
+        owner.filter(|_| !fenced)
     }
 
     fn notify_openers(
@@ -141,7 +142,7 @@ impl Account {
         opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
         closed: Option<&AccountUnavailable>,
     ) {
-        if let Some(AccountUnavailable { reason, is_told: false }) = closed {
+        if let Some(AccountUnavailable { reason, is_logged: false }) = closed {
             tracing::error!(user = %self.user, account = %self.id, %reason, "account cannot be opened");
         }
         for sender in opening {
@@ -160,7 +161,7 @@ impl Account {
         self.count_heals(owner);
         self.times.wanted_us.store(owner.wants_tick().unwrap_or(u64::MAX), Ordering::Relaxed);
         self.times.stalls.store(owner.stalls(), Ordering::Relaxed);
-        self.times.unnumbered.store(owner.snapshot().unnumbered as u64, Ordering::Relaxed);
+        self.times.pending_uids.store(owner.snapshot().pending_uids as u64, Ordering::Relaxed);
         self.report_replication_events(owner);
     }
 
@@ -168,7 +169,7 @@ impl Account {
     pub(super) fn mark_closed(&self) {
         *lock(&self.reader) = None;
         self.epoch.store(0, Ordering::Relaxed);
-        self.times.hollow.store(0, Ordering::Relaxed);
+        self.times.pending_bodies.store(0, Ordering::Relaxed);
         self.snapshot.send_replace(None);
     }
 
@@ -188,7 +189,7 @@ impl Account {
     }
 
     pub(super) fn rescan_is_due(&self, now_us: u64) -> bool {
-        let since_us = now_us.saturating_sub(self.times.looked_us.load(Ordering::Relaxed));
+        let since_us = now_us.saturating_sub(self.times.last_scan_us.load(Ordering::Relaxed));
         self.shared.observe_us > 0 && since_us >= self.shared.observe_us && self.watched.is_any_selected()
     }
 
@@ -206,7 +207,7 @@ impl Account {
     /// Whether this node has lost the epoch under which the owner was opened.
     pub(super) fn epoch_is_over(&self) -> bool {
         let epoch = self.epoch.load(Ordering::Relaxed);
-        epoch != 0 && !self.shared.tenures.holds(self.id, Epoch::from_u64(epoch))
+        epoch != 0 && !self.shared.epochs.holds(self.id, Epoch::from_u64(epoch))
     }
 
     /// Completes the write-back and drops the in-memory state.

@@ -72,10 +72,10 @@ impl AccountDirectory {
         for note in list_notes(fs, &path)? {
             let names: Vec<_> =
                 read_note(fs, &note)?.iter().filter_map(|name| UserName::parse(name, None).ok()).collect();
-            let garbled =
+            let corrupt =
                 || std::io::Error::other("it must have two lines, the user's name and the account's name");
             let [user, account] =
-                names.try_into().map_err(|_| nfs_compat::Error::new("read", &note, garbled()))?;
+                names.try_into().map_err(|_| nfs_compat::Error::new("read", &note, corrupt()))?;
             renamed.insert(user, account);
         }
         *self.renamed.write().unwrap_or_else(PoisonError::into_inner) = renamed;
@@ -113,18 +113,18 @@ impl AccountStorage for AccountDirectory {
 
     fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)> {
         let home = self.homes.home_of(&entry.user, &entry.account, entry.home.as_deref()).ok()?;
-        let place = AccountLocation { home, mail: entry.mail.clone() };
-        let root = place
+        let location = AccountLocation { home, mail: entry.mail.clone() };
+        let root = location
             .configured_store(self.location.as_ref(), entry.user.as_str())
             .ok()?
             .map(|stated| stated.root);
         // An explicit default Maildir is equivalent to no location.
-        let root = root.filter(|root| *root != place.home && *root != place.home.join("Maildir"));
+        let root = root.filter(|root| *root != location.home && *root != location.home.join("Maildir"));
         // The user database may reach `mail.root` by a different path than the configuration does.
         let real = |path: PathBuf| {
             path.strip_prefix(self.homes.root()).map(|rest| self.real_root.join(rest)).unwrap_or(path)
         };
-        Some((real(place.home), root.map(real)))
+        Some((real(location.home), root.map(real)))
     }
 
     fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {
@@ -134,9 +134,9 @@ impl AccountStorage for AccountDirectory {
         if self.watch.is_suspended() {
             return Err(Unavailable(SUSPENDED.to_owned()));
         }
-        let whose = journal::account_of(&*self.fs, &Home::journal_in(&home));
-        let whose = whose.map_err(|error| Unavailable(error.to_string()))?;
-        Ok(sharers.iter().position(|entry| Some(account_id(&entry.account)) == whose))
+        let account = journal::account_of(&*self.fs, &Home::journal_in(&home));
+        let account = account.map_err(|error| Unavailable(error.to_string()))?;
+        Ok(sharers.iter().position(|entry| Some(account_id(&entry.account)) == account))
     }
 }
 

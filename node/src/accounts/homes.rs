@@ -31,7 +31,7 @@ pub enum HomePathError {
     #[error("the home of user {0} would leave the mail root")]
     Outside(String),
     #[error("the name of user {0} would lead out of mail.location: rename the user")]
-    Astray(String),
+    OutsideLocation(String),
     #[error("userdb_mail of user {0}: {1}")]
     Location(String, String),
 }
@@ -116,8 +116,9 @@ fn resolve_location(
     home: &Path,
     user: &str,
 ) -> Result<ConfiguredLocation, HomePathError> {
-    let path =
-        |path: &UserPath| path.expand(home, user).ok_or_else(|| HomePathError::Astray(user.to_owned()));
+    let path = |path: &UserPath| {
+        path.expand(home, user).ok_or_else(|| HomePathError::OutsideLocation(user.to_owned()))
+    };
     let layout = location.layout.map(|layout| match layout {
         MailLayout::MaildirPlusPlus => Layout::MaildirPlusPlus,
         MailLayout::Fs => Layout::Directories,

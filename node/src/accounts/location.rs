@@ -30,7 +30,7 @@ impl Account {
         if is_new {
             let deleted =
                 crate::accounts::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
-            self.past.known.exceed_uid_validity(deleted.map_err(failed)?);
+            self.rollback_check.known.exceed_uid_validity(deleted.map_err(failed)?);
         }
         self.check_name(is_new)?;
         match self.configured_location() {
@@ -73,7 +73,7 @@ impl Account {
             let snapshot = owner.snapshot();
             let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
             snapshot.messages == 0
-                && snapshot.unnumbered == 0
+                && snapshot.pending_uids == 0
                 && views.all(|view| view.uid_next == Uid::FIRST)
         };
         if home.configured_store().is_some() || !is_unused(owner) {
@@ -124,7 +124,7 @@ impl Account {
 
     /// Moves the journal and the empty store aside, so that the next open adopts the configured store.
     pub(super) fn reinitialize(&self, setup: &Setup) -> Result<(), String> {
-        self.forget_witness(setup.tenure.epoch)?;
+        self.forget_witness(setup.fencing.epoch)?;
         // Move the journal last, so that an earlier crash leaves the same empty account.
         let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.place.home.join(name)).collect();
         let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
@@ -139,7 +139,7 @@ impl Account {
 
     /// The epoch under which this node owns the account. Blocking.
     pub fn granted_epoch(&self) -> Result<Epoch, String> {
-        self.shared.tenures.epoch(self.id)
+        self.shared.epochs.epoch(self.id)
     }
 
     /// The greatest UIDVALIDITY that the account has assigned at this site. Blocking.
@@ -151,8 +151,8 @@ impl Account {
     /// The home of an account that is to be deleted. Its store may be gone. Blocking.
     pub fn home_for_removal(&self) -> Result<Home, String> {
         let (fs, home) = (&*self.shared.fs, &self.place.home);
-        let whose = journal::account_of(fs, &Home::journal_in(home)).map_err(|error| error.to_string())?;
-        if let Some(other) = whose.filter(|whose| *whose != self.id) {
+        let account = journal::account_of(fs, &Home::journal_in(home)).map_err(|error| error.to_string())?;
+        if let Some(other) = account.filter(|account| *account != self.id) {
             return Err(format!(
                 "{} is the home of another account, {other}: nothing was deleted",
                 home.display()
@@ -167,7 +167,7 @@ impl Account {
 
     /// Removes the account's witness and this node's caches of it. Blocking.
     pub fn forget_witness(&self, epoch: Epoch) -> Result<(), String> {
-        self.shared.tenures.forget(self.id, epoch)?;
+        self.shared.epochs.forget(self.id, epoch)?;
         caches::remove(&*self.shared.fs, &self.shared.caches, self.id);
         Ok(())
     }

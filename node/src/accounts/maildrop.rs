@@ -23,7 +23,7 @@ enum State {
     #[default]
     Untouched,
     Taken,
-    GivenBack,
+    Released,
 }
 
 /// The kind of session that requests the lock.
@@ -39,19 +39,19 @@ impl Maildrop {
     pub fn try_lock(self: &Arc<Self>, taker: MaildropClaimant) -> Option<MaildropGuard> {
         let was_free = self.0.send_if_modified(|state| {
             let is_free =
-                *state == State::Untouched || (*state == State::GivenBack && taker == MaildropClaimant::New);
+                *state == State::Untouched || (*state == State::Released && taker == MaildropClaimant::New);
             if is_free {
                 *state = State::Taken;
             }
             is_free
         });
-        was_free.then(|| MaildropGuard { maildrop: Arc::clone(self), leaves: State::GivenBack })
+        was_free.then(|| MaildropGuard { maildrop: Arc::clone(self), leaves: State::Released })
     }
 
     /// Waits for the session that has the lock to end. Returns false if it has not within [`RELEASE_WAIT`].
     pub async fn released(&self) -> bool {
         let mut states = self.0.subscribe();
-        let released = states.wait_for(|state| *state == State::GivenBack);
+        let released = states.wait_for(|state| *state == State::Released);
         tokio::time::timeout(RELEASE_WAIT, released).await.is_ok()
     }
 }

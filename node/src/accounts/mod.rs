@@ -96,7 +96,7 @@ pub struct RegistryContext {
     pub node: u8,
     pub volume: Volume,
     pub witness: Arc<dyn Witness>,
-    pub tenures: Arc<dyn EpochSource>,
+    pub epochs: Arc<dyn EpochSource>,
     pub limits: Limits,
     pub configured: Vec<ConfiguredMailbox>,
     /// The storage format for new accounts.
@@ -151,7 +151,7 @@ pub struct Registry {
 struct Accounts {
     open: HashMap<AccountId, Arc<Account>>,
     /// Buckets that are being handed over. No account is opened in them.
-    leaving: BTreeSet<u16>,
+    moving: BTreeSet<u16>,
 }
 
 /// One account, open or about to be.
@@ -185,7 +185,7 @@ pub struct Account {
     times: AccountTimers,
     opening: AccountOpener,
     /// The state of the rollback check against the peer sites.
-    past: rollback_check::RollbackCheck,
+    rollback_check: rollback_check::RollbackCheck,
 }
 
 #[derive(Default)]
@@ -227,16 +227,16 @@ impl Registry {
     }
 
     /// Returns the account's entry, creating it if needed. Does not open the account.
-    pub fn get(&self, id: AccountId, user: &str, place: AccountLocation) -> Result<Arc<Account>, String> {
+    pub fn get(&self, id: AccountId, user: &str, location: AccountLocation) -> Result<Arc<Account>, String> {
         if self.is_stopping() {
             return Err("this node is stopping".into());
         }
         let mut accounts = lock(&self.open);
-        if accounts.leaving.contains(&id.bucket()) {
+        if accounts.moving.contains(&id.bucket()) {
             return Err("the account is about to move to another node".into());
         }
         let entry = accounts.open.entry(id);
-        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, place))))
+        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, location))))
     }
 
     /// The recorded takeovers of this account by this node.
@@ -301,11 +301,11 @@ impl Accounts {
 
 impl Account {
     /// Creates the entry for an account that is not open yet.
-    fn closed(registry: &Registry, id: AccountId, user: &str, place: AccountLocation) -> Arc<Self> {
+    fn closed(registry: &Registry, id: AccountId, user: &str, location: AccountLocation) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             id,
             user: user.to_owned(),
-            place,
+            place: location,
             slot: Mutex::default(),
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),
@@ -324,7 +324,7 @@ impl Account {
             quota: AccountQuota::default(),
             times: AccountTimers::default(),
             opening: AccountOpener::default(),
-            past: rollback_check::RollbackCheck::new(&registry.shared.sites, user),
+            rollback_check: rollback_check::RollbackCheck::new(&registry.shared.sites, user),
         })
     }
 
@@ -343,7 +343,7 @@ impl Account {
         };
         for (_, sender) in waiting {
             // The caller may have stopped waiting.
-            let _ = sender.send(Err(Refused::Deposed));
+            let _ = sender.send(Err(Refused::NotOwner));
         }
         for sender in opening {
             let _ = sender.send(Err("the account has moved to another node".into()));
@@ -399,7 +399,7 @@ impl Account {
         if !self.schedule(|queue| queue.waiting.push((request, sender))) {
             let left = lock(&self.queue).left;
             return Err(if left {
-                Refused::Deposed
+                Refused::NotOwner
             } else {
                 Refused::Unavailable("this node is stopping".into())
             });
@@ -408,8 +408,8 @@ impl Account {
             biased;
             // The channel closes only if the owner died with the request, so the outcome is unknown.
             answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
-                Ok(done) if adds && !self.wait_for_peer_ack(&done).await => Err(Refused::Unknown),
-                Ok(done) if waits => Ok(self.wait_for_uids(done).await),
+                Ok(response) if adds && !self.wait_for_peer_ack(&response).await => Err(Refused::Unknown),
+                Ok(response) if waits => Ok(self.wait_for_uids(response).await),
                 answer => {
                     if matches!(answer, Err(Refused::NotStored(_) | Refused::NoSpace(_))) {
                         watch.report_write_failure();
@@ -424,8 +424,8 @@ impl Account {
 
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
-    async fn wait_for_peer_ack(&self, done: &AccountResponse) -> bool {
-        self.shared.sites.wait_for_ack(self.id, &self.user, done).await
+    async fn wait_for_peer_ack(&self, response: &AccountResponse) -> bool {
+        self.shared.sites.wait_for_ack(self.id, &self.user, response).await
     }
 
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
@@ -491,7 +491,7 @@ impl Account {
             setup = self.setup()?;
             owner = open(&setup)?;
         }
-        Ok(Some(self.activate(owner, setup.tenure.epoch, began)))
+        Ok(Some(self.activate(owner, setup.fencing.epoch, began)))
     }
 
     /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
@@ -499,12 +499,12 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
         let told = |error: &dyn std::fmt::Display| error.to_string();
-        let epoch = shared.tenures.epoch(self.id)?;
+        let epoch = shared.epochs.epoch(self.id)?;
         let home = self.find_home()?;
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded_bugs::volume::witness(&witness, &fs, &home)?;
-        let tenure = Fencing { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
+        let fencing = Fencing { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
         let format = format::of_account(&fs, &home, shared.format, epoch).map_err(|error| told(&error))?;
         self.links.store(format.links_files(), Ordering::Relaxed);
         let (cache, spilling) = caches::of_account(&fs, &shared.caches, self.id);
@@ -513,14 +513,14 @@ impl Account {
             user: self.user.clone(),
             site: shared.site,
             sites: shared.sites.peers_of(&self.user),
-            past: Arc::clone(&self.past.known),
+            rollback: Arc::clone(&self.rollback_check.known),
             node: shared.node,
             home,
             fs,
             format,
-            tenure,
+            fencing,
             limits: shared.limits.clone(),
-            quota: Arc::clone(&self.quota.allowance),
+            quota: Arc::clone(&self.quota.limits),
             messages: Arc::clone(&self.messages),
             configured: shared.configured.clone(),
             cache: Some(cache),
@@ -580,7 +580,7 @@ impl Account {
     /// rescanned on request.
     fn tick(&self, owner: &mut Owner) {
         if self.rescan_is_due(time::unix_us()) {
-            self.times.looked_us.store(time::unix_us(), Ordering::Relaxed);
+            self.times.last_scan_us.store(time::unix_us(), Ordering::Relaxed);
             let snapshot = owner.snapshot();
             let selected = self.watched.selected();
             let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));

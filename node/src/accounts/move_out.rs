@@ -19,7 +19,7 @@ impl Registry {
     pub async fn pause_bucket(&self, bucket: u16) -> usize {
         let accounts = {
             let mut accounts = lock(&self.open);
-            accounts.leaving.insert(bucket);
+            accounts.moving.insert(bucket);
             accounts.in_bucket(bucket)
         };
         let holding = accounts.iter().map(|account| {
@@ -34,8 +34,8 @@ impl Registry {
 
     /// Closes the account if its user name or location has changed, so that the next use reopens it. Returns
     /// the old user name, which may still have sessions.
-    pub async fn rename(&self, id: AccountId, user: &str, place: &AccountLocation) -> Option<String> {
-        let is_other = |account: &&Arc<Account>| account.user != user || account.place != *place;
+    pub async fn rename(&self, id: AccountId, user: &str, location: &AccountLocation) -> Option<String> {
+        let is_other = |account: &&Arc<Account>| account.user != user || account.place != *location;
         let other = || lock(&self.open).open.get(&id).filter(is_other).cloned();
         other()?;
         let _one = self.renaming.lock().await;
@@ -90,20 +90,20 @@ impl Registry {
         let mut accounts = lock(&self.open);
         let used: BTreeSet<u16> = accounts.open.keys().map(|id| id.bucket()).collect();
         let unused: BTreeSet<u16> = buckets.difference(&used).copied().collect();
-        accounts.leaving.extend(&unused);
+        accounts.moving.extend(&unused);
         unused
     }
 
     /// Allows accounts in these buckets to be opened again, if this node still owns them.
     pub fn unblock(&self, buckets: &BTreeSet<u16>) {
-        lock(&self.open).leaving.retain(|bucket| !buckets.contains(bucket));
+        lock(&self.open).moving.retain(|bucket| !buckets.contains(bucket));
     }
 
     /// Removes a bucket's accounts after a successful handover.
     pub fn release_bucket(&self, bucket: u16) {
         let gone = {
             let mut accounts = lock(&self.open);
-            accounts.leaving.remove(&bucket);
+            accounts.moving.remove(&bucket);
             let gone = accounts.in_bucket(bucket);
             accounts.open.retain(|id, _| id.bucket() != bucket);
             gone
@@ -115,7 +115,7 @@ impl Registry {
     pub fn resume_bucket(&self, bucket: u16) {
         let accounts = {
             let mut accounts = lock(&self.open);
-            accounts.leaving.remove(&bucket);
+            accounts.moving.remove(&bucket);
             accounts.in_bucket(bucket)
         };
         for account in accounts {

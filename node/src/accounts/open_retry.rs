@@ -21,13 +21,13 @@ const ATTEMPTS: usize = 2;
 
 /// The retry state of one account, and the origin of its clock.
 pub struct AccountOpener {
-    patience: Mutex<OpenRetry>,
+    retry: Mutex<OpenRetry>,
     start: Instant,
 }
 
 impl Default for AccountOpener {
     fn default() -> Self {
-        Self { patience: Mutex::default(), start: time::now() }
+        Self { retry: Mutex::default(), start: time::now() }
     }
 }
 
@@ -36,12 +36,12 @@ impl Default for AccountOpener {
 pub struct AccountUnavailable {
     pub reason: String,
     /// True if the reason has already been logged.
-    pub is_told: bool,
+    pub is_logged: bool,
 }
 
 impl From<String> for AccountUnavailable {
     fn from(reason: String) -> Self {
-        Self { reason, is_told: false }
+        Self { reason, is_logged: false }
     }
 }
 
@@ -53,20 +53,20 @@ impl AccountOpener {
         metrics: &Metrics,
         again: impl FnOnce(Duration),
     ) -> Result<Owner, AccountUnavailable> {
-        let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
         let now = || time::now().duration_since(self.start);
-        if !patience.may_attempt(now()) {
-            return Err(unavailable_error(&patience, &setup.user));
+        if !retry.may_attempt(now()) {
+            return Err(unavailable_error(&retry, &setup.user));
         }
         let mut found = None;
         for _ in 0..ATTEMPTS {
             match Owner::open(setup.clone(), time::wall()) {
                 Ok(owner) => {
-                    report_opened(&setup.user, &mut patience, now(), metrics);
+                    report_opened(&setup.user, &mut retry, now(), metrics);
                     return Ok(owner);
                 }
                 Err(OpenError::Behind(shortfall)) => {
-                    if found.is_none() && !patience.is_waiting() {
+                    if found.is_none() && !retry.is_waiting() {
                         report_stale_view(&setup.user, &shortfall, metrics);
                     }
                     if let Err(error) = shortfall.revalidate(&*setup.fs) {
@@ -86,39 +86,39 @@ impl AccountOpener {
             }
         }
         if let Some(shortfall) = found {
-            let was_lost = patience.is_lost();
-            match patience.record_shortfall(shortfall.witness, now()) {
-                RetryVerdict::Again(wait) => again(wait),
+            let was_lost = retry.is_lost();
+            match retry.record_shortfall(shortfall.witness, now()) {
+                RetryVerdict::RetryAfter(wait) => again(wait),
                 RetryVerdict::Lost if was_lost => {}
                 RetryVerdict::Lost => report_data_loss(setup, &shortfall, metrics),
             }
         }
-        Err(unavailable_error(&patience, &setup.user))
+        Err(unavailable_error(&retry, &setup.user))
     }
 
     /// The time left until the missing changes are declared lost. `None` if the account is not waiting.
     pub fn time_left(&self) -> Option<Duration> {
-        let patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
-        patience.remaining(time::now().duration_since(self.start))
+        let retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
+        retry.remaining(time::now().duration_since(self.start))
     }
 
     /// Clears the retry state, because the loss was accepted or the account moved to another node.
     pub fn reset(&self, metrics: &Metrics) {
-        let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
-        if patience.is_lost() {
+        let mut retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
+        if retry.is_lost() {
             metrics.durability_offline.dec();
         }
-        patience.record_success();
+        retry.record_success();
     }
 }
 
-fn unavailable_error(patience: &OpenRetry, user: &str) -> AccountUnavailable {
-    let reason = if patience.is_lost() {
+fn unavailable_error(retry: &OpenRetry, user: &str) -> AccountUnavailable {
+    let reason = if retry.is_lost() {
         format!("offline (durability): acknowledged changes are missing on the volume. {}", advice(user))
     } else {
         "the volume does not show the account's last changes yet; this node will retry".to_owned()
     };
-    AccountUnavailable { reason, is_told: true }
+    AccountUnavailable { reason, is_logged: true }
 }
 
 /// What an operator can do for an account that is offline.
@@ -135,11 +135,11 @@ fn report_stale_view(user: &str, shortfall: &Shortfall, metrics: &Metrics) {
     tracing::warn!(%user, "old view of the volume; retrying for up to {} s: {shortfall}", RETRY_PERIOD.as_secs());
 }
 
-fn report_opened(user: &str, patience: &mut OpenRetry, now: Duration, metrics: &Metrics) {
-    if patience.is_lost() {
+fn report_opened(user: &str, retry: &mut OpenRetry, now: Duration, metrics: &Metrics) {
+    if retry.is_lost() {
         metrics.durability_offline.dec();
     }
-    if let Some(since) = patience.record_success() {
+    if let Some(since) = retry.record_success() {
         let seconds = now.saturating_sub(since).as_secs_f64();
         tracing::warn!(%user, seconds, "the volume shows the account's last changes again: it is open");
     }

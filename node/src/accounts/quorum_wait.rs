@@ -30,7 +30,7 @@ impl Account {
         let prospect = || match self.shared.volume {
             // On a private volume, a sync is enough to commit.
             Volume::Private => QuorumStatus::Good,
-            Volume::Shared => self.shared.tenures.quorum_status(self.id),
+            Volume::Shared => self.shared.epochs.quorum_status(self.id),
         };
         let until = time::now() + WAIT_MAX;
         loop {

@@ -47,8 +47,8 @@ impl Account {
     }
 
     fn track_pending_bodies(&self, owner: &Owner) {
-        self.times.hollow.store(owner.absent_bodies() as u64, Ordering::Relaxed);
-        let since = &self.times.hollow_since_us;
+        self.times.pending_bodies.store(owner.absent_bodies() as u64, Ordering::Relaxed);
+        let since = &self.times.pending_bodies_since_us;
         // Ignore messages that were expunged before their bodies arrived.
         if owner.snapshot().shown.is_some() {
             since.store(0, Ordering::Relaxed);
@@ -59,11 +59,11 @@ impl Account {
 
     /// The number of messages whose bodies have not arrived from a peer site.
     pub fn pending_bodies(&self) -> u64 {
-        self.times.hollow.load(Ordering::Relaxed)
+        self.times.pending_bodies.load(Ordering::Relaxed)
     }
 
     /// Since when at least one message body has been pending. The value persists while the account is closed.
     pub fn pending_bodies_since_us(&self) -> Option<u64> {
-        Some(self.times.hollow_since_us.load(Ordering::Relaxed)).filter(|since_us| *since_us > 0)
+        Some(self.times.pending_bodies_since_us.load(Ordering::Relaxed)).filter(|since_us| *since_us > 0)
     }
 }

@@ -40,9 +40,9 @@ enum RollbackWait {
 /// The rollback check of one account on this node.
 pub(super) struct RollbackCheck {
     /// The state that requests wait on.
-    awaited: watch::Sender<RollbackWait>,
+    wait: watch::Sender<RollbackWait>,
     /// The peer sites that have reported no lost changes, with one bit per site slot.
-    told: AtomicU16,
+    confirmed_by: AtomicU16,
     /// The rollback state shared with the account's owner.
     pub(super) known: Arc<account::owner::replica::rollback::RollbackState>,
     /// Held during the agreement on new mailboxes, so that concurrent first uses wait for the same one.
@@ -51,16 +51,16 @@ pub(super) struct RollbackCheck {
 
 impl RollbackCheck {
     /// The initial state when this node begins serving an account.
-    pub(super) fn new(sites: &Replicator, user: &str) -> Self {
-        let (awaited, known) = match sites.replicates(user) {
+    pub(super) fn new(replicator: &Replicator, user: &str) -> Self {
+        let (pending, known) = match replicator.replicates(user) {
             false => (RollbackWait::Settled, account::owner::replica::rollback::RollbackState::confirmed()),
-            true if sites.has_strict_uids => {
+            true if replicator.has_strict_uids => {
                 (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::strict())
             }
             true => (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::default()),
         };
-        let (told, agreeing) = Default::default();
-        Self { awaited: watch::Sender::new(awaited), told, known: Arc::new(known), agreeing }
+        let (confirmed_by, agreeing) = Default::default();
+        Self { wait: watch::Sender::new(pending), confirmed_by, known: Arc::new(known), agreeing }
     }
 }
 
@@ -68,23 +68,24 @@ impl Account {
     /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
     /// new ones, which the peers acknowledge before a client sees them.
     pub async fn agree_on_mailboxes(self: &Arc<Self>) -> Result<(), String> {
-        let (known, sites) = (&self.past.known, &self.shared.sites);
+        let (known, replicator) = (&self.rollback_check.known, &self.shared.sites);
         let until = time::now() + AGREEMENT_WAIT;
-        let _agreeing = self.past.agreeing.lock().await;
+        let _agreeing = self.rollback_check.agreeing.lock().await;
         if !known.needs_agreement() {
             return Ok(());
         }
-        let has_heard_peers = sites.agree(&self.replica(), &VersionVector::default(), until).await;
-        let done = match self.request(Request::Exchange(SyncRequest::FirstUse { has_heard_peers })).await {
-            Ok(done) => done,
+        let has_heard_peers = replicator.agree(&self.replica(), &VersionVector::default(), until).await;
+        let response = match self.request(Request::Exchange(SyncRequest::FirstUse { has_heard_peers })).await
+        {
+            Ok(response) => response,
             // Mail stays readable while nothing can be committed, and the next use tries again.
             Err(_) if self.snapshot().is_some_and(|shown| shown.by_name(&MailboxName::inbox()).is_some()) => {
                 return Ok(());
             }
             Err(refused) => return Err(refused.to_string()),
         };
-        if let Reply::Exchanged(SyncReply::Joined { version, .. }) = done.reply {
-            sites.agree(&self.replica(), &version, until).await;
+        if let Reply::Exchanged(SyncReply::Joined { version, .. }) = response.reply {
+            replicator.agree(&self.replica(), &version, until).await;
         }
         known.end_agreement();
         Ok(())
@@ -92,16 +93,16 @@ impl Account {
 
     /// Records that a peer site has changes that were made and lost here.
     pub fn on_rollback_detected(&self) {
-        self.past.awaited.send_replace(RollbackWait::Returning);
+        self.rollback_check.wait.send_replace(RollbackWait::Returning);
     }
 
     /// Records that `site` has no changes that are lost here, or has returned them all.
     pub fn on_no_rollback(&self, site: SiteId) {
         let bit = 1 << site.slot();
-        let told = self.past.told.fetch_or(bit, Ordering::AcqRel) | bit;
+        let told = self.rollback_check.confirmed_by.fetch_or(bit, Ordering::AcqRel) | bit;
         let answering: Vec<bool> = self.shared.sites.unreported_peers(&self.user, told).collect();
         // Messages may have been waiting for UIDs.
-        if answering.is_empty() && self.past.known.confirm() {
+        if answering.is_empty() && self.rollback_check.known.confirm() {
             self.schedule(|queue| queue.tick = true);
         }
         if !answering.contains(&true) {
@@ -112,8 +113,8 @@ impl Account {
     /// Releases the waiting requests. Until all sites have reported, new changes use identifiers and UIDs
     /// that cannot collide with lost ones (`account::owner::replica::rollback`).
     pub fn end_rollback_wait(&self) {
-        let was = self.past.awaited.send_replace(RollbackWait::Settled);
-        if was != RollbackWait::Settled && self.past.known.withholds_uids() {
+        let was = self.rollback_check.wait.send_replace(RollbackWait::Settled);
+        if was != RollbackWait::Settled && self.rollback_check.known.withholds_uids() {
             tracing::warn!(
                 user = self.user,
                 "new mail is not shown until the peer sites have reported what they have seen of \
@@ -125,10 +126,10 @@ impl Account {
 
     /// Waits for the rollback check, if the request depends on it and a peer site is reachable.
     pub(super) async fn wait_for_rollback_check(&self, request: &Request) {
-        if *self.past.awaited.borrow() == RollbackWait::Settled || !shows_or_changes(request) {
+        if *self.rollback_check.wait.borrow() == RollbackWait::Settled || !shows_or_changes(request) {
             return;
         }
-        let mut past = self.past.awaited.subscribe();
+        let mut past = self.rollback_check.wait.subscribe();
         let heard = tokio::time::timeout(WAIT, async {
             tokio::select! {
                 heard = past.wait_for(|past| *past != RollbackWait::Unheard) => heard.is_ok_and(|past| *past == RollbackWait::Returning),

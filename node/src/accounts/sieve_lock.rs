@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub struct SieveLocks {
     deciding: tokio::sync::Mutex<()>,
-    in_hand: Mutex<HashSet<SieveHistoryKey>>,
+    in_progress: Mutex<HashSet<SieveHistoryKey>>,
     /// Notified when a message's lock is released.
     over: Notify,
 }
@@ -26,7 +26,7 @@ pub(crate) type EvaluationGuard<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 /// Held for the whole delivery of one message.
 pub(crate) struct DeliveryGuard<'a> {
-    turns: &'a SieveLocks,
+    locks: &'a SieveLocks,
     message: SieveHistoryKey,
 }
 
@@ -37,7 +37,7 @@ impl SieveLocks {
             // Subscribe before checking, so that no release is missed.
             let over = self.over.notified();
             if self.locked_messages().insert(message) {
-                return DeliveryGuard { turns: self, message };
+                return DeliveryGuard { locks: self, message };
             }
             over.await;
         }
@@ -48,14 +48,14 @@ impl SieveLocks {
     }
 
     fn locked_messages(&self) -> MutexGuard<'_, HashSet<SieveHistoryKey>> {
-        self.in_hand.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for DeliveryGuard<'_> {
     fn drop(&mut self) {
-        self.turns.locked_messages().remove(&self.message);
-        self.turns.over.notify_waiters();
+        self.locks.locked_messages().remove(&self.message);
+        self.locks.over.notify_waiters();
     }
 }
 

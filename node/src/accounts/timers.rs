@@ -13,7 +13,7 @@ const IDLE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Default)]
 pub(super) struct AccountTimers {
     /// The last rescan for external changes.
-    pub(super) looked_us: AtomicU64,
+    pub(super) last_scan_us: AtomicU64,
     pub(super) used_us: AtomicU64,
     /// The idle timeout, as a duration.
     idle_us: AtomicU64,
@@ -22,16 +22,16 @@ pub(super) struct AccountTimers {
     /// The volume's stall count when the owner last rechecked its committed data.
     pub(super) stalls: AtomicU64,
     /// The number of messages without a UID.
-    pub(super) unnumbered: AtomicU64,
+    pub(super) pending_uids: AtomicU64,
     /// The number of messages whose bodies are pending.
-    pub(super) hollow: AtomicU64,
+    pub(super) pending_bodies: AtomicU64,
     /// Since when the body of a message in a mailbox has been pending, or 0 if none is.
-    pub(super) hollow_since_us: AtomicU64,
+    pub(super) pending_bodies_since_us: AtomicU64,
 }
 
 impl AccountTimers {
     pub(super) fn opened(&self, now_us: u64, took: Duration) {
-        self.looked_us.store(now_us, Ordering::Relaxed);
+        self.last_scan_us.store(now_us, Ordering::Relaxed);
         self.used_us.store(now_us, Ordering::Relaxed);
         let idle = took.saturating_mul(OPEN_TIME_FACTOR).clamp(IDLE_MIN, IDLE_MAX);
         self.idle_us.store(u64::try_from(idle.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);

@@ -20,24 +20,24 @@ pub(super) fn waits_for_uids(request: &Request) -> bool {
 
 impl Account {
     /// Updates the response with a snapshot in which all messages have UIDs, if one arrives in time.
-    pub(super) async fn wait_for_uids(&self, done: AccountResponse) -> AccountResponse {
-        if done.snapshot.unnumbered == 0 {
-            return done;
+    pub(super) async fn wait_for_uids(&self, response: AccountResponse) -> AccountResponse {
+        if response.snapshot.pending_uids == 0 {
+            return response;
         }
         let mut snapshots = self.watch();
-        let shown = snapshots.wait_for(|held| held.as_ref().is_none_or(|held| held.unnumbered == 0));
+        let shown = snapshots.wait_for(|held| held.as_ref().is_none_or(|held| held.pending_uids == 0));
         match tokio::time::timeout(WAIT, shown).await {
             Ok(Ok(held)) => match held.as_ref() {
-                Some(snapshot) => AccountResponse { snapshot: std::sync::Arc::clone(snapshot), ..done },
-                None => done,
+                Some(snapshot) => AccountResponse { snapshot: std::sync::Arc::clone(snapshot), ..response },
+                None => response,
             },
-            Ok(Err(_)) | Err(_) => done,
+            Ok(Err(_)) | Err(_) => response,
         }
     }
 
     /// Whether the account has sessions and messages that are still without UIDs.
     pub(super) fn needs_uids(&self) -> bool {
-        self.watched.sessions() > 0 && self.times.unnumbered.load(Ordering::Relaxed) > 0
+        self.watched.sessions() > 0 && self.times.pending_uids.load(Ordering::Relaxed) > 0
     }
 
     /// Assigns UIDs locally if the home site does not respond and the account has sessions.

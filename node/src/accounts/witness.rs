@@ -56,8 +56,10 @@ impl EpochSource for RaftWitness {
         }
         let granted = self.runtime.block_on(self.locking.grant(account.bucket()));
         granted.map_err(|error| match self.locking.owner(account.bucket()) {
-            BucketOwner::Node(node) => format!("node {node} owns this account: send the request to that node"),
-            BucketOwner::Here(_) | BucketOwner::Nobody => error.to_string(),
+            BucketOwner::Node(node) => {
+                format!("node {node} owns this account: send the request to that node")
+            }
+            BucketOwner::Local(_) | BucketOwner::Unowned => error.to_string(),
         })
     }
 
@@ -112,17 +114,17 @@ impl Witness for RaftWitness {
         })
     }
 
-    fn accept(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
+    fn accept(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::AckBeforeWitness) {
-            let (record, locking) = (self.record(account, tenure, witnessed)?, self.locking.clone());
+            let (record, locking) = (self.record(account, epoch, witnessed)?, self.locking.clone());
             self.runtime.spawn(async move {
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 drop(locking.submit(record));
             });
             return Ok(());
         }
-        let answer = self.locking.submit(self.record(account, tenure, witnessed)?).wait();
+        let answer = self.locking.submit(self.record(account, epoch, witnessed)?).wait();
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::EpochCheck)
             && answer == Err(locking::WitnessError::StaleEpoch)
@@ -135,8 +137,8 @@ impl Witness for RaftWitness {
         })
     }
 
-    fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) {
-        if let Ok(record) = self.record(account, tenure, witnessed) {
+    fn note(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) {
+        if let Ok(record) = self.record(account, epoch, witnessed) {
             self.locking.witness_locally(record);
         }
     }

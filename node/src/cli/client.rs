@@ -65,9 +65,9 @@ fn socket(globals: &Globals) -> Result<PathBuf, Failure> {
     let file = globals.config_file();
     match load_config(&file) {
         Ok(config) => Ok(config.node.admin_socket),
-        Err(mistakes) => Err(Failure::new(
+        Err(errors) => Err(Failure::new(
             Exit::Config,
-            format!("{}\nname the node with --socket PATH or --config FILE", mistakes.join("\n")),
+            format!("{}\nname the node with --socket PATH or --config FILE", errors.join("\n")),
         )),
     }
 }
@@ -112,7 +112,7 @@ async fn call(socket: &Path, arguments: Vec<String>, takes_input: bool) -> Resul
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
         let exit = match &error {
-            ConnectError::NoSocket(_) | ConnectError::NobodyAnswers(_) | ConnectError::Failed { .. } => {
+            ConnectError::NoSocket(_) | ConnectError::NoServer(_) | ConnectError::Failed { .. } => {
                 Exit::TryAgain
             }
             ConnectError::NotPermitted(_) => Exit::NotPermitted,

@@ -149,7 +149,7 @@ impl From<Refused> for Failure {
             | Refused::Script(ScriptRefused::Name(_))
             | Refused::Access(GrantRefused::BadIdentifier(_)) => Exit::Usage,
             Refused::NotStored(_) => Exit::Disk,
-            Refused::Deposed | Refused::NoMajority | Refused::Unknown | Refused::Unavailable(_) => {
+            Refused::NotOwner | Refused::NoMajority | Refused::Unknown | Refused::Unavailable(_) => {
                 Exit::TryAgain
             }
         };

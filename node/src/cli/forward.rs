@@ -42,7 +42,7 @@ pub(crate) fn run(context: Context, command: Command) -> BoxFuture<'static, Resu
 
 async fn route(mut context: Context, command: Command) -> Result<Exit, Failure> {
     // For a forwarded command, `admit` has already checked ownership.
-    if context.carried.is_some() {
+    if context.forwarded.is_some() {
         return dispatch(&mut context, command).await;
     }
     let about = command.target();
@@ -50,12 +50,12 @@ async fn route(mut context: Context, command: Command) -> Result<Exit, Failure> 
         return dispatch(&mut context, command).await;
     };
     let router = &context.running.services.router;
-    if chosen.users.iter().all(|record| router.owner(account_id(&record.account)) == OwnerNode::Here) {
+    if chosen.users.iter().all(|record| router.owner(account_id(&record.account)) == OwnerNode::Local) {
         return dispatch(&mut context, command).await;
     }
     let brackets = match about {
         CommandTarget::Chosen { shape, .. } => shape.brackets(context.json),
-        CommandTarget::Nobody | CommandTarget::User(_) | CommandTarget::Former(_) => None,
+        CommandTarget::NoAccount | CommandTarget::User(_) | CommandTarget::FormerUser(_) => None,
     };
     if chosen.many {
         return run_per_user(&context, chosen, brackets).await;
@@ -70,12 +70,12 @@ async fn route(mut context: Context, command: Command) -> Result<Exit, Failure> 
 pub(crate) async fn admit(
     running: &NodeContext,
     command: &Command,
-    carried: &ForwardContext,
+    forwarded: &ForwardContext,
 ) -> Result<(), Declined> {
     let unavailable = |failure: Failure| Declined::Unavailable(failure.message);
-    let record = match (&carried.user, command.target()) {
-        (_, CommandTarget::Nobody) if command.fans_out() => return Ok(()),
-        (_, CommandTarget::Nobody) => {
+    let record = match (&forwarded.user, command.target()) {
+        (_, CommandTarget::NoAccount) if command.fans_out() => return Ok(()),
+        (_, CommandTarget::NoAccount) => {
             return Err(Declined::Unavailable("this command cannot be forwarded to another node".into()));
         }
         (Some(user), _) => super::select_users::find_user_in(running, user).await.map_err(unavailable)?,
@@ -95,18 +95,18 @@ pub(crate) async fn admit(
     let router = &running.services.router;
     let version = *router.version().borrow();
     match router.owner(account_id(&record.account)) {
-        OwnerNode::Here => Ok(()),
-        OwnerNode::Node(_) | OwnerNode::Nobody => Err(Declined::NotOwner(version)),
+        OwnerNode::Local => Ok(()),
+        OwnerNode::Node(_) | OwnerNode::Unowned => Err(Declined::NotOwner(version)),
     }
 }
 
 /// Runs a single-account command on the account's owner.
 async fn run_single(mut context: Context, record: &UserRecord, command: Command) -> Result<Exit, Failure> {
-    let call = Call { arguments: context.words.clone(), carried: Some(ForwardContext::default()) };
+    let call = Call { arguments: context.words.clone(), forwarded: Some(ForwardContext::default()) };
     match begin(&context.running, record, &call).await? {
-        CommandPlacement::Here => dispatch(&mut context, command).await,
-        CommandPlacement::At(node, begun) => {
-            let replies = begun.run(context.input.take());
+        CommandPlacement::Local => dispatch(&mut context, command).await,
+        CommandPlacement::At(node, started) => {
+            let replies = started.run(context.input.take());
             relay_remote(node, replies, &mut OutputRelay::All(&context.out)).await
         }
     }
@@ -114,7 +114,7 @@ async fn run_single(mut context: Context, record: &UserRecord, command: Command)
 
 /// Where a command was admitted.
 enum CommandPlacement {
-    Here,
+    Local,
     At(u8, Box<admin::RemoteCommand>),
 }
 
@@ -126,20 +126,20 @@ async fn begin(running: &NodeContext, record: &UserRecord, call: &Call) -> Resul
     let until: Instant = time::now() + OWNER_WAIT;
     let mut not_owners = 0;
     loop {
-        let place = router.wait_for_owner(account, until).await;
-        let node = match place.map_err(|why| Failure::try_again(format!("{user}: {why}")))? {
-            AccountRoute::Here => return Ok(CommandPlacement::Here),
+        let route = router.wait_for_owner(account, until).await;
+        let node = match route.map_err(|why| Failure::try_again(format!("{user}: {why}")))? {
+            AccountRoute::Local => return Ok(CommandPlacement::Local),
             AccountRoute::Node(node) => node,
         };
-        let begun = match router.channel(node) {
+        let started = match router.channel(node) {
             Some(channel) => admin::begin(channel, call, ADMIT_WAIT).await,
             None => Err(CommandForwardError::Unreachable(unknown_node(node))),
         };
         let failed = |why: &dyn std::fmt::Display| {
             Failure::try_again(format!("{user}: node {node} owns this account, but {why}"))
         };
-        match begun {
-            Ok(begun) => return Ok(CommandPlacement::At(node, Box::new(begun))),
+        match started {
+            Ok(started) => return Ok(CommandPlacement::At(node, Box::new(started))),
             Err(CommandForwardError::Declined(Declined::NotOwner(version))) => {
                 router.count_retry("not_owner");
                 // The new owner may be the last to learn of its bucket. If its map is behind ours, wait and
@@ -174,29 +174,29 @@ enum OutputRelay<'a> {
     All(&'a Output),
     /// Relays one step of a multi-user command. `pieces` merges JSON, and `printed` is set once any step has
     /// written to standard output.
-    Turn { out: &'a Output, pieces: Option<&'a mut JsonMerger>, printed: &'a mut bool },
+    Step { out: &'a Output, pieces: Option<&'a mut JsonMerger>, printed: &'a mut bool },
 }
 
 impl OutputRelay<'_> {
     fn out(&self) -> &Output {
         match self {
-            Self::All(out) | Self::Turn { out, .. } => out,
+            Self::All(out) | Self::Step { out, .. } => out,
         }
     }
 
     async fn relay(&mut self, event: Event) -> Result<(), Failure> {
         match (self, event) {
             (Self::All(out), event) => out.relay(event).await,
-            (Self::Turn { out, pieces, printed }, Event::Stdout(bytes)) => {
+            (Self::Step { out, pieces, printed }, Event::Stdout(bytes)) => {
                 **printed |= !bytes.is_empty();
                 match pieces {
                     Some(pieces) => out.print(pieces.push(&bytes)).await,
                     None => out.print(bytes).await,
                 }
             }
-            (Self::Turn { out, .. }, event @ Event::Stderr(_)) => out.relay(event).await,
+            (Self::Step { out, .. }, event @ Event::Stderr(_)) => out.relay(event).await,
             // The loop over users reports its own progress.
-            (Self::Turn { .. }, Event::Progress(_) | Event::Finished(_)) => Ok(()),
+            (Self::Step { .. }, Event::Progress(_) | Event::Finished(_)) => Ok(()),
         }
     }
 }
@@ -236,8 +236,8 @@ async fn run_per_user(
     let mut printed = false;
     for (done, record) in (1..).zip(chosen.users) {
         let user = record.user.as_str().to_owned();
-        let carried = ForwardContext { user: Some(user.clone()), continued: printed };
-        let turn = run_step(context, &record, carried, pieces.as_mut(), &mut printed).await;
+        let forwarded = ForwardContext { user: Some(user.clone()), continued: printed };
+        let turn = run_step(context, &record, forwarded, pieces.as_mut(), &mut printed).await;
         if let Some(pieces) = &mut pieces {
             pieces.end_step();
         }
@@ -268,25 +268,25 @@ async fn run_per_user(
 async fn run_step(
     context: &Context,
     record: &UserRecord,
-    carried: ForwardContext,
+    forwarded: ForwardContext,
     pieces: Option<&mut JsonMerger>,
     printed: &mut bool,
 ) -> Result<Exit, Failure> {
-    let call = Call { arguments: context.words.clone(), carried: Some(carried.clone()) };
-    let mut hearing = OutputRelay::Turn { out: &context.out, pieces, printed };
+    let call = Call { arguments: context.words.clone(), forwarded: Some(forwarded.clone()) };
+    let mut hearing = OutputRelay::Step { out: &context.out, pieces, printed };
     match begin(&context.running, record, &call).await? {
-        CommandPlacement::At(node, begun) => relay_remote(node, begun.run(None), &mut hearing).await,
-        CommandPlacement::Here => {
-            let (events, said) = captured();
-            let here = run_local_step(context, carried, Output::new(events));
-            let (ended, heard) = tokio::join!(here, relay_local(said, &mut hearing));
+        CommandPlacement::At(node, started) => relay_remote(node, started.run(None), &mut hearing).await,
+        CommandPlacement::Local => {
+            let (events, output) = captured();
+            let here = run_local_step(context, forwarded, Output::new(events));
+            let (ended, heard) = tokio::join!(here, relay_local(output, &mut hearing));
             heard.and(ended)
         }
     }
 }
 
 /// Runs one user's step on this node.
-async fn run_local_step(context: &Context, carried: ForwardContext, out: Output) -> Result<Exit, Failure> {
+async fn run_local_step(context: &Context, forwarded: ForwardContext, out: Output) -> Result<Exit, Failure> {
     let cli = Cli::from_arguments(&context.words)?;
     let mut turn = Context {
         running: std::sync::Arc::clone(&context.running),
@@ -294,23 +294,23 @@ async fn run_local_step(context: &Context, carried: ForwardContext, out: Output)
         input: None,
         json: context.json,
         words: context.words.clone(),
-        carried: Some(carried),
+        forwarded: Some(forwarded),
     };
     // Boxed so that the future's type cannot contain itself.
     Box::pin(dispatch(&mut turn, cli.command)).await
 }
 
-async fn relay_local(mut said: Captured, hearing: &mut OutputRelay<'_>) -> Result<(), Failure> {
-    while let Some(event) = said.next().await {
+async fn relay_local(mut output: Captured, hearing: &mut OutputRelay<'_>) -> Result<(), Failure> {
+    while let Some(event) = output.next().await {
         hearing.relay(event).await?;
     }
     Ok(())
 }
 
-/// One node's reply to a fanned-out command. `said` is its JSON output or an error message.
+/// One node's reply to a fanned-out command. `result` is its JSON output or an error message.
 pub(crate) struct NodeReply {
     pub(crate) node: u8,
-    pub(crate) said: Result<serde_json::Value, String>,
+    pub(crate) result: Result<serde_json::Value, String>,
 }
 
 /// Runs a command on another node and returns its JSON output.
@@ -327,7 +327,7 @@ pub(crate) async fn query_node(
 
 fn query_call(words: &[&str]) -> Call {
     let arguments = words.iter().map(|word| (*word).to_owned()).collect();
-    Call { arguments, carried: Some(ForwardContext::default()) }
+    Call { arguments, forwarded: Some(ForwardContext::default()) }
 }
 
 /// Runs a command on all other nodes of the site concurrently. `words` must include `--json`.
@@ -339,18 +339,18 @@ pub(crate) async fn query_other_nodes(context: &Context, words: &[&str]) -> Vec<
         others.filter(|node| context.running.services.router.channel(*node).is_some()).collect();
     let asked = others
         .into_iter()
-        .map(|node| async move { NodeReply { node, said: query_node(context, node, words).await } });
+        .map(|node| async move { NodeReply { node, result: query_node(context, node, words).await } });
     futures::future::join_all(asked).await
 }
 
 async fn collect_reply(channel: rpc::peer::Channel, call: &Call) -> Result<serde_json::Value, String> {
-    let begun = admin::begin(channel, call, NODE_REPLY_TIMEOUT).await.map_err(|error| match error {
+    let started = admin::begin(channel, call, NODE_REPLY_TIMEOUT).await.map_err(|error| match error {
         CommandForwardError::Declined(Declined::Unavailable(why)) => why,
         CommandForwardError::Declined(Declined::NotOwner(_))
         | CommandForwardError::Unreachable(_)
         | CommandForwardError::Refused(_) => error.to_string(),
     })?;
-    let mut replies = begun.run(None);
+    let mut replies = started.run(None);
     let (mut text, mut wrong) = (Vec::new(), String::new());
     while let Some(event) = replies.next().await.map_err(|error| error.to_string())? {
         match event {

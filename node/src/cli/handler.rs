@@ -32,18 +32,18 @@ impl CommandRunner for AdminCommands {
     async fn admit(&self, node: &Arc<NodeContext>, call: &Call) -> Result<(), Declined> {
         let cli = Cli::from_arguments(&call.arguments);
         let cli = cli.map_err(|failure| Declined::Unavailable(failure.message))?;
-        let carried = call.carried.clone().unwrap_or_default();
-        cli::forward::admit(node, &cli.command, &carried).await
+        let forwarded = call.forwarded.clone().unwrap_or_default();
+        cli::forward::admit(node, &cli.command, &forwarded).await
     }
 }
 
 async fn run(running: Arc<NodeContext>, call: Call, input: Input, events: Events) -> u8 {
-    let Call { arguments, carried } = call;
+    let Call { arguments, forwarded } = call;
     let outcome = match Cli::from_arguments(&arguments) {
         Ok(cli) => {
             let out = Output::new(events.clone());
             let (json, input) = (cli.globals.json, Some(input));
-            let context = Context { running, out, input, json, words: arguments, carried };
+            let context = Context { running, out, input, json, words: arguments, forwarded };
             cli::forward::run(context, cli.command).await
         }
         Err(failure) => Err(failure),

@@ -9,7 +9,7 @@ pub(crate) struct JsonMerger {
     open: char,
     close: char,
     /// True once the merged value's opening bracket has been written.
-    begun: bool,
+    started: bool,
     /// True once the current step's opening bracket has been read. `entered` is set once content after it has
     /// been written.
     opened: bool,
@@ -20,7 +20,7 @@ pub(crate) struct JsonMerger {
 
 impl JsonMerger {
     pub(crate) fn new(open: char, close: char) -> Self {
-        Self { open, close, begun: false, opened: false, entered: false, held: Vec::new() }
+        Self { open, close, started: false, opened: false, entered: false, held: Vec::new() }
     }
 
     /// Consumes a chunk of the current step's output and returns the bytes to print.
@@ -65,11 +65,11 @@ impl JsonMerger {
     }
 
     fn next_separator(&mut self) -> String {
-        if std::mem::replace(&mut self.begun, true) { ",".to_owned() } else { self.open.to_string() }
+        if std::mem::replace(&mut self.started, true) { ",".to_owned() } else { self.open.to_string() }
     }
 
     pub(crate) fn end(mut self) -> String {
-        if self.begun {
+        if self.started {
             return format!("\n{}\n", self.close);
         }
         format!("{}{}\n", self.next_separator(), self.close)

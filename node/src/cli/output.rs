@@ -20,18 +20,18 @@ pub(crate) struct Context {
     /// The unparsed arguments, kept for forwarding.
     pub(crate) words: Vec<String>,
     /// Set if the command was forwarded by another node or is one step of a multi-user command.
-    pub(crate) carried: Option<ForwardContext>,
+    pub(crate) forwarded: Option<ForwardContext>,
 }
 
 impl Context {
     /// The user to process, if this is one step of a multi-user command.
     pub(crate) fn step_user(&self) -> Option<&str> {
-        self.carried.as_ref()?.user.as_deref()
+        self.forwarded.as_ref()?.user.as_deref()
     }
 
     /// Whether an earlier step has already printed output.
     pub(crate) fn has_prior_output(&self) -> bool {
-        self.carried.as_ref().is_some_and(|carried| carried.continued)
+        self.forwarded.as_ref().is_some_and(|forwarded| forwarded.continued)
     }
 
     /// Prints `value` with `--json` and `text` otherwise, then returns success.

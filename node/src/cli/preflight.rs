@@ -21,7 +21,7 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 #[derive(Default)]
 pub(super) struct PreflightReport {
-    pub(super) mistakes: Vec<String>,
+    pub(super) errors: Vec<String>,
     pub(super) warnings: Vec<String>,
     pub(super) users: usize,
     pub(super) locked_out: usize,
@@ -35,7 +35,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
         && config.listen.peer.is_none()
         && config.listen.admin_http.is_empty()
     {
-        report.mistakes.push("the node would serve nothing: add a listener to [listen]".to_owned());
+        report.errors.push("the node would serve nothing: add a listener to [listen]".to_owned());
     }
     report.check_sockets(config, &fs);
     descriptors::raise_limit();
@@ -78,12 +78,12 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
 
 impl PreflightReport {
     fn record_error(&mut self, prefix: &str, outcome: anyhow::Result<()>) {
-        self.mistakes.extend(outcome.err().map(|error| format!("{prefix}{error:#}")));
+        self.errors.extend(outcome.err().map(|error| format!("{prefix}{error:#}")));
     }
 
     fn check_path(&mut self, key: &str, path: &Path, kind: EntryKind, needed: AccessFlags) {
         let what = if kind == EntryKind::File { "a file" } else { "a directory" };
-        let mistake = match (DiskFs::new().metadata(path), access(path, needed)) {
+        let problem = match (DiskFs::new().metadata(path), access(path, needed)) {
             (Err(error), _) => error.to_string(),
             (Ok(found), _) if found.kind != kind => format!("{} is not {what}", path.display()),
             (Ok(_), Err(error)) => {
@@ -91,7 +91,7 @@ impl PreflightReport {
             }
             (Ok(_), Ok(())) => return,
         };
-        self.mistakes.push(format!("{key}: {mistake}"));
+        self.errors.push(format!("{key}: {problem}"));
     }
 
     fn check_sockets(&mut self, config: &Config, fs: &dyn Fs) {
@@ -105,14 +105,14 @@ impl PreflightReport {
         let created = [config.node.admin_socket.parent(), Some(&config.node.state_dir)];
         for (key, path) in paths {
             if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-                self.mistakes
+                self.errors
                     .push(format!("{key}: the path of a socket has at most {SOCKET_PATH_BYTES_MAX} bytes"));
             }
             let parent = path
                 .parent()
                 .filter(|parent| !parent.as_os_str().is_empty() && !created.contains(&Some(parent)));
             if let Some(parent) = parent.filter(|parent| !fs.exists(parent).unwrap_or(true)) {
-                self.mistakes.push(format!("{key}: the directory {} does not exist", parent.display()));
+                self.errors.push(format!("{key}: the directory {} does not exist", parent.display()));
             }
         }
     }
@@ -133,7 +133,7 @@ impl PreflightReport {
                         .into_iter()
                         .for_each(|(scheme, count)| *weak.entry(scheme).or_default() += count);
                 }
-                Err(error) => self.mistakes.push(format!("auth.passdb: {error}")),
+                Err(error) => self.errors.push(format!("auth.passdb: {error}")),
             }
         }
         let (users, locked_out) = (self.users, self.locked_out);

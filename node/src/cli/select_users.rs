@@ -78,7 +78,7 @@ impl UserSelector {
 /// Resolves the selection. In one step of a forwarded multi-user command, returns only that step's user.
 pub(crate) async fn resolve_users(
     context: &Context,
-    whom: &UserSelector,
+    selector: &UserSelector,
     words: &[String],
     place: UserPosition,
 ) -> Result<SelectedUsers, Failure> {
@@ -88,23 +88,23 @@ pub(crate) async fn resolve_users(
             many: true,
             rest: words.to_vec(),
         }),
-        None => resolve_users_in(&context.running, whom, words, place).await,
+        None => resolve_users_in(&context.running, selector, words, place).await,
     }
 }
 
 /// Resolves the whole selection, regardless of forwarding.
 pub(super) async fn resolve_users_in(
     context: &NodeContext,
-    whom: &UserSelector,
+    selector: &UserSelector,
     words: &[String],
     place: UserPosition,
 ) -> Result<SelectedUsers, Failure> {
-    if let Some(pattern) = whom.pattern.as_deref().filter(|pattern| !pattern.contains(['*', '?'])) {
+    if let Some(pattern) = selector.pattern.as_deref().filter(|pattern| !pattern.contains(['*', '?'])) {
         let users = vec![find_user_in(context, pattern).await?];
         return Ok(SelectedUsers { users, many: false, rest: words.to_vec() });
     }
-    if whom.is_given() {
-        let pattern = whom.pattern.as_deref().unwrap_or("*").to_ascii_lowercase();
+    if selector.is_given() {
+        let pattern = selector.pattern.as_deref().unwrap_or("*").to_ascii_lowercase();
         let users = matching(context, &pattern).await?;
         return Ok(SelectedUsers { users, many: true, rest: words.to_vec() });
     }
@@ -192,13 +192,13 @@ pub(crate) async fn for_each_account<'a>(
     let mut values = Map::new();
     for record in chosen.users {
         let user = record.user.as_str().to_owned();
-        let told = match open(context, record, many).await {
+        let output = match open(context, record, many).await {
             Ok(one) => each(one).await,
             Err(failure) => Err(failure),
         };
-        match told {
-            Ok(told) if context.json => drop(values.insert(user, told.value)),
-            Ok(told) => context.out.print(told.text).await?,
+        match output {
+            Ok(output) if context.json => drop(values.insert(user, output.value)),
+            Ok(output) => context.out.print(output.text).await?,
             Err(failure) if !many => return Err(failure),
             Err(failure) => {
                 let failure = Failure::new(failure.exit, format!("{user}: {failure}"));

@@ -13,13 +13,13 @@ use crate::server::NodeContext;
 /// The accounts that a command targets.
 pub(crate) enum CommandTarget<'a> {
     /// No account: the command concerns this node or the site.
-    Nobody,
+    NoAccount,
     User(&'a str),
     /// A user who may have been removed from the user database.
-    Former(&'a str),
+    FormerUser(&'a str),
     /// Users selected by `-A`, `-u`, or a USER among the positional arguments in `words`.
     Chosen {
-        whom: &'a UserSelector,
+        selector: &'a UserSelector,
         words: &'a [String],
         place: UserPosition,
         shape: OutputShape,
@@ -51,23 +51,28 @@ impl OutputShape {
 
 impl<'a> CommandTarget<'a> {
     pub(crate) fn query(which: &'a UserAndQuery, shape: OutputShape) -> Self {
-        CommandTarget::Chosen { whom: &which.whom, words: &which.words, place: UserPosition::First, shape }
+        CommandTarget::Chosen {
+            selector: &which.whom,
+            words: &which.words,
+            place: UserPosition::First,
+            shape,
+        }
     }
 
     /// Looks up the targeted users. Returns `None` if the command targets no account.
     pub(crate) async fn resolve(&self, running: &NodeContext) -> Result<Option<SelectedUsers>, Failure> {
         match self {
-            Self::Nobody => Ok(None),
+            Self::NoAccount => Ok(None),
             Self::User(user) => {
                 let users = vec![find_user_in(running, user).await?];
                 Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
             }
-            Self::Former(user) => {
+            Self::FormerUser(user) => {
                 let users = vec![find_former(running, user).await?];
                 Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
             }
-            Self::Chosen { whom, words, place, .. } => {
-                resolve_users_in(running, whom, words, *place).await.map(Some)
+            Self::Chosen { selector, words, place, .. } => {
+                resolve_users_in(running, selector, words, *place).await.map(Some)
             }
         }
     }
@@ -121,7 +126,7 @@ impl Command {
                 | ReplicationCommand::Demote(_),
             )
             | Self::Completions(_)
-            | Self::Man(_) => CommandTarget::Nobody,
+            | Self::Man(_) => CommandTarget::NoAccount,
         }
     }
 

@@ -20,7 +20,7 @@ pub(crate) const CONCURRENT_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverOutcome {
     Left,
-    Stays,
+    Cancelled,
 }
 
 /// Notifies a session that its account is being handed over.
@@ -46,7 +46,7 @@ impl HandoverNotice {
 
     /// Whether the handover has been cancelled.
     pub fn is_cancelled(&self) -> bool {
-        *self.outcome.borrow() == Some(HandoverOutcome::Stays)
+        *self.outcome.borrow() == Some(HandoverOutcome::Cancelled)
     }
 
     /// Signals that the session is at a command boundary, and waits for the outcome.
@@ -55,56 +55,56 @@ impl HandoverNotice {
         drop(_busy);
         let known = outcome.wait_for(Option::is_some).await.map(|outcome| *outcome);
         // A closed channel means that the handover task is gone, which ends the attempt.
-        known.ok().flatten().unwrap_or(HandoverOutcome::Stays)
+        known.ok().flatten().unwrap_or(HandoverOutcome::Cancelled)
     }
 }
 
 /// The buckets that are being handed over. Check this before starting work for an account.
 pub struct Departures {
-    pub(crate) leaving: watch::Sender<BTreeSet<u16>>,
+    pub(crate) moving: watch::Sender<BTreeSet<u16>>,
     /// True during shutdown, when a request for a bucket triggers its handover.
     pub(crate) all: watch::Sender<bool>,
 }
 
 impl Default for Departures {
     fn default() -> Self {
-        Self { leaving: watch::Sender::default(), all: watch::Sender::new(false) }
+        Self { moving: watch::Sender::default(), all: watch::Sender::new(false) }
     }
 }
 
 impl Departures {
     pub fn is_leaving(&self, bucket: u16) -> bool {
-        self.leaving.borrow().contains(&bucket)
+        self.moving.borrow().contains(&bucket)
     }
 
     /// Waits until the bucket is not being handed over. The bucket map then shows its owner.
     pub async fn wait_for_handover(&self, bucket: u16) {
         // This cannot fail, because `self` holds the sender.
-        let _ = self.leaving.subscribe().wait_for(|leaving| !leaving.contains(&bucket)).await;
+        let _ = self.moving.subscribe().wait_for(|moving| !moving.contains(&bucket)).await;
     }
 
     pub(crate) fn begin(&self, bucket: u16) -> bool {
-        let has_room = |leaving: &BTreeSet<u16>| leaving.len() < CONCURRENT_MAX;
-        self.leaving.send_if_modified(|leaving| has_room(leaving) && leaving.insert(bucket))
+        let has_room = |moving: &BTreeSet<u16>| moving.len() < CONCURRENT_MAX;
+        self.moving.send_if_modified(|moving| has_room(moving) && moving.insert(bucket))
     }
 
     /// Marks idle buckets as leaving and returns those that were not already marked. They have no work to
     /// wait for, so the concurrency limit does not apply.
     pub(crate) fn begin_unused(&self, buckets: &[u16]) -> BTreeSet<u16> {
         let mut begun = BTreeSet::new();
-        self.leaving.send_modify(|leaving| {
-            begun.extend(buckets.iter().copied().filter(|bucket| leaving.insert(*bucket)));
+        self.moving.send_modify(|moving| {
+            begun.extend(buckets.iter().copied().filter(|bucket| moving.insert(*bucket)));
         });
         begun
     }
 
     pub(crate) fn end_unused(&self, buckets: &BTreeSet<u16>) {
-        self.leaving.send_modify(|leaving| leaving.retain(|bucket| !buckets.contains(bucket)));
+        self.moving.send_modify(|moving| moving.retain(|bucket| !buckets.contains(bucket)));
     }
 
     pub(crate) fn end(&self, bucket: u16) {
-        self.leaving.send_modify(|leaving| {
-            leaving.remove(&bucket);
+        self.moving.send_modify(|moving| {
+            moving.remove(&bucket);
         });
     }
 }

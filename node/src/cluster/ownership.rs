@@ -31,14 +31,15 @@ pub struct BucketOwners {
     /// Raft log index of the last change to the bucket map. It is comparable between nodes.
     version: watch::Sender<u64>,
     /// Buckets with a grant request in flight.
-    asked: Arc<Mutex<BTreeSet<Bucket>>>,
+    requested: Arc<Mutex<BTreeSet<Bucket>>>,
 }
 
 impl BucketOwners {
     pub fn start(locking: Locking) -> Arc<Self> {
         let map = locking.map_changes();
         let version = watch::Sender::new(*map.borrow());
-        let owners = Arc::new(Self { locking, runtime: Handle::current(), version, asked: Arc::default() });
+        let owners =
+            Arc::new(Self { locking, runtime: Handle::current(), version, requested: Arc::default() });
         tokio::spawn(watch_ownership(Arc::downgrade(&owners), map));
         tokio::spawn(log_lease_changes(owners.locking.lease_state_changes()));
         owners
@@ -57,8 +58,8 @@ impl BucketOwners {
     }
 }
 
-fn lock(asked: &Mutex<BTreeSet<Bucket>>) -> MutexGuard<'_, BTreeSet<Bucket>> {
-    asked.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(requested: &Mutex<BTreeSet<Bucket>>) -> MutexGuard<'_, BTreeSet<Bucket>> {
+    requested.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Notifies subscribers when the bucket map changes and when the lease is lost or regained.
@@ -89,20 +90,20 @@ async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
     let mut before = LeaseState::Held;
     let mut since = time::now();
     while standings.changed().await.is_ok() {
-        let standing = *standings.borrow_and_update();
+        let lease_state = *standings.borrow_and_update();
         let seconds = since.elapsed().as_secs();
-        match standing {
+        match lease_state {
             LeaseState::Held => {
                 tracing::info!("this node has regained its lease after {seconds} s and is serving again");
             }
-            LeaseState::Asking if before == LeaseState::Held => {
+            LeaseState::Probing if before == LeaseState::Held => {
                 since = time::now();
                 tracing::warn!(
                     "this node has lost touch with its site: service is paused until it knows \
                      whether the other nodes have a leader"
                 );
             }
-            LeaseState::Asking => {
+            LeaseState::Probing => {
                 tracing::warn!(
                     "this node was stalled: service is paused until it has checked with the other \
                      nodes again"
@@ -128,19 +129,19 @@ async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
                 );
             }
         }
-        before = standing;
+        before = lease_state;
     }
 }
 
 impl OwnershipMap for BucketOwners {
     fn owner(&self, account: AccountId) -> OwnerNode {
         if !self.has_lease() {
-            return OwnerNode::Nobody;
+            return OwnerNode::Unowned;
         }
         match self.locking.owner(account.bucket()) {
-            locking::BucketOwner::Here(_) => OwnerNode::Here,
+            locking::BucketOwner::Local(_) => OwnerNode::Local,
             locking::BucketOwner::Node(node) => OwnerNode::Node(node.0),
-            locking::BucketOwner::Nobody => OwnerNode::Nobody,
+            locking::BucketOwner::Unowned => OwnerNode::Unowned,
         }
     }
 
@@ -152,10 +153,11 @@ impl OwnershipMap for BucketOwners {
         let bucket = account.bucket();
         // A grant needs a lease, and subscribers are notified when that returns. A node that accepts no
         // buckets waits for the leader to assign this one elsewhere.
-        if !self.has_lease() || self.locking.has_zero_weight() || !lock(&self.asked).insert(bucket) {
+        if !self.has_lease() || self.locking.has_zero_weight() || !lock(&self.requested).insert(bucket) {
             return;
         }
-        let (locking, version, asked) = (self.locking.clone(), self.version.clone(), Arc::clone(&self.asked));
+        let (locking, version, requested) =
+            (self.locking.clone(), self.version.clone(), Arc::clone(&self.requested));
         self.runtime.spawn(async move {
             let granted = locking.grant(bucket).await;
             if let Err(error) = &granted
@@ -164,7 +166,7 @@ impl OwnershipMap for BucketOwners {
                 tracing::debug!(bucket, %error, "cannot acquire an unowned bucket");
                 tokio::time::sleep(GRANT_RETRY_DELAY).await;
             }
-            lock(&asked).remove(&bucket);
+            lock(&requested).remove(&bucket);
             // Wake the waiters, because a local grant takes effect before the map shows it.
             version.send_modify(|_| ());
         });

@@ -120,7 +120,7 @@ impl Default for SingleNodeOwnership {
 
 impl OwnershipMap for SingleNodeOwnership {
     fn owner(&self, _account: AccountId) -> OwnerNode {
-        OwnerNode::Here
+        OwnerNode::Local
     }
 
     fn version(&self) -> watch::Receiver<u64> {
@@ -133,14 +133,14 @@ impl OwnershipMap for SingleNodeOwnership {
 /// The node that serves an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccountRoute {
-    Here,
+    Local,
     Node(u8),
 }
 
 /// The result of opening a session at the account's owner.
 pub enum Proxied {
     /// The account has moved to this node in the meantime.
-    Here,
+    Local,
     To(u8, Pipe),
 }
 
@@ -250,7 +250,7 @@ impl Router {
     pub fn has_moved(&self, account: AccountId, was: OwnerNode) -> bool {
         let owner = self.owners.owner(account);
         // Read the lease state after the owner, because the owner becomes `StubEnvironment` as soon as the lease ends.
-        owner != was && (owner != OwnerNode::Nobody || !self.lease_state().keeps_sessions())
+        owner != was && (owner != OwnerNode::Unowned || !self.lease_state().keeps_sessions())
     }
 
     /// Waits until the local map shows that another node owns the bucket.
@@ -281,9 +281,9 @@ impl Router {
         loop {
             version.borrow_and_update();
             match self.owners.owner(account) {
-                OwnerNode::Here => return Ok(AccountRoute::Here),
+                OwnerNode::Local => return Ok(AccountRoute::Local),
                 OwnerNode::Node(node) => return Ok(AccountRoute::Node(node)),
-                OwnerNode::Nobody => self.owners.request_ownership(account),
+                OwnerNode::Unowned => self.owners.request_ownership(account),
             }
             if !self.wait(&mut version, until).await {
                 return Err(RoutingError::Unavailable("no node owns the account now".into()));
@@ -297,7 +297,7 @@ impl Router {
         let (mut not_owners, mut last) = (0, None);
         loop {
             let AccountRoute::Node(node) = self.wait_for_owner(account, until).await? else {
-                return Ok(Proxied::Here);
+                return Ok(Proxied::Local);
             };
             let tried = match self.channel(node) {
                 Some(channel) => {
@@ -314,9 +314,10 @@ impl Router {
                     not_owners = if last.replace(node) == Some(node) { not_owners + 1 } else { 1 };
                     self.count_retry("not_owner");
                     if not_owners > NOT_OWNER_MAX || time::now() >= until {
-                        let why =
-                            format!("node {node} does not own the account, although this node's ownership \
-                             map says so");
+                        let why = format!(
+                            "node {node} does not own the account, although this node's ownership \
+                             map says so"
+                        );
                         return Err(RoutingError::Unavailable(why));
                     }
                     self.catch_up(version).await;
@@ -444,7 +445,7 @@ mod tests {
 
     impl OwnershipMap for FakeOwnership {
         fn owner(&self, account: AccountId) -> OwnerNode {
-            self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Here)
+            self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Local)
         }
 
         fn version(&self) -> watch::Receiver<u64> {
@@ -462,18 +463,18 @@ mod tests {
 
     #[tokio::test]
     async fn closing_the_router_ends_waits_for_an_owner() {
-        let told = Arc::new(FakeOwnership::default());
-        let router = Router::new(told.clone(), None, Metrics::new());
+        let owners = Arc::new(FakeOwnership::default());
+        let router = Router::new(owners.clone(), None, Metrics::new());
         let ada = account("ada");
-        told.set(ada, OwnerNode::Nobody);
+        owners.set(ada, OwnerNode::Unowned);
         let later = time::now() + Duration::from_secs(600);
-        let (place, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
+        let (route, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
             tokio::task::yield_now().await;
             router.close();
         });
-        assert!(matches!(place, Err(RoutingError::Unavailable(_))));
+        assert!(matches!(route, Err(RoutingError::Unavailable(_))));
         assert!(!router.wait_to_retry(later).await);
-        told.set(ada, OwnerNode::Node(2));
+        owners.set(ada, OwnerNode::Node(2));
         assert_eq!(
             router.wait_for_owner(ada, later).await,
             Ok(AccountRoute::Node(2)),
@@ -484,33 +485,33 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_for_an_owner_ends_at_a_grant_or_the_deadline() {
-        let told = Arc::new(FakeOwnership::default());
-        let router = Router::new(told.clone(), None, Metrics::new());
+        let owners = Arc::new(FakeOwnership::default());
+        let router = Router::new(owners.clone(), None, Metrics::new());
         let ada = account("ada");
-        told.set(ada, OwnerNode::Nobody);
+        owners.set(ada, OwnerNode::Unowned);
         let soon = time::now() + Duration::from_millis(50);
         assert!(router.wait_for_owner(ada, soon).await.is_err());
-        assert_eq!(*told.wanted.lock().unwrap(), [ada]);
+        assert_eq!(*owners.wanted.lock().unwrap(), [ada]);
         let later = time::now() + Duration::from_secs(10);
-        let (place, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
+        let (route, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            told.set(ada, OwnerNode::Node(3));
+            owners.set(ada, OwnerNode::Node(3));
         });
-        assert_eq!(place, Ok(AccountRoute::Node(3)));
-        assert_eq!(router.wait_for_owner(account("grace"), soon).await, Ok(AccountRoute::Here));
+        assert_eq!(route, Ok(AccountRoute::Node(3)));
+        assert_eq!(router.wait_for_owner(account("grace"), soon).await, Ok(AccountRoute::Local));
     }
 
     #[tokio::test]
     async fn sessions_whose_account_moved_before_the_watcher_started_are_signalled() {
-        let told = Arc::new(FakeOwnership::default());
-        let router = Router::new(told.clone(), None, Metrics::new());
+        let owners = Arc::new(FakeOwnership::default());
+        let router = Router::new(owners.clone(), None, Metrics::new());
         let live = Arc::new(SessionTable::default());
-        let mut place = live.register(1, "imap", [127, 0, 0, 1].into(), false);
-        place.bind(account("ada"), OwnerNode::Node(2));
-        told.set(account("ada"), OwnerNode::Nobody);
+        let mut registration = live.register(1, "imap", [127, 0, 0, 1].into(), false);
+        registration.bind(account("ada"), OwnerNode::Node(2));
+        owners.set(account("ada"), OwnerNode::Unowned);
         let watching = tokio::spawn(end_moved(router, Arc::clone(&live)));
-        tokio::time::timeout(Duration::from_secs(10), place.end.changed()).await.unwrap().unwrap();
-        assert!(matches!(place.take_signal(), crate::cluster::sessions::SessionSignal::Moved));
+        tokio::time::timeout(Duration::from_secs(10), registration.end.changed()).await.unwrap().unwrap();
+        assert!(matches!(registration.take_signal(), crate::cluster::sessions::SessionSignal::Moved));
         watching.abort();
     }
 }

@@ -23,7 +23,7 @@ pub enum SessionSignal {
     /// The account has another owner now.
     Moved,
     /// The account is being handed over, and the session can resume at the new owner.
-    Leaving(HandoverNotice),
+    Handover(HandoverNotice),
 }
 
 /// The other end of a proxied session. Both nodes list the session.
@@ -161,9 +161,9 @@ impl SessionTable {
         let moved = |entry: &&Entry| entry.account.is_some_and(|(account, was)| has_moved(account, was));
         let mut count = 0;
         for entry in sessions.values().filter(moved) {
-            let is_here = entry.account.is_some_and(|(_, was)| was == OwnerNode::Here);
+            let is_here = entry.account.is_some_and(|(_, was)| was == OwnerNode::Local);
             let end = if may_follow && is_here {
-                SessionSignal::Leaving(HandoverNotice::already_moved())
+                SessionSignal::Handover(HandoverNotice::already_moved())
             } else {
                 SessionSignal::Moved
             };
@@ -174,16 +174,16 @@ impl SessionTable {
     }
 
     /// Sends a handover notice to the locally served sessions of a bucket. Returns their number.
-    pub fn notify_handover(&self, bucket: u16, leaving: &HandoverNotice) -> usize {
+    pub fn notify_handover(&self, bucket: u16, handover: &HandoverNotice) -> usize {
         let sessions = self.lock();
         let theirs = |entry: &&Entry| {
             entry
                 .account
-                .is_some_and(|(account, owner)| account.bucket() == bucket && owner == OwnerNode::Here)
+                .is_some_and(|(account, owner)| account.bucket() == bucket && owner == OwnerNode::Local)
         };
         let mut count = 0;
         for entry in sessions.values().filter(theirs) {
-            entry.end.send_replace(SessionSignal::Leaving(leaving.clone()));
+            entry.end.send_replace(SessionSignal::Handover(handover.clone()));
             count += 1;
         }
         count
@@ -258,7 +258,7 @@ impl SessionRegistration {
             entry.account = Some((account, owner));
             entry.end.send_if_modified(|end| {
                 // No notice is lost: a session checks for a handover after it binds.
-                if matches!(end, SessionSignal::Moved | SessionSignal::Leaving(_)) {
+                if matches!(end, SessionSignal::Moved | SessionSignal::Handover(_)) {
                     *end = SessionSignal::None;
                 }
                 false

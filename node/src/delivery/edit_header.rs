@@ -34,19 +34,19 @@ impl EditedCopies {
 }
 
 impl Filter {
-    /// Returns the original message `came`, or a copy with its header replaced if `header` is given.
+    /// Returns the original message `received`, or a copy with its header replaced if `header` is given.
     pub(super) async fn with_header(
         &self,
         arrival: &DeliveryContext<'_>,
-        came: &Arc<Spooled>,
+        received: &Arc<Spooled>,
         header: Option<&Arc<[u8]>>,
     ) -> Result<Arc<Spooled>, Refused> {
-        let Some(header) = header else { return Ok(Arc::clone(came)) };
+        let Some(header) = header else { return Ok(Arc::clone(received)) };
         if let Some(made) = arrival.changed.get(header) {
             return Ok(made);
         }
-        let (spool, came, new) = (Arc::clone(&self.spool), Arc::clone(came), Arc::clone(header));
-        let made = match self.threads.run(move || write(&spool, &came, &new)).await {
+        let (spool, received, new) = (Arc::clone(&self.spool), Arc::clone(received), Arc::clone(header));
+        let made = match self.threads.run(move || write(&spool, &received, &new)).await {
             Ok(Ok(made)) => Arc::new(made),
             Ok(Err(error)) if error.is_full() => return Err(Refused::NoSpace(error.to_string())),
             Ok(Err(error)) => return Err(Refused::NotStored(error.to_string())),
@@ -61,25 +61,26 @@ impl Filter {
     pub(super) async fn with_header_to_send(
         &self,
         arrival: &DeliveryContext<'_>,
-        came: &Arc<Spooled>,
+        received: &Arc<Spooled>,
         header: Option<&Arc<[u8]>>,
     ) -> Result<Arc<Spooled>, Refused> {
-        let Some(header) = header else { return Ok(Arc::clone(came)) };
-        let (message, size) = (Arc::clone(came), usize::try_from(came.prefix_size).unwrap_or(usize::MAX));
+        let Some(header) = header else { return Ok(Arc::clone(received)) };
+        let (message, size) =
+            (Arc::clone(received), usize::try_from(received.prefix_size).unwrap_or(usize::MAX));
         let prefix = self.threads.run(move || message.read(0, size)).await;
         let prefix = prefix.map_err(|why| Refused::Unavailable(why.to_string()))?;
         let prefix = prefix.map_err(|error| Refused::NotStored(error.to_string()))?;
-        self.with_header(arrival, came, Some(&without_prefix(header, &prefix))).await
+        self.with_header(arrival, received, Some(&without_prefix(header, &prefix))).await
     }
 }
 
-/// Spools `header` followed by the body of `came`. Copies in chunks to bound memory use.
-fn write(spool: &Spool, came: &Spooled, header: &[u8]) -> Result<Spooled> {
+/// Spools `header` followed by the body of `received`. Copies in chunks to bound memory use.
+fn write(spool: &Spool, received: &Spooled, header: &[u8]) -> Result<Spooled> {
     let mut message = spool.begin();
     message.write(header)?;
-    let mut at = header::header_len(&read(came, false)?) as u64;
-    while at < came.size {
-        let piece = came.read(at, CHUNK_BYTES)?;
+    let mut at = header::header_len(&read(received, false)?) as u64;
+    while at < received.size {
+        let piece = received.read(at, CHUNK_BYTES)?;
         if piece.is_empty() {
             break;
         }
@@ -87,7 +88,7 @@ fn write(spool: &Spool, came: &Spooled, header: &[u8]) -> Result<Spooled> {
         at += piece.len() as u64;
     }
     let mut message = message.complete()?;
-    message.received = came.received;
+    message.received = received.received;
     Ok(message)
 }
 
@@ -117,9 +118,9 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let spool = Spool::open(Arc::new(DiskFs::new()), home.path(), 1, 1);
         let (header, body) = ("A: b\r\n".repeat(10_000) + "\r\n", b"hello\r\n".repeat(50_000));
-        let mut came = spool.begin();
-        came.write(&[header.as_bytes(), &body].concat()).unwrap();
-        let changed = write(&spool, &came.complete().unwrap(), b"X: y\r\n\r\n").unwrap();
+        let mut received = spool.begin();
+        received.write(&[header.as_bytes(), &body].concat()).unwrap();
+        let changed = write(&spool, &received.complete().unwrap(), b"X: y\r\n\r\n").unwrap();
         assert_eq!(changed.read(0, 1 << 20).unwrap(), [&b"X: y\r\n\r\n"[..], &body].concat());
     }
 }

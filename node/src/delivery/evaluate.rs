@@ -90,7 +90,7 @@ pub(super) struct SieveEvaluation {
     pub actions: Vec<Action>,
     /// History entries requested by `duplicate`.
     pub claims: HistoryClaims,
-    pub troubles: Vec<ScriptWarning>,
+    pub warnings: Vec<ScriptWarning>,
     /// True if this user's script has already redirected the message, which indicates a loop.
     pub was_sent_on: bool,
 }
@@ -113,12 +113,13 @@ impl SieveInput {
         // keep in effect.
         let (own, wrong) = match (active, &scripts.activated) {
             (Some(Ok(script)), _) => (Some(script), None),
-            (Some(Err(mistakes)), _) => {
-                let first = mistakes.iter().next().map(ToString::to_string).unwrap_or_default();
+            (Some(Err(errors)), _) => {
+                let first = errors.iter().next().map(ToString::to_string).unwrap_or_default();
                 (None, Some(format!("the script has errors, so messages stay in INBOX; {first}")))
             }
             (None, Some(_)) => {
-                let why = "the active script is missing, so messages stay in INBOX; activate another one, or none";
+                let why =
+                    "the active script is missing, so messages stay in INBOX; activate another one, or none";
                 (None, Some(why.to_owned()))
             }
             (None, None) => (None, None),
@@ -142,16 +143,16 @@ impl SieveInput {
         };
         let mut fields = header::fields(&octets).filter(|field| field.is(REDIRECT_FIELD.as_bytes()));
         let was_sent_on = fields.any(|field| field.unfolded(1024) == self.user.as_bytes());
-        let Outcome { actions, remember, troubles } = sieve::run(&scripts, mail, delivery, self);
-        let troubles = troubles.iter().map(|trouble| ScriptWarning {
-            path: paths.get(trouble.script).cloned().flatten(),
-            text: trouble.to_string(),
+        let Outcome { actions, remember, diagnostics } = sieve::run(&scripts, mail, delivery, self);
+        let diagnostics = diagnostics.iter().map(|diagnostic| ScriptWarning {
+            path: paths.get(diagnostic.script).cloned().flatten(),
+            text: diagnostic.to_string(),
         });
         let wrong = wrong.map(|text| ScriptWarning { path: None, text });
-        let troubles = wrong.into_iter().chain(troubles).collect();
+        let diagnostics = wrong.into_iter().chain(diagnostics).collect();
         let mut claims = HistoryClaims::default();
         remember.into_iter().for_each(|new| claims.add(new, !self.remembers(new.key)));
-        Ok(SieveEvaluation { actions, claims, troubles, was_sent_on })
+        Ok(SieveEvaluation { actions, claims, warnings: diagnostics, was_sent_on })
     }
 }
 
@@ -191,8 +192,8 @@ impl Account for SieveInput {
 
     fn script(&self, name: &str) -> Result<Option<Script>, String> {
         let script = self.snapshot.scripts.get(name).map(|script| self.compiled.get(&script.text));
-        let first = |mistakes: Arc<SieveErrors>| mistakes.iter().next().map(ToString::to_string);
-        script.transpose().map_err(|mistakes| first(mistakes).unwrap_or_default())
+        let first = |errors: Arc<SieveErrors>| errors.iter().next().map(ToString::to_string);
+        script.transpose().map_err(|errors| first(errors).unwrap_or_default())
     }
 
     fn global_script(&self, name: &str) -> Result<Option<Script>, String> {

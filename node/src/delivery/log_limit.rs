@@ -57,7 +57,7 @@ mod tests {
     fn a_warning_is_cut_to_one_short_line() {
         let ada = AccountId::derive("roost", "ada", 0);
         let long = format!("a\r\nb\u{1b}{}", "c".repeat(1 << 20));
-        let said = SieveLogLimiter::default().admit(ada, &long, crate::time::now()).unwrap();
-        assert!(said.starts_with("a  b cc") && said.len() == LENGTH_MAX, "{said}");
+        let output = SieveLogLimiter::default().admit(ada, &long, crate::time::now()).unwrap();
+        assert!(output.starts_with("a  b cc") && output.len() == LENGTH_MAX, "{output}");
     }
 }

@@ -61,7 +61,7 @@ pub struct Filter {
     compiled: Arc<ScriptCache>,
     operators: Arc<GlobalScripts>,
     submission: Option<Submission>,
-    said: SieveLogLimiter,
+    log_limiter: SieveLogLimiter,
     delimiter: Arc<str>,
     names: MailboxNaming,
     host: Arc<str>,
@@ -79,7 +79,7 @@ pub struct Filter {
 pub enum DeliveryError {
     Refused(Refused),
     /// The LMTP reply for a Sieve `reject` or a failed redirect.
-    Told(LmtpReply),
+    Reply(LmtpReply),
 }
 
 impl DeliveryError {
@@ -88,16 +88,16 @@ impl DeliveryError {
         match self {
             Self::Refused(Refused::OverQuota { .. }) if full_tempfail => {
                 let text = "Quota exceeded, try again later".to_owned();
-                Self::Told(LmtpReply { code: 452, enhanced: "4.2.2", text })
+                Self::Reply(LmtpReply { code: 452, enhanced: "4.2.2", text })
             }
-            why @ (Self::Refused(_) | Self::Told(_)) => why,
+            why @ (Self::Refused(_) | Self::Reply(_)) => why,
         }
     }
 
     pub fn reply(&self) -> LmtpReply {
         match self {
             Self::Refused(why) => refused::lmtp(why),
-            Self::Told(reply) => reply.clone(),
+            Self::Reply(reply) => reply.clone(),
         }
     }
 }
@@ -159,7 +159,7 @@ impl Filter {
             compiled: Arc::default(),
             operators: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
             submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
-            said: SieveLogLimiter::default(),
+            log_limiter: SieveLogLimiter::default(),
             delimiter: config.mail.recipient_delimiter.as_str().into(),
             names,
             host: host.into(),
@@ -308,8 +308,8 @@ impl Filter {
         arrival: &DeliveryContext<'_>,
         judged: SieveEvaluation,
     ) -> Result<DeliveryPlan, DeliveryError> {
-        let SieveEvaluation { actions, mut claims, troubles, was_sent_on } = judged;
-        for ScriptWarning { path, text } in troubles {
+        let SieveEvaluation { actions, mut claims, warnings, was_sent_on } = judged;
+        for ScriptWarning { path, text } in warnings {
             match path {
                 Some(path) => {
                     let script = format!("Sieve script {} for {}", path.display(), arrival.account.user);
@@ -334,7 +334,7 @@ impl Filter {
                 Action::Write(letter) => letters.push(letter),
                 Action::Reject(reason) => {
                     arrival.report.action("reject");
-                    return Err(DeliveryError::Told(rejected(&reason)));
+                    return Err(DeliveryError::Reply(rejected(&reason)));
                 }
             }
         }
@@ -474,7 +474,7 @@ impl Filter {
                         "cannot redirect a message now; the delivery is deferred"
                     );
                     let text = "Message could not be sent on, try again".to_owned();
-                    return Err(DeliveryError::Told(LmtpReply { code: 451, enhanced: "4.3.0", text }));
+                    return Err(DeliveryError::Reply(LmtpReply { code: 451, enhanced: "4.3.0", text }));
                 }
             }
         }
@@ -551,7 +551,7 @@ impl Filter {
 
     /// Logs a script warning, at most once an hour for the same account and text.
     fn warn_script(&self, arrival: &DeliveryContext<'_>, script: &str, what: &str) {
-        if let Some(what) = self.said.admit(arrival.account.id, what, time::now()) {
+        if let Some(what) = self.log_limiter.admit(arrival.account.id, what, time::now()) {
             tracing::warn!("{script}: {what}");
         }
     }
@@ -604,7 +604,7 @@ fn is_mailbox_error(refused: &Refused) -> bool {
         | Refused::Access(_)
         | Refused::OverQuota { .. }
         | Refused::NoSpace(_)
-        | Refused::Deposed
+        | Refused::NotOwner
         | Refused::NoMajority
         | Refused::NotStored(_)
         | Refused::Unknown
@@ -631,6 +631,6 @@ mod tests {
         let code = |why, tempfail| DeliveryError::Refused(why).with_tempfail(tempfail).reply().code;
         assert_eq!(code(over(), false), 552);
         assert_eq!(code(over(), true), 452);
-        assert_eq!(code(Refused::Deposed, true), 451);
+        assert_eq!(code(Refused::NotOwner, true), 451);
     }
 }

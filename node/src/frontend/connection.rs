@@ -53,7 +53,7 @@ thread_local! {
 pub struct ClientConnection {
     pub stream: Stream,
     pub session: Box<dyn Session>,
-    pub asking: Backend,
+    pub backend: Backend,
     pub place: SessionRegistration,
     pub acceptor: Option<TlsAcceptor>,
     /// True once the node is about to stop.
@@ -62,7 +62,7 @@ pub struct ClientConnection {
     pub protocol: &'static str,
     pub metrics: Arc<Metrics>,
     /// The activity last published for `roost who`.
-    pub told: SessionActivity,
+    pub published: SessionActivity,
     /// True once the session has been kicked because this node no longer owns its account.
     pub moved: bool,
     /// Rebuilds the session if its account moves to this node.
@@ -70,15 +70,15 @@ pub struct ClientConnection {
     /// True if the proxying node can resume the session at another owner.
     pub edge_moves: bool,
     /// Set during a handover. The session pauses at its next command boundary.
-    pub leaving: Option<HandoverNotice>,
-    pub standing: ConnectionLease,
+    pub handover: Option<HandoverNotice>,
+    pub lease: ConnectionLease,
 }
 
 /// Why the local session loop returned.
 enum SessionExit {
     Closed(CloseReason),
     /// The session continues on another node and must be proxied there.
-    Carried(Box<ProxyUpstream>),
+    Proxied(Box<ProxyUpstream>),
     /// A resumed session has replaced this one.
     Replaced,
 }
@@ -95,7 +95,7 @@ enum Event {
     /// The client did not finish sending its command in time for a handover.
     LeftBehind,
     /// The lease state has changed.
-    Standing,
+    LeaseChanged,
 }
 
 /// The result of processing the session's pending output.
@@ -111,12 +111,12 @@ impl ClientConnection {
     /// enlarge every idle session.
     pub async fn run(mut self) -> CloseReason {
         loop {
-            let handed = match self.serve_locally().await {
+            let upstream = match self.serve_locally().await {
                 SessionExit::Closed(closing) => return closing,
                 SessionExit::Replaced => continue,
-                SessionExit::Carried(handed) => handed,
+                SessionExit::Proxied(upstream) => upstream,
             };
-            if let Some(closing) = Box::pin(self.proxy(*handed)).await {
+            if let Some(closing) = Box::pin(self.proxy(*upstream)).await {
                 return closing;
             }
         }
@@ -128,7 +128,7 @@ impl ClientConnection {
         let mut changes: Option<watch::Receiver<_>> = None;
         let mut told_stopping = false;
         let mut last_input = time::now();
-        let taking_part = self.asking.joined.is_some();
+        let taking_part = self.backend.joined.is_some();
         self.bind_account();
         loop {
             Box::pin(self.apply_lease_state()).await;
@@ -143,7 +143,7 @@ impl ClientConnection {
             }
             self.report(last_input);
             if changes.is_none() {
-                changes = self.asking.joined.as_ref().map(|joined| joined.account.watch());
+                changes = self.backend.joined.as_ref().map(|joined| joined.account.watch());
                 if changes.is_some() && !taking_part {
                     self.bind_account();
                 }
@@ -162,8 +162,8 @@ impl ClientConnection {
                     self.metrics.received_bytes.get_or_create(&by).inc_by(count as u64);
                 }
                 Event::Read(Err(error)) => return SessionExit::Closed(broken(&error)),
-                Event::Settled(ticket, settled) => match self.asking.complete(ticket, *settled) {
-                    Ok(BackendOutcome::Carried(carried)) => return SessionExit::Carried(carried),
+                Event::Settled(ticket, settled) => match self.backend.complete(ticket, *settled) {
+                    Ok(BackendOutcome::Proxied(carried)) => return SessionExit::Proxied(carried),
                     Ok(BackendOutcome::Answer(answer)) => {
                         self.session.handle(time::now(), Input::Answered(ticket, answer))
                     }
@@ -172,20 +172,20 @@ impl ClientConnection {
                 Event::Changed => {
                     let snapshot = changes.as_mut().and_then(|changes| changes.borrow_and_update().clone());
                     if let Some(snapshot) = snapshot {
-                        self.asking.joined.iter_mut().for_each(|joined| joined.update_snapshot(&snapshot));
+                        self.backend.joined.iter_mut().for_each(|joined| joined.update_snapshot(&snapshot));
                         self.session.handle(time::now(), Input::Changed(snapshot));
                     }
                 }
                 // The top of the loop handles the new lease state before anything else.
-                Event::Standing => self.asking.cut |= self.asking.joined.is_some(),
+                Event::LeaseChanged => self.backend.cut |= self.backend.joined.is_some(),
                 Event::Deadline => self.session.handle(time::now(), Input::Expired),
                 Event::Stopping => {
                     told_stopping = true;
                     self.session.handle(time::now(), Input::Stopping);
                 }
                 Event::LeftBehind => {
-                    if self.leaving.take().is_some_and(|leaving| leaving.is_cancelled()) {
-                        self.session.handle(time::now(), Input::Staying);
+                    if self.handover.take().is_some_and(|handover| handover.is_cancelled()) {
+                        self.session.handle(time::now(), Input::HandoverCancelled);
                     } else {
                         self.kick_moved();
                     }
@@ -194,7 +194,7 @@ impl ClientConnection {
                     SessionSignal::None => {}
                     SessionSignal::Kicked(why) => self.session.handle(time::now(), Input::Kicked(why)),
                     SessionSignal::Moved => self.kick_moved(),
-                    SessionSignal::Leaving(leaving) => self.prepare_handover(leaving),
+                    SessionSignal::Handover(handover) => self.prepare_handover(handover),
                 },
             }
         }
@@ -202,25 +202,25 @@ impl ClientConnection {
 
     /// Registers the session as a user of its account, and joins any handover already in progress.
     fn bind_account(&mut self) {
-        let Some(account) = self.asking.joined.as_ref().map(|joined| Arc::clone(&joined.account)) else {
+        let Some(account) = self.backend.joined.as_ref().map(|joined| Arc::clone(&joined.account)) else {
             return;
         };
-        self.place.bind(account.id, OwnerNode::Here);
-        if let Some(leaving) = self.resuming.services.late_handover_notice(&account) {
-            self.prepare_handover(leaving);
+        self.place.bind(account.id, OwnerNode::Local);
+        if let Some(handover) = self.resuming.services.late_handover_notice(&account) {
+            self.prepare_handover(handover);
         }
     }
 
     /// Stops the session from starting new commands, because its account is being handed over.
-    pub(crate) fn prepare_handover(&mut self, leaving: HandoverNotice) {
-        self.leaving = Some(leaving);
-        self.session.handle(time::now(), Input::Leaving);
+    pub(crate) fn prepare_handover(&mut self, handover: HandoverNotice) {
+        self.handover = Some(handover);
+        self.session.handle(time::now(), Input::HandoverStarted);
         self.push_snapshot();
     }
 
     /// Passes the account's latest snapshot to the session.
     fn push_snapshot(&mut self) {
-        let snapshot = self.asking.joined.as_ref().and_then(SessionAccount::snapshot);
+        let snapshot = self.backend.joined.as_ref().and_then(SessionAccount::snapshot);
         if let Some(snapshot) = snapshot {
             self.session.handle(time::now(), Input::Changed(snapshot));
         }
@@ -228,35 +228,35 @@ impl ClientConnection {
 
     /// Whether a handover is pending and the session is at a command boundary.
     fn is_ready_for_handover(&self) -> bool {
-        self.leaving.is_some() && self.session.export(time::now()).is_some()
+        self.handover.is_some() && self.session.export(time::now()).is_some()
     }
 
     /// Waits at a command boundary for the handover's outcome, then follows the account (L-CN3). Returns
     /// `None` if the session stays in the local loop.
     async fn await_handover(&mut self) -> Option<SessionExit> {
-        let leaving = self.leaving.take()?;
-        if let Stream::Carried(pipe) = &self.stream
+        let handover = self.handover.take()?;
+        if let Stream::Proxied(pipe) = &self.stream
             && self.edge_moves
         {
             pipe.pause();
             // If the proxying node is gone, the next read detects it.
             pipe.wait_paused().await;
         }
-        let stays = leaving.wait_for_outcome().await == HandoverOutcome::Stays;
+        let stays = handover.wait_for_outcome().await == HandoverOutcome::Cancelled;
         if stays {
-            if let Stream::Carried(pipe) = &self.stream {
+            if let Stream::Proxied(pipe) = &self.stream {
                 pipe.resume();
             }
-            self.session.handle(time::now(), Input::Staying);
+            self.session.handle(time::now(), Input::HandoverCancelled);
             return None;
         }
         self.push_snapshot();
         if self.end_read_only().await.is_err() {
             return Some(SessionExit::Closed(CloseReason::ClientHungUp));
         }
-        let (user, blob) = (self.session.activity().user, self.session.export(time::now()));
-        if let (Some(user), Some(blob)) = (user, blob) {
-            return self.follow_account(user, blob).await;
+        let (user, export) = (self.session.activity().user, self.session.export(time::now()));
+        if let (Some(user), Some(export)) = (user, export) {
+            return self.follow_account(user, export).await;
         }
         self.kick_moved();
         None
@@ -264,25 +264,25 @@ impl ClientConnection {
 
     /// Moves the session to the account's new owner. The node that holds the client's socket does this, so a
     /// proxied session is exported to its proxy.
-    async fn follow_account(&mut self, user: String, blob: SessionExport) -> Option<SessionExit> {
-        if let Stream::Carried(pipe) = &mut self.stream {
+    async fn follow_account(&mut self, user: String, export: SessionExport) -> Option<SessionExit> {
+        if let Stream::Proxied(pipe) = &mut self.stream {
             if !self.edge_moves {
                 self.kick_moved();
                 return None;
             }
-            self.asking.detach();
+            self.backend.detach();
             let unread = pipe.take_unread();
-            pipe.send_moved(MovedSession { blob: blob.bytes().clone(), unread });
+            pipe.send_moved(MovedSession { export: export.bytes().clone(), unread });
             return Some(SessionExit::Closed(CloseReason::Moved));
         }
-        let login = Login::Resumed { blob: blob.bytes().clone() };
-        let open = self.asking.open_request(user, login, Bytes::new());
+        let login = Login::Resumed { export: export.bytes().clone() };
+        let open = self.backend.open_request(user, login, Bytes::new());
         // Release the maildrop lock first, because the session may resume in the same local account.
-        self.asking.detach();
+        self.backend.detach();
         match self.resuming.services.open_at_owner(open).await {
-            BackendStep::Carried(handed) => return Some(SessionExit::Carried(handed)),
-            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
-                match self.resuming.resume(account, user, &blob) {
+            BackendStep::Proxied(upstream) => return Some(SessionExit::Proxied(upstream)),
+            BackendStep::Opened(Ok(LocatedAccount::Local(account, user))) => {
+                match self.resuming.resume(account, user, &export) {
                     Ok(resumed) => {
                         self.replace(resumed);
                         return Some(SessionExit::Replaced);
@@ -300,7 +300,7 @@ impl ClientConnection {
                     "cannot resume a session after its account moved; disconnecting the client"
                 );
             }
-            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            BackendStep::Opened(Ok(LocatedAccount::Remote(_)))
             | BackendStep::Answer(_)
             | BackendStep::MaildropReleased
             | BackendStep::Sasl(_)
@@ -322,29 +322,29 @@ impl ClientConnection {
 
     /// Installs a resumed session, which this node serves from now on.
     fn replace(&mut self, resumed: ResumedSession) {
-        let ResumedSession { session, asking } = resumed;
-        (self.session, self.asking) = (session, asking);
-        self.told = SessionActivity::default();
-        self.leaving = None;
-        self.standing.reset();
+        let ResumedSession { session, backend } = resumed;
+        (self.session, self.backend) = (session, backend);
+        self.published = SessionActivity::default();
+        self.handover = None;
+        self.lease.reset();
         self.place.mark_local();
     }
 
     /// Proxies the session to the owning node. Returns why it closed, or `None` if the account moved to this
     /// node.
-    async fn proxy(&mut self, handed: ProxyUpstream) -> Option<CloseReason> {
+    async fn proxy(&mut self, upstream: ProxyUpstream) -> Option<CloseReason> {
         tracing::debug!(
-            user = handed.user,
-            node = handed.node,
+            user = upstream.user,
+            node = upstream.node,
             "proxying the session to the owner of its account"
         );
-        self.place.mark_proxied(handed.user.clone(), handed.node);
-        self.place.bind(handed.account, OwnerNode::Node(handed.node));
+        self.place.mark_proxied(upstream.user.clone(), upstream.node);
+        self.place.bind(upstream.account, OwnerNode::Node(upstream.node));
         let by = ByDirection { protocol: self.protocol, direction: "to" };
         self.metrics.forwarded_sessions.get_or_create(&by).inc();
         self.metrics.forwarded_sessions_total.get_or_create(&by).inc();
         // Release the local account's maildrop lock and session count.
-        self.asking.detach();
+        self.backend.detach();
         let carried = proxy::ProxySession {
             stream: &mut self.stream,
             place: &mut self.place,
@@ -352,13 +352,13 @@ impl ClientConnection {
             resuming: &self.resuming,
             imap: self.protocol == "imap",
             output_stall: self.output_stall,
-            handed,
+            upstream,
         };
         let carried = carried.run().await;
         self.metrics.forwarded_sessions.get_or_create(&by).dec();
         match carried {
             ProxyOutcome::Closed(closing) => Some(closing),
-            ProxyOutcome::Here(resumed) => {
+            ProxyOutcome::Local(resumed) => {
                 self.replace(*resumed);
                 None
             }
@@ -368,10 +368,10 @@ impl ClientConnection {
     /// Updates the session's `roost who` entry and the command metrics.
     fn report(&mut self, last_input: Instant) {
         let doing = self.session.activity();
-        if doing != self.told {
-            self.asking.joined.iter_mut().for_each(|joined| joined.set_selected(doing.mailbox.as_deref()));
-            self.place.update(doing.clone(), self.asking.is_tls());
-            self.told = doing;
+        if doing != self.published {
+            self.backend.joined.iter_mut().for_each(|joined| joined.set_selected(doing.mailbox.as_deref()));
+            self.place.update(doing.clone(), self.backend.is_tls());
+            self.published = doing;
         }
         while let Some(finished) = self.session.take_finished() {
             let by = ByName { protocol: self.protocol, name: finished.command, result: finished.result };
@@ -402,8 +402,8 @@ impl ClientConnection {
                         return OutputRound::Broken(error);
                     }
                 }
-                Some(Output::Ask(ticket, question)) => {
-                    if let Some(work) = Box::pin(self.asking.submit(ticket, question)).await {
+                Some(Output::Request(ticket, request)) => {
+                    if let Some(work) = Box::pin(self.backend.submit(ticket, request)).await {
                         working.push(work);
                     }
                 }
@@ -462,7 +462,7 @@ impl ClientConnection {
     async fn start_tls(&mut self) -> io::Result<()> {
         let acceptor = self.acceptor.clone().ok_or_else(|| io::Error::other("no certificate"))?;
         self.stream.encrypt(&acceptor, HANDSHAKE).await?;
-        self.asking.tls_started();
+        self.backend.tls_started();
         self.session.handle(time::now(), Input::TlsStarted);
         Ok(())
     }
@@ -475,12 +475,13 @@ impl ClientConnection {
     ) -> Event {
         let deadline = self.session.deadline();
         let reads = self.session.wants_input();
-        let leaving = self.leaving.as_ref().filter(|_| working.is_empty()).map(HandoverNotice::clients_until);
+        let leaving =
+            self.handover.as_ref().filter(|_| working.is_empty()).map(HandoverNotice::clients_until);
         let (session, stream) = (&mut self.session, &mut self.stream);
         tokio::select! {
             biased;
             // A lease change takes priority over client input and over notice that the account has moved.
-            () = router::lease_changed(self.standing.changes.as_mut()) => Event::Standing,
+            () = router::lease_changed(self.lease.changes.as_mut()) => Event::LeaseChanged,
             Some((ticket, settled)) = working.next(), if !working.is_empty() => {
                 Event::Settled(ticket, Box::new(settled))
             }

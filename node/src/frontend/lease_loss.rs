@@ -26,17 +26,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct ConnectionLease {
     pub(crate) changes: Option<watch::Receiver<LeaseState>>,
     /// True if the client has been warned that data may be stale.
-    told: bool,
+    warned: bool,
 }
 
 impl ConnectionLease {
     pub fn new(router: &Router) -> Self {
-        Self { changes: router.lease_changes(), told: false }
+        Self { changes: router.lease_changes(), warned: false }
     }
 
     /// Resets the tracker for a resumed session.
     pub(crate) fn reset(&mut self) {
-        self.told = false;
+        self.warned = false;
         self.has_changed();
     }
 
@@ -52,29 +52,29 @@ impl ClientConnection {
     /// Waits until the lease state is decided and applies it to the session. Must run before any other work
     /// for the session.
     pub(crate) async fn apply_lease_state(&mut self) {
-        while !self.moved && self.asking.output_permission() == OutputPermission::Later {
+        while !self.moved && self.backend.output_permission() == OutputPermission::Later {
             self.wait_for_lease_change().await;
         }
-        let changed = self.standing.has_changed();
-        if self.moved || self.asking.joined.is_none() {
+        let changed = self.lease.has_changed();
+        if self.moved || self.backend.joined.is_none() {
             return;
         }
         // Any change of the state implies that a lease has ended.
-        self.asking.cut |= changed;
+        self.backend.cut |= changed;
         match self.resuming.services.router.lease_state() {
-            LeaseState::Asking | LeaseState::Returning => self.asking.cut = true,
+            LeaseState::Probing | LeaseState::Returning => self.backend.cut = true,
             LeaseState::Frozen => self.freeze(),
-            LeaseState::Held if self.asking.cut && self.leaving.is_none() => {
+            LeaseState::Held if self.backend.cut && self.handover.is_none() => {
                 self.prepare_handover(HandoverNotice::already_moved())
             }
-            LeaseState::Over if self.asking.cut => self.kick_moved(),
+            LeaseState::Over if self.backend.cut => self.kick_moved(),
             LeaseState::Held | LeaseState::Over => {}
         }
     }
 
     fn freeze(&mut self) {
-        self.asking.cut = true;
-        if !std::mem::replace(&mut self.standing.told, true) {
+        self.backend.cut = true;
+        if !std::mem::replace(&mut self.lease.warned, true) {
             self.session.handle(time::now(), Input::Frozen);
         }
     }
@@ -82,12 +82,12 @@ impl ClientConnection {
     /// Whether output that the session has already produced may be sent (L-LE1).
     pub(crate) async fn may_send(&mut self) -> bool {
         while !self.moved {
-            match self.asking.output_permission() {
+            match self.backend.output_permission() {
                 OutputPermission::Yes => return true,
-                OutputPermission::Marked if self.standing.told => return true,
-                OutputPermission::Later if self.standing.told => self.wait_for_lease_change().await,
+                OutputPermission::Marked if self.lease.warned => return true,
+                OutputPermission::Later if self.lease.warned => self.wait_for_lease_change().await,
                 // This output was requested after the warning, so send it and then end the session.
-                OutputPermission::No if self.standing.told => self.kick_moved(),
+                OutputPermission::No if self.lease.warned => self.kick_moved(),
                 OutputPermission::Marked | OutputPermission::Later | OutputPermission::No => return false,
             }
         }
@@ -95,15 +95,14 @@ impl ClientConnection {
     }
 
     async fn wait_for_lease_change(&mut self) {
-        self.asking.cut = true;
+        self.backend.cut = true;
         // The caller rechecks the state after a timeout too.
-        let _ =
-            tokio::time::timeout(POLL_INTERVAL, router::lease_changed(self.standing.changes.as_mut())).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, router::lease_changed(self.lease.changes.as_mut())).await;
     }
 
     /// Withdraws the staleness warning. Called at a command boundary before the session resumes.
     pub(crate) async fn end_read_only(&mut self) -> std::io::Result<()> {
-        if !std::mem::take(&mut self.standing.told) {
+        if !std::mem::take(&mut self.lease.warned) {
             return Ok(());
         }
         self.session.handle(time::now(), Input::Thawed);

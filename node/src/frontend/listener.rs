@@ -169,10 +169,10 @@ fn admit_connection(stream: Stream, remote: IpAddr, protocol: &Protocol, front: 
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
     // Register now, so that the per-address limit also covers the TLS handshake.
-    let place = front.services.live.register(front.run, protocol.name, remote, protocol.implicit_tls);
+    let registration = front.services.live.register(front.run, protocol.name, remote, protocol.implicit_tls);
     let (protocol, front) = (protocol.clone(), Arc::clone(front));
     tokio::spawn(async move {
-        serve_connection(stream, remote, place, &protocol, &front).await;
+        serve_connection(stream, remote, registration, &protocol, &front).await;
         front.metrics.connections.get_or_create(&label).dec();
         front.open.fetch_sub(1, Ordering::AcqRel);
     });
@@ -191,14 +191,14 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
     let _ = match stream {
         Stream::Tcp(socket) => nix::unistd::write(socket, line.as_bytes()),
         Stream::Unix(socket) => nix::unistd::write(socket, line.as_bytes()),
-        Stream::Gone | Stream::Tls(_) | Stream::Carried(_) | Stream::Near(_) => Ok(0),
+        Stream::Gone | Stream::Tls(_) | Stream::Proxied(_) | Stream::InProcess(_) => Ok(0),
     };
 }
 
 async fn serve_connection(
     mut stream: Stream,
     remote: IpAddr,
-    place: SessionRegistration,
+    registration: SessionRegistration,
     protocol: &Protocol,
     front: &Arc<Frontend>,
 ) {
@@ -214,24 +214,24 @@ async fn serve_connection(
         }
     }
     let tls = stream.is_tls();
-    let span = tracing::info_span!("session", id = place.id(), protocol = protocol.name);
-    let resuming = front.resume_context(connection(front, remote, tls), place.id());
+    let span = tracing::info_span!("session", id = registration.id(), protocol = protocol.name);
+    let resuming = front.resume_context(connection(front, remote, tls), registration.id());
     let conversation = ClientConnection {
         session: (protocol.begin)(connection(front, remote, tls)),
-        asking: Backend::new(Arc::clone(&front.services), protocol.name, remote, tls, place.id()),
+        backend: Backend::new(Arc::clone(&front.services), protocol.name, remote, tls, registration.id()),
         stream,
-        place,
+        place: registration,
         acceptor: front.acceptor.clone(),
         stopping: front.stopping.clone(),
         output_stall: front.output_stall,
         protocol: protocol.name,
         metrics: Arc::clone(&front.metrics),
-        told: SessionActivity::default(),
+        published: SessionActivity::default(),
         moved: false,
         resuming,
         edge_moves: false,
-        leaving: None,
-        standing: ConnectionLease::new(&front.services.router),
+        handover: None,
+        lease: ConnectionLease::new(&front.services.router),
     };
     let closing = conversation.run().instrument(span.clone()).await;
     span.in_scope(|| log_end(&closing, remote));

@@ -110,9 +110,9 @@ impl Services {
             let mut at: BTreeMap<u8, Vec<RecipientDelivery>> = BTreeMap::new();
             for delivery in pending {
                 match self.router.owner(account_id(&delivery.record.account)) {
-                    OwnerNode::Here => here.push(delivery),
+                    OwnerNode::Local => here.push(delivery),
                     OwnerNode::Node(node) => at.entry(node).or_default().push(delivery),
-                    OwnerNode::Nobody => nobody.push(delivery),
+                    OwnerNode::Unowned => nobody.push(delivery),
                 }
             }
             for delivery in &nobody {
@@ -145,7 +145,7 @@ impl Services {
             .store(&delivery.record, delivery.append.clone(), Some(&delivery.envelope))
             .await
         {
-            Err(DeliveryError::Refused(Refused::Deposed)) if time::now() < until => return Some(delivery),
+            Err(DeliveryError::Refused(Refused::NotOwner)) if time::now() < until => return Some(delivery),
             stored => stored,
         };
         self.count_delivery(if stored.is_ok() { "stored" } else { "refused" });
@@ -170,7 +170,7 @@ impl Services {
         answered.await.unwrap_or_else(|_| Err(refused::lmtp(&Refused::Unknown)))
     }
 
-    /// Stores a message in a locally owned account, applying Sieve. [`Refused::Deposed`] means that ownership
+    /// Stores a message in a locally owned account, applying Sieve. [`Refused::NotOwner`] means that ownership
     /// was lost; a retry recognizes the completed steps. Every other outcome is logged.
     pub async fn store(
         &self,
@@ -180,7 +180,7 @@ impl Services {
     ) -> Result<(), DeliveryError> {
         let report = DeliveryReport::default();
         let stored = self.open_and_store(record, append, envelope, &report).await;
-        if !matches!(stored, Err(DeliveryError::Refused(Refused::Deposed))) {
+        if !matches!(stored, Err(DeliveryError::Refused(Refused::NotOwner))) {
             report.log(record.user.as_str(), envelope, &stored);
         }
         stored
@@ -195,18 +195,18 @@ impl Services {
     ) -> Result<(), DeliveryError> {
         let id = account_id(&record.account);
         self.wait_for_handover(id).await;
-        if self.router.owner(id) != OwnerNode::Here {
-            return Err(Refused::Deposed.into());
+        if self.router.owner(id) != OwnerNode::Local {
+            return Err(Refused::NotOwner.into());
         }
         let opened = self.open(record).await;
         let account = opened.map_err(|why| match self.is_moving_or_remote(id) {
-            true => Refused::Deposed,
+            true => Refused::NotOwner,
             false => Refused::Unavailable(why),
         })?;
         match self.filter.deliver_filtered(&account, append, envelope, report).await {
             // The request was not started, so it is safe to retry. Another node may take over before the MTA
             // times out.
-            Err(DeliveryError::Refused(Refused::NoMajority)) => Err(Refused::Deposed.into()),
+            Err(DeliveryError::Refused(Refused::NoMajority)) => Err(Refused::NotOwner.into()),
             stored => stored,
         }
     }

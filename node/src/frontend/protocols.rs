@@ -77,19 +77,19 @@ impl SessionAdmitter {
         &self,
         connection: Connection,
         logged_in: LoggedIn,
-        blob: &SessionExport,
+        export: &SessionExport,
     ) -> Result<Box<dyn Session>, ResumeError> {
-        Ok(match blob.protocol()? {
+        Ok(match export.protocol()? {
             Protocol::Imap => {
                 let (now, unix_s) = (time::now(), time::unix_s());
-                Box::new(Imap::resumed(connection, self.imap.current(), now, unix_s, logged_in, blob)?)
+                Box::new(Imap::resumed(connection, self.imap.current(), now, unix_s, logged_in, export)?)
             }
             Protocol::Pop3 => {
-                Box::new(Pop3::resumed(time::now(), connection, self.pop3.clone(), logged_in, blob)?)
+                Box::new(Pop3::resumed(time::now(), connection, self.pop3.clone(), logged_in, export)?)
             }
             Protocol::ManageSieve => {
                 let (now, options) = (time::now(), self.managesieve);
-                Box::new(ManageSieve::resumed(now, connection, options, logged_in, blob)?)
+                Box::new(ManageSieve::resumed(now, connection, options, logged_in, export)?)
             }
         })
     }

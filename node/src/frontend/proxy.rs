@@ -54,14 +54,14 @@ pub struct ProxySession<'a> {
     pub resuming: &'a ResumeContext,
     pub imap: bool,
     pub output_stall: Duration,
-    pub handed: ProxyUpstream,
+    pub upstream: ProxyUpstream,
 }
 
 /// How proxying ended.
 pub enum ProxyOutcome {
     Closed(CloseReason),
     /// The account has moved to this node.
-    Here(Box<ResumedSession>),
+    Local(Box<ResumedSession>),
 }
 
 /// The side that ended the relay.
@@ -117,30 +117,30 @@ enum BrokenSide {
 impl ProxySession<'_> {
     /// Relays bytes until one side ends or the account moves to this node.
     pub async fn run(mut self) -> ProxyOutcome {
-        let mut ways = ProxyFlows::default();
+        let mut flows = ProxyFlows::default();
         let mut told_stopping = false;
         let mut end = self.moved_meanwhile();
         loop {
-            match self.event(&mut ways, told_stopping, end.map(|(at, _)| at)).await {
+            match self.event(&mut flows, told_stopping, end.map(|(at, _)| at)).await {
                 Event::Ended(RelayEnd::Client) => return ProxyOutcome::Closed(CloseReason::ClientHungUp),
                 Event::Ended(RelayEnd::Owner(PipeStatus::Moved(moved))) => {
-                    match self.follow_handover(moved, &mut ways).await {
+                    match self.follow_handover(moved, &mut flows).await {
                         Ok(None) => end = self.moved_meanwhile(),
-                        Ok(Some(resumed)) => return ProxyOutcome::Here(Box::new(resumed)),
+                        Ok(Some(resumed)) => return ProxyOutcome::Local(Box::new(resumed)),
                         Err(closing) => return ProxyOutcome::Closed(closing),
                     }
                 }
-                Event::Ended(RelayEnd::Owner(fate)) => {
-                    return ProxyOutcome::Closed(self.owner_ended(fate, end, &ways).await);
+                Event::Ended(RelayEnd::Owner(outcome)) => {
+                    return ProxyOutcome::Closed(self.owner_ended(outcome, end, &flows).await);
                 }
                 Event::Stopping => {
                     told_stopping = true;
-                    self.handed.pipe.request_end(RelayEndRequest::Stopping);
+                    self.upstream.pipe.request_end(RelayEndRequest::Stopping);
                 }
                 Event::End => match self.place.take_signal() {
-                    SessionSignal::None | SessionSignal::Leaving(_) => {}
+                    SessionSignal::None | SessionSignal::Handover(_) => {}
                     SessionSignal::Kicked(why) => {
-                        self.handed.pipe.request_end(RelayEndRequest::Kicked);
+                        self.upstream.pipe.request_end(RelayEndRequest::Kicked);
                         end = Some((time::now() + END_GRACE, why));
                     }
                     SessionSignal::Moved => {
@@ -152,12 +152,14 @@ impl ProxySession<'_> {
                 }
                 Event::GraceOver => {
                     let why = end.map_or(MOVED, |(_, why)| why);
-                    self.goodbye(ways.is_between_responses(), why).await;
+                    self.goodbye(flows.is_between_responses(), why).await;
                     return ProxyOutcome::Closed(CloseReason::Kicked(why));
                 }
                 Event::Stalled => {
                     let stall = self.output_stall;
-                    if ways.stalled.is_some_and(|since| time::now().saturating_duration_since(since) >= stall)
+                    if flows
+                        .stalled
+                        .is_some_and(|since| time::now().saturating_duration_since(since) >= stall)
                     {
                         return ProxyOutcome::Closed(CloseReason::TimedOut("the client stopped reading"));
                     }
@@ -166,12 +168,12 @@ impl ProxySession<'_> {
         }
     }
 
-    async fn event(&mut self, ways: &mut ProxyFlows, told_stopping: bool, end: Option<Instant>) -> Event {
-        let (stream, pipe) = (&mut *self.stream, &mut self.handed.pipe);
+    async fn event(&mut self, flows: &mut ProxyFlows, told_stopping: bool, end: Option<Instant>) -> Event {
+        let (stream, pipe) = (&mut *self.stream, &mut self.upstream.pipe);
         let stall = self.output_stall;
         tokio::select! {
             biased;
-            ended = poll_fn(|cx| poll_relay(cx, stream, pipe, ways)) => Event::Ended(ended),
+            ended = poll_fn(|cx| poll_relay(cx, stream, pipe, flows)) => Event::Ended(ended),
             () = stopped(self.stopping), if !told_stopping => Event::Stopping,
             Ok(()) = self.place.end.changed() => Event::End,
             () = until(end) => Event::GraceOver,
@@ -183,7 +185,7 @@ impl ProxySession<'_> {
     /// Returns a deadline if the account has already moved again. The ownership watcher sees this session
     /// only once it is bound to the account, so it misses a move just after the owner accepted the session.
     fn moved_meanwhile(&self) -> Option<(Instant, &'static str)> {
-        let ProxyUpstream { account, node, .. } = self.handed;
+        let ProxyUpstream { account, node, .. } = self.upstream;
         let moved = self.resuming.services.router.has_moved(account, OwnerNode::Node(node));
         moved.then(|| (time::now() + MOVE_GRACE, MOVED))
     }
@@ -191,7 +193,7 @@ impl ProxySession<'_> {
     /// Whether the upstream node owns the account after all: the account moved back, or the local map was
     /// behind.
     fn upstream_is_owner(&self) -> bool {
-        let ProxyUpstream { account, node, .. } = self.handed;
+        let ProxyUpstream { account, node, .. } = self.upstream;
         self.resuming.services.router.owner(account) == OwnerNode::Node(node)
     }
 
@@ -199,43 +201,43 @@ impl ProxySession<'_> {
     async fn follow_handover(
         &mut self,
         moved: MovedSession,
-        ways: &mut ProxyFlows,
+        flows: &mut ProxyFlows,
     ) -> Result<Option<ResumedSession>, CloseReason> {
-        let MovedSession { blob, unread } = moved;
-        let begun = time::now();
+        let MovedSession { export, unread } = moved;
+        let started = time::now();
         let Connection { remote, tls, .. } = self.resuming.connection;
         let open = RelayOpen {
-            user: self.handed.user.clone(),
+            user: self.upstream.user.clone(),
             remote,
             tls,
             session: self.resuming.id.clone(),
-            login: Login::Resumed { blob: blob.clone() },
+            login: Login::Resumed { export: export.clone() },
             unread: unread.clone(),
             moves: true,
             known: 0,
         };
         let why = match self.resuming.services.open_at_owner(open).await {
-            BackendStep::Carried(handed) => {
-                let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+            BackendStep::Proxied(upstream) => {
+                let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::debug!(
-                    user = self.handed.user,
-                    node = handed.node,
+                    user = self.upstream.user,
+                    node = upstream.node,
                     ms,
                     "session resumed at the new owner"
                 );
-                self.handed = *handed;
-                self.place.mark_proxied(self.handed.user.clone(), self.handed.node);
-                self.place.bind(self.handed.account, OwnerNode::Node(self.handed.node));
-                ways.next_owner();
+                self.upstream = *upstream;
+                self.place.mark_proxied(self.upstream.user.clone(), self.upstream.node);
+                self.place.bind(self.upstream.account, OwnerNode::Node(self.upstream.node));
+                flows.next_owner();
                 return Ok(None);
             }
-            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
-                let resumed = SessionExport::read(blob)
+            BackendStep::Opened(Ok(LocatedAccount::Local(account, user))) => {
+                let resumed = SessionExport::read(export)
                     .map_err(|error| error.to_string())
-                    .and_then(|blob| self.resuming.resume(account, user, &blob));
+                    .and_then(|export| self.resuming.resume(account, user, &export));
                 match resumed {
                     Ok(mut resumed) => {
-                        for bytes in [unread, std::mem::take(&mut ways.up.pending)] {
+                        for bytes in [unread, std::mem::take(&mut flows.up.pending)] {
                             if !bytes.is_empty() {
                                 resumed.session.handle(time::now(), Input::Received(&bytes));
                             }
@@ -246,7 +248,7 @@ impl ProxySession<'_> {
                 }
             }
             BackendStep::Opened(Err(failed)) => format!("{failed:?}"),
-            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            BackendStep::Opened(Ok(LocatedAccount::Remote(_)))
             | BackendStep::Answer(_)
             | BackendStep::MaildropReleased
             | BackendStep::Sasl(_)
@@ -255,28 +257,28 @@ impl ProxySession<'_> {
             | BackendStep::Recipient(_) => "unexpected backend result".to_owned(),
         };
         tracing::warn!(
-            user = self.handed.user,
+            user = self.upstream.user,
             why,
             "cannot resume a session after its account moved; disconnecting the client"
         );
-        self.goodbye(ways.is_between_responses(), MOVED).await;
+        self.goodbye(flows.is_between_responses(), MOVED).await;
         Err(CloseReason::Kicked(MOVED))
     }
 
     async fn owner_ended(
         &mut self,
-        fate: PipeStatus,
+        outcome: PipeStatus,
         end: Option<(Instant, &'static str)>,
-        ways: &ProxyFlows,
+        flows: &ProxyFlows,
     ) -> CloseReason {
-        match fate {
+        match outcome {
             PipeStatus::Ended | PipeStatus::Open | PipeStatus::Moved(_) => {
                 let _ = tokio::time::timeout(self.output_stall, self.stream.shutdown()).await;
                 end.map_or(CloseReason::LoggedOut, |(_, why)| CloseReason::Kicked(why))
             }
             PipeStatus::Broken(why) => {
-                self.goodbye(ways.is_between_responses(), "The node with this account is lost").await;
-                CloseReason::Failed(format!("node {}: {why}", self.handed.node))
+                self.goodbye(flows.is_between_responses(), "The node with this account is lost").await;
+                CloseReason::Failed(format!("node {}: {why}", self.upstream.node))
             }
         }
     }
@@ -305,9 +307,9 @@ fn poll_relay(
     cx: &mut Context<'_>,
     stream: &mut Stream,
     pipe: &mut Pipe,
-    ways: &mut ProxyFlows,
+    flows: &mut ProxyFlows,
 ) -> Poll<RelayEnd> {
-    let ProxyFlows { up, down, boundary, stalled } = ways;
+    let ProxyFlows { up, down, boundary, stalled } = flows;
     if !up.done {
         match up.poll(cx, stream, pipe, |_| {}) {
             Poll::Ready(Err(BrokenSide::Source)) => return Poll::Ready(RelayEnd::Client),

@@ -133,7 +133,7 @@ impl ProxyServer {
                 metrics.forwarded_sessions.get_or_create(&by).inc();
                 metrics.forwarded_sessions_total.get_or_create(&by).inc();
                 let wishes = pipe.end_requests();
-                self.serve(admitted, Stream::Carried(Box::new(pipe)), wishes).await;
+                self.serve(admitted, Stream::Proxied(Box::new(pipe)), wishes).await;
                 metrics.forwarded_sessions.get_or_create(&by).dec();
             })
         }))
@@ -154,7 +154,7 @@ impl ProxyServer {
             };
             let admitted = Admitted { edge: self.node, open, protocol, admitted };
             let (this, (_, wishes)) = (Arc::clone(&self), watch::channel(None));
-            tokio::spawn(async move { this.serve(admitted, Stream::Near(stream), wishes).await });
+            tokio::spawn(async move { this.serve(admitted, Stream::InProcess(stream), wishes).await });
         }
     }
 
@@ -177,14 +177,14 @@ impl ProxyServer {
         let services = Arc::clone(&front.services);
         let login = match beginning {
             SessionStart::Login(login) => login,
-            SessionStart::Resumed(blob) => {
+            SessionStart::Resumed(export) => {
                 let resuming = ResumeContext {
                     services,
                     admit: Arc::clone(&front.admit),
                     connection,
                     id: String::new(),
                 };
-                let resumed = resuming.resume(account, user, &blob);
+                let resumed = resuming.resume(account, user, &export);
                 return resumed
                     .inspect_err(|why| tracing::warn!(why, "cannot resume a session on this node"))
                     .map_err(Declined::Unavailable);
@@ -193,7 +193,9 @@ impl ProxyServer {
         let guest = match &login {
             PendingLogin::Visitor(visitor) if visitor.root.is_some() => Some(visitor.who.clone()),
             PendingLogin::Visitor(visitor) if visitor.who.user != user => {
-                return Err(Declined::Unavailable("a shared-mailbox session claims to be the account's user, but is not".into()));
+                return Err(Declined::Unavailable(
+                    "a shared-mailbox session claims to be the account's user, but is not".into(),
+                ));
             }
             PendingLogin::Visitor(_)
             | PendingLogin::Imap { .. }
@@ -204,10 +206,10 @@ impl ProxyServer {
         let snapshot = snapshot.ok_or_else(|| Declined::Unavailable("the account was closed".into()))?;
         let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
         let protocol = login_protocol(&login);
-        let mut asking =
+        let mut backend =
             Backend::admitted(services, protocol, open.remote, open.tls, account, user, String::new());
-        asking.guest = guest;
-        Ok(ResumedSession { session: front.admit.begin(connection, logged_in, &login), asking })
+        backend.guest = guest;
+        Ok(ResumedSession { session: front.admit.begin(connection, logged_in, &login), backend })
     }
 
     /// Returns the local ownership version if this node does not own the account, even after catching up to
@@ -215,11 +217,11 @@ impl ProxyServer {
     async fn not_owner(&self, record: &UserRecord, known: u64) -> Option<u64> {
         let (services, id) = (&self.front.services, account_id(&record.account));
         services.wait_for_handover(id).await;
-        if services.router.owner(id) != OwnerNode::Here {
+        if services.router.owner(id) != OwnerNode::Local {
             services.router.catch_up(known).await;
         }
         let version = services.router.current_version();
-        (services.router.owner(id) != OwnerNode::Here).then_some(version)
+        (services.router.owner(id) != OwnerNode::Local).then_some(version)
     }
 
     async fn serve(
@@ -228,30 +230,31 @@ impl ProxyServer {
         stream: Stream,
         wishes: watch::Receiver<Option<RelayEndRequest>>,
     ) {
-        let Admitted { edge, open, protocol, admitted: ResumedSession { session, asking } } = admitted;
+        let Admitted { edge, open, protocol, admitted: ResumedSession { session, backend } } = admitted;
         let front = &self.front;
         let (remote, tls) = (open.remote, open.tls);
         let via = ProxyLink::From { node: edge, session: open.session.clone() };
-        let place = front.services.live.register_via(front.run, protocol, remote, tls, Some(via));
-        let span = tracing::info_span!("session", id = place.id(), protocol, edge, at_edge = open.session);
+        let registration = front.services.live.register_via(front.run, protocol, remote, tls, Some(via));
+        let span =
+            tracing::info_span!("session", id = registration.id(), protocol, edge, at_edge = open.session);
         let (stop, stopping) = watch::channel(false);
-        let ender = place.signal_sender();
+        let ender = registration.signal_sender();
         let conversation = ClientConnection {
             session,
-            asking,
+            backend,
             stream,
-            place,
+            place: registration,
             acceptor: None,
             stopping,
             output_stall: front.output_stall,
             protocol,
             metrics: Arc::clone(&front.metrics),
-            told: SessionActivity::default(),
+            published: SessionActivity::default(),
             moved: false,
             resuming: front.resume_context(connection(front, remote, tls), String::new()),
             edge_moves: open.moves,
-            leaving: None,
-            standing: ConnectionLease::new(&front.services.router),
+            handover: None,
+            lease: ConnectionLease::new(&front.services.router),
         };
         async {
             tokio::select! {
@@ -340,10 +343,10 @@ impl ProxyServer {
         };
         match self.front.services.store(record, append, envelope.as_ref()).await {
             Ok(()) => Outcome::Stored,
-            Err(DeliveryError::Told(reply)) => refused_outcome(&reply),
+            Err(DeliveryError::Reply(reply)) => refused_outcome(&reply),
             Err(DeliveryError::Refused(Refused::Unknown)) => Outcome::Unknown,
             // Ownership was lost, and the request was not applied.
-            Err(DeliveryError::Refused(Refused::Deposed)) => {
+            Err(DeliveryError::Refused(Refused::NotOwner)) => {
                 Outcome::NotOwner(*self.front.services.router.version().borrow())
             }
             // The node closed its accounts during this call, and is about to give up their buckets.
@@ -369,7 +372,8 @@ fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined
     let refused = |why: String| Declined::Unavailable(why);
     let login = match login {
         Login::Imap { tag } => {
-            let tag = Tag::new(tag.as_bytes()).ok_or_else(|| refused("the proxying node sent no tag".into()))?;
+            let tag =
+                Tag::new(tag.as_bytes()).ok_or_else(|| refused("the proxying node sent no tag".into()))?;
             PendingLogin::Imap { tag }
         }
         Login::Pop3 => PendingLogin::Pop3,
@@ -377,11 +381,11 @@ fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined
             PendingLogin::ManageSieve { final_data: final_data.as_ref().map(|data| data.to_vec()) }
         }
         Login::Visitor(visitor) => PendingLogin::Visitor(convert_visitor(visitor)?),
-        Login::Resumed { blob } => {
-            let read = SessionExport::read(blob.clone())
-                .and_then(|blob| Ok((protocol_name(blob.protocol()?), blob)));
-            let (protocol, blob) = read.map_err(|error| refused(error.to_string()))?;
-            return Ok((protocol, SessionStart::Resumed(blob)));
+        Login::Resumed { export } => {
+            let read = SessionExport::read(export.clone())
+                .and_then(|export| Ok((protocol_name(export.protocol()?), export)));
+            let (protocol, export) = read.map_err(|error| refused(error.to_string()))?;
+            return Ok((protocol, SessionStart::Resumed(export)));
         }
     };
     Ok((login_protocol(&login), SessionStart::Login(login)))
@@ -431,8 +435,8 @@ async fn forward_signals(
 ) {
     let edge = async {
         while wishes.changed().await.is_ok() {
-            let wish = *wishes.borrow_and_update();
-            match wish {
+            let request = *wishes.borrow_and_update();
+            match request {
                 Some(RelayEndRequest::Kicked) => {
                     drop(end.send_replace(SessionSignal::Kicked("ended by the operator")))
                 }

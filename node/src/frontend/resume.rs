@@ -24,7 +24,7 @@ pub struct ResumeContext {
 /// A session and its backend.
 pub struct ResumedSession {
     pub session: Box<dyn Session>,
-    pub asking: Backend,
+    pub backend: Backend,
 }
 
 /// The protocol's name in metrics and logs.
@@ -42,23 +42,23 @@ impl ResumeContext {
         &self,
         account: Arc<Account>,
         user: String,
-        blob: &SessionExport,
+        export: &SessionExport,
     ) -> Result<ResumedSession, String> {
         let told = |error: session::export::ResumeError| error.to_string();
-        let protocol = blob.protocol().map_err(told)?;
+        let protocol = export.protocol().map_err(told)?;
         let Connection { remote, tls, .. } = self.connection;
         let snapshot = account.snapshot().ok_or("the account was closed")?;
         let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
         let services = Arc::clone(&self.services);
         let name = protocol_name(protocol);
-        let mut asking = Backend::admitted(services, name, remote, tls, account, user, self.id.clone());
+        let mut backend = Backend::admitted(services, name, remote, tls, account, user, self.id.clone());
         if protocol == Protocol::Pop3
             && self.admit.locks_maildrop()
-            && !asking.take_maildrop(MaildropClaimant::Following)
+            && !backend.take_maildrop(MaildropClaimant::Following)
         {
             return Err("another POP3 session locked this maildrop during the move".into());
         }
-        let session = self.admit.resume(self.connection.clone(), logged_in, blob).map_err(told)?;
-        Ok(ResumedSession { session, asking })
+        let session = self.admit.resume(self.connection.clone(), logged_in, export).map_err(told)?;
+        Ok(ResumedSession { session, backend })
     }
 }

@@ -134,12 +134,12 @@ fn take_exchange(waiting: &mut VecDeque<(u32, SaslExchange)>, id: u32) -> Option
 
 /// Reads the rest of a line into `line`, without the LF. Returns false if the MTA has disconnected.
 async fn next_line<R: AsyncBufReadExt + Unpin>(read: &mut R, line: &mut Vec<u8>) -> std::io::Result<bool> {
-    let room = (LINE_BYTES_MAX + 1).saturating_sub(line.len()) as u64;
-    let count = read.take(room).read_until(b'\n', line).await?;
+    let space = (LINE_BYTES_MAX + 1).saturating_sub(line.len()) as u64;
+    let count = read.take(space).read_until(b'\n', line).await?;
     if line.pop_if(|last| *last == b'\n').is_some() {
         return Ok(true);
     }
-    if count as u64 == room {
+    if count as u64 == space {
         return Err(std::io::Error::other("a line is too long"));
     }
     Ok(false)

@@ -46,8 +46,8 @@ const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
 pub struct SharedSessionLinks(BTreeMap<Arc<str>, SharedSessionLink>);
 
 struct SharedSessionLink {
-    tell: mpsc::Sender<Bytes>,
-    heard: Arc<Mutex<mpsc::Receiver<Result<Bytes, SharedSessionError>>>>,
+    input: mpsc::Sender<Bytes>,
+    output: Arc<Mutex<mpsc::Receiver<Result<Bytes, SharedSessionError>>>>,
 }
 
 impl Backend {
@@ -73,23 +73,24 @@ impl Backend {
                 self.visits.0.insert(user, visiting);
                 None
             }
-            SharedSession::Tell { user, octets } => {
+            SharedSession::Send { user, octets } => {
                 let visiting = self.visits.0.get(&user)?;
                 // If the session has ended, the next `Listen` reports it.
-                if tokio::time::timeout(SEND_TIMEOUT, visiting.tell.send(octets)).await.is_err() {
+                if tokio::time::timeout(SEND_TIMEOUT, visiting.input.send(octets)).await.is_err() {
                     self.visits.0.remove(&user);
                 }
                 None
             }
             SharedSession::Listen { user } => {
-                let heard = self.visits.0.get(&user).map(|visiting| Arc::clone(&visiting.heard));
+                let received = self.visits.0.get(&user).map(|visiting| Arc::clone(&visiting.output));
                 Some(Box::pin(async move {
-                    let ended = || Err(SharedSessionError::Broken("the shared-mailbox session has ended".into()));
-                    let heard = match heard {
-                        Some(heard) => heard.lock().await.recv().await.unwrap_or_else(ended),
+                    let ended =
+                        || Err(SharedSessionError::Broken("the shared-mailbox session has ended".into()));
+                    let received = match received {
+                        Some(received) => received.lock().await.recv().await.unwrap_or_else(ended),
                         None => ended(),
                     };
-                    (ticket, BackendStep::Answer(BackendReply::Heard(heard)))
+                    (ticket, BackendStep::Answer(BackendReply::SharedOutput(received)))
                 }))
             }
             SharedSession::End { user } => {
@@ -102,29 +103,29 @@ impl Backend {
 
 impl SharedSessionLink {
     fn begin(services: Arc<Services>, who: ActingUser, open: RelayOpen) -> Self {
-        let (tell, told) = mpsc::channel(QUEUE_CAPACITY);
+        let (input, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let (hear, heard) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(async move {
             match services.open_shared_session(who, open).await {
-                Ok(stream) => relay_bytes(stream, told, &hear).await,
+                Ok(stream) => relay_bytes(stream, receiver, &hear).await,
                 // The originating session may have ended.
                 Err(why) => drop(hear.send(Err(why)).await),
             }
         });
-        Self { tell, heard: Arc::new(Mutex::new(heard)) }
+        Self { input, output: Arc::new(Mutex::new(heard)) }
     }
 }
 
 /// Relays bytes in both directions until the shared-mailbox session ends.
 async fn relay_bytes(
     stream: Stream,
-    mut told: mpsc::Receiver<Bytes>,
+    mut receiver: mpsc::Receiver<Bytes>,
     hear: &mpsc::Sender<Result<Bytes, SharedSessionError>>,
 ) {
     let (read, mut write) = tokio::io::split(stream);
     let tells = async {
         let mut takes = true;
-        while let Some(octets) = told.recv().await {
+        while let Some(octets) = receiver.recv().await {
             // Do not stop on a write error, because earlier output must still be read.
             takes = takes && write.write_all(&octets).await.is_ok() && write.flush().await.is_ok();
         }
@@ -197,7 +198,7 @@ impl Services {
     ) -> Result<(), SharedSessionError> {
         let Some(prefix) = &self.sharing else { return Ok(()) };
         let name = |text: String| {
-            MailboxName::new(&text).map_err(|error| SharedSessionError::NotBegun(error.to_string()))
+            MailboxName::new(&text).map_err(|error| SharedSessionError::NotStarted(error.to_string()))
         };
         let (root, seen) = (name(format!("{prefix}/{to}"))?, name(format!("{prefix}/{owner}/{mailbox}"))?);
         let visitor = SharedLogin { root: root.as_str().to_owned(), ..SharedLogin::default() };
@@ -214,18 +215,18 @@ impl Services {
         let mut stream = self.open_shared_session(ActingUser::Owner(owner.to_owned()), open).await?;
         let seen = WireMailbox::new(encode_name(seen.as_str(), self.names));
         let body = if on { Body::Subscribe(seen) } else { Body::Unsubscribe(seen) };
-        let tag = Tag::new(b"share").ok_or_else(|| SharedSessionError::NotBegun("no tag".into()))?;
+        let tag = Tag::new(b"share").ok_or_else(|| SharedSessionError::NotStarted("no tag".into()))?;
         let mut command = BytesMut::new();
         encode_command(&Command { tag, body }, &mut command);
-        let mut said = String::new();
+        let mut output = String::new();
         let conversation = async {
             stream.write_all(&command).await?;
             stream.shutdown().await?;
-            stream.read_to_string(&mut said).await
+            stream.read_to_string(&mut output).await
         };
         match tokio::time::timeout(FINISH_TIMEOUT, conversation).await {
-            Ok(Ok(_)) if said.contains("share OK") => Ok(()),
-            Ok(Ok(_)) => Err(SharedSessionError::Broken(said)),
+            Ok(Ok(_)) if output.contains("share OK") => Ok(()),
+            Ok(Ok(_)) => Err(SharedSessionError::Broken(output)),
             Ok(Err(error)) => Err(SharedSessionError::Broken(error.to_string())),
             Err(_) => Err(SharedSessionError::Broken("the request timed out".into())),
         }
@@ -245,7 +246,7 @@ impl Services {
         acting: ActingUser,
         mut open: RelayOpen,
     ) -> Result<Stream, SharedSessionError> {
-        let unavailable = |error: auth::Unavailable| SharedSessionError::NotBegun(error.to_string());
+        let unavailable = |error: auth::Unavailable| SharedSessionError::NotStarted(error.to_string());
         let record =
             self.auth.lookup(&open.user).await.map_err(unavailable)?.ok_or(SharedSessionError::NoSuchUser)?;
         let who = match acting {
@@ -257,24 +258,26 @@ impl Services {
             (visitor.user, visitor.groups) = (who.user, who.groups);
         }
         match self.open_at_owner(open.clone()).await {
-            BackendStep::Carried(handed) => Ok(Stream::Carried(Box::new(handed.pipe))),
-            BackendStep::Opened(Ok(LocatedAccount::Here(account, user))) => {
+            BackendStep::Proxied(upstream) => Ok(Stream::Proxied(Box::new(upstream.pipe))),
+            BackendStep::Opened(Ok(LocatedAccount::Local(account, user))) => {
                 let (stream, far) = tokio::io::duplex(LOCAL_PIPE_BYTES);
                 let near = LocalSharedSession { open, account, user, stream: far };
-                let starting = || SharedSessionError::NotBegun("this node is starting".into());
-                self.near.0.get().ok_or_else(starting)?.send(near).map_err(|_| starting())?;
-                Ok(Stream::Near(stream))
+                let starting = || SharedSessionError::NotStarted("this node is starting".into());
+                self.local_shared.0.get().ok_or_else(starting)?.send(near).map_err(|_| starting())?;
+                Ok(Stream::InProcess(stream))
             }
-            BackendStep::Opened(Err(LoginFailed::Unavailable(why))) => Err(SharedSessionError::NotBegun(why)),
-            BackendStep::Opened(Err(failed)) => Err(SharedSessionError::NotBegun(format!("{failed:?}"))),
-            BackendStep::Opened(Ok(LocatedAccount::Elsewhere(_)))
+            BackendStep::Opened(Err(LoginFailed::Unavailable(why))) => {
+                Err(SharedSessionError::NotStarted(why))
+            }
+            BackendStep::Opened(Err(failed)) => Err(SharedSessionError::NotStarted(format!("{failed:?}"))),
+            BackendStep::Opened(Ok(LocatedAccount::Remote(_)))
             | BackendStep::Answer(_)
             | BackendStep::MaildropReleased
             | BackendStep::Sasl(_)
             | BackendStep::Login(_)
             | BackendStep::Octets(..)
             | BackendStep::Recipient(_) => {
-                Err(SharedSessionError::NotBegun("the reply has an unexpected type".into()))
+                Err(SharedSessionError::NotStarted("the reply has an unexpected type".into()))
             }
         }
     }

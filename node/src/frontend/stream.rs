@@ -19,9 +19,9 @@ pub enum Stream {
     Unix(UnixStream),
     Tls(Box<TlsStream<Stream>>),
     /// Proxied between two nodes.
-    Carried(Box<Pipe>),
-    /// An in-process pipe for a shared-mailbox session (`visits`).
-    Near(DuplexStream),
+    Proxied(Box<Pipe>),
+    /// An in-process pipe for a shared-mailbox session (`shared_mailbox`).
+    InProcess(DuplexStream),
 }
 
 impl Stream {
@@ -47,8 +47,8 @@ macro_rules! delegate {
             Stream::Tcp(stream) => Pin::new(stream).$method($($argument),*),
             Stream::Unix(stream) => Pin::new(stream).$method($($argument),*),
             Stream::Tls(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
-            Stream::Carried(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
-            Stream::Near(stream) => Pin::new(stream).$method($($argument),*),
+            Stream::Proxied(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
+            Stream::InProcess(stream) => Pin::new(stream).$method($($argument),*),
             Stream::Gone => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     };

@@ -70,7 +70,7 @@ struct LoadedCertificate {
     /// The modification times of the files that `key` was read from.
     modified: Option<(SystemTime, SystemTime)>,
     /// The last failure that was logged.
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
 impl Resolver {
@@ -111,18 +111,19 @@ impl WatchedCertificate {
         let key = read_pair(fs, keys, files)?;
         Ok(Self {
             files: Some(files.clone()),
-            current: Mutex::new(LoadedCertificate { key, modified, trouble: None }),
+            current: Mutex::new(LoadedCertificate { key, modified, last_error: None }),
         })
     }
 
     fn self_signed(names: &[String]) -> Result<Self> {
-        let made = rcgen::generate_simple_self_signed(names.to_vec()).context("cannot generate a certificate")?;
+        let made =
+            rcgen::generate_simple_self_signed(names.to_vec()).context("cannot generate a certificate")?;
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
             .map_err(|error| anyhow::anyhow!("cannot generate a key: {error}"))?;
         let key = certified(vec![made.cert.der().clone()], key)?;
         Ok(Self {
             files: None,
-            current: Mutex::new(LoadedCertificate { key, modified: None, trouble: None }),
+            current: Mutex::new(LoadedCertificate { key, modified: None, last_error: None }),
         })
     }
 
@@ -137,14 +138,14 @@ impl WatchedCertificate {
                 match read_pair(fs, keys, files) {
                     Ok(key) => {
                         tracing::info!(certificate = %files.certificate.display(), "certificate reloaded");
-                        *current = LoadedCertificate { key, modified, trouble: None };
+                        *current = LoadedCertificate { key, modified, last_error: None };
                     }
                     Err(error) => {
-                        let trouble = format!("{error:#}");
-                        if current.trouble.as_ref() != Some(&trouble) {
-                            tracing::error!("the certificate stays as it was: {trouble}");
+                        let problem = format!("{error:#}");
+                        if current.last_error.as_ref() != Some(&problem) {
+                            tracing::error!("the certificate stays as it was: {problem}");
                         }
-                        current.trouble = Some(trouble);
+                        current.last_error = Some(problem);
                     }
                 }
             }
@@ -169,9 +170,8 @@ fn read_pair(fs: &dyn Fs, keys: &KeyFiles, files: &CertificateFiles) -> Result<A
     let pem = keys.read(fs, &files.key)?;
     let key = PrivateKeyDer::from_pem_slice(&pem)
         .with_context(|| format!("{} has no private key", files.key.display()))?;
-    certified(chain, key).with_context(|| {
-        format!("{} and {} do not match", files.certificate.display(), files.key.display())
-    })
+    certified(chain, key)
+        .with_context(|| format!("{} and {} do not match", files.certificate.display(), files.key.display()))
 }
 
 fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Arc<CertifiedKey>> {

@@ -46,11 +46,11 @@ pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
 
 /// Transfers the surplus buckets that are idle now. Returns false if a transfer failed.
 async fn transfer_surplus(services: &Services) -> bool {
-    let Some(Surplus { owned, takes, most }) = services.router.surplus() else { return true };
+    let Some(Surplus { owned, receivers, limit }) = services.router.surplus() else { return true };
     let used = services.registry.used_buckets();
-    let unused: Vec<u16> = owned.into_iter().filter(|bucket| !used.contains(bucket)).take(most).collect();
+    let unused: Vec<u16> = owned.into_iter().filter(|bucket| !used.contains(bucket)).take(limit).collect();
     let mut gone = 0;
-    for (to, buckets) in distribute(&unused, &takes) {
+    for (to, buckets) in distribute(&unused, &receivers) {
         match services.transfer_idle(&buckets, to).await {
             Ok(left) => gone += left,
             Err(why) => {
@@ -72,13 +72,13 @@ impl Services {
         // refused by it.
         let begun = self.departures.begin_unused(buckets);
         let held = self.registry.block_unused(&begun);
-        let asked = self.router.transfer_buckets(held.iter().copied().collect(), to).await;
-        if let Ok(left) = &asked {
+        let requested = self.router.transfer_buckets(held.iter().copied().collect(), to).await;
+        if let Ok(left) = &requested {
             self.wait_for_transfer(left).await;
         }
         self.registry.unblock(&held);
         self.departures.end_unused(&begun);
-        Ok(asked?.len())
+        Ok(requested?.len())
     }
 
     /// Waits until the local map shows the transfer. The buckets moved in one entry, so checking one is

@@ -48,7 +48,7 @@ pub const SHUTDOWN_HANDOVER_WAIT: Duration = Duration::from_secs(8);
 /// Starts the handovers requested in the bucket map, until shutdown.
 pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
     let mut version = services.router.version();
-    let mut freed = services.departures.leaving.subscribe();
+    let mut freed = services.departures.moving.subscribe();
     loop {
         version.borrow_and_update();
         freed.borrow_and_update();
@@ -68,33 +68,33 @@ pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
 
 /// Hands over one bucket, or resumes it on failure. The caller has marked it as leaving.
 async fn hand_over_bucket(services: Arc<Services>, bucket: u16, to: u8) {
-    let begun = time::now();
+    let started = time::now();
     let (sender, outcome) = watch::channel(None);
     let (busy, arrived) = mpsc::channel(1);
-    let leaving = HandoverNotice { _busy: Some(busy), outcome, clients_until: begun + CLIENTS_WAIT };
-    let sessions = services.live.notify_handover(bucket, &leaving);
-    drop(leaving);
-    let left = quiesce_and_transfer(&services, bucket, arrived, begun).await;
+    let handover = HandoverNotice { _busy: Some(busy), outcome, clients_until: started + CLIENTS_WAIT };
+    let sessions = services.live.notify_handover(bucket, &handover);
+    drop(handover);
+    let left = quiesce_and_transfer(&services, bucket, arrived, started).await;
     match &left {
         Ok(accounts) => {
             services.registry.release_bucket(bucket);
-            services.router.wait_until_moved(bucket, begun + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT).await;
+            services.router.wait_until_moved(bucket, started + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT).await;
             sender.send_replace(Some(HandoverOutcome::Left));
-            let ms = millis(begun);
+            let ms = millis(started);
             tracing::info!(bucket, to, accounts, sessions, ms, "accounts have moved to another node");
         }
         Err(why) => {
-            tracing::warn!(bucket, to, %why, ms = millis(begun), "handover failed; the accounts stay here");
+            tracing::warn!(bucket, to, %why, ms = millis(started), "handover failed; the accounts stay here");
             services.router.cancel_handover(bucket, time::now() + MAP_UPDATE_WAIT).await;
             services.registry.resume_bucket(bucket);
-            sender.send_replace(Some(HandoverOutcome::Stays));
+            sender.send_replace(Some(HandoverOutcome::Cancelled));
         }
     }
     services.departures.end(bucket);
 }
 
-fn millis(begun: Instant) -> u64 {
-    u64::try_from(time::now().saturating_duration_since(begun).as_millis()).unwrap_or(u64::MAX)
+fn millis(started: Instant) -> u64 {
+    u64::try_from(time::now().saturating_duration_since(started).as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Waits for the bucket's sessions and accounts to pause, then transfers it. Returns the number of accounts
@@ -103,13 +103,13 @@ async fn quiesce_and_transfer(
     services: &Services,
     bucket: u16,
     mut arrived: mpsc::Receiver<Infallible>,
-    begun: Instant,
+    started: Instant,
 ) -> Result<usize, String> {
     // The channel closes once every notified session has reached a command boundary or ended.
-    let arrived = tokio::time::timeout_at((begun + SESSIONS_WAIT).into(), arrived.recv()).await;
+    let arrived = tokio::time::timeout_at((started + SESSIONS_WAIT).into(), arrived.recv()).await;
     arrived.map_err(|_| "client commands are still running".to_owned())?;
     let held =
-        tokio::time::timeout_at((begun + HANDOVER_TIMEOUT).into(), services.registry.pause_bucket(bucket))
+        tokio::time::timeout_at((started + HANDOVER_TIMEOUT).into(), services.registry.pause_bucket(bucket))
             .await;
     let accounts = held.map_err(|_| "account changes are still in progress".to_owned())?;
     if services.registry.is_retrying_open(bucket) {
@@ -146,9 +146,9 @@ impl Services {
         tokio::spawn(async move {
             services.departures.wait_for_handover(account.id.bucket()).await;
             // The account may have moved away and returned as a new instance.
-            let left = account.has_moved() || services.router.owner(account.id) != OwnerNode::Here;
+            let left = account.has_moved() || services.router.owner(account.id) != OwnerNode::Local;
             // The session may have ended.
-            let _ = sender.send(Some(if left { HandoverOutcome::Left } else { HandoverOutcome::Stays }));
+            let _ = sender.send(Some(if left { HandoverOutcome::Left } else { HandoverOutcome::Cancelled }));
         });
         Some(HandoverNotice { _busy: None, outcome, clients_until: time::now() + CLIENTS_WAIT })
     }
@@ -157,7 +157,7 @@ impl Services {
     /// node first hands the account over, so that the request goes to the new owner.
     pub async fn wait_for_handover(&self, account: AccountId) {
         let bucket = account.bucket();
-        if *self.departures.all.borrow() && self.router.owner(account) == OwnerNode::Here {
+        if *self.departures.all.borrow() && self.router.owner(account) == OwnerNode::Local {
             self.request_handover(bucket).await;
         }
         self.departures.wait_for_handover(bucket).await;
@@ -172,7 +172,7 @@ impl Services {
         }
         let (until, account) = (time::now() + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT, any_account(bucket));
         let mut version = self.router.version();
-        while self.router.owner(account) == OwnerNode::Here {
+        while self.router.owner(account) == OwnerNode::Local {
             version.borrow_and_update();
             let changed = tokio::time::timeout_at(until.into(), version.changed()).await;
             if changed.is_err() {
@@ -214,9 +214,9 @@ mod tests {
     async fn a_session_that_ends_is_not_waited_for() {
         let (sender, outcome) = watch::channel(None);
         let (busy, mut arrived) = mpsc::channel(1);
-        let leaving = HandoverNotice { _busy: Some(busy), outcome, clients_until: time::now() };
-        let (stays, ends) = (leaving.clone(), leaving.clone());
-        drop((leaving, ends));
+        let handover = HandoverNotice { _busy: Some(busy), outcome, clients_until: time::now() };
+        let (stays, ends) = (handover.clone(), handover.clone());
+        drop((handover, ends));
         let arriving = tokio::spawn(stays.wait_for_outcome());
         assert_eq!(arrived.recv().await, None);
         sender.send_replace(Some(HandoverOutcome::Left));

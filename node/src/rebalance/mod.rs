@@ -136,7 +136,7 @@ async fn apply(
                 count("refused", 1);
             }
         },
-        BalancerAction::TakeBack { bucket } => {
+        BalancerAction::Cancel { bucket } => {
             count("taken_back", 1);
             if let Err(error) = locking.drain(bucket, None).await {
                 tracing::debug!(bucket, %error, "cannot cancel a bucket handover");

@@ -60,7 +60,7 @@ pub enum BalancerAction {
     /// Ask the owner to hand the bucket over.
     Move { bucket: Bucket, from: NodeId, to: NodeId },
     /// Cancel a handover, so that the owner keeps the bucket.
-    TakeBack { bucket: Bucket },
+    Cancel { bucket: Bucket },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -79,12 +79,12 @@ struct PairLimiter {
     rate: usize,
     paused_until: Duration,
     pause: Duration,
-    begun: VecDeque<Duration>,
+    started: VecDeque<Duration>,
 }
 
 impl PairLimiter {
     fn new() -> Self {
-        Self { rate: PAIR_MAX, paused_until: Duration::ZERO, pause: PAUSE_MIN, begun: VecDeque::new() }
+        Self { rate: PAIR_MAX, paused_until: Duration::ZERO, pause: PAUSE_MIN, started: VecDeque::new() }
     }
 
     fn done(&mut self, took: Duration) {
@@ -117,10 +117,10 @@ pub struct Balancer {
     owners: Vec<Option<NodeId>>,
     pending: BTreeMap<Bucket, PendingHandover>,
     pairs: BTreeMap<(NodeId, NodeId), PairLimiter>,
-    begun: VecDeque<Duration>,
+    started: VecDeque<Duration>,
     resting: BTreeMap<Bucket, BucketBackoff>,
     /// Nodes that crossed the excess threshold and are still above their share.
-    giving: BTreeSet<NodeId>,
+    overloaded: BTreeSet<NodeId>,
 }
 
 /// The eligible nodes, and each node's bucket count once pending handovers complete.
@@ -196,9 +196,9 @@ impl Balancer {
             owners: vec![None; buckets],
             pending: BTreeMap::new(),
             pairs: BTreeMap::new(),
-            begun: VecDeque::new(),
+            started: VecDeque::new(),
             resting: BTreeMap::new(),
-            giving: BTreeSet::new(),
+            overloaded: BTreeSet::new(),
         }
     }
 
@@ -260,7 +260,7 @@ impl Balancer {
                     let mut pending = known.unwrap_or(others);
                     loads.add(if receives { to } else { from }, 1);
                     if !receives || now.saturating_sub(pending.since) >= pending.longest {
-                        acts.push(BalancerAction::TakeBack { bucket });
+                        acts.push(BalancerAction::Cancel { bucket });
                         // Restart the timer, so that the cancellation is repeated if it has no effect.
                         pending.since = now;
                     }
@@ -391,11 +391,11 @@ impl Balancer {
         for member in &loads.eligible {
             let (load, share) = (loads.of(member.node), loads.share(member, total));
             if load <= share {
-                self.giving.remove(&member.node);
+                self.overloaded.remove(&member.node);
             } else if load > share + EXCESS_MIN.max(share / 20) {
-                self.giving.insert(member.node);
+                self.overloaded.insert(member.node);
             }
-            if self.giving.contains(&member.node) {
+            if self.overloaded.contains(&member.node) {
                 givers.insert(member.node, share);
             }
         }
@@ -409,17 +409,17 @@ impl Balancer {
             |begun: &VecDeque<Duration>| begun.iter().filter(|at| now.saturating_sub(**at) < SECOND).count();
         let at_once = |begun: &VecDeque<Duration>| begun.iter().filter(|at| **at == now).count();
         let Some(pair) = pair else {
-            return recent(&self.begun) < SITE_MAX && at_once(&self.begun) < SITE_MAX / ROUNDS_PER_SECOND;
+            return recent(&self.started) < SITE_MAX && at_once(&self.started) < SITE_MAX / ROUNDS_PER_SECOND;
         };
         self.pairs.get(&pair).is_none_or(|of| {
             let at_once_max = of.rate.div_ceil(ROUNDS_PER_SECOND);
-            now >= of.paused_until && recent(&of.begun) < of.rate && at_once(&of.begun) < at_once_max
+            now >= of.paused_until && recent(&of.started) < of.rate && at_once(&of.started) < at_once_max
         })
     }
 
     fn begin(&mut self, now: Duration, bucket: Bucket, from: NodeId, to: NodeId) {
         let pair = self.pairs.entry((from, to)).or_insert_with(PairLimiter::new);
-        for begun in [&mut pair.begun, &mut self.begun] {
+        for begun in [&mut pair.started, &mut self.started] {
             while begun.front().is_some_and(|at| now.saturating_sub(*at) >= SECOND) {
                 begun.pop_front();
             }

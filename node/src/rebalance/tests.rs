@@ -31,7 +31,7 @@ struct World {
     members: BTreeMap<NodeId, BalancerNode>,
     balancer: Balancer,
     /// Start time, source and target of recent handovers.
-    begun: Vec<(Duration, NodeId, NodeId)>,
+    started: Vec<(Duration, NodeId, NodeId)>,
     /// Source, start time and behaviour of each handover in progress.
     handing: BTreeMap<Bucket, (NodeId, Duration, HandoverBehaviour)>,
     /// One in this many handovers hangs. 0 means none.
@@ -52,7 +52,7 @@ impl World {
             map: vec![BucketPlacement::Free; BUCKETS],
             members: (1..=nodes).map(member).collect(),
             balancer: Balancer::new(BUCKETS),
-            begun: Vec::new(),
+            started: Vec::new(),
             handing: BTreeMap::new(),
             hangs_one_in: 0,
         }
@@ -82,16 +82,16 @@ impl World {
             BalancerAction::Assign { buckets, to } => {
                 assert!(self.may_own(to), "{to} is given {} buckets", buckets.len());
                 for bucket in buckets {
-                    let place = &mut self.map[usize::from(bucket)];
-                    assert_eq!(*place, BucketPlacement::Free, "only unowned buckets are assigned");
-                    *place = BucketPlacement::Owned(to);
+                    let placement = &mut self.map[usize::from(bucket)];
+                    assert_eq!(*placement, BucketPlacement::Free, "only unowned buckets are assigned");
+                    *placement = BucketPlacement::Owned(to);
                 }
             }
             BalancerAction::Move { bucket, from, to } => {
                 assert!(self.may_own(to) && from != to, "bucket {bucket} goes from {from} to {to}");
                 assert_eq!(self.map[usize::from(bucket)], BucketPlacement::Owned(from));
                 self.map[usize::from(bucket)] = BucketPlacement::Draining { from, to };
-                self.begun.push((self.now, from, to));
+                self.started.push((self.now, from, to));
                 let hangs = self.hangs_one_in > 0 && self.random.random_ratio(1, self.hangs_one_in);
                 let manners = if hangs {
                     HandoverBehaviour::Hangs
@@ -100,7 +100,7 @@ impl World {
                 };
                 self.handing.insert(bucket, (from, self.now, manners));
             }
-            BalancerAction::TakeBack { bucket } => {
+            BalancerAction::Cancel { bucket } => {
                 let BucketPlacement::Draining { from, .. } = self.map[usize::from(bucket)] else {
                     panic!("only moves in progress are cancelled")
                 };
@@ -113,15 +113,15 @@ impl World {
     fn advance_handovers(&mut self) {
         let now = self.now;
         self.handing.retain(|bucket, (owner, since, manners)| {
-            let place = &mut self.map[usize::from(*bucket)];
-            let BucketPlacement::Draining { from, to } = *place else { return false };
+            let placement = &mut self.map[usize::from(*bucket)];
+            let BucketPlacement::Draining { from, to } = *placement else { return false };
             assert_eq!(from, *owner);
             match manners {
                 HandoverBehaviour::HandsOver(turns)
                     if now.saturating_sub(*since) >= ROUND_INTERVAL * *turns =>
                 {
                     let lives = self.members.get(&to).is_some_and(|member| member.live);
-                    *place = if lives { BucketPlacement::Owned(to) } else { BucketPlacement::Free };
+                    *placement = if lives { BucketPlacement::Owned(to) } else { BucketPlacement::Free };
                     false
                 }
                 HandoverBehaviour::HandsOver(_) | HandoverBehaviour::Hangs => true,
@@ -132,10 +132,10 @@ impl World {
     /// Checks the per-site and per-pair rate limits.
     fn check_limits(&mut self) {
         let now = self.now;
-        self.begun.retain(|(at, _, _)| now.saturating_sub(*at) < Duration::from_secs(1));
-        assert!(self.begun.len() <= SITE_MAX, "{} in a second", self.begun.len());
+        self.started.retain(|(at, _, _)| now.saturating_sub(*at) < Duration::from_secs(1));
+        assert!(self.started.len() <= SITE_MAX, "{} in a second", self.started.len());
         let mut pairs: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
-        for (_, from, to) in &self.begun {
+        for (_, from, to) in &self.started {
             *pairs.entry((*from, *to)).or_default() += 1;
         }
         assert!(pairs.values().all(|count| *count <= PAIR_MAX), "{pairs:?}");
@@ -146,12 +146,12 @@ impl World {
         let member = self.members.entry(node).or_insert(new);
         member.live = live;
         if !live {
-            for place in &mut self.map {
-                match *place {
+            for placement in &mut self.map {
+                match *placement {
                     BucketPlacement::Owned(owner) | BucketPlacement::Draining { from: owner, .. }
                         if owner == node =>
                     {
-                        *place = BucketPlacement::Free
+                        *placement = BucketPlacement::Free
                     }
                     BucketPlacement::Owned(_) | BucketPlacement::Draining { .. } | BucketPlacement::Free => {}
                 }
@@ -283,11 +283,11 @@ fn bulk_transfer_evens_out_the_receiving_nodes() {
         together.sort_unstable();
         assert_eq!(together, buckets, "each once");
         assert!(given.iter().all(|(_, buckets)| (1..=ASSIGN_MAX).contains(&buckets.len())));
-        let most = (of.iter().sum::<usize>() + buckets.len()).div_ceil(3);
+        let limit = (of.iter().sum::<usize>() + buckets.len()).div_ceil(3);
         for (node, before) in loads(of) {
             let gets: usize = given.iter().filter(|(to, _)| *to == node).map(|(_, got)| got.len()).sum();
             let before = before.buckets;
-            assert!(gets == 0 || before + gets <= most, "{node} has {before} and gets {gets}");
+            assert!(gets == 0 || before + gets <= limit, "{node} has {before} and gets {gets}");
         }
     }
     assert_eq!(distribute(&[1, 2], &BTreeMap::new()), [], "there is nobody");
@@ -320,7 +320,7 @@ fn handovers_from_a_hanging_owner_back_off() {
         let mut count = 0;
         while world.now < before + Duration::from_secs(30) {
             world.round();
-            count += world.begun.iter().filter(|(at, _, _)| *at + ROUND_INTERVAL == world.now).count();
+            count += world.started.iter().filter(|(at, _, _)| *at + ROUND_INTERVAL == world.now).count();
         }
         begun.push(count);
     }

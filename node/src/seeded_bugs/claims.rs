@@ -39,7 +39,7 @@ pub struct ClaimFileOwnership {
     node: u8,
     directory: PathBuf,
     claimed: Arc<Mutex<BTreeMap<AccountId, u8>>>,
-    asked: Arc<Mutex<BTreeSet<AccountId>>>,
+    requested: Arc<Mutex<BTreeSet<AccountId>>>,
     version: watch::Sender<u64>,
 }
 
@@ -50,8 +50,8 @@ impl ClaimFileOwnership {
             tracing::error!(%error, "cannot create the claims directory");
         }
         let version = watch::Sender::new(0);
-        let (claimed, asked) = (Arc::default(), Arc::default());
-        Arc::new(Self { node: config.node.id, directory, claimed, asked, version })
+        let (claimed, requested) = (Arc::default(), Arc::default());
+        Arc::new(Self { node: config.node.id, directory, claimed, requested, version })
     }
 }
 
@@ -76,9 +76,9 @@ fn claim(path: &std::path::Path, node: u8) -> nfs_compat::Result<Option<u8>> {
 impl OwnershipMap for ClaimFileOwnership {
     fn owner(&self, account: AccountId) -> OwnerNode {
         match lock(&self.claimed).get(&account) {
-            Some(node) if *node == self.node => OwnerNode::Here,
+            Some(node) if *node == self.node => OwnerNode::Local,
             Some(node) => OwnerNode::Node(*node),
-            None => OwnerNode::Nobody,
+            None => OwnerNode::Unowned,
         }
     }
 
@@ -88,11 +88,11 @@ impl OwnershipMap for ClaimFileOwnership {
 
     fn request_ownership(&self, account: AccountId) {
         let Some(claiming) = CLAIMING.get() else { return };
-        if lock(&self.claimed).contains_key(&account) || !lock(&self.asked).insert(account) {
+        if lock(&self.claimed).contains_key(&account) || !lock(&self.requested).insert(account) {
             return;
         }
         let (node, path) = (self.node, self.directory.join(account.to_string()));
-        let (claimed, asked) = (Arc::clone(&self.claimed), Arc::clone(&self.asked));
+        let (claimed, requested) = (Arc::clone(&self.claimed), Arc::clone(&self.requested));
         let version = self.version.clone();
         let work = move || {
             match claim(&path, node) {
@@ -100,7 +100,7 @@ impl OwnershipMap for ClaimFileOwnership {
                 Ok(None) => std::thread::sleep(RETRY_DELAY),
                 Err(error) => tracing::warn!(%account, %error, "an account cannot be claimed"),
             }
-            lock(&asked).remove(&account);
+            lock(&requested).remove(&account);
             version.send_modify(|_| ());
         };
         // The thread lives as long as the process, so this cannot fail.

@@ -12,18 +12,22 @@ use store::paths::Home;
 use super::{Bug, has};
 
 struct VolumeTrustingWitness {
-    keeper: Arc<dyn Witness>,
+    inner: Arc<dyn Witness>,
     fs: Arc<dyn Fs>,
     journal: PathBuf,
     /// Assumed to be held for as long as the owner exists.
     _lock: Option<DirectoryLock>,
 }
 
-/// The witness for a new owner: `keeper`, unless a planted bug replaces it. With `trust-flock`, fails while
+/// The witness for a new owner: `witness`, unless a planted bug replaces it. With `trust-flock`, fails while
 /// another host holds the lock.
-pub fn witness(keeper: &Arc<dyn Witness>, fs: &Arc<dyn Fs>, home: &Home) -> Result<Arc<dyn Witness>, String> {
+pub fn witness(
+    witness: &Arc<dyn Witness>,
+    fs: &Arc<dyn Fs>,
+    home: &Home,
+) -> Result<Arc<dyn Witness>, String> {
     if ![Bug::SkipTheHash, Bug::TrustFlock, Bug::TrustOExcl].into_iter().any(has) {
-        return Ok(Arc::clone(keeper));
+        return Ok(Arc::clone(witness));
     }
     let journal = home.journal();
     let lock = if has(Bug::TrustFlock) {
@@ -33,7 +37,7 @@ pub fn witness(keeper: &Arc<dyn Witness>, fs: &Arc<dyn Fs>, home: &Home) -> Resu
         None
     };
     Ok(Arc::new(VolumeTrustingWitness {
-        keeper: Arc::clone(keeper),
+        inner: Arc::clone(witness),
         fs: Arc::clone(fs),
         journal,
         _lock: lock,
@@ -46,23 +50,23 @@ impl Witness for VolumeTrustingWitness {
             tracing::error!(%account, %error, "the journal cannot be read to its end");
             WitnessError::Unknown
         })?;
-        let heights = HighWaterMarks::default();
+        let high_water = HighWaterMarks::default();
         let witnessed = |Mark { epoch, segment, length, hash, lsn }| Witnessed {
             epoch,
             segment,
             length,
             hash,
             lsn,
-            heights,
+            heights: high_water,
         };
         Ok(tail.mark.map(witnessed))
     }
 
-    fn accept(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
-        if has(Bug::SkipTheHash) { self.keeper.accept(account, tenure, witnessed) } else { Ok(()) }
+    fn accept(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
+        if has(Bug::SkipTheHash) { self.inner.accept(account, epoch, witnessed) } else { Ok(()) }
     }
 
-    fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) {
-        self.keeper.note(account, tenure, witnessed);
+    fn note(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) {
+        self.inner.note(account, epoch, witnessed);
     }
 }

@@ -58,7 +58,7 @@ fn observe(locking: &Locking, before: &ClusterObservation, led_for: Duration) ->
     let group = locking.status().group;
     let now_s = time::unix_s();
     let silence = |follower: &locking::Follower| {
-        let silent = follower.heard.unwrap_or(led_for);
+        let silent = follower.since_reply.unwrap_or(led_for);
         let since = now_s - i64::try_from(silent.as_secs()).unwrap_or(0);
         // Keep the original time for a node that is already unresponsive.
         let since = before.quiet.get(&follower.node).copied().unwrap_or(since);

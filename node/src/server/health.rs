@@ -43,14 +43,15 @@ impl NodeContext {
         metrics.witness_batches.set(wide(status.counters.batches));
         metrics.stale_epochs.set(wide(status.counters.stale_epoch));
         metrics.accounts_owned.set(wide(self.services.registry.open_count() as u64));
-        let hollow = self.services.registry.accounts().iter().map(|account| account.pending_bodies()).sum();
-        metrics.replication_hollow.set(wide(hollow));
+        let without_body =
+            self.services.registry.accounts().iter().map(|account| account.pending_bodies()).sum();
+        metrics.replication_pending_bodies.set(wide(without_body));
         let waited = missing_bodies::longest_pending(self).map_or(0.0, |(_, waited)| waited.as_secs_f64());
-        metrics.replication_hollow_seconds.set(waited);
+        metrics.replication_pending_bodies_seconds.set(waited);
         metrics.volume_suspended.set(i64::from(self.volume.is_suspended()));
         metrics.penalised_addresses.set(wide(self.services.auth.counters().penalised_addresses));
-        let standing = self.locking.lease_state();
-        metrics.site.update(&status, self.locking.may_change(), standing, self.ready().is_ok());
+        let lease_state = self.locking.lease_state();
+        metrics.site.update(&status, self.locking.may_change(), lease_state, self.ready().is_ok());
         metrics.text()
     }
 

@@ -185,14 +185,14 @@ pub enum Ownership {
     /// The coordination service of the configured members. A single node owns everything.
     OfMembers,
     /// A caller-supplied source, which overrides this node's own coordination service.
-    Told(Arc<dyn OwnershipMap>),
+    Supplied(Arc<dyn OwnershipMap>),
 }
 
 impl Ownership {
     fn site(&self, tls: &NodeTls, config: &Config, handlers: &PeerHandlers) -> Option<locking::SitePeers> {
         match self {
             Self::OfMembers => peer_listener::site(tls, config, Arc::clone(&handlers.coordination)),
-            Self::Told(_) => None,
+            Self::Supplied(_) => None,
         }
     }
 
@@ -202,7 +202,7 @@ impl Ownership {
             return crate::seeded_bugs::claims::ClaimFileOwnership::new(config);
         }
         match self {
-            Self::Told(owners) => owners,
+            Self::Supplied(owners) => owners,
             Self::OfMembers if config.cluster.member.0.len() > 1 => BucketOwners::start(locking.clone()),
             Self::OfMembers => Arc::new(SingleNodeOwnership::default()),
         }
@@ -253,7 +253,7 @@ impl Node {
         let (stop, stopping) = watch::channel(false);
         let (close, closing) = watch::channel(false);
         let (end, ended) = watch::channel(false);
-        let Sockets { protocols, sasl, http, peer: peers, admin, counts, keys } = sockets;
+        let Sockets { protocols, sasl, http, peer: peers, admin, mount_stats, keys } = sockets;
         let keys = Arc::new(keys);
         let node_tls = peer_listener::tls(&config, &*disk, &keys)?;
         let certificates = options::tls(&config, &options::node_name(&config));
@@ -263,7 +263,7 @@ impl Node {
             startup::listen(&config, admin, runner, http, &ended)?;
         // The peer listener must be up before the coordination service starts, because that needs an
         // election.
-        let sites = Replicator::new(&config, &disk, &node_tls, &metrics.sites)?;
+        let replicator = Replicator::new(&config, &disk, &node_tls, &metrics.sites)?;
         let (handlers, channels) =
             (PeerHandlers::new(runner), peer_listener::channels(node_tls.clone(), &config));
         let peers =
@@ -278,14 +278,14 @@ impl Node {
             config_file,
             metrics,
             fs,
-            (locking, node_tls, keys, sites),
+            (locking, node_tls, keys, replicator),
             (router, balances),
             &pool,
         )?);
         crate::server::share_volume::prepare(&running).await?;
         let phases = ShutdownPhases { stopping, closing, ended };
         let mut addresses =
-            listen(&running, Listeners { protocols, sasl, acceptor, counts }, &handlers, &phases)?;
+            listen(&running, Listeners { protocols, sasl, acceptor, mount_stats }, &handlers, &phases)?;
         started.send_replace(Some(Arc::clone(&running)));
         addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
@@ -383,7 +383,8 @@ async fn start_locking(
     options.frozen_read_max = config.cluster.frozen_read_max;
     // On a shared volume only witnessed changes are committed, so lost Raft state must not be recreated
     // automatically.
-    options.found_anew = volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private;
+    options.may_reinitialize =
+        volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private;
     let locking = Locking::start(options).await.context("the coordination service cannot start")?;
     let incarnation = locking.incarnation();
     if block.is_none_or(|block| block.incarnation < incarnation) {
@@ -417,7 +418,7 @@ fn assemble(
     config_file: PathBuf,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
-    (locking, node_tls, keys, sites): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
+    (locking, node_tls, keys, replicator): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
     (router, balances): (Router, bool),
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
@@ -426,7 +427,7 @@ fn assemble(
     let secret = options::decoy_secret(&*fs, &config.node.state_dir)?;
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs), directory.clone())?;
-    let keeper = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
+    let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us);
     let remover = spool.remover();
     std::thread::Builder::new().name("spool".to_owned()).spawn(move || remover.run())?;
@@ -437,12 +438,12 @@ fn assemble(
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
-        sites: Arc::clone(&sites),
+        sites: Arc::clone(&replicator),
         standby: Arc::clone(&standby),
         node: config.node.id,
         volume: volume::kind(&config.mail.root, config.cluster.member.0.len())?,
-        witness: keeper.clone(),
-        tenures: keeper,
+        witness: witness.clone(),
+        epochs: witness,
         limits: options::limits(&config),
         configured: options::mailboxes(&config),
         format: options::format(&config),
@@ -478,7 +479,7 @@ fn assemble(
         router,
         departures: Departures::default(),
         standby,
-        near: LocalSharedQueue::default(),
+        local_shared: LocalSharedQueue::default(),
         sharing,
         names,
     };
@@ -493,7 +494,7 @@ fn assemble(
         keys,
         fs,
         volume: watch,
-        sites,
+        sites: replicator,
         balances,
         started_unix_s: time::unix_s(),
         run: (started_us / 1_000_000) as u32,
@@ -505,7 +506,7 @@ struct Listeners {
     protocols: Vec<(&'static str, StdListener)>,
     sasl: Vec<StdListener>,
     acceptor: tokio_rustls::TlsAcceptor,
-    counts: Option<nfs_compat::traffic::MountStats>,
+    mount_stats: Option<nfs_compat::traffic::MountStats>,
 }
 
 fn listen(
@@ -543,7 +544,7 @@ fn listen(
         tokio::spawn(sasl_service::serve(bound, services, stopping.clone()));
     }
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
-    tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.near.open()));
+    tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));
     handlers.relay.open(receiving);
     handlers.admin.open(Arc::clone(running));
     handlers
@@ -573,7 +574,7 @@ fn listen(
         root: config.mail.root.clone(),
         spool: Arc::clone(&running.services.spool),
         ballast: Arc::new(Ballast::new(&config.mail.root, options::limits(config))),
-        counts: sockets.counts.map(Arc::new),
+        mount_stats: sockets.mount_stats.map(Arc::new),
     };
     tokio::spawn(monitor::run(Arc::clone(&running.volume), looker, ended.clone()));
     let registry = Arc::clone(&running.services.registry);
@@ -677,7 +678,10 @@ async fn drain(running: &NodeContext) {
         }
     };
     if tokio::time::timeout(running.config.limits.drain_timeout, empty).await.is_err() {
-        tracing::warn!(sessions = live.list().len(), "closing the remaining sessions: limits.drain_timeout has passed");
+        tracing::warn!(
+            sessions = live.list().len(),
+            "closing the remaining sessions: limits.drain_timeout has passed"
+        );
     }
 }
 
@@ -691,5 +695,5 @@ pub fn load_config(file: &Path) -> Result<Config, Vec<String>> {
                 vec![format!("{}:{line}: this line is not UTF-8; save the file as UTF-8", file.display())]
             })
         })?;
-    config::load(&text, file).map_err(|mistakes| mistakes.iter().map(ToString::to_string).collect())
+    config::load(&text, file).map_err(|errors| errors.iter().map(ToString::to_string).collect())
 }

@@ -126,9 +126,9 @@ impl PeerHandlers {
         let site = &config.cluster.site;
         let coordination = grpc::service(site, config.node.id, Arc::clone(&self.coordination));
         let commands = rpc::admin::peer_service(site, Arc::clone(&self.admin));
-        let news = rpc::replication::service(site, Arc::clone(&self.replication));
+        let update = rpc::replication::service(site, Arc::clone(&self.replication));
         let routes =
-            routes(site, &self.relay).add_service(coordination).add_service(commands).add_service(news);
+            routes(site, &self.relay).add_service(coordination).add_service(commands).add_service(update);
         let handshakes = PeerAcceptor {
             tls: tls.clone(),
             channels: channels.clone(),
@@ -165,7 +165,7 @@ pub fn site(
         channels.to(node).ok_or_else(|| unknown_node(node))
     };
     let peers = grpc::GrpcPeers::new(&config.cluster.site, config.node.id, others, Box::new(dial));
-    Some(locking::SitePeers { members, peers, door: handler })
+    Some(locking::SitePeers { members, peers, handler })
 }
 
 /// Returns the paths of the generated CA, certificate and key, creating them if needed. A renamed node gets a
@@ -207,8 +207,8 @@ fn read(fs: &dyn Fs, keys: &KeyFiles, path: &Path) -> Result<String> {
 }
 
 /// Routes with the relay service. More can be added with `Routes::add_service`.
-pub fn routes(site: &str, door: &Arc<ProxyHandler>) -> Routes {
-    Routes::new(rpc::relay::service(site, Arc::clone(door)))
+pub fn routes(site: &str, endpoint: &Arc<ProxyHandler>) -> Routes {
+    Routes::new(rpc::relay::service(site, Arc::clone(endpoint)))
 }
 
 /// Serves these services to peers until `ended`.

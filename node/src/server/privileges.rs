@@ -54,8 +54,9 @@ impl RunAs {
     pub fn chown_if_new(self, directory: &Path) -> Result<()> {
         let fs = DiskFs::new();
         if fs.read_dir(directory)?.is_empty() && owner(directory)? == 0 {
-            chown(directory, Some(self.uid), Some(self.gid))
-                .with_context(|| format!("cannot change the owner of {} to node.run_as", directory.display()))?;
+            chown(directory, Some(self.uid), Some(self.gid)).with_context(|| {
+                format!("cannot change the owner of {} to node.run_as", directory.display())
+            })?;
         }
         Ok(())
     }

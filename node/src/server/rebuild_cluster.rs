@@ -41,8 +41,8 @@ pub struct ClusterRebuildReport {
     pub others: Vec<u8>,
 }
 
-/// Runs the rebuild and passes progress messages to `say`.
-pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<ClusterRebuildReport> {
+/// Runs the rebuild and passes progress messages to `report`.
+pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterRebuildReport> {
     let run_as = privileges::run_as(config.node.run_as.as_deref())?;
     sockets::prepare_directories(config, run_as)?;
     if let Some(run_as) = run_as {
@@ -66,15 +66,18 @@ pub fn run(config: &Config, say: &mut dyn FnMut(String)) -> Result<ClusterRebuil
     let mut founding = RebuiltState::new(config.replication.slot, incarnation, config.cluster.groups);
     let others = ensure_others_stopped(config, &fs, &founding)?;
     volume::write(&*fs, root, &volume::Superblock { incarnation, ..block })?;
-    say(format!("incarnation {incarnation}: what older nodes still hold is refused from now on"));
+    report(format!("incarnation {incarnation}: what older nodes still hold is refused from now on"));
 
     if volume::is_on_network(root)? {
-        say(format!("waiting {} s for what other hosts have not written yet", CACHE_EXPIRY_WAIT.as_secs()));
+        report(format!(
+            "waiting {} s for what other hosts have not written yet",
+            CACHE_EXPIRY_WAIT.as_secs()
+        ));
         std::thread::sleep(CACHE_EXPIRY_WAIT);
     }
     let kind = volume::kind(root, others.len() + 1)?;
     let mut rebuilt = ClusterRebuildReport { incarnation, others, ..ClusterRebuildReport::default() };
-    let mut scan = Scan { fs: &*fs, kind, founding: &mut founding, rebuilt: &mut rebuilt, say };
+    let mut scan = Scan { fs: &*fs, kind, founding: &mut founding, rebuilt: &mut rebuilt, report };
     journal_scan::for_each(&*fs, root, &mut |home, journal| scan.add_account(home, journal))?;
     let mut voters = rebuilt.others.clone();
     voters.push(config.node.id);
@@ -110,14 +113,14 @@ struct Scan<'a> {
     kind: Volume,
     founding: &'a mut RebuiltState,
     rebuilt: &'a mut ClusterRebuildReport,
-    say: &'a mut dyn FnMut(String),
+    report: &'a mut dyn FnMut(String),
 }
 
 impl Scan<'_> {
     fn add_account(&mut self, home: &Path, journal: &Path) -> Result<()> {
         self.rebuilt.accounts += 1;
         if self.rebuilt.accounts.is_multiple_of(PROGRESS_EVERY) {
-            (self.say)(format!("{} accounts", self.rebuilt.accounts));
+            (self.report)(format!("{} accounts", self.rebuilt.accounts));
         }
         match journal::account_of(self.fs, journal) {
             Ok(Some(account)) => self.witness(home, journal, account),
@@ -170,9 +173,9 @@ impl Scan<'_> {
 /// A mark that no journal can satisfy, so that opening the account reports missing changes.
 fn unreachable_mark(error: &ReadError) -> Mark {
     let (segment, lsn) = match error {
-        ReadError::Garbled(garbled) => {
-            let last = garbled.before.iter().chain(&garbled.after).map(|entry| entry.lsn).max();
-            (Some(garbled.segment), last.unwrap_or(0))
+        ReadError::Corrupt(corruption) => {
+            let last = corruption.before.iter().chain(&corruption.after).map(|entry| entry.lsn).max();
+            (Some(corruption.segment), last.unwrap_or(0))
         }
         ReadError::Stale { segment, .. }
         | ReadError::Mismatch { segment }

@@ -34,9 +34,9 @@ pub fn reload(running: &Arc<NodeContext>) {
                 tracing::warn!(key, "changed in the configuration: takes effect when the node is restarted");
             }
         }
-        Err(mistakes) => {
-            for mistake in mistakes {
-                tracing::error!("configuration not reloaded: {mistake}");
+        Err(errors) => {
+            for error in errors {
+                tracing::error!("configuration not reloaded: {error}");
             }
         }
     }

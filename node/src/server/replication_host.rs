@@ -66,9 +66,9 @@ impl SiteOwnership for NodeContext {
     async fn require_owner(&self, account: AccountId, wait: Duration) -> Result<(), Receipt> {
         self.services.departures.wait_for_handover(account.bucket()).await;
         match self.services.router.wait_for_owner(account, time::now() + wait).await {
-            Ok(AccountRoute::Here) => Ok(()),
+            Ok(AccountRoute::Local) => Ok(()),
             Ok(AccountRoute::Node(node)) => Err(match self.peer_address(node) {
-                Some(address) => Receipt::Elsewhere { node, address },
+                Some(address) => Receipt::Redirect { node, address },
                 None => Receipt::Unavailable(format!("node {node} has no address")),
             }),
             Err(why) => Err(Receipt::NotYet(why.to_string())),

@@ -46,8 +46,8 @@ pub async fn prepare(running: &NodeContext) -> Result<()> {
             "the mail volume is no longer private to this node; updating each witness from its journal"
         );
         let (homes, fs, root) = (homes(running).await?, Arc::clone(&running.fs), config.mail.root.clone());
-        let keeper = RaftWitness::new(locking.clone(), Handle::current());
-        tokio::task::spawn_blocking(move || update_witnesses(&keeper, &*fs, &root, homes)).await??;
+        let witness = RaftWitness::new(locking.clone(), Handle::current());
+        tokio::task::spawn_blocking(move || update_witnesses(&witness, &*fs, &root, homes)).await??;
         locking.flush_local_witnesses().await?;
     }
     Ok(locking.disable_local_witnesses()?)
@@ -65,7 +65,7 @@ async fn homes(running: &NodeContext) -> Result<BTreeSet<PathBuf>> {
 }
 
 fn update_witnesses(
-    keeper: &RaftWitness,
+    witness: &RaftWitness,
     fs: &dyn Fs,
     root: &Path,
     mut homes: BTreeSet<PathBuf>,
@@ -85,7 +85,7 @@ fn update_witnesses(
     })?;
     homes.iter().enumerate().try_for_each(|(count, home)| {
         go_on(count, "reading journals");
-        update_witness(keeper, fs, &journal_scan::journal_dir(home)).with_context(|| {
+        update_witness(witness, fs, &journal_scan::journal_dir(home)).with_context(|| {
             format!(
                 "cannot find the end of the journal in {}, so the mail volume cannot be shared \
                  yet: start this node with its previous setup, and run `roost verify --repair` \
@@ -96,18 +96,20 @@ fn update_witnesses(
     })
 }
 
-fn update_witness(keeper: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<()> {
+fn update_witness(witness: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<()> {
     let Some(account) = journal::account_of(fs, journal)? else { return Ok(()) };
-    let known = keeper.read(account)?;
+    let known = witness.read(account)?;
     let mark = match read_tail(fs, journal, account, known.as_ref().map(Witnessed::mark).as_ref()) {
         // Either this home is a copy, or the journal is behind its witness, which is reported when the
         // account is opened.
         Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) if known.is_some() => None,
         tail => tail?.mark,
     };
-    let heights = known.map_or_else(HighWaterMarks::default, |known| known.heights);
-    if let Some(found) = mark.map(|mark| Witnessed::at(mark, heights)).filter(|found| Some(*found) != known) {
-        keeper.note(account, found.epoch, found);
+    let high_water = known.map_or_else(HighWaterMarks::default, |known| known.heights);
+    if let Some(found) =
+        mark.map(|mark| Witnessed::at(mark, high_water)).filter(|found| Some(*found) != known)
+    {
+        witness.note(account, found.epoch, found);
     }
     Ok(())
 }

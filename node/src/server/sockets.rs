@@ -26,7 +26,7 @@ pub struct Sockets {
     pub http: Vec<TcpListener>,
     pub peer: Option<TcpListener>,
     pub admin: UnixListener,
-    pub counts: Option<MountStats>,
+    pub mount_stats: Option<MountStats>,
     pub keys: KeyFiles,
 }
 
@@ -68,7 +68,7 @@ impl Sockets {
         };
         let admin = unix(&config.node.admin_socket, run_as).context("node.admin_socket")?;
         let keys = if run_as.is_some() { KeyFiles::copy(config) } else { KeyFiles::default() };
-        Ok(Self { protocols, sasl, http, peer, admin, counts: MountStats::open(), keys })
+        Ok(Self { protocols, sasl, http, peer, admin, mount_stats: MountStats::open(), keys })
     }
 }
 

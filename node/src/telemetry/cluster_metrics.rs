@@ -137,12 +137,12 @@ impl ClusterMetrics {
         registry.register("witness_batch_latency", help, self.witness_latency.clone());
     }
 
-    pub(crate) fn update(&self, status: &Status, lease: bool, standing: LeaseState, ready: bool) {
+    pub(crate) fn update(&self, status: &Status, lease: bool, lease_state: LeaseState, ready: bool) {
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let (group, counters) = (&status.group, &status.counters);
         self.ready.set(i64::from(ready));
         self.lease_held.set(i64::from(lease));
-        self.frozen.set(i64::from(standing == LeaseState::Frozen));
+        self.frozen.set(i64::from(lease_state == LeaseState::Frozen));
         self.buckets_owned.set(wide(status.buckets as u64));
         let last = group.last_log.unwrap_or(0);
         let applied = group.last_applied.unwrap_or(0);
@@ -156,7 +156,7 @@ impl ClusterMetrics {
         for follower in &group.followers {
             let by = ByNode { node: u32::from(follower.node) };
             self.log_lag.get_or_create(&by).set(wide(last.saturating_sub(follower.matched.unwrap_or(0))));
-            if let Some(heard) = follower.heard {
+            if let Some(heard) = follower.since_reply {
                 self.silence_seconds.get_or_create(&by).set(heard.as_secs_f64());
             }
         }

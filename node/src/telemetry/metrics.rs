@@ -98,8 +98,8 @@ pub struct Metrics {
     pub replication_conflicts: Family<ByRow, Counter>,
     pub replication_renumbered: Counter,
     pub replication_uid_fallback: Counter,
-    pub replication_hollow: Gauge,
-    pub replication_hollow_seconds: Gauge<f64, AtomicU64>,
+    pub replication_pending_bodies: Gauge,
+    pub replication_pending_bodies_seconds: Gauge<f64, AtomicU64>,
     pub replication_roaming: Family<ByKind, Counter>,
 }
 
@@ -147,8 +147,8 @@ impl Default for Metrics {
             replication_conflicts: Family::default(),
             replication_renumbered: Counter::default(),
             replication_uid_fallback: Counter::default(),
-            replication_hollow: Gauge::default(),
-            replication_hollow_seconds: Gauge::default(),
+            replication_pending_bodies: Gauge::default(),
+            replication_pending_bodies_seconds: Gauge::default(),
             replication_roaming: Family::default(),
         }
     }
@@ -260,9 +260,13 @@ impl Metrics {
         let help = "UIDs assigned here because the mailbox's home site did not respond";
         registry.register("replication_uid_fallback", help, self.replication_uid_fallback.clone());
         let help = "Messages whose bodies are missing or have not arrived from a peer site";
-        registry.register("replication_hollow_entries", help, self.replication_hollow.clone());
+        registry.register("replication_hollow_entries", help, self.replication_pending_bodies.clone());
         let help = "Longest time that an account here has been missing a message body";
-        registry.register("replication_hollow_seconds", help, self.replication_hollow_seconds.clone());
+        registry.register(
+            "replication_hollow_seconds",
+            help,
+            self.replication_pending_bodies_seconds.clone(),
+        );
         let help = "Clients that presented another site's mod-sequence, by result: translated, or full \
          resynchronization";
         registry.register("replication_roaming", help, self.replication_roaming.clone());

@@ -132,21 +132,21 @@ mod tests {
         fs.create_dir_all(&root.join(".roost")).unwrap();
         fs.full_after(Some(1 << 30));
         let nodes = [(); 2].map(|()| Ballast::new(root, Limits::default()));
-        let look = || nodes.iter().for_each(|node| node.maintain(&fs, fs.space(root).unwrap()));
+        let inspect = || nodes.iter().for_each(|node| node.maintain(&fs, fs.space(root).unwrap()));
         let space = fs.space(root).unwrap();
         let before = space.available_bytes;
-        look();
+        inspect();
         let held = before - fs.space(root).unwrap().available_bytes;
         assert!(held >= Limits::default().reserve_bytes(space) / 2, "{held}");
         let filler = fs.create(&root.join("filler")).unwrap();
         filler.allocate(before - held - 4096).unwrap();
-        look();
+        inspect();
         assert!(fs.space(root).unwrap().available_bytes >= held);
-        look();
+        inspect();
         assert!(!fs.exists(&store::paths::ballast(root)).unwrap(), "the volume has no space for it yet");
         fs.unlink(&root.join("filler")).unwrap();
         drop(filler);
-        look();
+        inspect();
         assert_eq!(before - fs.space(root).unwrap().available_bytes, held);
     }
 }

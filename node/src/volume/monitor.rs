@@ -34,11 +34,11 @@ const PROBE_TEXT: &[u8] = b"Roost looks whether this volume takes writes.\n";
 #[derive(Default)]
 struct VolumeMonitorState {
     /// When the outstanding probe started.
-    asking_since: Option<Instant>,
+    probing_since: Option<Instant>,
     /// Why the last write probe failed.
     failure: Option<String>,
     /// True if a regular write has failed since the last write probe.
-    doubted: bool,
+    write_failed: bool,
     space: Option<Space>,
 }
 
@@ -48,10 +48,10 @@ pub struct VolumeMonitor {
     seen: Mutex<VolumeMonitorState>,
     suspended: watch::Sender<bool>,
     /// True while work in progress on the volume is abandoned.
-    given_up: watch::Sender<bool>,
+    abandoned: watch::Sender<bool>,
     stalls: AtomicU64,
     /// Triggers an early probe.
-    doubts: Notify,
+    probe_now: Notify,
     listening: ReconnectDetector,
 }
 
@@ -87,19 +87,19 @@ impl VolumeMonitor {
     /// Ends the waits for work in progress, because other nodes are taking over the accounts. Lasts until the
     /// volume responds.
     pub fn abandon(&self) {
-        self.given_up.send_replace(true);
+        self.abandoned.send_replace(true);
     }
 
     /// Waits until work in progress is abandoned. Returns immediately if it already is.
     pub async fn wait_abandoned(&self) {
         // This cannot fail, because `self` holds the sender.
-        let _ = self.given_up.subscribe().wait_for(|given_up| *given_up).await;
+        let _ = self.abandoned.subscribe().wait_for(|given_up| *given_up).await;
     }
 
     /// The reason why the volume is unwritable, or `None` if it is healthy.
     pub fn failure(&self, now: Instant) -> Option<String> {
         let seen = self.lock();
-        match seen.asking_since.filter(|_| self.is_suspended()) {
+        match seen.probing_since.filter(|_| self.is_suspended()) {
             Some(since) => {
                 let hangs_s = now.saturating_duration_since(since).as_secs();
                 Some(format!("the mail volume has not answered for {hangs_s} s"))
@@ -111,21 +111,21 @@ impl VolumeMonitor {
     /// Requests a write probe after a failed write, so that readiness reflects the failure within about a
     /// second.
     pub fn report_write_failure(&self) {
-        self.lock().doubted = true;
-        self.doubts.notify_one();
+        self.lock().write_failed = true;
+        self.probe_now.notify_one();
     }
 
     /// Decides which probe to run in this cycle.
     fn next_probe(&self, rhythm: &mut ProbeSchedule) -> VolumeProbeKind {
-        let heard = self.listening.sample(&self.stalls);
+        let traffic = self.listening.sample(&self.stalls);
         let seen = self.lock();
-        let turn = rhythm.next(heard, seen.failure.is_some(), seen.doubted);
+        let turn = rhythm.next(traffic, seen.failure.is_some(), seen.write_failed);
         self.listening.set_probe_skipped(turn == VolumeProbeKind::Rest);
         turn
     }
 
     fn begin(&self) {
-        self.lock().asking_since = Some(time::now());
+        self.lock().probing_since = Some(time::now());
     }
 
     /// Records that the current probe has had no response for `seconds`.
@@ -144,7 +144,7 @@ impl VolumeMonitor {
 
     fn finish(&self, found: VolumeProbeResult) {
         let mut seen = self.lock();
-        let took = seen.asking_since.take().map(|since| since.elapsed()).unwrap_or_default();
+        let took = seen.probing_since.take().map(|since| since.elapsed()).unwrap_or_default();
         if took >= SECOND * STALL_S {
             self.stalls.fetch_add(1, Ordering::AcqRel);
         }
@@ -158,11 +158,11 @@ impl VolumeMonitor {
                 }
             }
             seen.failure = writes.err();
-            seen.doubted = false;
+            seen.write_failed = false;
             self.listening.set_mount(found.wire);
         }
         drop(seen);
-        self.given_up.send_replace(false);
+        self.abandoned.send_replace(false);
         if self.suspended.send_replace(false) {
             tracing::warn!(seconds = took.as_secs(), "the mail volume answers again: service resumes");
         }
@@ -187,14 +187,14 @@ pub struct VolumeProber {
     pub root: PathBuf,
     pub spool: Arc<Spool>,
     pub ballast: Arc<Ballast>,
-    pub counts: Option<Arc<MountStats>>,
+    pub mount_stats: Option<Arc<MountStats>>,
 }
 
 impl VolumeProber {
     fn start_probe(&self, writes: bool) -> oneshot::Receiver<VolumeProbeResult> {
         let (fs, root) = (Arc::clone(&self.fs), self.root.clone());
         let (spool, ballast) = (Arc::clone(&self.spool), Arc::clone(&self.ballast));
-        let counts = self.counts.clone();
+        let counts = self.mount_stats.clone();
         self.thread.once(move || {
             let space = fs.space(&root);
             if let Ok(space) = &space
@@ -215,13 +215,13 @@ pub async fn run(watch: Arc<VolumeMonitor>, looker: VolumeProber, mut ended: wat
         let look = async {
             match watch.next_probe(&mut rhythm) {
                 VolumeProbeKind::Rest => {}
-                VolumeProbeKind::Look => await_probe(&watch, looker.start_probe(false)).await,
+                VolumeProbeKind::FreeSpace => await_probe(&watch, looker.start_probe(false)).await,
                 VolumeProbeKind::Write => await_probe(&watch, looker.start_probe(true)).await,
             }
             tokio::time::sleep(SECOND).await;
             tokio::select! {
                 () = tokio::time::sleep(SECOND) => {}
-                () = watch.doubts.notified() => {}
+                () = watch.probe_now.notified() => {}
             }
         };
         tokio::select! {
@@ -279,19 +279,19 @@ mod tests {
         let (watch, mut rhythm) = (VolumeMonitor::default(), ProbeSchedule::default());
         assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
         watch.finish(found(Ok(())));
-        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Look);
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::FreeSpace);
         watch.report_write_failure();
         assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
         watch.finish(found(Err("read-only".into())));
         watch.report_write_failure();
         assert_eq!(
             watch.next_probe(&mut rhythm),
-            VolumeProbeKind::Look,
+            VolumeProbeKind::FreeSpace,
             "what is known to fail is not tried every time"
         );
         assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Write);
         watch.finish(found(Ok(())));
-        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::Look, "it is settled");
+        assert_eq!(watch.next_probe(&mut rhythm), VolumeProbeKind::FreeSpace, "it is settled");
     }
 
     #[tokio::test]

@@ -29,7 +29,7 @@ pub enum VolumeProbeKind {
     /// Do not probe.
     Rest,
     /// Query the free space.
-    Look,
+    FreeSpace,
     /// Query the free space and write a test file.
     Write,
 }
@@ -39,24 +39,24 @@ pub enum VolumeProbeKind {
 pub struct ProbeSchedule {
     /// Cycles since the last probe. `wrote` counts cycles since the last write probe, and is `None` before
     /// the first.
-    looked: u32,
+    probed: u32,
     wrote: Option<u32>,
-    at_look: Traffic,
+    at_last_probe: Traffic,
     at_write: Traffic,
     /// The counters in the previous cycle.
     before: Traffic,
 }
 
 impl ProbeSchedule {
-    /// Chooses the probe for this cycle. `heard` holds the current counters, if they are available.
-    pub fn next(&mut self, heard: Option<Traffic>, failed: bool, doubted: bool) -> VolumeProbeKind {
-        let turn = self.choose(heard, failed, doubted);
-        let now = heard.unwrap_or_default();
+    /// Chooses the probe for this cycle. `traffic` holds the current counters, if they are available.
+    pub fn next(&mut self, traffic: Option<Traffic>, failed: bool, doubted: bool) -> VolumeProbeKind {
+        let turn = self.choose(traffic, failed, doubted);
+        let now = traffic.unwrap_or_default();
         self.before = now;
-        self.looked += 1;
+        self.probed += 1;
         self.wrote = self.wrote.map(|turns| turns + 1);
         if turn != VolumeProbeKind::Rest {
-            (self.looked, self.at_look) = (0, now);
+            (self.probed, self.at_last_probe) = (0, now);
         }
         if turn == VolumeProbeKind::Write {
             (self.wrote, self.at_write) = (Some(0), now);
@@ -64,10 +64,11 @@ impl ProbeSchedule {
         turn
     }
 
-    fn choose(&self, heard: Option<Traffic>, failed: bool, doubted: bool) -> VolumeProbeKind {
+    fn choose(&self, traffic: Option<Traffic>, failed: bool, doubted: bool) -> VolumeProbeKind {
         let Some(wrote) = self.wrote.map(|turns| turns + 1) else { return VolumeProbeKind::Write };
-        let used_since =
-            |then: &Traffic| heard.is_none_or(|now| now.answered.wrapping_sub(then.answered) > BUSY_REPLIES);
+        let used_since = |then: &Traffic| {
+            traffic.is_none_or(|now| now.answered.wrapping_sub(then.answered) > BUSY_REPLIES)
+        };
         let writes = match (failed, doubted) {
             (true, _) => wrote >= FAILED_EVERY,
             (false, true) => true,
@@ -78,22 +79,22 @@ impl ProbeSchedule {
         if writes {
             return VolumeProbeKind::Write;
         }
-        let answers = heard.is_some_and(|now| {
+        let answers = traffic.is_some_and(|now| {
             let (sent, answered) =
                 (now.sent.wrapping_sub(self.before.sent), now.answered.wrapping_sub(self.before.answered));
             sent == answered && now.connections == self.before.connections
         });
-        let looks = !answers || self.looked + 1 >= PROBES_EVERY || used_since(&self.at_look);
-        if looks { VolumeProbeKind::Look } else { VolumeProbeKind::Rest }
+        let looks = !answers || self.probed + 1 >= PROBES_EVERY || used_since(&self.at_last_probe);
+        if looks { VolumeProbeKind::FreeSpace } else { VolumeProbeKind::Rest }
     }
 }
 
 /// Detects reconnections to the file server.
 #[derive(Default)]
 pub struct ReconnectDetector {
-    heard: Mutex<MountTraffic>,
+    last_traffic: Mutex<MountTraffic>,
     /// True if the last cycle did not probe.
-    rests: AtomicBool,
+    is_idle: AtomicBool,
 }
 
 #[derive(Default)]
@@ -104,26 +105,26 @@ struct MountTraffic {
 
 impl ReconnectDetector {
     fn lock(&self) -> MutexGuard<'_, MountTraffic> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the NFS mount to watch, or `None` if the volume is not on one.
     pub fn set_mount(&self, wire: Option<NfsMount>) {
-        let mut heard = self.lock();
-        if heard.wire.as_ref().map(NfsMount::point) != wire.as_ref().map(NfsMount::point) {
-            *heard = MountTraffic { last: wire.as_ref().and_then(NfsMount::traffic), wire };
+        let mut traffic = self.lock();
+        if traffic.wire.as_ref().map(NfsMount::point) != wire.as_ref().map(NfsMount::point) {
+            *traffic = MountTraffic { last: wire.as_ref().and_then(NfsMount::traffic), wire };
         }
     }
 
     pub fn set_probe_skipped(&self, rests: bool) {
-        self.rests.store(rests, Ordering::Release);
+        self.is_idle.store(rests, Ordering::Release);
     }
 
     /// Reads the current counters, and increments `stalls` if there is a new connection.
     pub fn sample(&self, stalls: &AtomicU64) -> Option<Traffic> {
-        let mut heard = self.lock();
-        let now = heard.wire.as_ref()?.traffic();
-        if let (Some(before), Some(now)) = (heard.last, now)
+        let mut traffic = self.lock();
+        let now = traffic.wire.as_ref()?.traffic();
+        if let (Some(before), Some(now)) = (traffic.last, now)
             && before.connections != now.connections
         {
             tracing::info!(
@@ -132,13 +133,13 @@ impl ReconnectDetector {
             );
             stalls.fetch_add(1, Ordering::AcqRel);
         }
-        heard.last = now.or(heard.last);
+        traffic.last = now.or(traffic.last);
         now
     }
 
     /// Checks for a new connection if the last cycle did not probe.
     pub fn sample_if_skipped(&self, stalls: &AtomicU64) {
-        if self.rests.load(Ordering::Acquire) {
+        if self.is_idle.load(Ordering::Acquire) {
             self.sample(stalls);
             self.set_probe_skipped(false);
         }
@@ -193,14 +194,14 @@ mod tests {
         let mut rhythm = ProbeSchedule::default();
         assert_eq!(rhythm.next(traffic(7, 7), false, false), VolumeProbeKind::Write);
         assert_eq!(rhythm.next(traffic(9, 9), false, false), VolumeProbeKind::Rest);
-        assert_eq!(rhythm.next(traffic(10, 9), false, false), VolumeProbeKind::Look);
+        assert_eq!(rhythm.next(traffic(10, 9), false, false), VolumeProbeKind::FreeSpace);
         let elsewhere = Traffic { connections: 2, sent: 11, answered: 10 };
         assert_eq!(
             rhythm.next(Some(elsewhere), false, false),
-            VolumeProbeKind::Look,
+            VolumeProbeKind::FreeSpace,
             "another server may answer"
         );
         assert_eq!(rhythm.next(Some(elsewhere), false, false), VolumeProbeKind::Rest);
-        assert_eq!(rhythm.next(None, false, false), VolumeProbeKind::Look, "it cannot be told any more");
+        assert_eq!(rhythm.next(None, false, false), VolumeProbeKind::FreeSpace, "it cannot be told any more");
     }
 }

@@ -39,12 +39,12 @@ pub struct UnsafeVolume(pub String);
 pub fn log_if_unresponsive(root: &Path) -> io::Result<mpsc::Sender<()>> {
     let (guard, examined) = mpsc::channel();
     let root = root.to_owned();
-    let tell = move || {
+    let report = move || {
         if examined.recv_timeout(UNRESPONSIVE_AFTER) == Err(mpsc::RecvTimeoutError::Timeout) {
             tracing::error!(root = %root.display(), "the mail volume does not answer: this node starts when it does");
         }
     };
-    std::thread::Builder::new().name("volume-silent".to_owned()).spawn(tell)?;
+    std::thread::Builder::new().name("volume-silent".to_owned()).spawn(report)?;
     Ok(guard)
 }
 
@@ -74,7 +74,7 @@ pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(),
 
 /// Whether the volume is refused only because it is full or read-only.
 fn is_temporarily_refused(report: &Report) -> bool {
-    report.refused().next().is_some() && report.refused().all(|finding| finding.passes)
+    report.refused().next().is_some() && report.refused().all(|finding| finding.is_transient)
 }
 
 fn report(config: &Config) -> Report {
@@ -95,7 +95,7 @@ fn log_findings(config: &Config, report: &Report) {
         let (code, root) = (finding.code, config.mail.root.display());
         match finding.severity {
             // Fatal findings are reported in the startup error.
-            Severity::Refuse if !finding.passes => {}
+            Severity::Refuse if !finding.is_transient => {}
             Severity::Refuse => tracing::error!(code, %root, "{finding}"),
             Severity::Warn => tracing::warn!(code, %root, "{finding}"),
             Severity::Note => tracing::info!(code, %root, "{finding}"),

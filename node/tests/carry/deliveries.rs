@@ -38,8 +38,8 @@ fn send(mta: &mut Client, recipients: &[&str], text: &str) -> Vec<String> {
 }
 
 fn inbox_count(node: &InProcessNode, user: &str) -> usize {
-    let told = node.imap(user).request("a STATUS INBOX (MESSAGES)", "a OK ");
-    let count = told.split("MESSAGES ").nth(1).unwrap();
+    let output = node.imap(user).request("a STATUS INBOX (MESSAGES)", "a OK ");
+    let count = output.split("MESSAGES ").nth(1).unwrap();
     count.split(')').next().unwrap().parse().unwrap()
 }
 
@@ -98,10 +98,10 @@ fn a_failure_at_one_owner_affects_only_its_recipient() {
 fn a_delivery_waits_for_the_next_owner() {
     let world = world();
     drop(world.three);
-    let told = std::sync::Arc::clone(&world.edge.told);
+    let owners = std::sync::Arc::clone(&world.edge.owners);
     let granted = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(800));
-        told.set(BOB, OwnerNode::Node(2));
+        owners.set(BOB, OwnerNode::Node(2));
     });
     let replies = send(&mut mta(&world.edge), &[BOB, ADA], &message("late", 100));
     granted.join().unwrap();
@@ -122,7 +122,7 @@ fn a_delivery_to_a_stopping_owner_waits_for_the_next_owner() {
         samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum()
     };
     eventually("repeated retries", || delivery.is_finished() || retries() > NOT_OWNER_MAX + 1);
-    world.edge.told.set(ADA, OwnerNode::Node(3));
+    world.edge.owners.set(ADA, OwnerNode::Node(3));
     let replies = delivery.join().unwrap();
     assert!(replies[0].starts_with("250 "), "{replies:?}");
     assert_eq!(inbox_count(&world.three, ADA), 1);

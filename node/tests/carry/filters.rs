@@ -84,8 +84,8 @@ fn a_retried_message_is_filed_once_by_the_recipients_script() {
     );
     // The MTA tries node 1 and then node 2. Node 2 owns the account.
     for node in [&world.edge, &world.edge, &world.two] {
-        let said = deliver(node, "ada+lists@example.org", "Q1", "Subject: about rust");
-        assert!(said.starts_with("250 "), "{said}");
+        let output = deliver(node, "ada+lists@example.org", "Q1", "Subject: about rust");
+        assert!(output.starts_with("250 "), "{output}");
     }
     assert_eq!(contents(&world.two, ADA, "Lists/Rust"), ["about rust: \\Seen work"]);
     assert_eq!(contents(&world.two, ADA, "INBOX"), ["about rust: "]);
@@ -101,10 +101,10 @@ fn reject_replies_with_the_scripts_reason_and_discard_stores_nothing() {
         "if header \"subject\" \"spam\" { discard; } else { reject text:\r\nNo mail,\r\nplease.\r\n.\r\n; }";
     for (owner, user) in [(&world.two, ADA), (&world.edge, EVE)] {
         activate(owner, user, script);
-        let said = deliver(&world.edge, user, "Q1", "Subject: x");
-        assert_eq!(said.trim_end(), format!("550 5.7.1 <{user}> No mail, please."));
-        let said = deliver(&world.edge, user, "Q2", "Subject: spam");
-        assert!(said.starts_with("250 "), "{said}");
+        let output = deliver(&world.edge, user, "Q1", "Subject: x");
+        assert_eq!(output.trim_end(), format!("550 5.7.1 <{user}> No mail, please."));
+        let output = deliver(&world.edge, user, "Q2", "Subject: spam");
+        assert!(output.starts_with("250 "), "{output}");
         assert!(contents(owner, user, "INBOX").is_empty());
     }
 }
@@ -121,8 +121,8 @@ fn a_failing_script_leaves_the_message_in_the_inbox() {
     ];
     for (number, script) in scripts.into_iter().enumerate() {
         activate_text(&node, ADA, script);
-        let said = deliver(&node, ADA, &format!("Q{number}"), &format!("Subject: {number}"));
-        assert!(said.starts_with("250 "), "{script}: {said}");
+        let output = deliver(&node, ADA, &format!("Q{number}"), &format!("Subject: {number}"));
+        assert!(output.starts_with("250 "), "{script}: {output}");
         assert_eq!(contents(&node, ADA, "INBOX").len(), number + 1, "{script}");
     }
 }
@@ -335,8 +335,8 @@ fn sieve_after_runs_if_the_users_script_keeps_the_message() {
     });
     activate(&node, ADA, "if header \"subject\" \"mine\" { fileinto :create \"Own\"; } else { keep; stop; }");
     for (user, subject) in [(ADA, "mine"), (ADA, "theirs"), (EVE, "hers")] {
-        let said = deliver(&node, user, subject, &format!("List-Id: <x>\r\nSubject: {subject}"));
-        assert!(said.starts_with("250 "), "{said}");
+        let output = deliver(&node, user, subject, &format!("List-Id: <x>\r\nSubject: {subject}"));
+        assert!(output.starts_with("250 "), "{output}");
     }
     assert_eq!(contents(&node, ADA, "Own"), ["mine: "]);
     assert_eq!(contents(&node, ADA, "Lists"), ["theirs: "]);

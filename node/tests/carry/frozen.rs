@@ -113,10 +113,10 @@ fn without_a_majority_sessions_are_read_only_until_the_time_limit() {
         assert!(client.read_rest().is_empty());
     }
     assert!(since.elapsed() >= Duration::from_secs(10), "{:?}", since.elapsed());
-    let told = newcomer.join().unwrap();
-    assert!(told.contains("n NO [UNAVAILABLE]"), "logins are refused: {told}");
-    let told = mta.join().unwrap();
-    assert!(told.starts_with("451 "), "{told}");
+    let output = newcomer.join().unwrap();
+    assert!(output.contains("n NO [UNAVAILABLE]"), "logins are refused: {output}");
+    let output = mta.join().unwrap();
+    assert!(output.starts_with("451 "), "{output}");
 }
 
 /// A change started without a majority has an unknown outcome, which forces a disconnect. The node therefore
@@ -151,8 +151,8 @@ fn sessions_become_writable_again_when_the_majority_returns() {
     eventually("a node that takes part again", || site.node(1).running().ready().is_ok());
     assert!(site.node(1).has_metric("roost_frozen_read_only 0"));
     reader.request("w STORE 1 +FLAGS (\\Flagged)", "w OK ");
-    let heard = idler.read_until("* 1 FETCH (");
-    assert!(heard.contains("\\Flagged"), "{heard}");
+    let received = idler.read_until("* 1 FETCH (");
+    assert!(received.contains("\\Flagged"), "{received}");
     let reply = site.deliver(3, ADA, &message("after", 100));
     assert!(reply.starts_with("250 "), "{reply}");
     idler.read_until("* 3 EXISTS");

@@ -106,7 +106,10 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
         reader.request("i SELECT INBOX", "i OK ").contains("* 3 EXISTS"),
         "the refused change is not stored"
     );
-    assert!(reader.request("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"), "the change in progress is stored");
+    assert!(
+        reader.request("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"),
+        "the change in progress is stored"
+    );
     reader.request("k FETCH 3 BODY[]", "k OK ");
 }
 
@@ -129,8 +132,8 @@ fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connec
     let mut mta = mta(site.node(1));
     assert!(send(&mut mta, ADA, &message("one", 100)).starts_with("250 "));
     let mut here = selected(site.node(2), ADA);
-    let mut carried = selected(site.node(1), ADA);
-    for client in [&mut here, &mut carried] {
+    let mut proxied = selected(site.node(1), ADA);
+    for client in [&mut here, &mut proxied] {
         client.request("b IDLE", "+ ");
     }
     let mut changer = selected(site.node(2), ADA);
@@ -138,7 +141,7 @@ fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connec
     mounts[1].hang();
     changer.send_line("c STORE 1 +FLAGS (\\Flagged)");
     eventually("another owner", || {
-        !matches!(site.owner(1, ADA), BucketOwner::Nobody)
+        !matches!(site.owner(1, ADA), BucketOwner::Unowned)
             && site.owner(1, ADA) != BucketOwner::Node(NodeId(2))
     });
     // The outcome of the STORE is still unknown, so the connection closes without a response.
@@ -148,7 +151,7 @@ fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connec
         reply = send(&mut mta, ADA, &message("two", 100));
         reply.starts_with("250 ")
     });
-    for client in [&mut here, &mut carried] {
+    for client in [&mut here, &mut proxied] {
         client.read_until("* 2 EXISTS");
         client.request("DONE", "b OK ");
         client.request("d FETCH 2 BODY[]", "d OK ");
@@ -175,7 +178,7 @@ fn no_account_moves_when_the_volume_hangs_on_every_node() {
     });
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(8) {
-        assert!(matches!(site.owner(2, ADA), BucketOwner::Here(_)), "it left after {:?}", since.elapsed());
+        assert!(matches!(site.owner(2, ADA), BucketOwner::Local(_)), "it left after {:?}", since.elapsed());
         std::thread::sleep(Duration::from_millis(50));
     }
     client.request("b NOOP", "b OK ");

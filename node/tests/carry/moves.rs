@@ -16,8 +16,8 @@ fn idle(mut client: Client) -> Client {
 fn deliver_and_expect_exists(site: &Site, client: &mut Client, at: u8, count: usize) {
     let reply = site.deliver(at, ADA, &message(&format!("number {count}"), 100));
     assert!(reply.starts_with("250 "), "{reply}");
-    let told = client.read_until(&format!("* {count} EXISTS"));
-    assert_eq!(told.matches("EXISTS").count(), 1, "told once, and of nothing else: {told}");
+    let output = client.read_until(&format!("* {count} EXISTS"));
+    assert_eq!(output.matches("EXISTS").count(), 1, "told once, and of nothing else: {output}");
 }
 
 #[test]
@@ -102,8 +102,8 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
                 }
                 client.send(text.as_bytes());
                 for tag in first..number {
-                    let told = client.read_until(&format!("t{tag} OK "));
-                    assert_eq!(told.lines().filter(|line| line.starts_with('t')).count(), 1, "{told}");
+                    let output = client.read_until(&format!("t{tag} OK "));
+                    assert_eq!(output.lines().filter(|line| line.starts_with('t')).count(), 1, "{output}");
                 }
             }
             client.request("z LOGOUT", "z OK ");

@@ -43,29 +43,29 @@ fn no_bye_is_appended_to_a_truncated_response() {
 #[test]
 fn sessions_resume_at_the_next_owner_or_end_if_there_is_none() {
     let world = world();
-    let mut carried = world.edge.imap(ADA);
+    let mut proxied = world.edge.imap(ADA);
     let mut local = world.edge.imap(EVE);
     let mut unharmed = world.edge.imap(BOB);
-    world.edge.told.set(ADA, OwnerNode::Nobody);
-    carried.read_until("* BYE [UNAVAILABLE] Account has moved");
-    assert!(carried.read_rest().is_empty());
-    world.edge.told.set(EVE, OwnerNode::Node(2));
+    world.edge.owners.set(ADA, OwnerNode::Unowned);
+    proxied.read_until("* BYE [UNAVAILABLE] Account has moved");
+    assert!(proxied.read_rest().is_empty());
+    world.edge.owners.set(EVE, OwnerNode::Node(2));
     eventually("a session that goes on at the next owner", || {
         world.two.live().iter().any(|who| who.user.as_deref() == Some(EVE))
     });
     local.request("a NOOP", "a OK ");
     unharmed.request("a NOOP", "a OK ");
     // The owner can learn of the change before the edge node does.
-    world.three.told.set(BOB, OwnerNode::Nobody);
+    world.three.owners.set(BOB, OwnerNode::Unowned);
     unharmed.read_until("* BYE [UNAVAILABLE] Account has moved");
 }
 
 #[test]
 fn a_session_gets_bye_if_its_account_moves_during_proxy_setup() {
     let world = world();
-    let edge = std::sync::Arc::clone(&world.edge.told);
-    world.two.told.on_next_lookup(ADA, move || {
-        edge.set(ADA, OwnerNode::Nobody);
+    let edge = std::sync::Arc::clone(&world.edge.owners);
+    world.two.owners.on_next_lookup(ADA, move || {
+        edge.set(ADA, OwnerNode::Unowned);
         // Give the edge node time to scan its sessions, before this one is registered as Ada's.
         std::thread::sleep(Duration::from_millis(300));
     });
@@ -76,12 +76,12 @@ fn a_session_gets_bye_if_its_account_moves_during_proxy_setup() {
 fn logins_wait_until_a_dead_owner_is_replaced() {
     let world = world();
     drop(world.two);
-    let told = std::sync::Arc::clone(&world.edge.told);
+    let owners = std::sync::Arc::clone(&world.edge.owners);
     let granted = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(700));
-        told.set(ADA, OwnerNode::Nobody);
+        owners.set(ADA, OwnerNode::Unowned);
         std::thread::sleep(Duration::from_millis(700));
-        told.set(ADA, OwnerNode::Here);
+        owners.set(ADA, OwnerNode::Local);
     });
     let mut client = world.edge.imap(ADA);
     granted.join().unwrap();

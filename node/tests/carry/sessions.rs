@@ -156,9 +156,9 @@ fn a_stalled_reader_blocks_no_other_client_and_loses_no_data() {
 fn the_edge_retries_elsewhere_after_a_not_owner_reply() {
     let world = world();
     // Node 2 has the newer ownership version. Node 1 learns it only after contacting node 2.
-    world.two.told.set_at(ADA, OwnerNode::Node(3), 100);
-    let told = std::sync::Arc::clone(&world.edge.told);
-    world.two.told.on_next_lookup(ADA, move || told.set_at(ADA, OwnerNode::Node(3), 100));
+    world.two.owners.set_at(ADA, OwnerNode::Node(3), 100);
+    let owners = std::sync::Arc::clone(&world.edge.owners);
+    world.two.owners.on_next_lookup(ADA, move || owners.set_at(ADA, OwnerNode::Node(3), 100));
     let mut client = world.edge.imap(ADA);
     client.request("a SELECT INBOX", "a OK ");
     assert_eq!(world.three.live().len(), 1);
@@ -168,7 +168,7 @@ fn the_edge_retries_elsewhere_after_a_not_owner_reply() {
 #[test]
 fn a_login_fails_temporarily_if_nodes_keep_disagreeing_on_the_owner() {
     let world = world();
-    world.two.told.set_at(ADA, OwnerNode::Node(3), 1);
+    world.two.owners.set_at(ADA, OwnerNode::Node(3), 1);
     let mut client = world.edge.client("imap");
     client.send_line(&format!("a LOGIN {ADA} secret"));
     client.read_until("a NO [UNAVAILABLE] ");

@@ -98,10 +98,10 @@ impl Site {
 
     /// Stops a node as SIGTERM would, and returns how long that took.
     pub(crate) fn stop(&mut self, id: u8) -> Duration {
-        let begun = Instant::now();
+        let started = Instant::now();
         let node = self.nodes[usize::from(id) - 1].as_mut().unwrap();
         node.stop();
-        begun.elapsed()
+        started.elapsed()
     }
 
     /// Kills a node. Its connections close without a goodbye.
@@ -124,7 +124,7 @@ impl Site {
     }
 
     fn is_owned_by(&self, user: &str, id: u8) -> bool {
-        matches!(self.owner(id, user), BucketOwner::Here(_))
+        matches!(self.owner(id, user), BucketOwner::Local(_))
     }
 
     /// Makes node `id` the owner of the user's account, normally by logging in there first.
@@ -149,11 +149,11 @@ impl Site {
     /// because a move can time out on a busy machine.
     pub(crate) fn relocate(&self, user: &str, to: u8) -> Duration {
         for _ in 0..5 {
-            let begun = Instant::now();
+            let started = Instant::now();
             self.drain(user, to);
-            while begun.elapsed() < Duration::from_secs(6) {
+            while started.elapsed() < Duration::from_secs(6) {
                 if self.is_owned_by(user, to) {
-                    return begun.elapsed();
+                    return started.elapsed();
                 }
                 std::thread::sleep(Duration::from_millis(1));
             }

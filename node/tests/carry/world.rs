@@ -33,7 +33,7 @@ pub(crate) const BOB: &str = "bob@example.org";
 pub(crate) struct ScriptedOwners {
     owners: Mutex<BTreeMap<AccountId, OwnerNode>>,
     version: watch::Sender<u64>,
-    when_asked: Mutex<Option<(AccountId, LookupHook)>>,
+    on_lookup: Mutex<Option<(AccountId, LookupHook)>>,
 }
 
 type LookupHook = Box<dyn FnOnce() + Send>;
@@ -43,7 +43,7 @@ impl ScriptedOwners {
         Arc::new(Self {
             owners: Mutex::default(),
             version: watch::Sender::new(1),
-            when_asked: Mutex::default(),
+            on_lookup: Mutex::default(),
         })
     }
 
@@ -54,7 +54,7 @@ impl ScriptedOwners {
 
     /// Runs the callback once, during this node's next lookup of the account's owner.
     pub(crate) fn on_next_lookup(&self, user: &str, happening: impl FnOnce() + Send + 'static) {
-        *self.when_asked.lock().unwrap() = Some((account(user), Box::new(happening)));
+        *self.on_lookup.lock().unwrap() = Some((account(user), Box::new(happening)));
     }
 
     /// Sets the account's owner and the table's version.
@@ -66,11 +66,11 @@ impl ScriptedOwners {
 
 impl OwnershipMap for ScriptedOwners {
     fn owner(&self, account: AccountId) -> OwnerNode {
-        let happening = self.when_asked.lock().unwrap().take_if(|(wanted, _)| *wanted == account);
+        let happening = self.on_lookup.lock().unwrap().take_if(|(wanted, _)| *wanted == account);
         if let Some((_, happening)) = happening {
             happening();
         }
-        self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Here)
+        self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Local)
     }
 
     fn version(&self) -> watch::Receiver<u64> {
@@ -88,7 +88,7 @@ pub(crate) fn account(user: &str) -> AccountId {
 pub(crate) struct InProcessNode {
     runtime: Option<Runtime>,
     pub(crate) node: Option<Node>,
-    pub(crate) told: Arc<ScriptedOwners>,
+    pub(crate) owners: Arc<ScriptedOwners>,
     directory: Option<TempDir>,
 }
 
@@ -118,7 +118,7 @@ impl InProcessNode {
         let sockets = Sockets::bind(&config, None).unwrap();
         let told = ScriptedOwners::new();
         let owners: Arc<dyn OwnershipMap> = told.clone();
-        Self::run(config, sockets, Ownership::Told(owners), told, directory)
+        Self::run(config, sockets, Ownership::Supplied(owners), told, directory)
     }
 
     /// Starts a standalone node on a filesystem that the test supplies.
@@ -153,10 +153,10 @@ impl InProcessNode {
         config: Config,
         sockets: Sockets,
         ownership: Ownership,
-        told: Arc<ScriptedOwners>,
+        owners: Arc<ScriptedOwners>,
         directory: TempDir,
     ) -> Self {
-        Self::run_on(Arc::new(DiskFs::new()), config, sockets, ownership, told, directory)
+        Self::run_on(Arc::new(DiskFs::new()), config, sockets, ownership, owners, directory)
     }
 
     pub(crate) fn run_on(
@@ -164,7 +164,7 @@ impl InProcessNode {
         config: Config,
         sockets: Sockets,
         ownership: Ownership,
-        told: Arc<ScriptedOwners>,
+        owners: Arc<ScriptedOwners>,
         directory: TempDir,
     ) -> Self {
         let runtime = Runtime::new().unwrap();
@@ -177,7 +177,7 @@ impl InProcessNode {
             &roost::cli::handler::AdminCommands,
         );
         let node = runtime.block_on(started).unwrap();
-        Self { runtime: Some(runtime), node: Some(node), told, directory: Some(directory) }
+        Self { runtime: Some(runtime), node: Some(node), owners, directory: Some(directory) }
     }
 
     /// Returns the node's data directory, so that another node can start from it.
@@ -258,7 +258,7 @@ pub(crate) fn configuration(ca: &CertificateAndKey, id: u8, at: &Path) -> Config
          peer = \"127.0.0.1:0\"\n[auth]\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n[cluster]\n\
          site = \"a\"\n[cluster.tls]\nca = \"ca.pem\"\ncertificate = \"node.pem\"\nkey = \"node.key\"\n"
     );
-    config::load(&text, &at.join("roost.toml")).unwrap_or_else(|mistakes| panic!("{mistakes:?}"))
+    config::load(&text, &at.join("roost.toml")).unwrap_or_else(|errors| panic!("{errors:?}"))
 }
 
 /// Three nodes with scripted ownership. Node 1 is the edge node, which proxies to the other two.
@@ -280,22 +280,22 @@ pub(crate) fn world() -> World {
     let site = SharedFixtures { ca: pki::make_ca().unwrap(), spool: tempfile::tempdir().unwrap() };
     let (two, three) = (InProcessNode::start(&site, 2, &[]), InProcessNode::start(&site, 3, &[]));
     let edge = InProcessNode::start(&site, 1, &[(2, two.address("peer")), (3, three.address("peer"))]);
-    edge.told.set(ADA, OwnerNode::Node(2));
-    edge.told.set(BOB, OwnerNode::Node(3));
+    edge.owners.set(ADA, OwnerNode::Node(2));
+    edge.owners.set(BOB, OwnerNode::Node(3));
     World { _site: site, edge, two, three }
 }
 
 /// A line-based TCP client.
 pub(crate) struct Client {
     pub(crate) stream: TcpStream,
-    heard: Vec<u8>,
+    received: Vec<u8>,
 }
 
 impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Self { stream, heard: Vec::new() }
+        Self { stream, received: Vec::new() }
     }
 
     pub(crate) fn send_line(&mut self, line: &str) {
@@ -311,20 +311,20 @@ impl Client {
     pub(crate) fn read_until(&mut self, wanted: &str) -> String {
         loop {
             let mut from = 0;
-            while let Some(end) = self.heard[from..].iter().position(|byte| *byte == b'\n') {
+            while let Some(end) = self.received[from..].iter().position(|byte| *byte == b'\n') {
                 let line = from..from + end + 1;
-                if self.heard[line.clone()].starts_with(wanted.as_bytes()) {
-                    let taken: Vec<u8> = self.heard.drain(..line.end).collect();
+                if self.received[line.clone()].starts_with(wanted.as_bytes()) {
+                    let taken: Vec<u8> = self.received.drain(..line.end).collect();
                     return String::from_utf8_lossy(&taken).into_owned();
                 }
                 from = line.end;
             }
             let mut buffer = [0; 65536];
             let count = self.stream.read(&mut buffer).unwrap_or_else(|error| {
-                panic!("{wanted:?} did not come: {error}; {:?}", String::from_utf8_lossy(&self.heard))
+                panic!("{wanted:?} did not come: {error}; {:?}", String::from_utf8_lossy(&self.received))
             });
-            assert!(count > 0, "hung up before {wanted:?}: {:?}", String::from_utf8_lossy(&self.heard));
-            self.heard.extend_from_slice(&buffer[..count]);
+            assert!(count > 0, "hung up before {wanted:?}: {:?}", String::from_utf8_lossy(&self.received));
+            self.received.extend_from_slice(&buffer[..count]);
         }
     }
 
@@ -338,7 +338,7 @@ impl Client {
     /// Returns all remaining input, up to the end of the connection.
     #[track_caller]
     pub(crate) fn read_rest(&mut self) -> Vec<u8> {
-        let mut rest = std::mem::take(&mut self.heard);
+        let mut rest = std::mem::take(&mut self.received);
         let mut buffer = [0; 65536];
         loop {
             match self.stream.read(&mut buffer) {

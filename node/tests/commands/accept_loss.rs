@@ -61,14 +61,14 @@ fn an_account_that_lost_mail_is_offline_until_the_loss_is_accepted_and_reuses_no
     let explained = node.roost(&["explain", ADA]).ok();
     assert!(explained.contains("roost account accept-loss"), "{explained}");
     for _ in 0..2 {
-        let told = accept(&node, "--dry-run");
-        let (missing, accepted) = (&told["missing"], &told["accepted"]);
-        assert!(missing["witness"]["lsn"].as_u64() > missing["proven_lsn"].as_u64(), "{told}");
-        assert_eq!((&missing["messages"], accepted), (&2.into(), &false.into()), "{told}");
+        let output = accept(&node, "--dry-run");
+        let (missing, accepted) = (&output["missing"], &output["accepted"]);
+        assert!(missing["witness"]["lsn"].as_u64() > missing["proven_lsn"].as_u64(), "{output}");
+        assert_eq!((&missing["messages"], accepted), (&2.into(), &false.into()), "{output}");
         node.roost(&["fetch", ADA, "uid", "all"]).fails(75);
     }
-    let told = node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
-    assert!(told.contains("2 messages in 1 mailboxes") && told.contains("hash"), "{told}");
+    let output = node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
+    assert!(output.contains("2 messages in 1 mailboxes") && output.contains("hash"), "{output}");
     assert_eq!(mail(&node), [(1, "one".to_owned()), (2, "two".to_owned())]);
     let four = node.save(ADA, "INBOX", &message("four"));
     assert!(four > 65_536 + 3, "{four}");
@@ -109,8 +109,8 @@ fn a_single_site_restored_from_a_backup_reuses_no_uid() {
         std::fs::rename(node.path(&format!("backup-{name}")), node.path(name)).unwrap();
     }
     node.start_again();
-    let told = node.roost(&["account", "restored", "--all"]).ok();
-    assert!(told.contains(ADA) && told.contains(GRACE), "{told}");
+    let output = node.roost(&["account", "restored", "--all"]).ok();
+    assert!(output.contains(ADA) && output.contains(GRACE), "{output}");
     let next = node.save(ADA, "INBOX", &message("next"));
     assert!(next > 65_536, "{next}");
     assert_eq!(mail(&node)[0], (1, "one".to_owned()));

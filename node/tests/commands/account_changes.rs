@@ -8,8 +8,8 @@ const HOME: &str = "mail/example.org/ada";
 const LOVELACE: &str = "lovelace@example.org";
 
 fn deliver(node: &Node, user: &str, subject: &str) {
-    let said = node.deliver_to(user, subject);
-    assert!(said.starts_with("250 "), "{said}");
+    let output = node.deliver_to(user, subject);
+    assert!(output.starts_with("250 "), "{output}");
 }
 
 fn pair_with_a_message() -> Pair {
@@ -72,8 +72,8 @@ fn an_account_whose_home_or_user_is_gone_can_be_deleted() {
 #[test]
 fn a_deletion_reaches_the_other_site() {
     let Pair { a, b, _pki } = pair_with_a_message();
-    let said = b.roost(&["account", "delete", ADA, "--yes", "--json"]).json();
-    assert_eq!(said["pending_sites"], serde_json::json!([]));
+    let output = b.roost(&["account", "delete", ADA, "--yes", "--json"]).json();
+    assert_eq!(output["pending_sites"], serde_json::json!([]));
     assert!(!a.path(HOME).exists() && !b.path(HOME).exists());
     deliver(&a, ADA, "new");
     eventually("b has the new mail", || (b.inbox_subjects(ADA) == ["new"]).then_some(()));

@@ -6,10 +6,10 @@ const MESSAGE: &str = "Subject: one\r\n\r\nbody\r\n";
 
 #[test]
 fn a_command_fails_temporarily_if_no_node_is_running() {
-    let said = run(&["who", "--socket", "/nowhere/admin.sock"], b"").fails(75);
-    assert!(said.contains("no server is running"), "{said}");
-    let said = run(&["who", "--config", "/nowhere/roost.toml"], b"").fails(78);
-    assert!(said.contains("--socket"), "{said}");
+    let output = run(&["who", "--socket", "/nowhere/admin.sock"], b"").fails(75);
+    assert!(output.contains("no server is running"), "{output}");
+    let output = run(&["who", "--config", "/nowhere/roost.toml"], b"").fails(78);
+    assert!(output.contains("--socket"), "{output}");
 }
 
 #[test]
@@ -25,8 +25,8 @@ fn mailboxes_are_created_listed_renamed_subscribed_and_deleted() {
     node.roost(&["mailbox", "create", ADA, "Archive/2026", "Entwürfe", "-s"]).ok();
     assert_eq!(node.roost(&["mailbox", "list", ADA]).ok(), "Archive/2026\nEntwürfe\nINBOX\n");
     assert_eq!(node.roost(&["mailbox", "list", ADA, "Arch*"]).ok(), "Archive/2026\n");
-    let said = node.roost(&["mailbox", "create", ADA, "Entwürfe"]).fails(73);
-    assert!(said.contains("exists"), "{said}");
+    let output = node.roost(&["mailbox", "create", ADA, "Entwürfe"]).fails(73);
+    assert!(output.contains("exists"), "{output}");
     node.roost(&["mailbox", "rename", ADA, "Entwürfe", "Drafts"]).ok();
     node.roost(&["mailbox", "rename", ADA, "Entwürfe", "X"]).fails(68);
     node.roost(&["mailbox", "subscribe", ADA, "Drafts"]).ok();

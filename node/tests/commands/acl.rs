@@ -26,9 +26,9 @@ fn rights_are_set_added_removed_and_shown_to_clients() {
     let mut client = node.connect("imap");
     client.read_until("* OK ");
     client.request(&format!("a LOGIN {ADA} secret"), "a OK ");
-    let told = client.request("b GETACL INBOX", "b OK ");
+    let output = client.request("b GETACL INBOX", "b OK ");
     let expected = "* ACL \"INBOX\" ada@example.org lrswipkxteacd $staff lrswipkxteacd -anyone wp anyone l bob@example.org lw\r\n";
-    assert!(told.contains(expected), "{told}");
+    assert!(output.contains(expected), "{output}");
 
     assert_eq!(acl(&["rights"]).ok(), format!("{OWNER}\n"));
     assert_eq!(acl(&["rights", "bob"]).ok(), "lookup\n");

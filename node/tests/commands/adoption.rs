@@ -272,10 +272,10 @@ fn adopting_an_mbox_keeps_its_uids_unless_the_inbox_uidvalidity_would_decrease()
         node.roost(&["adopt", file.to_str().unwrap(), "--user", ADA]).ok();
         assert_eq!(numbers(ADA, "INBOX"), (1_700_000_000, 5));
     }
-    let said = node.roost(&["adopt", folders.to_str().unwrap(), "--user", GRACE]).ok();
+    let output = node.roost(&["adopt", folders.to_str().unwrap(), "--user", GRACE]).ok();
     assert_eq!(numbers(GRACE, "Old"), (77, 5));
     // Every account is created with an INBOX, and a UIDVALIDITY never decreases.
-    assert!(numbers(GRACE, "INBOX").0 > 77 && said.contains("new UIDs"), "{said}");
+    assert!(numbers(GRACE, "INBOX").0 > 77 && output.contains("new UIDs"), "{output}");
 }
 
 #[test]

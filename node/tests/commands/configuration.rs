@@ -10,9 +10,9 @@ fn config_errors_are_reported_with_file_line_and_a_suggestion() {
         "roost.toml",
         "[node]\nid = 1\nstat_dir = \"/x\"\n\n[mail]\nformat = \"mbox\"\n",
     );
-    let said = run(&["config", "check", &path], b"").fails(78);
-    assert!(said.contains(&format!("{path}:3:1: ")) && said.contains("state_dir"), "{said}");
-    assert!(said.contains(&format!("{path}:6:")), "all errors are reported at once: {said}");
+    let output = run(&["config", "check", &path], b"").fails(78);
+    assert!(output.contains(&format!("{path}:3:1: ")) && output.contains("state_dir"), "{output}");
+    assert!(output.contains(&format!("{path}:6:")), "all errors are reported at once: {output}");
     let missing = run(&["config", "check", "/nowhere/roost.toml"], b"").fails(78);
     assert!(missing.contains("/nowhere/roost.toml"), "{missing}");
     let ran = run(&["config", "check", "--json", &path], b"");
@@ -47,8 +47,8 @@ fn a_reload_applies_what_it_can_and_names_the_rest() {
     assert_eq!(reloaded["applied"][0], "log.level");
     assert_eq!(reloaded["needs_restart"][0], "limits.mailboxes");
     node.reconfigure("debug", "[limits]\nmailboxxes = 77\n");
-    let said = node.roost(&["config", "reload"]).fails(78);
-    assert!(said.contains("mailboxxes") && said.contains("stays as it was"), "{said}");
+    let output = node.roost(&["config", "reload"]).fails(78);
+    assert!(output.contains("mailboxxes") && output.contains("stays as it was"), "{output}");
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn pw_hashes_with_the_scheme_that_was_asked_for() {
     assert!(run(&["pw", "-s", "ssha512"], b"secret\n").ok().starts_with("{SSHA512}"));
     assert_eq!(run(&["pw", "-s", "PLAIN", "-p", "secret"], b"").ok(), "{PLAIN}secret\n");
     assert!(run(&["pw", "-s", "list"], b"").ok().contains("SCRAM-SHA-256"));
-    let said = run(&["pw", "-s", "ROT13", "-p", "x"], b"").fails(64);
-    assert!(said.contains("ARGON2ID"), "it names the known ones: {said}");
+    let output = run(&["pw", "-s", "ROT13", "-p", "x"], b"").fails(64);
+    assert!(output.contains("ARGON2ID"), "it names the known ones: {output}");
     run(&["pw"], b"").fails(64);
 }
 

@@ -7,8 +7,8 @@ use super::pair::{Pair, pair};
 
 impl Node {
     pub(crate) fn conflicts(&self) -> Vec<Value> {
-        let told = self.roost(&["replication", "conflicts", ADA, "--json"]).json();
-        told["conflicts"].as_array().unwrap().clone()
+        let output = self.roost(&["replication", "conflicts", ADA, "--json"]).json();
+        output["conflicts"].as_array().unwrap().clone()
     }
 
     /// Returns the value of one counter or gauge series, or 0 if it is absent.
@@ -77,9 +77,9 @@ fn a_message_removed_at_one_site_and_moved_at_the_other_can_be_explained() {
     let name = format!("Work/{}", found["uid"]);
     assert_eq!(b.roost(&["explain", ADA, &name, "--json"]).json()["messages"][0]["guid"], guid);
 
-    let told = eventually("both sites report the conflict", || a.conflicts().first().cloned());
-    assert_eq!((told["row"].as_u64(), &told["became"]), (Some(14), &"it is in Work".into()));
-    assert_eq!(b.conflicts(), [told]);
+    let output = eventually("both sites report the conflict", || a.conflicts().first().cloned());
+    assert_eq!((output["row"].as_u64(), &output["became"]), (Some(14), &"it is in Work".into()));
+    assert_eq!(b.conflicts(), [output]);
     let counted = [&a, &b].map(|site| site.metric(CONFLICTS, "row=14"));
     assert_eq!(counted, [0.0, 1.0], "the site that had removed it noticed");
     let line = "site b removed it, site a moved it to Work; it is in Work (row 14)";

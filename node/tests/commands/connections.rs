@@ -112,8 +112,8 @@ fn thousands_of_accounts_receive_mail_with_1024_open_files() {
         mta.request("DATA", "\r\n");
         mta.send_line("Subject: to all\r\n\r\nhello\r\n.");
         for at in recipients {
-            let said = mta.read_until("\r\n");
-            assert!(said.starts_with("250 "), "u{at}: {said}");
+            let output = mta.read_until("\r\n");
+            assert!(output.starts_with("250 "), "u{at}: {output}");
         }
     }
     for user in ["u0@example.org".to_owned(), format!("u{}@example.org", count - 1)] {

@@ -35,8 +35,11 @@ fn run_workload(node: &Node) {
     client.request("e STORE 1 +FLAGS (\\Deleted)", "e OK ");
     client.request("f EXPUNGE", "f OK ");
     client.request("g STORE 1 +FLAGS (\\Seen $Neu)", "g OK ");
-    let heard = client.request("h FETCH 1:* BODY.PEEK[TEXT]", "h OK ");
-    assert!(heard.contains("body 2") && heard.contains("body 4") && !heard.contains("body 1"), "{heard}");
+    let received = client.request("h FETCH 1:* BODY.PEEK[TEXT]", "h OK ");
+    assert!(
+        received.contains("body 2") && received.contains("body 4") && !received.contains("body 1"),
+        "{received}"
+    );
     client.request("i LOGOUT", "i OK ");
 }
 

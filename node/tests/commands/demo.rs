@@ -201,8 +201,8 @@ fn the_demo_removes_its_temporary_directory() {
 fn a_directory_with_something_else_in_it_is_left_alone() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("precious"), "x").unwrap();
-    let said = run(&["demo", "--dir", directory.path().to_str().unwrap()], b"").fails(73);
-    assert!(said.contains("--dir"), "{said}");
+    let output = run(&["demo", "--dir", directory.path().to_str().unwrap()], b"").fails(73);
+    assert!(output.contains("--dir"), "{output}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
 }
 
@@ -220,9 +220,9 @@ fn the_demo_prints_its_addresses_and_credentials() {
     // The demo stops cleanly although its standard output is closed.
     assert_eq!(eventually("the demo ends", || child.try_wait().unwrap()).code(), Some(0));
     let text = lines.join("\n");
-    for told in
+    for output in
         ["at site b", "IMAP   127.0.0.1:", "self-made", "Hello from the demo", "password", "demo.json"]
     {
-        assert!(text.contains(told), "{told} in\n{text}");
+        assert!(text.contains(output), "{output} in\n{text}");
     }
 }

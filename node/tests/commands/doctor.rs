@@ -10,8 +10,11 @@ use super::node::{CliOutput, Node, ROOST, eventually, run};
 fn doctor_describes_a_directory_and_leaves_it_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
-    let said = run(&["doctor", path], b"").ok();
-    assert!(said.starts_with(path) && said.contains("a sync takes") && said.contains("are free"), "{said}");
+    let output = run(&["doctor", path], b"").ok();
+    assert!(
+        output.starts_with(path) && output.contains("a sync takes") && output.contains("are free"),
+        "{output}"
+    );
     let value = run(&["doctor", path, "--json"], b"").json();
     assert_eq!((&value["ok"], &value["path"]), (&Value::Bool(true), &Value::from(path)));
     assert!(value["mount"]["type"].is_string() && value["sync_ms"].is_number(), "{value}");
@@ -64,8 +67,11 @@ fn a_node_refuses_to_start_if_its_mail_tree_is_replaced_by_an_empty_directory() 
     std::fs::create_dir(&mail).unwrap();
     let config = node.path("roost.toml");
     let serve = ["serve", "--config", config.to_str().unwrap()];
-    let said = run(&serve, b"").fails(78);
-    assert!(said.contains("the volume is not mounted") && said.contains("served-volume first"), "{said}");
+    let output = run(&serve, b"").fails(78);
+    assert!(
+        output.contains("the volume is not mounted") && output.contains("served-volume first"),
+        "{output}"
+    );
     assert!(std::fs::read_dir(&mail).unwrap().next().is_none(), "nothing is written there");
     std::fs::remove_dir(&mail).unwrap();
     std::fs::rename(&aside, &mail).unwrap();

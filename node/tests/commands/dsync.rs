@@ -36,8 +36,8 @@ pub(crate) fn letter(number: u32) -> String {
 }
 
 /// Creates realistic mail: UID gaps, flags, keywords, empty mailboxes, and names with umlauts or a wildcard.
-pub(crate) fn fill(place: &ImapAddr, prefix: &str, separator: char) {
-    let mut session = Session::login(place);
+pub(crate) fn fill(address: &ImapAddr, prefix: &str, separator: char) {
+    let mut session = Session::login(address);
     for (number, flags) in
         [(1, "\\Seen"), (2, ""), (3, "\\Flagged work"), (4, "\\Answered \\Seen $Forwarded")]
     {
@@ -343,8 +343,8 @@ fn the_runbook_migrates_all_users_and_can_be_reversed() {
     let commands = runbook_commands(&node, &gate);
     assert_eq!(commands.len(), 3, "{commands:?}");
     for command in commands {
-        let said = run_command_line(&node, &command);
-        assert!(said.contains("ada@example.org") && said.contains("grace@example.org"), "{said}");
+        let output = run_command_line(&node, &command);
+        assert!(output.contains("ada@example.org") && output.contains("grace@example.org"), "{output}");
     }
     assert_eq!(node.account(), account(&old.imap()));
 
@@ -437,9 +437,9 @@ fn dsync_runs_on_each_accounts_owner_whichever_node_receives_the_command() {
     let source = format!("imap://{{user}}@127.0.0.1:{}", gate.port);
     let words = ["dsync", "sync", "-A", "--json", "--with", &source, "--password-file", &password];
     for (node, new) in [(1, 1), (2, 0)] {
-        let said = nodes.roost(node, &words).json();
+        let output = nodes.roost(node, &words).json();
         for number in 0..3 {
-            assert_eq!(counts(&said[user(number)]), [new, 0, 0], "{said}");
+            assert_eq!(counts(&output[user(number)]), [new, 0, 0], "{output}");
         }
     }
 }

@@ -116,15 +116,15 @@ fn throttle_limits_the_read_rate_from_servers_and_stores() {
     }
     let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
     let timed = |run: &dyn Fn() -> CliOutput| {
-        let begun = Instant::now();
+        let started = Instant::now();
         let ran = run();
         assert_eq!(ran.code, 0, "{ran:?}");
-        (begun.elapsed(), ran.stderr)
+        (started.elapsed(), ran.stderr)
     };
     // 600 KiB at 80 KiB/s take over seven seconds, but there is no wait after the last bytes.
-    let (took, told) = timed(&|| node.dsync("sync", &gate, &["--throttle", "80"]));
+    let (took, output) = timed(&|| node.dsync("sync", &gate, &["--throttle", "80"]));
     assert!(took > Duration::from_millis(6500), "{} octets in {took:?}", gate.server_bytes());
-    assert!(told.contains("INBOX: 30 of 30 messages\n"), "a long run reports its progress: {told}");
+    assert!(output.contains("INBOX: 30 of 30 messages\n"), "a long run reports its progress: {output}");
     // At 200 KiB/s they take three seconds.
     let home = old.path("mail/example.org/ada");
     let (took, _) = timed(&|| node.dsync_path("sync", &home, GRACE, &["--throttle", "200"]));

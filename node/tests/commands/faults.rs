@@ -112,8 +112,8 @@ fn rounds_in(format: &str, work: FaultScenario, seeds: impl Iterator<Item = usiz
         let mut draw = || {
             let step = draw_step(&undisturbed.steps, fault, &mut random);
             println!("seed {seed}: {format}, {fault:?} at {} number {}", step.call, step.number);
-            let (part, goes_on) = random.random();
-            let mut run = FaultRun { fault: Some((fault, step)), part, goes_on, ..FaultRun::default() };
+            let (part, keeps_running) = random.random();
+            let mut run = FaultRun { fault: Some((fault, step)), part, keeps_running, ..FaultRun::default() };
             assert_eq!(work(format, &mut run), result);
             run.has_hit
         };
@@ -144,7 +144,7 @@ struct FaultRun {
     part: f64,
     /// True if a node that survives the fault keeps running. Otherwise it is killed before it can repair
     /// anything.
-    goes_on: bool,
+    keeps_running: bool,
     steps: Vec<SyscallStep>,
     has_hit: bool,
 }
@@ -166,7 +166,7 @@ impl FaultRun {
         let hit = trace.hit(*fault, step);
         println!("    {}", hit.unwrap_or("missed"));
         self.has_hit = hit.is_some();
-        if ends || !self.goes_on || trace.has_hit_elsewhere() {
+        if ends || !self.keeps_running || trace.has_hit_elsewhere() {
             kill(node);
             hit.filter(|_| *fault == Fault::Torn).into_iter().for_each(|line| traced::tear(line, self.part));
             start(node);
@@ -183,7 +183,7 @@ fn kill(node: &mut Node) {
 /// The expected contents of Ada's INBOX, according to the node's acknowledgements.
 #[derive(Default)]
 struct ExpectedInbox {
-    there: BTreeMap<u64, String>,
+    present: BTreeMap<u64, String>,
     /// Unacknowledged messages. Each may be present at most once.
     unknown: Vec<String>,
     greatest_uid: u64,
@@ -204,7 +204,7 @@ impl ExpectedInbox {
         let uid = saved.json()["uid"].as_u64().unwrap();
         assert!(uid > self.greatest_uid, "UID {uid} was given before");
         self.greatest_uid = uid;
-        self.there.insert(uid, message);
+        self.present.insert(uid, message);
         true
     }
 
@@ -214,7 +214,7 @@ impl ExpectedInbox {
 
     fn expunge(&mut self, node: &Node, uid: u64) {
         node.roost(&["expunge", ADA, "mailbox", "INBOX", "uid", &uid.to_string()]).ok();
-        self.there.remove(&uid);
+        self.present.remove(&uid);
     }
 
     /// Checks that INBOX has every acknowledged message, byte for byte, and no expunged one.
@@ -223,7 +223,7 @@ impl ExpectedInbox {
         let mut shown = BTreeSet::new();
         for message in fetched.as_array().unwrap() {
             let (uid, text) = (message["uid"].as_u64().unwrap(), message["text"].as_str().unwrap());
-            let known = self.there.entry(uid).or_insert_with(|| {
+            let known = self.present.entry(uid).or_insert_with(|| {
                 let at = self.unknown.iter().position(|unknown| unknown == text);
                 self.unknown
                     .swap_remove(at.unwrap_or_else(|| panic!("UID {uid} was removed, or never stored")))
@@ -231,7 +231,7 @@ impl ExpectedInbox {
             assert!(known == text && shown.insert(uid), "UID {uid} is another message");
             self.greatest_uid = self.greatest_uid.max(uid);
         }
-        assert_eq!(shown, self.there.keys().copied().collect());
+        assert_eq!(shown, self.present.keys().copied().collect());
     }
 
     /// Checks that the node accepts new mail, and that everything survives one more kill.
@@ -247,53 +247,53 @@ impl ExpectedInbox {
 }
 
 fn purge(format: &str, run: &mut FaultRun) -> Value {
-    let (mut node, mut told) = (start(format), ExpectedInbox::default());
+    let (mut node, mut expected) = (start(format), ExpectedInbox::default());
     let later: fn(&mut Node) = |node| clock::start_ahead(node, 1);
-    told.save(&node, &[2, 1100, 3]);
-    told.expunge(&node, 2);
+    expected.save(&node, &[2, 1100, 3]);
+    expected.expunge(&node, 2);
     node.stop();
     later(&mut node);
-    told.check(&node);
+    expected.check(&node);
     let storage = node.path(&format!("mail/example.org/ada/{format}/storage"));
     let has_room =
         || files(&storage).values().any(|file| String::from_utf8_lossy(file).contains("Subject: number 2"));
     assert!(has_room());
     run.during(&mut node, later, |node| node.roost(&["purge", ADA]));
-    told.check(&node);
+    expected.check(&node);
     node.roost(&["purge", ADA]).ok();
     assert!(!has_room());
-    told.final_check(node, later)
+    expected.final_check(node, later)
 }
 
 fn rotation(format: &str, run: &mut FaultRun) -> Value {
-    let (mut node, mut told) = (start(format), ExpectedInbox::default());
+    let (mut node, mut expected) = (start(format), ExpectedInbox::default());
     // An mdbox file holds at most 10 MiB. The filler message is expunged so that the checks need not read it
     // each time.
-    told.save(&node, &[1, if format == "mdbox" { 10_230 } else { 1 }]);
-    told.expunge(&node, 2);
+    expected.save(&node, &[1, if format == "mdbox" { 10_230 } else { 1 }]);
+    expected.expunge(&node, 2);
     let storage = node.path(&format!("mail/example.org/ada/{format}/storage"));
     let count = || std::fs::read_dir(&storage).unwrap().count();
     let before = count();
-    run.during(&mut node, Node::start_again, |node| told.try_to_save(node, 20));
+    run.during(&mut node, Node::start_again, |node| expected.try_to_save(node, 20));
     assert!(run.fault.is_some() || count() == before + 1, "another file is begun");
-    told.check(&node);
-    told.final_check(node, Node::start_again)
+    expected.check(&node);
+    expected.final_check(node, Node::start_again)
 }
 
 fn checkpoint(format: &str, run: &mut FaultRun) -> Value {
-    let (mut node, mut told) = (start(format), ExpectedInbox::default());
+    let (mut node, mut expected) = (start(format), ExpectedInbox::default());
     let rebuild = ["index", "rebuild", ADA];
     // The third checkpoint deletes the first one, and the journal segments before the second.
     for _ in 0..2 {
-        told.save(&node, &[1]);
+        expected.save(&node, &[1]);
         node.roost(&rebuild).ok();
     }
-    told.save(&node, &[1]);
-    told.expunge(&node, 1);
+    expected.save(&node, &[1]);
+    expected.expunge(&node, 1);
     run.during(&mut node, Node::start_again, |node| node.roost(&rebuild));
-    told.check(&node);
+    expected.check(&node);
     node.roost(&rebuild).ok();
-    told.final_check(node, Node::start_again)
+    expected.final_check(node, Node::start_again)
 }
 
 /// Returns the directory name of a store in this format.

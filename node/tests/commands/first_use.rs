@@ -87,12 +87,12 @@ fn concurrent_first_logins_at_all_sites_see_the_same_uidvalidity() {
     let (sites, _pki) = sites([("mdbox", ""), ("maildir", ""), ("maildir", "")]);
     for user in (0..USERS).map(user) {
         let together = Barrier::new(sites.len());
-        let look = |site| {
+        let inspect = |site| {
             together.wait();
             uid_validities(&mut log_in(site, &user))
         };
         let seen: BTreeSet<_> = std::thread::scope(|scope| {
-            let clients = sites.each_ref().map(|site| scope.spawn(|| look(site)));
+            let clients = sites.each_ref().map(|site| scope.spawn(|| inspect(site)));
             clients.into_iter().map(|client| client.join().unwrap()).collect()
         });
         assert_eq!(seen.len(), 1, "{user}: {seen:?}");

@@ -16,8 +16,8 @@ fn deliver(node: &Node, recipients: &[&str], lines: usize) {
     client.request("DATA", "354 ");
     let body = format!("{:078}\r\n", rand::random::<u64>()).repeat(lines);
     client.send_line(&format!("Subject: alone\r\n\r\n{body}.\r\nQUIT"));
-    let said = client.read_until("221 ");
-    assert_eq!(said.matches("250 2.").count(), recipients.len(), "{said}");
+    let output = client.read_until("221 ");
+    assert_eq!(output.matches("250 2.").count(), recipients.len(), "{output}");
 }
 
 #[test]

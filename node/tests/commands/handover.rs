@@ -24,8 +24,8 @@ fn deliver(nodes: &Nodes, id: usize, user: &str, count: usize, clients: &mut [So
     mta.request("DATA", "354 ");
     mta.request(&format!("Subject: {count}\r\n\r\nhello\r\n."), "Saved\r\n");
     for client in clients {
-        let told = client.read_until(&format!("* {count} EXISTS\r\n"));
-        assert_eq!(told.matches("EXISTS").count(), 1, "{told}");
+        let output = client.read_until(&format!("* {count} EXISTS\r\n"));
+        assert_eq!(output.matches("EXISTS").count(), 1, "{output}");
     }
 }
 

@@ -19,11 +19,11 @@ struct DamageCase {
     harm: fn(&mut Node),
     kind: &'static str,
     /// Expected fragments of the log line: the file name, the fault, and what was lost.
-    says: [&'static str; 3],
+    log_fragments: [&'static str; 3],
     /// Expected change in the number of messages in INBOX.
     more: isize,
     /// Expected number of unreadable messages in INBOX, which `roost verify` must list.
-    hollow: usize,
+    unreadable: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ enum DamageTiming {
     Stopped(&'static str),
     Killed(&'static str),
     /// Damage this Dovecot sample before it is adopted.
-    Former(&'static str),
+    BeforeAdoption(&'static str),
 }
 
 const ENVELOPES: &str = "e FETCH 1:* ENVELOPE";
@@ -47,9 +47,9 @@ const fn case(
     when: DamageTiming,
     harm: fn(&mut Node),
     kind: &'static str,
-    says: [&'static str; 3],
+    log_fragments: [&'static str; 3],
 ) -> DamageCase {
-    DamageCase { name, when, harm, kind, says, more: 0, hollow: 0 }
+    DamageCase { name, when, harm, kind, log_fragments, more: 0, unreadable: 0 }
 }
 
 const STATE_FILES: &[DamageCase] = &[
@@ -146,7 +146,7 @@ const MESSAGE_FILES: &[DamageCase] = &[
         )
     },
     DamageCase {
-        hollow: 1,
+        unreadable: 1,
         ..case(
             "Maildir file cut off",
             DamageTiming::Running("maildir"),
@@ -156,7 +156,7 @@ const MESSAGE_FILES: &[DamageCase] = &[
         )
     },
     DamageCase {
-        hollow: 1,
+        unreadable: 1,
         ..case(
             "m.N cut off",
             DamageTiming::Running("mdbox"),
@@ -173,7 +173,7 @@ const MESSAGE_FILES: &[DamageCase] = &[
         ["storage/m.", "INBOX, UID 3", NOTHING],
     ),
     DamageCase {
-        hollow: 3,
+        unreadable: 3,
         ..case(
             "m.N removed",
             DamageTiming::Running("mdbox"),
@@ -183,7 +183,7 @@ const MESSAGE_FILES: &[DamageCase] = &[
         )
     },
     DamageCase {
-        hollow: 1,
+        unreadable: 1,
         ..case(
             "u.N removed",
             DamageTiming::Running("sdbox"),
@@ -207,7 +207,7 @@ const OTHERS: &[DamageCase] = &[
     },
     case(
         "a folder with a name that is none",
-        DamageTiming::Former("maildir"),
+        DamageTiming::BeforeAdoption("maildir"),
         folder_without_a_name,
         "left_out",
         ["Maildir/.a..b", "not a valid mailbox name", "Lost: this mailbox"],
@@ -231,28 +231,28 @@ const LISTS: &[DamageCase] = &[
     ),
     case(
         "Dovecot's uidlist gone",
-        DamageTiming::Former("maildir"),
+        DamageTiming::BeforeAdoption("maildir"),
         |node| fs::remove_file(at(node, UIDLIST)).unwrap(),
         "uidlist",
         [UIDLIST, "is gone", NO_MESSAGE],
     ),
     case(
         "uidlist reordered",
-        DamageTiming::Former("maildir"),
+        DamageTiming::BeforeAdoption("maildir"),
         |node| edit_uidlist(node, |lines| lines[1..].reverse()),
         "uidlist",
         [UIDLIST, "out of order", NO_MESSAGE],
     ),
     case(
         "uidlist with a line twice",
-        DamageTiming::Former("maildir"),
+        DamageTiming::BeforeAdoption("maildir"),
         |node| edit_uidlist(node, |lines| lines.insert(1, lines[1].clone())),
         "uidlist",
         [UIDLIST, "same file", NO_MESSAGE],
     ),
     case(
         "Dovecot's index garbled",
-        DamageTiming::Former("maildir"),
+        DamageTiming::BeforeAdoption("maildir"),
         |node| edit(&at(node, "Maildir/dovecot.index"), |all| all.fill(b'x')),
         "former_store",
         ["Maildir/dovecot.index", "unrecognized index", "Lost: what"],
@@ -403,7 +403,7 @@ struct InboxSizes {
 
 impl DamageCase {
     fn run(&self) {
-        let Self { name, kind, says, .. } = self;
+        let Self { name, kind, log_fragments, .. } = self;
         println!("{name}");
         let (node, mut client, before) = self.set_up();
         fetch_all(&mut client);
@@ -420,10 +420,10 @@ impl DamageCase {
             (counters(&node) == [counted]).then_some(lines)
         });
         // If several messages are damaged, the owner may discover and log them separately.
-        assert!(lines.len() <= self.hollow.max(1), "{name}: {lines:#?}");
+        assert!(lines.len() <= self.unreadable.max(1), "{name}: {lines:#?}");
         for line in &lines {
             let all = [ADA, &format!("kind=\"{kind}\""), "File: ", "Done: "];
-            assert!(says.iter().chain(&all).all(|part| line.contains(part)), "{name}: {line}");
+            assert!(log_fragments.iter().chain(&all).all(|part| line.contains(part)), "{name}: {line}");
         }
 
         let new = node.save(ADA, "INBOX", &letter(4));
@@ -433,7 +433,7 @@ impl DamageCase {
             before.sizes.len().saturating_add_signed(self.more + 1),
             "{name}: {after:?}"
         );
-        assert_eq!(fetch_all(&mut client), after.sizes.len() - self.hollow, "{name}");
+        assert_eq!(fetch_all(&mut client), after.sizes.len() - self.unreadable, "{name}");
         client.request(&format!("t UID FETCH {new} BODY.PEEK[HEADER]"), "Subject: number 4");
         assert_eq!(after.uid_validity, before.uid_validity, "{name}");
         for (uid, size) in &after.sizes {
@@ -444,14 +444,18 @@ impl DamageCase {
         }
         let verified = node.roost(&["verify", ADA]);
         let named = verified.stdout.lines().filter(|line| line.contains("INBOX, UID")).count();
-        assert_eq!((verified.code == 0, named), (self.hollow == 0, self.hollow), "{name}: {verified:?}");
+        assert_eq!(
+            (verified.code == 0, named),
+            (self.unreadable == 0, self.unreadable),
+            "{name}: {verified:?}"
+        );
     }
 
     /// Applies the damage. Returns the node, a client with INBOX selected, and the view that clients had
     /// before.
     fn set_up(&self) -> (Node, SocketClient, InboxSizes) {
         let (mut node, mut client, mut known) = match self.when {
-            DamageTiming::Former(sample) => {
+            DamageTiming::BeforeAdoption(sample) => {
                 let mut node = start("maildir");
                 let known = known_to_dovecot(&unpack_sample(sample, &node, "ada"));
                 (self.harm)(&mut node);
@@ -684,8 +688,8 @@ fn garble_cache(node: &mut Node) {
 fn lose_our_uidlist(node: &mut Node) {
     let written = fs::read(at(node, UIDLIST)).unwrap();
     fs::remove_file(at(node, UIDLIST)).unwrap();
-    let told = node.roost(&["verify", ADA]).ok();
-    assert!(told.contains("put right: it is gone"), "{told}");
+    let output = node.roost(&["verify", ADA]).ok();
+    assert!(output.contains("put right: it is gone"), "{output}");
     assert_eq!(fs::read(at(node, UIDLIST)).unwrap(), written);
 }
 

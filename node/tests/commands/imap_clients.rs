@@ -94,9 +94,9 @@ fn search_accepts_legacy_charsets() {
         let search = format!("c SEARCH CHARSET {charset} OR DRAFT SUBJECT {{{}+}}\r\n", text.len());
         let start = format!("a LOGIN {ADA} secret\r\nb EXAMINE INBOX\r\n{search}");
         client.write_all(&[start.as_bytes(), text, b"\r\nd LOGOUT\r\n"].concat()).unwrap();
-        let mut heard = String::new();
-        client.read_to_string(&mut heard).unwrap();
-        assert!(heard.contains(&format!("* SEARCH {number}\r\n")), "{heard}");
+        let mut received = String::new();
+        client.read_to_string(&mut received).unwrap();
+        assert!(received.contains(&format!("* SEARCH {number}\r\n")), "{received}");
     }
 }
 

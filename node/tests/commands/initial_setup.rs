@@ -46,16 +46,16 @@ fn config_check_refuses_what_a_node_cannot_serve_with() {
         (String::new(), "would serve nothing"),
     ] {
         std::fs::write(node.path("roost.toml"), &config).unwrap();
-        let said = check(&node).fails(78);
-        assert!(said.contains(named), "{config}\n{said}");
+        let output = check(&node).fails(78);
+        assert!(output.contains(named), "{config}\n{output}");
     }
     let config = write_file(
         &node.path(""),
         "roost.toml",
         &format!("{sound}[tls]\ncertificate = \"absent.pem\"\nkey = \"absent.key\"\n"),
     );
-    let said = run(&["serve", "--config", &config], b"").fails(78);
-    assert_eq!(said.matches("No such file").count(), 1, "{said}");
+    let output = run(&["serve", "--config", &config], b"").fails(78);
+    assert_eq!(output.matches("No such file").count(), 1, "{output}");
 }
 
 #[test]
@@ -72,8 +72,8 @@ fn common_spellings_are_accepted_and_errors_suggest_only_supported_values() {
     assert_eq!(shown["listen"]["imap"], serde_json::json!(["0.0.0.0:1143", "127.0.0.1:2143"]));
     assert_eq!([&shown["quota"]["storage"], &shown["limits"]["message_size"]], ["3G", "25M"]);
     assert!(show("[node]\nid = \"2\"\n").fails(78).contains("1 to 255"));
-    let said = show("[auth]\nmechanisms = [\"digest-md5\"]\n").fails(78);
-    assert!(said.contains("SCRAM-SHA-256") && !said.contains("OAUTH"), "{said}");
+    let output = show("[auth]\nmechanisms = [\"digest-md5\"]\n").fails(78);
+    assert!(output.contains("SCRAM-SHA-256") && !output.contains("OAUTH"), "{output}");
 }
 
 #[test]
@@ -142,8 +142,8 @@ fn a_changed_replication_slot_is_reported_at_startup() {
     let mut node = Node::start();
     node.stop();
     node.reconfigure("info", "[replication]\nslot = 3\n");
-    let said = run(&["serve", "--config", node.path("roost.toml").to_str().unwrap()], b"").stderr;
-    assert!(said.contains("replication.slot was 0") && said.contains("node.state_dir"), "{said}");
+    let output = run(&["serve", "--config", node.path("roost.toml").to_str().unwrap()], b"").stderr;
+    assert!(output.contains("replication.slot was 0") && output.contains("node.state_dir"), "{output}");
 }
 
 #[test]

@@ -53,9 +53,9 @@ fn kill_during(node: &mut Node, words: &[&str], after: Duration) -> bool {
 }
 
 fn timed(node: &Node, words: &[&str]) -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     node.roost(words).ok();
-    begun.elapsed()
+    started.elapsed()
 }
 
 /// Adopts a sample and releases it into Grace's home, so that her account shows what Dovecot would receive.

@@ -17,8 +17,8 @@ fn wait_for(client: &mut Session, messages: usize) {
 }
 
 fn deliver(site: &Node, number: usize) {
-    let said = site.deliver_to(ADA, &format!("m{number}"));
-    assert!(said.starts_with("250 "), "{said}");
+    let output = site.deliver_to(ADA, &format!("m{number}"));
+    assert!(output.starts_with("250 "), "{output}");
 }
 
 #[test]

@@ -69,14 +69,14 @@ fn after_a_restart_lag_is_reported_as_unknown_until_all_accounts_are_scanned() {
     a.start_again();
     let status = |node: &Node| node.roost(&["replication", "status"]).ok();
     let known = format!("node 1 has looked at 1 of its 2 accounts since it owns them ({GRACE}: ");
-    let said = eventually("one was looked at", || {
-        let said = status(&a);
-        assert!(!said.contains("no account is behind"), "{said}");
-        said.contains(&known).then_some(said)
+    let output = eventually("one was looked at", || {
+        let output = status(&a);
+        assert!(!output.contains("no account is behind"), "{output}");
+        output.contains(&known).then_some(output)
     });
     assert!(
-        said.contains(ADA) && said.ends_with("whether other accounts are behind is not known yet\n"),
-        "{said}"
+        output.contains(ADA) && output.ends_with("whether other accounts are behind is not known yet\n"),
+        "{output}"
     );
     assert_eq!(a.peer_status()["looked"]["all"], false);
 
@@ -95,19 +95,19 @@ fn a_failed_scan_is_retried_as_soon_as_the_account_is_opened() {
     let home = a.path("mail/example.org/grace");
     std::fs::write(&home, "no directory").unwrap();
     a.start_again();
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let tries = || a.log().matches("account cannot be opened").count();
     let mut early = 0;
     eventually("it is tried again", || {
         let tries = tries();
-        early = if begun.elapsed().as_secs() < 8 { tries } else { early };
+        early = if started.elapsed().as_secs() < 8 { tries } else { early };
         (early > 0 && tries > early).then_some(())
     });
     std::fs::remove_file(home).unwrap();
-    let mended = std::time::Instant::now();
+    let repaired = std::time::Instant::now();
     assert!(a.deliver_to(GRACE, "two").starts_with("250 "));
     eventually("all were looked at", || (a.peer_status()["looked"]["all"] == true).then_some(()));
-    assert!(mended.elapsed().as_secs() < 18, "{:?}", mended.elapsed());
+    assert!(repaired.elapsed().as_secs() < 18, "{:?}", repaired.elapsed());
 }
 
 /// Leaves site a with a pending body: site b replicates a message whose file has been deleted.

@@ -222,8 +222,9 @@ fn qresync_with_a_dovecot_modseq_returns_exactly_the_later_changes() {
         let mut session = Session::login(&node.imap());
         session.request("ENABLE QRESYNC");
         let since = |session: &mut Session, told: u64| {
-            let said = session.request(&format!("SELECT INBOX (QRESYNC ({} {told}))", inbox["uidvalidity"]));
-            (said.matches(" FETCH (").count(), said.contains("* VANISHED"))
+            let output =
+                session.request(&format!("SELECT INBOX (QRESYNC ({} {told}))", inbox["uidvalidity"]));
+            (output.matches(" FETCH (").count(), output.contains("* VANISHED"))
         };
         assert_eq!(since(&mut session, highest), (0, false), "{sample}");
         let later = messages.iter().filter(|message| message["modseq"].as_u64() > Some(highest - 3)).count();
@@ -276,8 +277,8 @@ fn a_quota_from_maildirsize_is_enforced_and_written_back_on_release() {
     std::fs::write(maildir.join("maildirsize"), "9000000S,5C\n100 1\n").unwrap();
     let would = node.roost(&["adopt", maildir.to_str().unwrap(), "--user", ADA, "--dry-run"]).ok();
     assert!(would.contains("maildirsize: 9000000 bytes, 5 messages"), "{would}");
-    let said = node.deliver_to(ADA, "1");
-    assert!(said.starts_with("552 5.2.2 "), "{said}");
+    let output = node.deliver_to(ADA, "1");
+    assert!(output.starts_with("552 5.2.2 "), "{output}");
     let back = node.path("run/back");
     let released = node.roost(&["release", ADA, "--to", "maildir", back.to_str().unwrap(), "--json"]).json();
     let file = std::fs::read_to_string(back.join("maildirsize")).unwrap();
@@ -336,15 +337,18 @@ fn adopt_describes_the_store_and_then_serves_it() {
     let would = node.roost(&["adopt", path, "--user", ADA, "--dry-run", "--json"]).json();
     assert_eq!((&would["format"], &would["served_before"]), (&"mdbox".into(), &false.into()));
     assert!(!home.join(".roost").exists(), "nothing was done");
-    let said = node.roost(&["adopt", "nowhere", "--user", ADA]).fails(64);
-    assert!(said.contains("/nowhere is not a Maildir"), "{said}");
+    let output = node.roost(&["adopt", "nowhere", "--user", ADA]).fails(64);
+    assert!(output.contains("/nowhere is not a Maildir"), "{output}");
     std::fs::create_dir(&elsewhere).unwrap();
-    let said = node.roost(&["adopt", elsewhere.to_str().unwrap(), "--user", ADA]).fails(64);
-    assert!(said.contains("is not a Maildir"), "{said}");
-    let said = node.roost(&["adopt", path, "--user", GRACE]).fails(64);
-    assert!(said.contains("move it to"), "{said}");
-    let said = node.roost(&["adopt", path, "--user", ADA]).ok();
-    assert!(said.contains("Clients find this as it was") && said.contains("Projects/2025/Q1"), "{said}");
+    let output = node.roost(&["adopt", elsewhere.to_str().unwrap(), "--user", ADA]).fails(64);
+    assert!(output.contains("is not a Maildir"), "{output}");
+    let output = node.roost(&["adopt", path, "--user", GRACE]).fails(64);
+    assert!(output.contains("move it to"), "{output}");
+    let output = node.roost(&["adopt", path, "--user", ADA]).ok();
+    assert!(
+        output.contains("Clients find this as it was") && output.contains("Projects/2025/Q1"),
+        "{output}"
+    );
     assert_matches_sample("mdbox", &node, &expected);
     let again = node.roost(&["adopt", path, "--user", ADA]).ok();
     assert!(again.contains("served already"), "{again}");

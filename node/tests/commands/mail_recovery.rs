@@ -65,11 +65,11 @@ fn missing_message_files_are_restored_from_the_peer_and_clients_see_no_expunge()
     });
     client.request("s SELECT INBOX", "s OK ");
     remove_files(&a);
-    let mut heard = client.request("n NOOP", "n OK ");
+    let mut received = client.request("n NOOP", "n OK ");
     eventually("site a has them again", || (texts(&a, "INBOX")? == before).then_some(()));
     assert_eq!(texts(&b, "INBOX").unwrap(), before, "site b has removed nothing");
-    heard += &client.request("o NOOP", "o OK ");
-    assert!(!heard.contains("EXPUNGE") && !heard.contains("VANISHED"), "{heard}");
+    received += &client.request("o NOOP", "o OK ");
+    assert!(!received.contains("EXPUNGE") && !received.contains("VANISHED"), "{received}");
     let log = a.log();
     let alarm = log.lines().find(|line| line.contains("ALARM: message files are gone")).unwrap();
     assert!(alarm.contains("INBOX") && alarm.contains("roost account accept-loss"), "{alarm}");
@@ -81,15 +81,15 @@ fn accept_loss_expunges_messages_whose_files_were_removed_in_bulk() {
     append(&mut login(&node), MESSAGES);
     remove_files(&node);
     for _ in 0..2 {
-        let told = node.roost(&["account", "accept-loss", ADA, "--dry-run", "--json"]).json();
-        assert_eq!(told["without_files"]["INBOX"], MESSAGES, "{told}");
+        let output = node.roost(&["account", "accept-loss", ADA, "--dry-run", "--json"]).json();
+        assert_eq!(output["without_files"]["INBOX"], MESSAGES, "{output}");
     }
     let verified = node.roost(&["verify", ADA]);
     assert!(verified.code == 65 && verified.stdout.contains("is missing"), "{verified:?}");
     node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
     assert_eq!(texts(&node, "INBOX").unwrap().len(), 0);
-    let told = node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
-    assert!(told.contains("nothing is missing"), "{told}");
+    let output = node.roost(&["account", "accept-loss", ADA, "--yes"]).ok();
+    assert!(output.contains("nothing is missing"), "{output}");
     let next = node.save(ADA, "INBOX", "Subject: next\r\n\r\nbody\r\n");
     assert_eq!(next, MESSAGES as u64 + 1, "no UID is given twice");
 }
@@ -121,8 +121,8 @@ fn verify_repairs_damaged_messages_from_the_peer() {
     damage(&b.path("mail/example.org/ada/mdbox/storage"), "body 2");
     let found = b.roost(&["verify", ADA]);
     assert!(found.code == 65 && found.stdout.contains("UID 2"), "{found:?}");
-    let mended = b.roost(&["verify", ADA, "--repair"]).ok();
-    assert!(mended.contains("sound: 3 messages"), "{mended}");
+    let repaired = b.roost(&["verify", ADA, "--repair"]).ok();
+    assert!(repaired.contains("sound: 3 messages"), "{repaired}");
     assert_eq!(texts(&b, "INBOX").unwrap(), before);
     assert_eq!(texts(&a, "INBOX").unwrap(), before);
 }
@@ -150,8 +150,8 @@ fn a_deleted_mailbox_is_listed_and_brought_back() {
     let week = listed[0]["kept_until"].as_i64().unwrap() - listed[0]["deleted"].as_i64().unwrap();
     assert_eq!(week, 7 * 24 * 60 * 60);
 
-    let told = node.roost(&["mailbox", "undelete", ADA, "Work/Plans"]).ok();
-    assert!(told.contains("Work/Plans is back with 2 messages"), "{told}");
+    let output = node.roost(&["mailbox", "undelete", ADA, "Work/Plans"]).ok();
+    assert!(output.contains("Work/Plans is back with 2 messages"), "{output}");
     assert_eq!(texts(&node, "Work/Plans").unwrap(), before);
     assert_eq!(deleted(), serde_json::json!([]));
     node.roost(&["mailbox", "undelete", ADA, "Work/Plans"]).fails(68);

@@ -52,8 +52,8 @@ fn try_ask(client: &mut SocketClient, command: &str) -> (String, String) {
 
 #[track_caller]
 fn expect(client: &mut SocketClient, command: &str, wanted: &str) {
-    let heard = ask(client, command);
-    assert!(heard.contains(wanted), "{command}: no {wanted:?} in {heard}");
+    let received = ask(client, command);
+    assert!(received.contains(wanted), "{command}: no {wanted:?} in {received}");
 }
 
 fn gzip(text: &str) -> Vec<u8> {

@@ -96,17 +96,17 @@ fn inject_state(state: &AccountState, pki: &Path, address_of_b: String) {
     };
     let send = async || {
         let channel = rpc::peer::site_channel(tls.clone(), "b", vec![address_of_b.clone()]);
-        let mut line = ReplicationCall::open(channel, &opening).await.ok()?;
+        let mut call = ReplicationCall::open(channel, &opening).await.ok()?;
         // A node that has just started may ask the sender to retry.
-        matches!(line.receipt().await.ok()?, Receipt::Joined(_)).then_some(())?;
-        line.send(ReplicationFrame::State { octets: octets.len() as u64 }).await.unwrap();
+        matches!(call.receipt().await.ok()?, Receipt::Joined(_)).then_some(())?;
+        call.send(ReplicationFrame::State { octets: octets.len() as u64 }).await.unwrap();
         for piece in octets.chunks(PIECE_BYTES_MAX) {
-            line.send(ReplicationFrame::Piece(piece.to_vec().into())).await.unwrap();
+            call.send(ReplicationFrame::Piece(piece.to_vec().into())).await.unwrap();
         }
-        line.send(ReplicationFrame::BatchEnd { shown: None, waited: Vec::new(), checks: false })
+        call.send(ReplicationFrame::BatchEnd { shown: None, waited: Vec::new(), checks: false })
             .await
             .unwrap();
-        Some(line.receipt().await.unwrap())
+        Some(call.receipt().await.unwrap())
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let receipt = eventually("site b listens", || runtime.block_on(send()));
@@ -145,17 +145,19 @@ fn a_mass_removal_inferred_from_a_peer_waits_for_operator_confirmation() {
     assert!(why.contains(would) && why.contains("--yes"), "{why}");
     assert_eq!((papers(&a), guarded()), (128, 1.0), "nothing has changed so far");
 
-    let said = std::thread::scope(|scope| {
+    let output = std::thread::scope(|scope| {
         let sync = scope.spawn(|| dsync(&["sync", "--yes"]));
         // Without `replication retry`, site b could take up to a minute to try again.
-        eventually("the removal is confirmed", || a.log().contains("overrode the removal guard").then_some(()));
+        eventually("the removal is confirmed", || {
+            a.log().contains("overrode the removal guard").then_some(())
+        });
         eventually("site b has tried again", || {
             b.roost(&["replication", "retry", ADA]).ok();
             sync.is_finished().then_some(())
         });
         sync.join().unwrap().ok()
     });
-    assert_eq!(said, format!("{ADA}: the same here and at site b\n"));
+    assert_eq!(output, format!("{ADA}: the same here and at site b\n"));
     let shown = eventually("both show the same", || Some(a.account()).filter(|shown| *shown == b.account()));
     assert_eq!(["INBOX", "Papers"].map(|name| shown[name].messages.len()), [1, 0]);
     let over = "removal guard cleared; the peer site's state is merged again";

@@ -54,8 +54,8 @@ fn fields_are_printed_as_doveadm_prints_them() {
     );
     assert_eq!(node.roost(&["fetch", "-f", "flow", ADA, "uid seq", "uid", "2"]).ok(), "uid=2 seq=2\n");
     assert_eq!(node.roost(&["fetch", ADA, "uid", "uid", "9", "--json"]).ok(), "[]\n");
-    let said = node.roost(&["fetch", ADA, "uid nonsense", "all"]).fails(64);
-    assert!(said.contains("hdr.NAME"), "it names the known ones: {said}");
+    let output = node.roost(&["fetch", ADA, "uid nonsense", "all"]).fails(64);
+    assert!(output.contains("hdr.NAME"), "it names the known ones: {output}");
     node.roost(&["fetch", ADA, "uid"]).fails(64);
 }
 
@@ -131,8 +131,8 @@ fn saving_streams_and_says_what_it_stored() {
     assert_eq!(node.save(ADA, "INBOX", &long), 1);
     let text = node.roost(&["fetch", ADA, "text", "all"]).ok();
     assert!(text == format!("text:\n{long}"), "{} octets came back of {}", text.len(), long.len());
-    let said = node.roost_with(&["save", ADA, "-m", "Nowhere"], b"x").fails(68);
-    assert!(said.contains("Nowhere"), "{said}");
+    let output = node.roost_with(&["save", ADA, "-m", "Nowhere"], b"x").fails(68);
+    assert!(output.contains("Nowhere"), "{output}");
     node.roost_with(&["save", ADA], b"").fails(65);
     node.roost_with(&["save", ADA, "-m", "a//b"], b"x").fails(64);
 }

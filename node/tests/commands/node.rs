@@ -18,10 +18,10 @@ pub(crate) const GRACE: &str = "grace@example.org";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until the callback returns a value. Panics after `TIMEOUT`.
-pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn eventually<T>(what: &str, mut inspect: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = inspect() {
             return found;
         }
         assert!(start.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");
@@ -310,12 +310,12 @@ impl Drop for Node {
 
 pub(crate) struct SocketClient {
     stream: UnixStream,
-    heard: String,
+    received: String,
 }
 
 impl SocketClient {
     pub(crate) fn new(stream: UnixStream) -> Self {
-        Self { stream, heard: String::new() }
+        Self { stream, received: String::new() }
     }
 
     pub(crate) fn send_line(&mut self, line: &str) {
@@ -327,14 +327,16 @@ impl SocketClient {
     pub(crate) fn read_until(&mut self, wanted: &str) -> String {
         let mut bytes = [0; 4096];
         loop {
-            if let Some(at) = self.heard.find(wanted) {
-                let rest = self.heard.split_off(at + wanted.len());
-                return std::mem::replace(&mut self.heard, rest);
+            if let Some(at) = self.received.find(wanted) {
+                let rest = self.received.split_off(at + wanted.len());
+                return std::mem::replace(&mut self.received, rest);
             }
-            let count =
-                self.stream.read(&mut bytes).unwrap_or_else(|error| panic!("{error}; heard {}", self.heard));
-            assert!(count > 0, "hung up before {wanted:?}; heard {}", self.heard);
-            self.heard.push_str(&String::from_utf8_lossy(&bytes[..count]));
+            let count = self
+                .stream
+                .read(&mut bytes)
+                .unwrap_or_else(|error| panic!("{error}; heard {}", self.received));
+            assert!(count > 0, "hung up before {wanted:?}; heard {}", self.received);
+            self.received.push_str(&String::from_utf8_lossy(&bytes[..count]));
         }
     }
 

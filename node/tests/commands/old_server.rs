@@ -289,14 +289,14 @@ struct State {
 }
 
 impl TestProxy {
-    pub(crate) fn to(place: ImapAddr) -> Self {
+    pub(crate) fn to(address: ImapAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let state = Arc::new(State::default());
         let kept = Arc::clone(&state);
         std::thread::spawn(move || {
             for client in listener.incoming() {
-                let (client, server) = (client.unwrap(), place.connect());
+                let (client, server) = (client.unwrap(), address.connect());
                 let (mut up, mut down) = (server.duplicate(), client.duplicate());
                 let (mut from_client, mut from_server) = (client, server);
                 std::thread::spawn(move || {
@@ -358,20 +358,20 @@ impl State {
 /// A logged-in IMAP client session.
 pub(crate) struct Session {
     wire: Box<dyn DuplexSocket>,
-    heard: Vec<u8>,
+    received: Vec<u8>,
 }
 
 impl Session {
-    pub(crate) fn login(place: &ImapAddr) -> Self {
-        Self::login_as(place, ADA)
+    pub(crate) fn login(address: &ImapAddr) -> Self {
+        Self::login_as(address, ADA)
     }
 
-    pub(crate) fn login_as(place: &ImapAddr, user: &str) -> Self {
-        Self::login_with(place, user, "secret")
+    pub(crate) fn login_as(address: &ImapAddr, user: &str) -> Self {
+        Self::login_with(address, user, "secret")
     }
 
-    pub(crate) fn login_with(place: &ImapAddr, user: &str, password: &str) -> Self {
-        let mut session = Self { wire: place.connect(), heard: Vec::new() };
+    pub(crate) fn login_with(address: &ImapAddr, user: &str, password: &str) -> Self {
+        let mut session = Self { wire: address.connect(), received: Vec::new() };
         session.read_until("* OK").unwrap();
         session.request(&format!("LOGIN {user} {password}"));
         session
@@ -382,7 +382,7 @@ impl Session {
     fn read_until(&mut self, wanted: &str) -> Result<String, String> {
         let mut bytes = [0; 65536];
         loop {
-            let text = String::from_utf8_lossy(&self.heard).into_owned();
+            let text = String::from_utf8_lossy(&self.received).into_owned();
             let begins = if text.starts_with(wanted) {
                 Some(0)
             } else {
@@ -391,11 +391,11 @@ impl Session {
             if let Some(at) = begins
                 && let Some(length) = text[at..].find('\n')
             {
-                self.heard = text.as_bytes()[at + length + 1..].to_vec();
+                self.received = text.as_bytes()[at + length + 1..].to_vec();
                 return Ok(text[..at + length].to_owned());
             }
             match self.wire.read(&mut bytes) {
-                Ok(count @ 1..) => self.heard.extend_from_slice(&bytes[..count]),
+                Ok(count @ 1..) => self.received.extend_from_slice(&bytes[..count]),
                 end => return Err(format!("{end:?} before {wanted:?}; heard {text}")),
             }
         }
@@ -412,9 +412,9 @@ impl Session {
     pub(crate) fn try_request(&mut self, command: &str) -> Result<String, String> {
         // Ignore a write error: a server that has disconnected sent its reason first, and that is read below.
         let _ = self.wire.write_all(format!("x {command}\r\n").as_bytes());
-        let heard = self.read_until("x ")?;
-        let last = heard.lines().last().unwrap_or_default();
-        if last.starts_with("x OK") { Ok(heard) } else { Err(format!("{command}: {heard}")) }
+        let received = self.read_until("x ")?;
+        let last = received.lines().last().unwrap_or_default();
+        if last.starts_with("x OK") { Ok(received) } else { Err(format!("{command}: {received}")) }
     }
 
     pub(crate) fn append(&mut self, mailbox: &str, flags: &str, date: &str, message: &str) {
@@ -452,8 +452,8 @@ pub(crate) fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 }
 
 /// Reads Ada's whole account over IMAP. Mailboxes are keyed by the names that Roost gives them.
-pub(crate) fn account(place: &ImapAddr) -> BTreeMap<String, Mailbox> {
-    let mut session = Session::login(place);
+pub(crate) fn account(address: &ImapAddr) -> BTreeMap<String, Mailbox> {
+    let mut session = Session::login(address);
     let listed = session.request("LIST \"\" \"*\"");
     let mut account = BTreeMap::new();
     for line in listed.lines().filter(|line| line.starts_with("* LIST") && !line.contains("\\Noselect")) {
@@ -469,19 +469,19 @@ pub(crate) fn account(place: &ImapAddr) -> BTreeMap<String, Mailbox> {
             let uids =
                 uids.lines().find_map(|line| line.strip_prefix("* SEARCH ")).unwrap().trim().to_owned();
             for uid in uids.split(' ').map(|uid| uid.parse::<u32>().unwrap()) {
-                let told = session.request(&format!("UID FETCH {uid} (FLAGS INTERNALDATE SAVEDATE)"));
-                let flags = between(&told, "FLAGS (", ")").split_whitespace();
+                let output = session.request(&format!("UID FETCH {uid} (FLAGS INTERNALDATE SAVEDATE)"));
+                let flags = between(&output, "FLAGS (", ")").split_whitespace();
                 let mut flags: Vec<_> = flags.filter(|flag| *flag != "\\Recent").map(str::to_owned).collect();
                 flags.sort();
                 let date = |name: &str| {
-                    let text = between(&told, &format!("{name} \""), "\"");
+                    let text = between(&output, &format!("{name} \""), "\"");
                     DateTime::parse(text.as_bytes()).unwrap().unix_s()
                 };
                 let (date, saved) = (date("INTERNALDATE"), date("SAVEDATE"));
-                let told = session.request(&format!("UID FETCH {uid} BODY.PEEK[]"));
-                let length = number_after(&told, "BODY[] {") as usize;
-                let start = told.find("}\r\n").unwrap() + 3;
-                let text = told[start..start + length].to_owned();
+                let output = session.request(&format!("UID FETCH {uid} BODY.PEEK[]"));
+                let length = number_after(&output, "BODY[] {") as usize;
+                let start = output.find("}\r\n").unwrap() + 3;
+                let text = output[start..start + length].to_owned();
                 messages.insert(uid, Message { flags, date, saved, text });
             }
         }

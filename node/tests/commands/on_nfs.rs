@@ -28,9 +28,9 @@ fn subjects(node: &Node) -> Vec<String> {
     imap.read_until("* OK");
     imap.request(&format!("a LOGIN {ADA} secret"), "a OK");
     imap.request("b SELECT INBOX", "b OK");
-    let heard = imap.request("c FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "c OK");
+    let received = imap.request("c FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "c OK");
     imap.request("d LOGOUT", "d OK");
-    heard.lines().filter_map(|line| line.strip_prefix("Subject: ")).map(str::to_owned).collect()
+    received.lines().filter_map(|line| line.strip_prefix("Subject: ")).map(str::to_owned).collect()
 }
 
 #[test]

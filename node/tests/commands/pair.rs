@@ -213,9 +213,9 @@ fn nothing_is_taken_from_a_site_that_is_not_configured() {
 /// seconds, and is then considered down.
 fn deliver_to_both(node: &Node, queue_id: &str) {
     eventually("it is taken", || {
-        let said = node.deliver(queue_id);
-        assert!(said.starts_with("250 ") || said.starts_with("451 "), "{said}");
-        said.starts_with("250 ").then_some(())
+        let output = node.deliver(queue_id);
+        assert!(output.starts_with("250 ") || output.starts_with("451 "), "{output}");
+        output.starts_with("250 ").then_some(())
     });
 }
 
@@ -229,8 +229,8 @@ fn semi_require_acknowledges_once_the_peer_has_a_message_and_refuses_while_it_is
     }
     b.kill();
     a.wait_for_peers(false);
-    let said = a.deliver("four");
-    assert!(said.starts_with("451 "), "{said}");
+    let output = a.deliver("four");
+    assert!(output.starts_with("451 "), "{output}");
     let mut client = a.login();
     client.read_until("OK ");
     client.request("b APPEND INBOX {2+}\r\nhi", "b NO [UNAVAILABLE]");
@@ -264,9 +264,9 @@ fn semi_prefer_does_not_wait_for_a_peer_that_is_down() {
     b.kill();
     a.wait_for_peers(false);
     let took = ["two", "three", "four"].map(|queue_id| {
-        let begun = Instant::now();
+        let started = Instant::now();
         assert!(a.deliver(queue_id).starts_with("250 "));
-        begun.elapsed()
+        started.elapsed()
     });
     let fastest = took.into_iter().min().unwrap();
     testkit::time_limit("semi-prefer delivery while the peer is down", fastest, Duration::from_secs(2));
@@ -293,12 +293,12 @@ fn semi_prefer_waits_two_seconds_for_a_hung_peer() {
     eventually("site b keeps up", || {
         (b.count() == 1 && a.peer_status()["behind"][0].is_null()).then_some(())
     });
-    let begun = Instant::now();
+    let started = Instant::now();
     b.signal(Signal::SIGSTOP);
-    let said = a.deliver("two");
-    let waited = begun.elapsed();
+    let output = a.deliver("two");
+    let waited = started.elapsed();
     b.signal(Signal::SIGCONT);
-    assert!(said.starts_with("250 "), "{said}");
+    assert!(output.starts_with("250 "), "{output}");
     assert!(waited > Duration::from_millis(1500), "{waited:?}");
     testkit::time_limit("semi-prefer delivery while the peer hangs", waited, Duration::from_secs(10));
     eventually("the site that hung has it, too", || (b.count() == 2).then_some(()));

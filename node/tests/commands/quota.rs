@@ -23,13 +23,13 @@ fn dovecot_quota_rules_in_the_user_database_are_enforced() {
 
     set_ada_fields(&node, "userdb_quota_rule=*:storage=1M:messages=2 userdb_quota_rule2=Trash:messages=+1");
     for (queue_id, answer) in [("1", "250 "), ("2", "250 "), ("3", "552 5.2.2 ")] {
-        let said = node.deliver_to(ADA, queue_id);
-        assert!(said.starts_with(answer), "{said}");
+        let output = node.deliver_to(ADA, queue_id);
+        assert!(output.starts_with(answer), "{output}");
     }
     // The limit also applies to a session that logged in before it was set.
-    let told = client.request("b GETQUOTAROOT INBOX", "b OK ");
-    assert!(told.contains("* QUOTAROOT \"INBOX\" \"User quota\"\r\n"), "{told}");
-    assert!(told.contains("* QUOTA \"User quota\" (STORAGE 1 1024 MESSAGE 2 2)\r\n"), "{told}");
+    let reply = client.request("b GETQUOTAROOT INBOX", "b OK ");
+    assert!(reply.contains("* QUOTAROOT \"INBOX\" \"User quota\"\r\n"), "{reply}");
+    assert!(reply.contains("* QUOTA \"User quota\" (STORAGE 1 1024 MESSAGE 2 2)\r\n"), "{reply}");
     client.request("c CREATE Trash", "c OK ");
     client.request("d APPEND INBOX {1+}\r\nx", "d NO [OVERQUOTA]");
     client.request("e APPEND Trash {1+}\r\nx", "e OK ");
@@ -72,6 +72,6 @@ fn full_tempfail_defers_mail_that_exceeds_the_quota() {
     let quota = "[quota]\nmessages = 1\nfull_tempfail = true\n".to_owned();
     let node = Node::start_with(Path::new("mail"), &[String::new(), String::new(), quota]);
     assert!(node.deliver_to(ADA, "1").starts_with("250 "));
-    let said = node.deliver_to(ADA, "2");
-    assert!(said.starts_with("452 4.2.2 "), "{said}");
+    let output = node.deliver_to(ADA, "2");
+    assert!(output.starts_with("452 4.2.2 "), "{output}");
 }

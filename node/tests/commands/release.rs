@@ -55,9 +55,9 @@ impl OfflineDoveadm {
         command.arg("-c").arg(&self.config).args(words);
         command.env("HOME", &self.store).env("USER", ADA).uid(owner.uid()).gid(owner.gid());
         let ran = command.output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stderr);
-        let is_sound = said.lines().all(|line| words[0] == "force-resync" && line.contains("Warning: "));
-        assert!(ran.status.success() && is_sound, "{words:?}: {said}");
+        let output = String::from_utf8_lossy(&ran.stderr);
+        let is_sound = output.lines().all(|line| words[0] == "force-resync" && line.contains("Warning: "));
+        assert!(ran.status.success() && is_sound, "{words:?}: {output}");
         String::from_utf8_lossy(&ran.stdout).into_owned()
     }
 
@@ -160,8 +160,8 @@ pub(crate) fn assert_same_rows(theirs: &[Value], ours: &[Value]) {
 
 fn release(node: &Node, format: &str) -> PathBuf {
     let store = node.path("run").join(format);
-    let said = node.roost(&["release", ADA, "--to", format, store.to_str().unwrap(), "--json"]).json();
-    assert_eq!(said["format"], format);
+    let output = node.roost(&["release", ADA, "--to", format, store.to_str().unwrap(), "--json"]).json();
+    assert_eq!(output["format"], format);
     store
 }
 
@@ -277,15 +277,15 @@ fn an_account_is_unchanged_by_two_cycles_of_release_and_adoption() {
 fn release_overwrites_nothing() {
     let node = Node::start();
     node.save(ADA, "INBOX", MESSAGE);
-    let ask = |dir: &Path| node.roost(&["release", ADA, "--to", "mdbox", dir.to_str().unwrap()]);
+    let request = |dir: &Path| node.roost(&["release", ADA, "--to", "mdbox", dir.to_str().unwrap()]);
     let store = node.path("run/back");
-    let said = ask(&store).ok();
-    assert!(said.contains("mail_location = mdbox:"), "{said}");
-    assert!(ask(&store).fails(73).contains("is not empty"));
-    assert!(ask(&node.path("run/../mail/example.org/ada/back")).fails(64).contains("outside"));
-    assert!(ask(&node.path("mail/example.org/ada/mdbox")).fails(64).contains("outside"));
+    let output = request(&store).ok();
+    assert!(output.contains("mail_location = mdbox:"), "{output}");
+    assert!(request(&store).fails(73).contains("is not empty"));
+    assert!(request(&node.path("run/../mail/example.org/ada/back")).fails(64).contains("outside"));
+    assert!(request(&node.path("mail/example.org/ada/mdbox")).fails(64).contains("outside"));
     node.roost(&["mailbox", "create", ADA, "v/dbox-Mails"]).ok();
-    assert!(ask(&node.path("run/other")).fails(65).contains("rename it"));
+    assert!(request(&node.path("run/other")).fails(65).contains("rename it"));
 }
 
 #[test]
@@ -297,14 +297,14 @@ fn a_failed_release_leaves_a_marker_file() {
     let file = files.into_iter().flatten().next().unwrap().unwrap().path();
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o000)).unwrap();
     let store = node.path("run/back");
-    let ask = || node.roost(&["release", ADA, "--to", "maildir", store.to_str().unwrap()]);
-    let said = ask().fails(74);
-    assert!(said.contains("INBOX, UID 1") && said.contains("is incomplete"), "{said}");
+    let request = || node.roost(&["release", ADA, "--to", "maildir", store.to_str().unwrap()]);
+    let output = request().fails(74);
+    assert!(output.contains("INBOX, UID 1") && output.contains("is incomplete"), "{output}");
     assert!(store.join("roost-release-unfinished").exists());
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
-    assert!(ask().fails(73).contains("has not finished"));
+    assert!(request().fails(73).contains("has not finished"));
     std::fs::remove_dir_all(&store).unwrap();
-    ask().ok();
+    request().ok();
     assert!(!store.join("roost-release-unfinished").exists());
 }
 
@@ -319,9 +319,10 @@ fn messages_whose_files_are_gone_are_named_and_the_rest_is_released() {
         is_of_messages.then(|| std::fs::remove_file(&file).unwrap());
     }
     let store = node.path("run/back");
-    let said = node.roost(&["release", ADA, "--to", "mdbox", store.to_str().unwrap()]).fails(65);
-    let lost: usize = said.split_once("the files of ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
-    assert!(lost > 50 && said.contains("Archive, UID 1\n") && said.contains("and more"), "{said}");
+    let output = node.roost(&["release", ADA, "--to", "mdbox", store.to_str().unwrap()]).fails(65);
+    let lost: usize =
+        output.split_once("the files of ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+    assert!(lost > 50 && output.contains("Archive, UID 1\n") && output.contains("and more"), "{output}");
     assert!(!store.join("roost-release-unfinished").exists());
     let Some(dovecot) = OfflineDoveadm::over("mdbox", &store) else { return };
     assert_eq!(dovecot.messages().len() + lost, expected(&dump).1.len());
@@ -331,13 +332,13 @@ fn messages_whose_files_are_gone_are_named_and_the_rest_is_released() {
 fn names_with_a_dot_are_released_in_the_fs_layout() {
     let (node, dump) = account("maildir-fs-layout");
     let store = node.path("run/back");
-    let said = node.roost(&["release", ADA, "--to", "maildir", store.to_str().unwrap()]).ok();
+    let output = node.roost(&["release", ADA, "--to", "maildir", store.to_str().unwrap()]).ok();
     let location = format!("maildir:{}:LAYOUT=fs", store.display());
-    assert!(said.contains(&format!("mail_location = {location}\n")), "{said}");
+    assert!(output.contains(&format!("mail_location = {location}\n")), "{output}");
     node.roost(&["mailbox", "create", ADA, "Sent/cur"]).ok();
-    let said =
+    let output =
         node.roost(&["release", ADA, "--to", "maildir", node.path("run/other").to_str().unwrap()]).fails(65);
-    assert!(said.contains("Sent/cur") && said.contains("rename it"), "{said}");
+    assert!(output.contains("Sent/cur") && output.contains("rename it"), "{output}");
     let Some(dovecot) = OfflineDoveadm::at(&location, &store) else { return };
     let (mailboxes, all) = expected(&dump);
     assert_same_rows(&dovecot.mailboxes(), &mailboxes);
@@ -369,8 +370,8 @@ fn sieve_scripts_are_released_under_names_that_files_can_have() {
     node.roost_with(&["sieve", "put", ADA, "../a", "--activate"], b"keep;\n").ok();
     node.roost_with(&["sieve", "put", ADA, "_._a"], b"stop;\n").ok();
     let store = node.path("run/back");
-    let said = node.roost(&["release", ADA, "--to", "mdbox", store.to_str().unwrap()]).ok();
-    assert!(said.contains("a link to sieve/_._a.sieve"), "{said}");
+    let output = node.roost(&["release", ADA, "--to", "mdbox", store.to_str().unwrap()]).ok();
+    assert!(output.contains("a link to sieve/_._a.sieve"), "{output}");
     let text = |name: &str| std::fs::read_to_string(store.join("roost-sieve").join(name)).unwrap();
     assert_eq!([text("_._a.sieve"), text("_._a_.sieve")], ["keep;\n", "stop;\n"]);
 }

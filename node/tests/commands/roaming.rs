@@ -12,8 +12,8 @@ fn session(site: &Node) -> Session {
     session
 }
 
-fn highest_modseq(said: &str) -> u64 {
-    between(said, "[HIGHESTMODSEQ ", "]").parse().unwrap()
+fn highest_modseq(output: &str) -> u64 {
+    between(output, "[HIGHESTMODSEQ ", "]").parse().unwrap()
 }
 
 #[test]
@@ -40,8 +40,8 @@ fn visit_sites(sites: &[&Node]) {
             session(site).request("SELECT INBOX").contains(&all).then_some(())
         });
     }
-    let said = session(sites[0]).request("SELECT INBOX (CONDSTORE)");
-    let (uid_validity, mut told) = (number_after(&said, "[UIDVALIDITY "), highest_modseq(&said));
+    let output = session(sites[0]).request("SELECT INBOX (CONDSTORE)");
+    let (uid_validity, mut told) = (number_after(&output, "[UIDVALIDITY "), highest_modseq(&output));
     for round in 0..6 {
         let [from, to] = [round, round + 1].map(|at| sites[at % sites.len()]);
         // The client makes one change at the site that it leaves. Another session makes one at the next site.
@@ -53,13 +53,13 @@ fn visit_sites(sites: &[&Node]) {
         other.request("SELECT INBOX");
         other.request(&format!("UID STORE {} +FLAGS (\\Deleted)", round + 11));
         other.request("EXPUNGE");
-        let said = eventually("it is told little", || {
-            let said = session(to).request(&format!("SELECT INBOX (QRESYNC ({uid_validity} {told}))"));
-            assert!(highest_modseq(&said) >= told, "{told}, then {said}");
-            (said.matches(" FETCH (").count() <= 3).then_some(said)
+        let output = eventually("it is told little", || {
+            let output = session(to).request(&format!("SELECT INBOX (QRESYNC ({uid_validity} {told}))"));
+            assert!(highest_modseq(&output) >= told, "{told}, then {output}");
+            (output.matches(" FETCH (").count() <= 3).then_some(output)
         });
-        assert!(said.contains("* VANISHED (EARLIER) "), "{said}");
-        told = highest_modseq(&said);
+        assert!(output.contains("* VANISHED (EARLIER) "), "{output}");
+        told = highest_modseq(&output);
     }
     let translated =
         sites.iter().map(|site| site.metric("roost_replication_roaming_total", "kind=translated"));

@@ -71,9 +71,9 @@ fn dovecot_accepts_the_special_use_settings_from_release_even_with_quotes_in_nam
         node.roost(&["mailbox", "create", ADA, name, "--special-use", purpose]).ok();
     }
     let store = node.path("run/back");
-    let said = node.roost(&["release", ADA, "--to", "sdbox", store.to_str().unwrap()]).ok();
+    let output = node.roost(&["release", ADA, "--to", "sdbox", store.to_str().unwrap()]).ok();
     for version in [Version::V2_3, Version::V2_4] {
-        let Some(dovecot) = serve(version, &recommended_settings(version, &said)) else { continue };
+        let Some(dovecot) = serve(version, &recommended_settings(version, &output)) else { continue };
         let listed = Session::login(&dovecot.imap()).request("LIST \"\" *");
         for end in [r#"\Drafts) "/" "Entw&APw-rfe/a b""#, r#"\Junk) "/" "so \\ \"called\"""#] {
             assert!(listed.contains(end), "{version:?}: {listed}");
@@ -105,8 +105,8 @@ fn check_round_trips(version: Version, store: &Store) {
         client.assert_unchanged(&node.imap(), &known, &format!("adopted {round}"));
 
         let known = client.change_and_sync(&node.imap());
-        let said = node.roost(&["release", ADA, "--to", store.format, path.to_str().unwrap()]).ok();
-        dovecot = serve(version, &recommended_settings(version, &said)).unwrap();
+        let output = node.roost(&["release", ADA, "--to", store.format, path.to_str().unwrap()]).ok();
+        dovecot = serve(version, &recommended_settings(version, &output)).unwrap();
         client.assert_unchanged(&dovecot.imap(), &known, &format!("released {round}"));
         assert_clean_log(&dovecot);
     }
@@ -125,12 +125,12 @@ fn volume() -> TempDir {
 }
 
 /// Extracts the Dovecot settings that the output of `roost release` recommends.
-fn recommended_settings(version: Version, said: &str) -> String {
+fn recommended_settings(version: Version, output: &str) -> String {
     let settings = match version {
-        Version::V2_3 => between(said, "Dovecot 2.3 opens them with ", "\n"),
-        Version::V2_4 => between(said, "Dovecot 2.4 with ", " and no mail_inbox_path\n"),
+        Version::V2_3 => between(output, "Dovecot 2.3 opens them with ", "\n"),
+        Version::V2_4 => between(output, "Dovecot 2.4 with ", " and no mail_inbox_path\n"),
     };
-    format!("{}\n{}", settings.replace(", ", "\n"), &said[said.find("namespace inbox").unwrap()..])
+    format!("{}\n{}", settings.replace(", ", "\n"), &output[output.find("namespace inbox").unwrap()..])
 }
 
 #[track_caller]
@@ -185,9 +185,9 @@ struct MbsyncView {
 impl Client {
     /// Appends, flags and expunges mail, and then runs mbsync. Returns the resulting view and the
     /// HIGHESTMODSEQ of INBOX.
-    fn change_and_sync(&self, place: &ImapAddr) -> (MbsyncView, u64) {
+    fn change_and_sync(&self, address: &ImapAddr) -> (MbsyncView, u64) {
         let before = files(self.directory.path()).len();
-        let mut session = Session::login(place);
+        let mut session = Session::login(address);
         for mailbox in self.mailboxes {
             for (number, flags) in ["", "\\Seen $Work", "\\Deleted"].into_iter().enumerate() {
                 let text = format!("Subject: {before} {number}\r\n\r\nin {mailbox}\r\n");
@@ -199,22 +199,22 @@ impl Client {
         }
         session.request("COPY 1 INBOX");
         session.request("LOGOUT");
-        self.sync(place);
-        let known = self.view(place);
+        self.sync(address);
+        let known = self.view(address);
         assert_eq!(known.files.len(), before + 2 * self.mailboxes.len() + 1, "what is new is fetched");
         assert_eq!((known.subscribed.len(), known.for_sent_mail.len()), (2, 1), "{known:?}");
-        (known, highest_modseq(place))
+        (known, highest_modseq(address))
     }
 
-    fn assert_unchanged(&self, place: &ImapAddr, (known, modseq): &(MbsyncView, u64), when: &str) {
-        assert_eq!(self.view(place), *known, "{when}");
-        assert!(highest_modseq(place) >= *modseq, "{when}");
-        self.sync(place);
-        assert_eq!(self.view(place), *known, "{when}, mbsync moved something");
+    fn assert_unchanged(&self, address: &ImapAddr, (known, modseq): &(MbsyncView, u64), when: &str) {
+        assert_eq!(self.view(address), *known, "{when}");
+        assert!(highest_modseq(address) >= *modseq, "{when}");
+        self.sync(address);
+        assert_eq!(self.view(address), *known, "{when}, mbsync moved something");
     }
 
-    fn sync(&self, place: &ImapAddr) {
-        let (root, gate) = (self.directory.path(), TestProxy::to(place.clone()));
+    fn sync(&self, address: &ImapAddr) {
+        let (root, gate) = (self.directory.path(), TestProxy::to(address.clone()));
         let config = format!(
             "FSync no\n\nIMAPAccount far\nHost 127.0.0.1\nPort {port}\nUser {ADA}\nPass secret\nSSLType None\nAuthMechs LOGIN\n\n\
              IMAPStore far\nAccount far\n\nMaildirStore near\nPath {root}/\nInbox {root}/INBOX\nSubFolders Verbatim\n\n\
@@ -230,9 +230,9 @@ impl Client {
         assert!(ran.code == 0 && !format!("{ran:?}").contains("change of UIDVALIDITY"), "{ran:?}");
     }
 
-    fn view(&self, place: &ImapAddr) -> MbsyncView {
-        let mailboxes = account(place);
-        let mut session = Session::login(place);
+    fn view(&self, address: &ImapAddr) -> MbsyncView {
+        let mailboxes = account(address);
+        let mut session = Session::login(address);
         let mut names = |command: &str, with: &str| {
             let listed = session.request(command);
             let lines = listed.lines().filter(|line| line.starts_with("* L") && line.contains(with));
@@ -243,8 +243,8 @@ impl Client {
     }
 }
 
-fn highest_modseq(place: &ImapAddr) -> u64 {
-    let status = Session::login(place).request("STATUS INBOX (HIGHESTMODSEQ)");
+fn highest_modseq(address: &ImapAddr) -> u64 {
+    let status = Session::login(address).request("STATUS INBOX (HIGHESTMODSEQ)");
     between(&status, "(HIGHESTMODSEQ ", ")").parse().unwrap()
 }
 

@@ -37,8 +37,8 @@ fn try_deliver(lmtp: &Path, queue_id: &str) -> io::Result<bool> {
     let stream = UnixStream::connect(lmtp)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut mta = BufReader::new(stream);
-    let mut ask = |said: &str| -> io::Result<String> {
-        mta.get_mut().write_all(said.as_bytes())?;
+    let mut request = |output: &str| -> io::Result<String> {
+        mta.get_mut().write_all(output.as_bytes())?;
         loop {
             let mut line = String::new();
             if mta.read_line(&mut line)? == 0 {
@@ -49,23 +49,24 @@ fn try_deliver(lmtp: &Path, queue_id: &str) -> io::Result<bool> {
             }
         }
     };
-    ask("")?;
-    for said in ["LHLO x\r\n", "MAIL FROM:<>\r\n", &format!("RCPT TO:<{ADA}>\r\n"), "DATA\r\n"] {
-        ask(said)?;
+    request("")?;
+    for output in ["LHLO x\r\n", "MAIL FROM:<>\r\n", &format!("RCPT TO:<{ADA}>\r\n"), "DATA\r\n"] {
+        request(output)?;
     }
-    let said = ask(&format!("Received: by mx id {queue_id}\r\nSubject: {queue_id}\r\n\r\nhello\r\n.\r\n"))?;
-    Ok(said.starts_with("250 "))
+    let output =
+        request(&format!("Received: by mx id {queue_id}\r\nSubject: {queue_id}\r\n\r\nhello\r\n.\r\n"))?;
+    Ok(output.starts_with("250 "))
 }
 
 /// Delivers messages until the node stops responding. The channel yields the queue ID of each acknowledged
 /// one.
 fn keep_delivering(lmtp: PathBuf) -> mpsc::Receiver<String> {
-    let (told, acknowledged) = mpsc::channel();
+    let (sender, acknowledged) = mpsc::channel();
     std::thread::spawn(move || {
         for number in 0.. {
             let queue_id = format!("before-{number}");
             match try_deliver(&lmtp, &queue_id) {
-                Ok(true) if told.send(queue_id).is_ok() => {}
+                Ok(true) if sender.send(queue_id).is_ok() => {}
                 // The refusal may be temporary, so try the next message.
                 Ok(false) => {}
                 Ok(true) | Err(_) => return,
@@ -143,11 +144,11 @@ fn failover_and_failback_by_the_runbook_lose_no_acknowledged_mail() {
     let back = commands("Site a is back");
     let [fill, stand_by] = &back[..] else { panic!("filling it, and standing by: {back:?}") };
     // Retry while the sites cannot be compared yet, as an operator would.
-    let said = eventually("site a is filled", || {
+    let output = eventually("site a is filled", || {
         let ran = run(&b, fill);
         (ran.code == 0).then_some(ran.stdout)
     });
-    assert_eq!(said.matches("the same here and at site a").count(), 2, "{said}");
+    assert_eq!(output.matches("the same here and at site a").count(), 2, "{output}");
     eventually("site a shows all acknowledged mail under the UIDs that clients know", || {
         (inbox(&a) == known).then_some(())
     });

@@ -21,7 +21,7 @@ fn owner(demo: &Demo) -> (usize, [usize; 2]) {
 /// Delivers at a node; panics unless it is acknowledged.
 fn deliver(demo: &Demo, node: usize, token: &str) {
     let (user, _) = demo.login(0);
-    let said = converse(
+    let output = converse(
         demo.connect_to(node, "lmtp"),
         &[
             "LHLO x",
@@ -34,13 +34,13 @@ fn deliver(demo: &Demo, node: usize, token: &str) {
             "QUIT",
         ],
     );
-    assert!(said.contains("Saved"), "{token} at node {node}: {said}");
+    assert!(output.contains("Saved"), "{token} at node {node}: {output}");
 }
 
 /// Returns the UID and subject of each message in INBOX, as seen through this node.
 fn shown(demo: &Demo, node: usize) -> Vec<(u32, String)> {
     let (user, password) = demo.login(0);
-    let said = converse(
+    let output = converse(
         demo.connect_to(node, "imap"),
         &[
             &format!("a LOGIN {user} {password}"),
@@ -49,8 +49,8 @@ fn shown(demo: &Demo, node: usize) -> Vec<(u32, String)> {
             "d LOGOUT",
         ],
     );
-    assert!(said.contains("c OK "), "{said}");
-    let lines: Vec<&str> = said.lines().collect();
+    assert!(output.contains("c OK "), "{output}");
+    let lines: Vec<&str> = output.lines().collect();
     let pairs = lines.windows(2).filter_map(|pair| {
         let uid = pair[0].split_once("(UID ")?.1.split(' ').next()?.parse().ok()?;
         Some((uid, pair[1].strip_prefix("Subject: ")?.to_owned()))
@@ -89,14 +89,14 @@ fn every_node_shows_the_same_mail_and_killing_the_owner_loses_none() {
 
 /// Reads until `wanted` appears or the connection ends.
 fn read_until(stream: &mut std::net::TcpStream, wanted: &str) -> String {
-    let (mut heard, mut bytes) = (String::new(), [0; 4096]);
-    while !heard.contains(wanted) {
+    let (mut received, mut bytes) = (String::new(), [0; 4096]);
+    while !received.contains(wanted) {
         match stream.read(&mut bytes) {
             Ok(0) | Err(_) => break,
-            Ok(count) => heard.push_str(&String::from_utf8_lossy(&bytes[..count])),
+            Ok(count) => received.push_str(&String::from_utf8_lossy(&bytes[..count])),
         }
     }
-    heard
+    received
 }
 
 #[test]
@@ -116,13 +116,13 @@ fn a_paused_owner_serves_no_stale_data_when_it_resumes() {
     let count = shown(&demo, others[1]).len();
     session.write_all(b"c FETCH 1:* UID\r\nd NOOP\r\n").unwrap();
     kill(process, Signal::SIGCONT).unwrap();
-    let heard = read_until(&mut session, "d OK ");
-    if let Some((answer, _)) = heard.split_once("c OK ") {
+    let received = read_until(&mut session, "d OK ");
+    if let Some((answer, _)) = received.split_once("c OK ") {
         // The session continued at the new owner. The response must show the current state, without a
         // read-only alert.
         let exists =
             answer.matches(" FETCH (UID ").count() == count || answer.contains(&format!("* {count} EXISTS"));
-        assert!(exists && !answer.contains("[ALERT]"), "{count} messages:\n{heard}");
+        assert!(exists && !answer.contains("[ALERT]"), "{count} messages:\n{received}");
     }
     // The resumed node accepts mail again, and forwards it to the current owner.
     deliver(&demo, owner, "after");

@@ -27,8 +27,8 @@ impl Demo {
             &format!("Subject: {subject}\r\n\r\nhello\r\n."),
             "QUIT",
         ];
-        let said = converse(self.connect_at(at, "lmtp"), &lines);
-        assert!(said.lines().filter(|line| line.starts_with("250 2.")).count() >= 2, "{said}");
+        let output = converse(self.connect_at(at, "lmtp"), &lines);
+        assert!(output.lines().filter(|line| line.starts_with("250 2.")).count() >= 2, "{output}");
     }
 
     fn connect_at(&self, (site, node): DemoNodeIndex, protocol: &str) -> TcpStream {
@@ -107,8 +107,8 @@ fn an_idle_client_is_notified_of_mail_delivered_at_the_peer_site() {
     lines.find(|line| line.starts_with("+ ")).unwrap();
     let sent = Instant::now();
     demo.deliver(A1, ADA, "across");
-    let told = lines.find(|line| line.contains("EXISTS")).unwrap();
-    assert_eq!(told, "* 2 EXISTS");
+    let output = lines.find(|line| line.contains("EXISTS")).unwrap();
+    assert_eq!(output, "* 2 EXISTS");
     println!("seen at the other site after {:?}, delivery included", sent.elapsed());
 }
 

@@ -23,10 +23,10 @@ impl Inbox {
 
     /// Sends a command that must succeed, and returns the untagged responses.
     fn request(&mut self, command: &str) -> String {
-        let heard = self.imap.request(&format!("tag {command}"), "tag ");
+        let received = self.imap.request(&format!("tag {command}"), "tag ");
         let status = self.imap.read_until("\r\n");
         assert!(status.starts_with("OK"), "{command}: {status}");
-        heard.trim_end_matches("tag ").trim_end().to_owned()
+        received.trim_end_matches("tag ").trim_end().to_owned()
     }
 
     fn search(&mut self, key: &str, text: &str) -> String {

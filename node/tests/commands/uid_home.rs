@@ -15,8 +15,8 @@ fn the_home_site_assigns_uids_without_its_peer() {
     assert!(a.deliver_to(ADA, "one").starts_with("250 "));
     let home = |words: &[&str]| a.roost(&[&["replication", "home"], words].concat());
     let moved = eventually("all sites know who is home", || {
-        let said = home(&["--json", ADA, "b"]).json();
-        (said["moved"] != 0).then_some(said)
+        let output = home(&["--json", ADA, "b"]).json();
+        (output["moved"] != 0).then_some(output)
     });
     assert_eq!(moved["staying"], 0, "{moved}");
     assert!(home(&[ADA, "b"]).ok().contains("0 mailboxes are numbered at site b from now on"));

@@ -24,19 +24,19 @@ pub(crate) struct Mta {
     /// RCPT replies are withheld while a test holds this lock.
     pub(crate) silence: Arc<Mutex<()>>,
     /// Yields each recipient before its reply is sent.
-    asked: Receiver<String>,
+    recipients: Receiver<String>,
 }
 
 impl Mta {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (asking, asked) = channel();
+        let (asking, recipients) = channel();
         let mta = Self {
             address: listener.local_addr().unwrap(),
             sent: Arc::default(),
             answer: Arc::new(Mutex::new(|_| "250 2.1.5 OK")),
             silence: Arc::default(),
-            asked,
+            recipients,
         };
         let (sent, answer) = (Arc::clone(&mta.sent), Arc::clone(&mta.answer));
         let silence = Arc::clone(&mta.silence);
@@ -59,7 +59,7 @@ impl Mta {
     }
 
     pub(crate) fn wait_for_rcpt(&self) {
-        self.asked.recv_timeout(Duration::from_secs(60)).expect("no connection reached the MTA");
+        self.recipients.recv_timeout(Duration::from_secs(60)).expect("no connection reached the MTA");
     }
 }
 

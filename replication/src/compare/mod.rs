@@ -39,46 +39,46 @@ pub(crate) const STATE_BYTES_MAX: u64 = 8 << 30;
 pub(crate) struct CompareStats {
     pub(crate) octets: usize,
     /// Number of comparison rounds, or `None` if the whole state was sent.
-    pub(crate) questions: Option<u32>,
+    pub(crate) rounds: Option<u32>,
 }
 
 /// Sends the state that is missing at a peer with version `seen`. The caller ends the batch.
 pub(crate) async fn send(
-    line: &mut ReplicationCall,
+    call: &mut ReplicationCall,
     flow: &SendScheduler,
     state: AccountState,
     seen: &VersionVector,
 ) -> Result<CompareStats, StreamEnd> {
     let has_some = state.version().meet(seen).iter().next().is_some();
-    if !line.supports_compare() || !has_some {
+    if !call.supports_compare() || !has_some {
         let octets = compute(move || encode_state(&state)).await??;
-        line.send(ReplicationFrame::State { octets: octets.len() as u64 }).await?;
-        let sent = CompareStats { octets: octets.len(), questions: None };
-        send_pieces(line, (flow, TrafficClass::Compare), octets.into()).await?;
+        call.send(ReplicationFrame::State { octets: octets.len() as u64 }).await?;
+        let sent = CompareStats { octets: octets.len(), rounds: None };
+        send_pieces(call, (flow, TrafficClass::Compare), octets.into()).await?;
         return Ok(sent);
     }
-    let (comparison, questions, said) = find_differences(line, state).await?;
+    let (comparison, questions, said) = find_differences(call, state).await?;
     let octets = compute(move || encode_state(&comparison.into_parts())).await??;
-    line.send(ReplicationFrame::Parts { octets: octets.len() as u64 }).await?;
-    let sent = CompareStats { octets: said + octets.len(), questions: Some(questions) };
-    send_pieces(line, (flow, TrafficClass::Compare), octets.into()).await?;
+    call.send(ReplicationFrame::Parts { octets: octets.len() as u64 }).await?;
+    let sent = CompareStats { octets: said + octets.len(), rounds: Some(questions) };
+    send_pieces(call, (flow, TrafficClass::Compare), octets.into()).await?;
     Ok(sent)
 }
 
 /// Finds the ranges in which the peer differs. Also returns the number of rounds and the bytes exchanged.
 async fn find_differences(
-    line: &mut ReplicationCall,
+    call: &mut ReplicationCall,
     state: AccountState,
 ) -> Result<(RangeComparison, u32, usize), StreamEnd> {
     let (mut questions, mut said) = (0, 0);
-    let (mut comparison, mut question) = compute(move || next_query(RangeComparison::new(state))).await??;
-    while let Some(next) = question {
+    let (mut comparison, mut query) = compute(move || next_query(RangeComparison::new(state))).await??;
+    while let Some(next) = query {
         questions += 1;
         said += next.len();
-        line.send(ReplicationFrame::Question(next)).await?;
-        let answer = receive_answer(line).await?;
+        call.send(ReplicationFrame::Compare(next)).await?;
+        let answer = receive_answer(call).await?;
         said += answer.len();
-        (comparison, question) = compute(move || {
+        (comparison, query) = compute(move || {
             comparison.handle_reply(&wire::decode_answer(&answer).map_err(refused)?).map_err(refused)?;
             next_query(comparison)
         })
@@ -90,25 +90,25 @@ async fn find_differences(
 /// Reports what a sync would change locally and at the peer, without changing either. `seen` is the peer's
 /// version.
 pub(crate) async fn plan(
-    line: &mut ReplicationCall,
-    other: &PeerSite,
+    call: &mut ReplicationCall,
+    peer: &PeerSite,
     state: AccountState,
     seen: &VersionVector,
 ) -> Result<[Report; 2], StreamEnd> {
-    let _comparing = other.flow.acquire_compare().await;
+    let _comparing = peer.flow.acquire_compare().await;
     let has_some = state.version().meet(seen).iter().next().is_some();
     let (comparison, said) = if has_some {
-        let (comparison, _, said) = find_differences(line, state).await?;
+        let (comparison, _, said) = find_differences(call, state).await?;
         (comparison, said)
     } else {
         (compute(|| RangeComparison::new(state)).await?, 0)
     };
     let wanted = wire::encode_wanted(&comparison.wanted()).map_err(refused)?;
-    other.numbers.sent(TrafficClass::Compare, (said + wanted.len()) as u64);
-    line.send(ReplicationFrame::Wanted(wanted.into())).await?;
+    peer.numbers.sent(TrafficClass::Compare, (said + wanted.len()) as u64);
+    call.send(ReplicationFrame::Wanted(wanted.into())).await?;
     let mut shown = Vec::new();
     loop {
-        let piece = receive_answer(line).await?;
+        let piece = receive_answer(call).await?;
         if piece.is_empty() {
             break;
         }
@@ -120,9 +120,9 @@ pub(crate) async fn plan(
         }
     }
     let plan = move || {
-        let MergePreview { here, there, merged } =
+        let MergePreview { local, remote, merged } =
             comparison.preview(&decode_state(&shown)?).map_err(refused)?;
-        Ok([difference(&here, &there, &merged), difference(&there, &here, &merged)])
+        Ok([difference(&local, &remote, &merged), difference(&remote, &local, &merged)])
     };
     compute(plan).await?
 }
@@ -134,15 +134,15 @@ fn next_query(comparison: RangeComparison) -> Result<(RangeComparison, Option<By
     Ok((comparison, question.map(Bytes::from)))
 }
 
-async fn receive_answer(line: &mut ReplicationCall) -> Result<Bytes, StreamEnd> {
-    let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
+async fn receive_answer(call: &mut ReplicationCall) -> Result<Bytes, StreamEnd> {
+    let receipt = tokio::time::timeout(RECEIPT_WAIT, call.receipt()).await;
     match receipt
         .map_err(|_| StreamEnd::Broken("timed out waiting for the peer's comparison reply".into()))??
     {
         Receipt::Answer(answer) => Ok(answer),
         Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
         Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
-        Receipt::Joined(_) | Receipt::Elsewhere { .. } => {
+        Receipt::Joined(_) | Receipt::Redirect { .. } => {
             Err(StreamEnd::Refused("unexpected reply from the peer site".into()))
         }
     }
@@ -181,10 +181,10 @@ pub(crate) async fn summary(account: &Arc<dyn Replica>) -> Result<Arc<StateSumma
     compute(move || Arc::new(StateSummary::of(&state))).await.map_err(|died| died.0)
 }
 
-pub(crate) async fn answer(summary: Arc<StateSummary>, question: Bytes) -> Result<Bytes, String> {
+pub(crate) async fn answer(summary: Arc<StateSummary>, query: Bytes) -> Result<Bytes, String> {
     let answer = move || {
-        let question = wire::decode_question(&question).map_err(|error| error.to_string())?;
-        let answer = summary.answer(&question).map_err(|garbled| garbled.to_string())?;
+        let query = wire::decode_question(&query).map_err(|error| error.to_string())?;
+        let answer = summary.answer(&query).map_err(|corrupt| corrupt.to_string())?;
         wire::encode_answer(&answer).map(Bytes::from).map_err(|error| error.to_string())
     };
     compute(answer).await.map_err(|died| died.0)?

@@ -64,17 +64,17 @@ impl Replicator {
         believe: bool,
     ) -> Result<Vec<BlockedRemoval>, String> {
         let site = self.slot_of(site).ok_or_else(|| format!("there is no site {site}"))?;
-        let asked = Request::Exchange(SyncRequest::Doubted { site, believe });
-        let told = account.request(asked).await.map_err(|refused| refused.to_string())?;
-        let Reply::Exchanged(SyncReply::Doubted(doubted)) = told.reply else {
+        let asked = Request::Exchange(SyncRequest::BlockedRemovals { site, believe });
+        let reply = account.request(asked).await.map_err(|refused| refused.to_string())?;
+        let Reply::Exchanged(SyncReply::BlockedRemovals(blocked)) = reply.reply else {
             return Err("unexpected reply from the account".into());
         };
-        if believe && !doubted.is_empty() {
+        if believe && !blocked.is_empty() {
             let (user, site) = (account.user(), self.site_name(site));
             tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
              be removed here");
         }
-        Ok(doubted)
+        Ok(blocked)
     }
 
     /// Queries a peer for the account's backlog in both directions. The error is a message for the operator.
@@ -84,23 +84,23 @@ impl Replicator {
         site: &str,
     ) -> Result<(SyncBacklog, ProbeCost), String> {
         let began = time::now();
-        let other = self.others.iter().find(|other| other.name == site);
-        let other = other.ok_or_else(|| format!("there is no site {site}"))?;
-        let told = account
+        let peer = self.peers.iter().find(|peer| peer.name == site);
+        let peer = peer.ok_or_else(|| format!("there is no site {site}"))?;
+        let reply = account
             .request(Request::Exchange(SyncRequest::Seen))
             .await
             .map_err(|refused| refused.to_string())?;
-        let Reply::Exchanged(SyncReply::Joined { version: here, awaited }) = told.reply else {
+        let Reply::Exchanged(SyncReply::Joined { version: here, pending_bodies }) = reply.reply else {
             return Err("unexpected reply from the account".into());
         };
-        let PeerProbe { seen: there, awaited: awaited_there, round_trips, .. } =
-            probe_peer(self, other, account, &here).await?;
+        let PeerProbe { seen: there, pending_bodies: awaited_there, round_trips, .. } =
+            probe_peer(self, peer, account, &here).await?;
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         let level = SyncBacklog {
             to_send: ops_ahead(&here, &there),
             to_receive: ops_ahead(&there, &here),
             awaited_there: awaited_there.len(),
-            awaited_here: awaited.len(),
+            awaited_here: pending_bodies.len(),
             seen_there: there,
         };
         Ok((level, ProbeCost { round_trips, took_us }))
@@ -113,15 +113,15 @@ impl Replicator {
         account: &Arc<dyn Replica>,
         site: &str,
     ) -> Result<[SitePlan; 2], String> {
-        let other = self.others.iter().find(|other| other.name == site);
-        let other = other.ok_or_else(|| format!("there is no site {site}"))?;
+        let peer = self.peers.iter().find(|peer| peer.name == site);
+        let peer = peer.ok_or_else(|| format!("there is no site {site}"))?;
         let state = compare::state(account).await?;
-        let mut there = probe_peer(self, other, account, state.version()).await?;
-        let reports = compare::plan(&mut there.line, other, *state, &there.seen).await;
+        let mut there = probe_peer(self, peer, account, state.version()).await?;
+        let reports = compare::plan(&mut there.line, peer, *state, &there.seen).await;
         let [here, there] = reports.map_err(StreamEnd::into_message)?;
-        let refused_here = other.policy.user_refusal(account.user()).map(str::to_owned);
-        let line = lock(&other.lines).get(&account.id()).cloned();
-        let refused_there = line.and_then(|line| line.lag(time::unix_us() / 1000)?.trouble);
+        let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
+        let stream = lock(&peer.lines).get(&account.id()).cloned();
+        let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);
         Ok([
             SitePlan { refused: refused_here, report: here },
             SitePlan { refused: refused_there, report: there },

@@ -27,69 +27,69 @@ impl Replicator {
 
     /// Whether the peer may be the home of a mailbox and assign its UIDs.
     pub fn may_be_home(&self, site: SiteId) -> bool {
-        self.others.iter().any(|other| other.slot == site && other.policy.may(SiteRole::Home))
+        self.peers.iter().any(|peer| peer.slot == site && peer.policy.may(SiteRole::Home))
     }
 
     /// The peers with a recent heartbeat, one bit per slot.
     pub(crate) fn reachable_mask(&self) -> u16 {
         let now_ms = self.now_ms();
-        let heard = self.others.iter().filter(|other| other.is_reachable(now_ms));
-        heard.fold(0, |heard, other| heard | 1 << other.slot.slot())
+        let heard = self.peers.iter().filter(|peer| peer.is_reachable(now_ms));
+        heard.fold(0, |heard, peer| heard | 1 << peer.slot.slot())
     }
 }
 
 impl PeerSite {
     fn is_reachable(&self, now_ms: u64) -> bool {
         let silence = u64::try_from(PEER_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-        let heard_ms = self.heard_ms.load(Ordering::Relaxed);
+        let heard_ms = self.last_reply_ms.load(Ordering::Relaxed);
         heard_ms > 0 && now_ms.saturating_sub(heard_ms) < silence
     }
 
     /// Whether this account's stream is making progress. It can stall even if the peer is healthy.
     pub(crate) fn is_progressing(&self, account: AccountId) -> bool {
-        lock(&self.lines).get(&account).is_none_or(|line| line.is_progressing(time::unix_us() / 1000))
+        lock(&self.lines).get(&account).is_none_or(|stream| stream.is_progressing(time::unix_us() / 1000))
     }
 }
 
 impl AccountPeers {
     fn peer(&self, site: SiteId) -> Option<&Arc<PeerSite>> {
-        self.sites.others.iter().find(|other| other.slot == site)
+        self.sites.peers.iter().find(|peer| peer.slot == site)
     }
 
     fn peer_matches(&self, site: SiteId, may: impl FnOnce(&PeerSite) -> bool) -> bool {
-        self.peer(site).is_some_and(|other| may(other))
+        self.peer(site).is_some_and(|peer| may(peer))
     }
 }
 
 impl setup::PeerTopology for AccountPeers {
     fn count(&self) -> usize {
-        self.sites.others.iter().filter(|other| other.policy.sends(&self.user)).count()
+        self.sites.peers.iter().filter(|peer| peer.policy.sends(&self.user)).count()
     }
 
     fn has(&self, site: SiteId) -> bool {
-        self.peer_matches(site, |other| other.policy.sends(&self.user) || other.policy.accepts(&self.user))
+        self.peer_matches(site, |peer| peer.policy.sends(&self.user) || peer.policy.accepts(&self.user))
     }
 
     fn is_responsive(&self, site: SiteId, account: AccountId) -> bool {
         let now_ms = self.sites.now_ms();
-        let serves = |other: &PeerSite| {
-            let shares = other.policy.sends(&self.user) && other.policy.accepts(&self.user);
-            shares && other.is_reachable(now_ms) && other.is_progressing(account)
+        let serves = |peer: &PeerSite| {
+            let shares = peer.policy.sends(&self.user) && peer.policy.accepts(&self.user);
+            shares && peer.is_reachable(now_ms) && peer.is_progressing(account)
         };
-        let relays = |other: &Arc<PeerSite>| other.hears.load(Ordering::Relaxed) & 1 << site.slot() != 0;
+        let relays = |peer: &Arc<PeerSite>| peer.reaches.load(Ordering::Relaxed) & 1 << site.slot() != 0;
         match self.peer(site) {
-            Some(other) if other.is_reachable(now_ms) => serves(other),
-            Some(_) => self.sites.others.iter().any(|other| relays(other) && serves(other)),
+            Some(peer) if peer.is_reachable(now_ms) => serves(peer),
+            Some(_) => self.sites.peers.iter().any(|peer| relays(peer) && serves(peer)),
             None => false,
         }
     }
 
     fn sends_to(&self, site: SiteId) -> bool {
-        self.peer_matches(site, |other| other.policy.sends(&self.user))
+        self.peer_matches(site, |peer| peer.policy.sends(&self.user))
     }
 
     fn receives_from(&self, site: SiteId) -> bool {
-        self.peer_matches(site, |other| other.policy.accepts(&self.user))
+        self.peer_matches(site, |peer| peer.policy.accepts(&self.user))
     }
 
     fn may_be_home(&self, site: SiteId) -> bool {

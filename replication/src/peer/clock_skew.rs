@@ -9,8 +9,8 @@ const WINDOW_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SkewEstimator {
-    most_ms: u64,
-    heard_ms: u64,
+    max_ms: u64,
+    last_heartbeat_ms: u64,
 }
 
 impl SkewEstimator {
@@ -18,10 +18,10 @@ impl SkewEstimator {
     /// milliseconds.
     pub fn observe(&mut self, at_ms: u64, theirs_unix_ms: u64, ours_unix_ms: u64) -> u64 {
         let ahead_ms = theirs_unix_ms.saturating_sub(ours_unix_ms);
-        if ahead_ms >= self.most_ms || at_ms.saturating_sub(self.heard_ms) > WINDOW_MS {
-            *self = Self { most_ms: ahead_ms, heard_ms: at_ms };
+        if ahead_ms >= self.max_ms || at_ms.saturating_sub(self.last_heartbeat_ms) > WINDOW_MS {
+            *self = Self { max_ms: ahead_ms, last_heartbeat_ms: at_ms };
         }
-        self.most_ms
+        self.max_ms
     }
 }
 

@@ -30,88 +30,89 @@ const SKEW_WARNING_MS: u64 = 5_000;
 struct HeartbeatResult {
     answer: Result<SiteHeartbeat, SiteCallError>,
     /// The new connection that was used, or `None` for the connection that carries the streams.
-    anew: Option<Channel>,
+    new_channel: Option<Channel>,
     took: Duration,
 }
 
-pub(crate) async fn heartbeat_loop(sites: &Replicator, other: &PeerSite) {
+pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
     let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let greet = async |anew: Option<Channel>| {
-        let channel = anew.clone().unwrap_or_else(|| other.any.borrow().clone());
+    let greet = async |new_channel: Option<Channel>| {
+        let channel = new_channel.clone().unwrap_or_else(|| peer.any.borrow().clone());
         let began = time::now();
-        let answer = replication::send_heartbeat(channel, &sites.heartbeat(), HEARTBEAT_TIMEOUT).await;
-        HeartbeatResult { answer, anew, took: time::now().duration_since(began) }
+        let answer = replication::send_heartbeat(channel, &replicator.heartbeat(), HEARTBEAT_TIMEOUT).await;
+        HeartbeatResult { answer, new_channel, took: time::now().duration_since(began) }
     };
-    let mut under_way = FuturesUnordered::new();
-    let mut begun = time::now();
+    let mut in_flight = FuturesUnordered::new();
+    let mut started = time::now();
     // A new connection that got a reply while the current one is still waiting.
     let mut better = None;
     loop {
         let greeted = tokio::select! {
             _ = ticks.tick() => None,
-            () = other.called.notified() => None,
-            Some(greeted) = under_way.next() => Some(greeted),
+            () = peer.called.notified() => None,
+            Some(greeted) = in_flight.next() => Some(greeted),
         };
-        let up = *other.up.borrow();
-        let Some(HeartbeatResult { answer, anew, took }) = greeted else {
-            other.update_lag();
-            sites.prune();
-            if other.is_paused() {
-                under_way.clear();
-                other.mark_down(PAUSED.to_owned());
+        let up = *peer.up.borrow();
+        let Some(HeartbeatResult { answer, new_channel, took }) = greeted else {
+            peer.update_lag();
+            replicator.prune();
+            if peer.is_paused() {
+                in_flight.clear();
+                peer.mark_down(PAUSED.to_owned());
                 continue;
             }
-            if time::now().duration_since(begun) >= REPLACE_AFTER
+            if time::now().duration_since(started) >= REPLACE_AFTER
                 && let Some(channel) = better.take()
             {
-                other.switch_channel(channel);
-                under_way.clear();
+                peer.switch_channel(channel);
+                in_flight.clear();
             }
-            let is_first = under_way.is_empty();
+            let is_first = in_flight.is_empty();
             if is_first {
-                (begun, better) = (time::now(), None);
+                (started, better) = (time::now(), None);
             }
-            under_way.push(greet((!up || !is_first).then(|| (other.dial)())));
+            in_flight.push(greet((!up || !is_first).then(|| (peer.dial)())));
             continue;
         };
         // Ignore the reply to a heartbeat that was sent before the pause.
-        if other.is_paused() {
+        if peer.is_paused() {
             continue;
         }
         // Do not measure the round trip on a new connection, where it includes the handshake.
-        let learn =
-            |greeting| other.record_heartbeat(sites.now_ms(), greeting, anew.is_none().then_some(took));
+        let learn = |greeting| {
+            peer.record_heartbeat(replicator.now_ms(), greeting, new_channel.is_none().then_some(took))
+        };
         let has_gone_on = answer.as_ref().is_ok_and(learn);
         if up && !has_gone_on && answer.as_ref().is_ok_and(|greeting| greeting.run != 0) {
             // Either the peer was restored from a backup too quickly to be marked down, or a different node
             // is answering for the first time.
-            other.reached.clear();
+            peer.reached.clear();
         }
-        let found = answer.map_err(|broken| broken.0).and_then(|found| other.check_identity(&found));
-        match (found, anew) {
+        let found = answer.map_err(|broken| broken.0).and_then(|found| peer.check_identity(&found));
+        match (found, new_channel) {
             (Ok(()), Some(channel)) if up => {
-                other.heard_ms.store(sites.now_ms().max(1), Ordering::Relaxed);
+                peer.last_reply_ms.store(replicator.now_ms().max(1), Ordering::Relaxed);
                 better = Some(channel);
             }
-            (Ok(()), anew) => {
-                other.heard_ms.store(sites.now_ms().max(1), Ordering::Relaxed);
-                if let Some(channel) = anew {
-                    other.switch_channel(channel);
+            (Ok(()), new_channel) => {
+                peer.last_reply_ms.store(replicator.now_ms().max(1), Ordering::Relaxed);
+                if let Some(channel) = new_channel {
+                    peer.switch_channel(channel);
                 }
-                under_way.clear();
+                in_flight.clear();
                 if !up {
-                    sites.on_peer_up(other, has_gone_on);
+                    replicator.on_peer_up(peer, has_gone_on);
                 }
-                other.mark_up();
+                peer.mark_up();
             }
             (Err(_), Some(_)) if up => {}
-            (Err(why), anew) => match better.take().filter(|_| anew.is_none()) {
+            (Err(why), new_channel) => match better.take().filter(|_| new_channel.is_none()) {
                 Some(channel) => {
-                    other.switch_channel(channel);
-                    under_way.clear();
+                    peer.switch_channel(channel);
+                    in_flight.clear();
                 }
-                None => other.mark_down(why),
+                None => peer.mark_down(why),
             },
         }
     }
@@ -122,7 +123,7 @@ impl PeerSite {
     /// continuously since its previous reply.
     fn record_heartbeat(&self, at_ms: u64, greeting: &SiteHeartbeat, round_trip: Option<Duration>) -> bool {
         let has_gone_on = lock(&self.running).observe(greeting.run, greeting.up_ms, at_ms);
-        self.hears.store(greeting.hears, Ordering::Relaxed);
+        self.reaches.store(greeting.reaches, Ordering::Relaxed);
         if let Some(took) = round_trip {
             self.numbers.round_trip.set(took.as_secs_f64());
         }
@@ -161,7 +162,7 @@ impl PeerSite {
         if self.up.send_replace(false) {
             tracing::warn!(site = self.name, why, "another site does not answer");
         }
-        *lock(&self.trouble) = why;
+        *lock(&self.down_reason) = why;
     }
 
     fn switch_channel(&self, channel: Channel) {

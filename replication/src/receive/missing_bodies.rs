@@ -20,7 +20,7 @@ pub fn longest_pending(host: &dyn Host) -> Option<(String, Duration)> {
     let accounts = host.accounts();
     let waiting = accounts.iter().filter_map(|account| Some((account.pending_bodies_since_us()?, account)));
     // An account that has moved is reported by its new owner.
-    let ours = waiting.filter(|(_, account)| host.owner(account.id()) == OwnerNode::Here);
+    let ours = waiting.filter(|(_, account)| host.owner(account.id()) == OwnerNode::Local);
     let (since_us, account) = ours.min_by_key(|(since_us, _)| *since_us)?;
     Some((account.user().to_owned(), Duration::from_micros(time::unix_us().saturating_sub(since_us))))
 }

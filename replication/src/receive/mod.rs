@@ -80,50 +80,52 @@ pub struct ChangeReceiver {
 
 impl ReplicationHandler {
     /// Starts accepting changes.
-    pub fn open(&self, taking: ChangeReceiver) {
+    pub fn open(&self, receiver: ChangeReceiver) {
         // A second call has no effect.
-        let _ = self.0.set(taking);
+        let _ = self.0.set(receiver);
     }
 }
 
 impl Handler for ReplicationHandler {
     fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String> {
-        let sites = self.0.get().and_then(|taking| taking.sites.upgrade()).ok_or("this node is starting")?;
-        let known = sites.others.iter().find(|other| other.name == from.site);
+        let replicator =
+            self.0.get().and_then(|receiver| receiver.sites.upgrade()).ok_or("this node is starting")?;
+        let known = replicator.peers.iter().find(|peer| peer.name == from.site);
         let known =
             known.ok_or_else(|| format!("site {} is not among [[replication.site]] here", from.site))?;
         known.check_identity(&greeting)?;
         if known.is_paused() {
-            return Err(format!("site {} has paused it", sites.own.site));
+            return Err(format!("site {} has paused it", replicator.own.site));
         }
         if !*known.up.borrow() {
             known.called.notify_one();
         }
-        Ok(sites.heartbeat())
+        Ok(replicator.heartbeat())
     }
 
     async fn change(&self, from: PeerIdentity, change: AccountChange) -> Receipt {
-        let Some((taking, sites)) = self.0.get().and_then(|taking| Some((taking, taking.sites.upgrade()?)))
+        let Some((receiver, replicator)) =
+            self.0.get().and_then(|receiver| Some((receiver, receiver.sites.upgrade()?)))
         else {
             return Receipt::NotYet("this node is starting or stopping".into());
         };
-        let Some(other) = sites.others.iter().find(|other| other.name == from.site) else {
+        let Some(peer) = replicator.peers.iter().find(|peer| peer.name == from.site) else {
             return Receipt::Unavailable(format!("site {} is not known here", from.site));
         };
-        taking
-            .change(&sites, other, change)
+        receiver
+            .change(&replicator, peer, change)
             .await
             .err()
             .unwrap_or_else(|| Receipt::Joined(BatchAck::default()))
     }
 
     async fn receive(&self, from: PeerIdentity, opening: StreamOpening, mut arriving: InboundCall) {
-        let Some(taking) = self.0.get() else { return };
-        let ended = match taking.admit(&from, &opening).await {
+        let Some(receiver) = self.0.get() else { return };
+        let ended = match receiver.admit(&from, &opening).await {
             Ok(taking_in) => {
-                let ended = taking_in.run(&opening.seen, &mut arriving.parcels, &arriving.receipts).await;
-                let InboundStream { sites, .. } = &taking_in;
-                lock(&sites.begun).abandon(taking_in.key(), sites.now_ms());
+                let ended = taking_in.run(&opening.seen, &mut arriving.frames, &arriving.receipts).await;
+                let InboundStream { sites: replicator, .. } = &taking_in;
+                lock(&replicator.partial_bodies).abandon(taking_in.key(), replicator.now_ms());
                 ended
             }
             Err(receipt) => Err(receipt),
@@ -132,7 +134,7 @@ impl Handler for ReplicationHandler {
             let _ = arriving.receipts.answer(receipt).await;
             // Drain the input. Otherwise a peer that is still sending would see a closed stream instead of
             // the reason.
-            let hangs_up = async { while arriving.parcels.next().await.is_some() {} };
+            let hangs_up = async { while arriving.frames.next().await.is_some() {} };
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, hangs_up).await;
         }
     }
@@ -146,16 +148,17 @@ impl ChangeReceiver {
         opening: &StreamOpening,
     ) -> Result<InboundStream<'_>, Receipt> {
         let refused = |why: String| Receipt::Unavailable(why);
-        let sites = self.sites.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
-        let other = sites.others.iter().find(|other| other.name == from.site);
-        let other = other.ok_or_else(|| refused(format!("site {} is not known here", from.site)))?;
-        if other.is_paused() {
+        let replicator =
+            self.sites.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
+        let peer = replicator.peers.iter().find(|peer| peer.name == from.site);
+        let peer = peer.ok_or_else(|| refused(format!("site {} is not known here", from.site)))?;
+        if peer.is_paused() {
             return Err(refused(PAUSED.into()));
         }
-        if other.slot.slot() != opening.slot {
+        if peer.slot.slot() != opening.slot {
             return Err(refused(format!("site {} has another slot here", from.site)));
         }
-        if !other.policy.accepts(&opening.user) {
+        if !peer.policy.accepts(&opening.user) {
             return Err(refused(NOT_ACCEPTED.into()));
         }
         let record = self.record(&opening.user).await.map_err(refused)?;
@@ -169,10 +172,10 @@ impl ChangeReceiver {
         }
         self.require_owner(id).await?;
         let passes = || !self.host.is_serving(id);
-        let account = self.open_after_deletions((&sites, other), &record, opening.deleted_us).await?;
+        let account = self.open_after_deletions((&replicator, peer), &record, opening.deleted_us).await?;
         let account = account.map_err(|why| if passes() { Receipt::NotYet(why) } else { refused(why) })?;
-        let from = Arc::clone(other);
-        Ok(InboundStream { taking: self, sites, account, from })
+        let from = Arc::clone(peer);
+        Ok(InboundStream { receiver: self, sites: replicator, account, from })
     }
 
     /// Succeeds if this node owns the account.
@@ -188,7 +191,7 @@ impl ChangeReceiver {
 
 /// One account's incoming stream from a peer.
 struct InboundStream<'a> {
-    taking: &'a ChangeReceiver,
+    receiver: &'a ChangeReceiver,
     sites: Arc<Replicator>,
     account: Arc<dyn Replica>,
     from: Arc<PeerSite>,
@@ -234,7 +237,7 @@ enum PartialItem {
 /// What a body belongs to: a new operation, or an existing message whose body is pending.
 enum BodyTarget {
     Operation(Box<Record>),
-    Awaited(EntryId),
+    Pending(EntryId),
 }
 
 /// Where the received part of a body is held.
@@ -251,14 +254,15 @@ impl InboundStream<'_> {
     async fn run(
         &self,
         there: &[u8],
-        parcels: &mut FrameReceiver,
+        frames: &mut FrameReceiver,
         receipts: &ReceiptSender,
     ) -> Result<(), Receipt> {
         let nothing = SyncRequest::Join { from: self.from.slot, received: Vec::new(), shown: None };
         let mut joined = self.apply(nothing).await?;
         self.compare_versions(there, &joined);
-        let begun = lock(&self.sites.begun).offsets(self.key());
-        joined.begun = begun.into_iter().map(|(entry, octets)| (*entry.as_bytes(), octets)).collect();
+        let begun = lock(&self.sites.partial_bodies).offsets(self.key());
+        joined.resume_offsets =
+            begun.into_iter().map(|(entry, octets)| (*entry.as_bytes(), octets)).collect();
         if !receipts.answer(Receipt::Joined(joined)).await {
             return Ok(());
         }
@@ -266,7 +270,7 @@ impl InboundStream<'_> {
         let (written, mut unsynced) = mpsc::channel(1);
         let (synced, mut stable) = mpsc::channel(2);
         let read = async move {
-            while let Some(batch) = self.read(parcels, receipts).await? {
+            while let Some(batch) = self.read(frames, receipts).await? {
                 let is_last = batch.is_last;
                 if whole.send(batch).await.is_err() || is_last {
                     break;
@@ -358,31 +362,31 @@ impl InboundStream<'_> {
     /// Reads the next batch. Returns `None` once the peer has closed the stream.
     async fn read(
         &self,
-        parcels: &mut FrameReceiver,
+        frames: &mut FrameReceiver,
         receipts: &ReceiptSender,
     ) -> Result<Option<InboundBatch>, Receipt> {
         let mut batch = InboundBatch::default();
-        while let Some(parcel) = self.next(&mut batch, parcels).await? {
-            if let ReplicationFrame::BatchEnd { shown, waited, checks } = parcel {
+        while let Some(frame) = self.next(&mut batch, frames).await? {
+            if let ReplicationFrame::BatchEnd { shown, waited, checks } = frame {
                 batch.checks = checks;
                 batch.shown = shown.map(decode_shown).transpose().map_err(Receipt::Unavailable)?;
                 batch.waited = waited.into_iter().map(EntryId::from_bytes).collect();
                 return Ok(Some(batch));
             }
-            if let ReplicationFrame::Question(question) = parcel {
-                let answer = self.answer(&mut batch, question).await.map_err(Receipt::Unavailable)?;
+            if let ReplicationFrame::Compare(query) = frame {
+                let answer = self.answer(&mut batch, query).await.map_err(Receipt::Unavailable)?;
                 if !receipts.answer(Receipt::Answer(answer)).await {
                     break;
                 }
                 continue;
             }
-            if let ReplicationFrame::Wanted(wanted) = parcel {
+            if let ReplicationFrame::Wanted(wanted) = frame {
                 if !self.send_ranges(wanted, receipts).await.map_err(Receipt::Unavailable)? {
                     break;
                 }
                 continue;
             }
-            self.add_parcel(&mut batch, parcel).await.map_err(Receipt::Unavailable)?;
+            self.add_parcel(&mut batch, frame).await.map_err(Receipt::Unavailable)?;
         }
         batch.is_last = true;
         let is_empty = batch.received.is_empty() && batch.bodies.is_empty() && batch.state.is_none();
@@ -394,33 +398,33 @@ impl InboundStream<'_> {
     async fn next(
         &self,
         batch: &mut InboundBatch,
-        parcels: &mut FrameReceiver,
+        frames: &mut FrameReceiver,
     ) -> Result<Option<ReplicationFrame>, Receipt> {
         let Some(PartialItem::Message { of, octets, left, part }) = &mut batch.open else {
-            return Ok(parcels.next().await);
+            return Ok(frames.next().await);
         };
         if let (BodyBuffer::Here(incoming), Some(entry)) = (&*part, of.entry())
             && incoming.is_on_volume()
             && let BodyBuffer::Here(incoming) = std::mem::replace(part, BodyBuffer::Lent(entry))
         {
-            let came = incoming.size();
-            lock(&self.sites.begun).insert(self.key(), entry, incoming, came);
+            let received = incoming.size();
+            lock(&self.sites.partial_bodies).insert(self.key(), entry, incoming, received);
         }
-        let parcel = parcels.next().await;
-        if let (BodyBuffer::Lent(entry), Some(_)) = (&*part, &parcel) {
-            let incoming = lock(&self.sites.begun).take(self.key(), *entry, *octets - *left);
+        let frame = frames.next().await;
+        if let (BodyBuffer::Lent(entry), Some(_)) = (&*part, &frame) {
+            let incoming = lock(&self.sites.partial_bodies).take(self.key(), *entry, *octets - *left);
             *part = BodyBuffer::Here(incoming.ok_or_else(|| Receipt::NotYet(RESUMED_ELSEWHERE.into()))?);
         }
-        Ok(parcel)
+        Ok(frame)
     }
 
     /// Answers a range query. All queries in a batch use the account's state at the first query.
-    async fn answer(&self, batch: &mut InboundBatch, question: Bytes) -> Result<Bytes, String> {
+    async fn answer(&self, batch: &mut InboundBatch, query: Bytes) -> Result<Bytes, String> {
         let summary = match &batch.summary {
             Some(summary) => Arc::clone(summary),
             None => Arc::clone(batch.summary.insert(compare::summary(&self.account).await?)),
         };
-        compare::answer(summary, question).await
+        compare::answer(summary, query).await
     }
 
     /// Sends the requested ranges of the account's state. Returns `false` if the peer has disconnected.
@@ -443,8 +447,8 @@ impl InboundStream<'_> {
         Ok(receipts.answer(Receipt::Answer(Bytes::new())).await)
     }
 
-    async fn add_parcel(&self, batch: &mut InboundBatch, parcel: ReplicationFrame) -> Result<(), String> {
-        match parcel {
+    async fn add_parcel(&self, batch: &mut InboundBatch, frame: ReplicationFrame) -> Result<(), String> {
+        match frame {
             ReplicationFrame::Operation { record, octets, offset } => {
                 let record = Box::new(wire::decode_record(&record).map_err(|error| error.to_string())?);
                 match octets {
@@ -455,7 +459,7 @@ impl InboundStream<'_> {
                 }
             }
             ReplicationFrame::Body { entry, octets, offset } => {
-                let of = BodyTarget::Awaited(EntryId::from_bytes(entry));
+                let of = BodyTarget::Pending(EntryId::from_bytes(entry));
                 batch.open = Some(self.begin(of, octets, offset)?);
             }
             ReplicationFrame::State { octets } | ReplicationFrame::Parts { octets }
@@ -471,7 +475,7 @@ impl InboundStream<'_> {
             }
             ReplicationFrame::Piece(octets) => self.add_chunk(batch, octets).await?,
             ReplicationFrame::BatchEnd { .. }
-            | ReplicationFrame::Question(_)
+            | ReplicationFrame::Compare(_)
             | ReplicationFrame::Wanted(_) => {}
         }
         // An empty message has no pieces.
@@ -484,11 +488,12 @@ impl InboundStream<'_> {
     /// Starts receiving a body. The peer omits the first `offset` bytes, which this node reported having.
     fn begin(&self, of: BodyTarget, octets: u64, offset: u64) -> Result<PartialItem, String> {
         let left = octets.checked_sub(offset).ok_or("the resume offset is beyond the end of the message")?;
-        let begun = of.entry().and_then(|entry| lock(&self.sites.begun).take(self.key(), entry, offset));
+        let begun =
+            of.entry().and_then(|entry| lock(&self.sites.partial_bodies).take(self.key(), entry, offset));
         let part = match begun {
-            _ if self.taking.host.volume().is_full() || !self.accepts_bodies() => BodyBuffer::Dropped,
+            _ if self.receiver.host.volume().is_full() || !self.accepts_bodies() => BodyBuffer::Dropped,
             Some(incoming) => BodyBuffer::Here(incoming),
-            None if offset == 0 => BodyBuffer::Here(Box::new(self.taking.host.volume().begin_spool())),
+            None if offset == 0 => BodyBuffer::Here(Box::new(self.receiver.host.volume().begin_spool())),
             None => return Err("the partial message is no longer available; it will be resent".into()),
         };
         Ok(PartialItem::Message { of, octets, left, part })
@@ -525,7 +530,7 @@ impl InboundStream<'_> {
             incoming.write(&piece).map_err(|error| error.to_string())?;
             return Ok(BodyBuffer::Here(incoming));
         }
-        if self.taking.host.volume().is_full() {
+        if self.receiver.host.volume().is_full() {
             return Ok(BodyBuffer::Dropped);
         }
         self.on_volume(move || incoming.write(&piece).map(|()| BodyBuffer::Here(incoming))).await
@@ -540,8 +545,8 @@ impl InboundStream<'_> {
                 };
                 match (of, written) {
                     (BodyTarget::Operation(record), written) => batch.received.push((*record, written)),
-                    (BodyTarget::Awaited(entry), Some(written)) => batch.bodies.push((entry, written)),
-                    (BodyTarget::Awaited(_), None) => batch.is_refused = true,
+                    (BodyTarget::Pending(entry), Some(written)) => batch.bodies.push((entry, written)),
+                    (BodyTarget::Pending(_), None) => batch.is_refused = true,
                 }
             }
             Some(PartialItem::State { octets, is_whole, .. }) => {
@@ -609,31 +614,31 @@ impl InboundStream<'_> {
         &self,
         work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
     ) -> Result<T, String> {
-        let done = self.taking.host.volume().run(IoClass::Replication, work).await;
+        let done = self.receiver.host.volume().run(IoClass::Replication, work).await;
         done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
     }
 
-    async fn exchange(&self, ask: SyncRequest) -> Result<(SyncReply, Arc<Snapshot>), Receipt> {
-        let done = self.account.request(Request::Exchange(ask)).await.map_err(|error| {
+    async fn exchange(&self, request: SyncRequest) -> Result<(SyncReply, Arc<Snapshot>), Receipt> {
+        let response = self.account.request(Request::Exchange(request)).await.map_err(|error| {
             let why = error.to_string();
             if error.is_retryable() { Receipt::NotYet(why) } else { Receipt::Unavailable(why) }
         })?;
-        let Reply::Exchanged(told) = done.reply else {
+        let Reply::Exchanged(reply) = response.reply else {
             return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
         };
-        Ok((told, done.snapshot))
+        Ok((reply, response.snapshot))
     }
 
-    async fn apply(&self, ask: SyncRequest) -> Result<BatchAck, Receipt> {
-        let (SyncReply::Joined { version, awaited }, snapshot) = self.exchange(ask).await? else {
+    async fn apply(&self, request: SyncRequest) -> Result<BatchAck, Receipt> {
+        let (SyncReply::Joined { version, pending_bodies }, snapshot) = self.exchange(request).await? else {
             return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
         };
         let shown = snapshot.shown.as_ref().filter(|shown| shown.seen == version);
-        let told = shown.map(|shown| shown.modseq.0);
+        let reported = shown.map(|shown| shown.modseq.0);
         let seen = wire::encode_version(&version).map_err(|error| Receipt::Unavailable(error.to_string()))?;
-        let awaited = awaited.iter().map(|entry| *entry.as_bytes()).collect();
-        let (full, bodiless) = (self.taking.host.volume().is_full(), !self.accepts_bodies());
-        Ok(BatchAck { seen: seen.into(), awaited, told, full, bodiless, ..BatchAck::default() })
+        let pending_bodies = pending_bodies.iter().map(|entry| *entry.as_bytes()).collect();
+        let (full, bodiless) = (self.receiver.host.volume().is_full(), !self.accepts_bodies());
+        Ok(BatchAck { seen: seen.into(), pending_bodies, reported, full, bodiless, ..BatchAck::default() })
     }
 
     /// The account's digest at version `seen`. Empty if the account has changed since.
@@ -692,8 +697,8 @@ impl InboundStream<'_> {
                 self.from.checks.request(self.account.id());
             }
         }
-        if may_lack_bytes && let Some(sites) = self.taking.sites.upgrade() {
-            sites.request_body_check(&self.from, &self.account);
+        if may_lack_bytes && let Some(replicator) = self.receiver.sites.upgrade() {
+            replicator.request_body_check(&self.from, &self.account);
         }
         if is_refused {
             return Err(Receipt::Unavailable(FULL.into()));
@@ -708,7 +713,7 @@ impl InboundStream<'_> {
 
 fn decode_shown(shown: rpc::replication::ClientVisible) -> Result<VisibleVersion, String> {
     let seen = wire::decode_version(&shown.seen).map_err(|error| error.to_string())?;
-    Ok(VisibleVersion { modseq: ModSeq(shown.told), seen })
+    Ok(VisibleVersion { modseq: ModSeq(shown.reported), seen })
 }
 
 impl PartialItem {
@@ -723,7 +728,7 @@ impl BodyTarget {
     fn entry(&self) -> Option<EntryId> {
         match self {
             Self::Operation(record) => record.op.added().map(|append| append.entry),
-            Self::Awaited(entry) => Some(*entry),
+            Self::Pending(entry) => Some(*entry),
         }
     }
 }

@@ -69,10 +69,10 @@ impl<Part> PartialBodies<Part> {
         let left = self.0.iter().filter_map(|(key, held)| Some((held.left_ms?, *key, held.octets)));
         let mut left: Vec<_> = left.collect();
         left.sort_unstable();
-        let mut room = if is_full { 0 } else { ABANDONED_BYTES_MAX };
+        let mut space = if is_full { 0 } else { ABANDONED_BYTES_MAX };
         for (left_ms, key, octets) in left.into_iter().rev() {
-            room = room.saturating_sub(octets);
-            if room == 0 || now_ms.saturating_sub(left_ms) > ABANDONED_MS_MAX {
+            space = space.saturating_sub(octets);
+            if space == 0 || now_ms.saturating_sub(left_ms) > ABANDONED_MS_MAX {
                 self.0.remove(&key);
             }
         }
@@ -92,48 +92,48 @@ mod tests {
 
     #[test]
     fn a_transfer_can_resume_while_the_first_stream_still_seems_alive() {
-        let mut begun = PartialBodies::default();
-        begun.insert(stream_key(1), ONE, "half", 4);
-        assert_eq!(begun.offsets(stream_key(1)), [(ONE, 4)]);
-        assert_eq!(begun.offsets(stream_key(2)), []);
-        assert_eq!(begun.take(stream_key(1), ONE, 5), None, "octets between would be missing");
-        assert_eq!(begun.take(stream_key(1), ONE, 4), Some("half"));
-        assert_eq!(begun.take(stream_key(1), ONE, 4), None, "one goes on with it");
+        let mut partial = PartialBodies::default();
+        partial.insert(stream_key(1), ONE, "half", 4);
+        assert_eq!(partial.offsets(stream_key(1)), [(ONE, 4)]);
+        assert_eq!(partial.offsets(stream_key(2)), []);
+        assert_eq!(partial.take(stream_key(1), ONE, 5), None, "octets between would be missing");
+        assert_eq!(partial.take(stream_key(1), ONE, 4), Some("half"));
+        assert_eq!(partial.take(stream_key(1), ONE, 4), None, "one goes on with it");
     }
 
     #[test]
     fn the_longer_of_two_parts_is_kept() {
-        let mut begun = PartialBodies::default();
-        begun.insert(stream_key(1), ONE, "longer", 6);
-        begun.insert(stream_key(1), ONE, "short", 5);
-        assert_eq!(begun.take(stream_key(1), ONE, 5), Some("longer"), "what comes again is skipped");
+        let mut partial = PartialBodies::default();
+        partial.insert(stream_key(1), ONE, "longer", 6);
+        partial.insert(stream_key(1), ONE, "short", 5);
+        assert_eq!(partial.take(stream_key(1), ONE, 5), Some("longer"), "what comes again is skipped");
     }
 
     #[test]
     fn abandoned_parts_expire_and_active_parts_are_kept() {
-        let mut begun = PartialBodies::default();
-        begun.insert(stream_key(1), ONE, "left", 4);
-        begun.insert(stream_key(2), ONE, "waited for", 4);
-        begun.abandon(stream_key(1), 1_000);
-        begun.prune(1_000 + ABANDONED_MS_MAX, false);
-        assert_eq!(begun.offsets(stream_key(1)).len(), 1);
-        begun.prune(1_001 + ABANDONED_MS_MAX, false);
-        assert_eq!((begun.offsets(stream_key(1)).len(), begun.offsets(stream_key(2)).len()), (0, 1));
-        begun.abandon(stream_key(2), 2_000);
-        begun.prune(2_000, true);
-        assert_eq!(begun.offsets(stream_key(2)), [], "the volume is full");
+        let mut partial = PartialBodies::default();
+        partial.insert(stream_key(1), ONE, "left", 4);
+        partial.insert(stream_key(2), ONE, "waited for", 4);
+        partial.abandon(stream_key(1), 1_000);
+        partial.prune(1_000 + ABANDONED_MS_MAX, false);
+        assert_eq!(partial.offsets(stream_key(1)).len(), 1);
+        partial.prune(1_001 + ABANDONED_MS_MAX, false);
+        assert_eq!((partial.offsets(stream_key(1)).len(), partial.offsets(stream_key(2)).len()), (0, 1));
+        partial.abandon(stream_key(2), 2_000);
+        partial.prune(2_000, true);
+        assert_eq!(partial.offsets(stream_key(2)), [], "the volume is full");
     }
 
     #[test]
     fn the_oldest_abandoned_parts_are_dropped_over_the_size_limit() {
-        let mut begun = PartialBodies::default();
+        let mut partial = PartialBodies::default();
         for (at_ms, entry) in [(1_000, ONE), (2_000, OTHER)] {
-            begun.insert(stream_key(1), entry, (), ABANDONED_BYTES_MAX / 2 + 1);
-            begun.abandon(stream_key(1), at_ms);
+            partial.insert(stream_key(1), entry, (), ABANDONED_BYTES_MAX / 2 + 1);
+            partial.abandon(stream_key(1), at_ms);
         }
-        begun.prune(3_000, false);
+        partial.prune(3_000, false);
         assert_eq!(
-            begun.offsets(stream_key(1)).into_iter().map(|(entry, _)| entry).collect::<Vec<_>>(),
+            partial.offsets(stream_key(1)).into_iter().map(|(entry, _)| entry).collect::<Vec<_>>(),
             [OTHER]
         );
     }

@@ -58,9 +58,9 @@ impl GuardedAccounts {
 impl Replicator {
     /// Records that the removal guard rejected a peer's state, and logs the first occurrence.
     pub fn record_guarded(&self, account: &dyn Replica, guarded: BlockedMerge) {
-        let Some(other) = self.others.iter().find(|other| other.slot == guarded.site) else { return };
-        if other.guards.add(account.id()) {
-            let (user, site, removals) = (account.user(), &other.name, guarded.removals);
+        let Some(peer) = self.peers.iter().find(|peer| peer.slot == guarded.site) else { return };
+        if peer.guards.add(account.id()) {
+            let (user, site, removals) = (account.user(), &peer.name, guarded.removals);
             tracing::warn!(
                 target: AUDIT,
                 user,

@@ -18,16 +18,16 @@ impl StreamSender {
     /// Sends a batch of pending bodies and records which were sent or are unavailable.
     pub(super) async fn send_bodies(
         &self,
-        line: &line_protocol::ReplicationCall,
-        awaited: &[EntryId],
-        under_way: &mut InFlightBatches,
+        call: &line_protocol::ReplicationCall,
+        pending: &[EntryId],
+        in_flight: &mut InFlightBatches,
     ) -> Result<BodySendOutcome, StreamEnd> {
-        let SyncReply::Located(mut located) = self.exchange(SyncRequest::Locate(awaited.to_vec())).await?
+        let SyncReply::Located(mut located) = self.exchange(SyncRequest::Locate(pending.to_vec())).await?
         else {
             return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
         let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
-        under_way.bodies.extend(awaited.iter().filter(|entry| !here.contains(entry)));
+        in_flight.bodies.extend(pending.iter().filter(|entry| !here.contains(entry)));
         let mut octets = 0;
         located.retain(|held| {
             let fits = octets < BODIES_BYTES_MAX;
@@ -35,25 +35,26 @@ impl StreamSender {
             fits
         });
         // Bodies with a semi-sync waiter skip the queue.
-        let is_waited_for = self.urgent().iter().any(|entry| awaited.contains(entry));
-        let turn = if is_waited_for { Some(SendPermit::FRESH) } else { self.permit(octets, under_way).await };
-        let Some(turn) = turn else { return Ok(BodySendOutcome::Later) };
+        let is_waited_for = self.urgent().iter().any(|entry| pending.contains(entry));
+        let permit =
+            if is_waited_for { Some(SendPermit::FRESH) } else { self.permit(octets, in_flight).await };
+        let Some(permit) = permit else { return Ok(BodySendOutcome::Later) };
         let mut any = false;
         for held in located.chunks(READ_AT_ONCE) {
-            for (held, reading) in held.iter().zip(self.read(held.to_vec(), under_way).await?) {
-                under_way.bodies.insert(held.entry);
+            for (held, reading) in held.iter().zip(self.read(held.to_vec(), in_flight).await?) {
+                in_flight.bodies.insert(held.entry);
                 let Some(reading) = reading else { continue };
                 let (entry, offset) = (*held.entry.as_bytes(), reading.offset);
-                line.send(ReplicationFrame::Body { entry, octets: reading.size, offset }).await?;
-                self.send_body(line, reading, turn.class).await?;
+                call.send(ReplicationFrame::Body { entry, octets: reading.size, offset }).await?;
+                self.send_body(call, reading, permit.class).await?;
                 any = true;
             }
         }
         if !any {
             return Ok(BodySendOutcome::Gone);
         }
-        self.end_batch(line, None, false).await?;
-        under_way.add(&[], turn);
+        self.end_batch(call, None, false).await?;
+        in_flight.add(&[], permit);
         Ok(BodySendOutcome::Sent)
     }
 
@@ -62,7 +63,7 @@ impl StreamSender {
     pub(super) async fn read(
         &self,
         held: Vec<BodyRef>,
-        under_way: &mut InFlightBatches,
+        in_flight: &mut InFlightBatches,
     ) -> Result<Vec<Option<OutgoingBody>>, StreamEnd> {
         if held.is_empty() {
             return Ok(Vec::new());
@@ -72,8 +73,8 @@ impl StreamSender {
         };
         // Use each offset once. If the peer's partial body is wrong, the retry sends the whole message.
         let offset = |held: BodyRef| {
-            let begun = under_way.begun.remove(&held.entry).filter(|octets| *octets < held.size);
-            (held, begun.unwrap_or(0))
+            let started = in_flight.resume_offsets.remove(&held.entry).filter(|octets| *octets < held.size);
+            (held, started.unwrap_or(0))
         };
         let held: Vec<_> = held.into_iter().map(offset).collect();
         let read = move |(held, offset): &(BodyRef, u64)| {
@@ -89,7 +90,7 @@ impl StreamSender {
 
     pub(super) async fn send_body(
         &self,
-        line: &line_protocol::ReplicationCall,
+        call: &line_protocol::ReplicationCall,
         reading: OutgoingBody,
         class: TrafficClass,
     ) -> Result<(), StreamEnd> {
@@ -97,7 +98,7 @@ impl StreamSender {
         let OutgoingBody { mut body, size, offset, first } = reading;
         self.other.numbers.sent(class, size - offset);
         let mut sent = offset + first.len() as u64;
-        send_pieces(line, (flow, class), first).await?;
+        send_pieces(call, (flow, class), first).await?;
         while sent < size {
             let (back, next) = self
                 .on_volume(move || {
@@ -111,7 +112,7 @@ impl StreamSender {
                 return Err(StreamEnd::Broken("a message became shorter while it was sent".into()));
             }
             sent += next.len() as u64;
-            send_pieces(line, (flow, class), next.into()).await?;
+            send_pieces(call, (flow, class), next.into()).await?;
         }
         Ok(())
     }

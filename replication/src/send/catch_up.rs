@@ -65,7 +65,7 @@ pub(crate) struct CatchUpProgress {
     done: BucketEpochs,
     /// Number of accounts checked since a bucket was last acquired.
     at: usize,
-    trouble: Option<String>,
+    error: Option<String>,
     /// Users whose check failed and must be retried.
     left: Vec<UserName>,
     /// Users whose check failed and whose account has not been opened since.
@@ -77,35 +77,40 @@ impl Replicator {
     /// out its backoff.
     pub fn on_account_opened(&self, user: &str) {
         if lock(&self.progress).unopened.remove(user) {
-            self.comes.notify_one();
+            self.wake_catch_up.notify_one();
         }
     }
 
     pub(crate) fn catch_up_status(&self) -> CatchUpStatus {
         let progress = lock(&self.progress);
-        let trouble = progress.trouble.clone();
+        let error = progress.error.clone();
         let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
-            return CatchUpStatus { trouble, ..CatchUpStatus::default() };
+            return CatchUpStatus { trouble: error, ..CatchUpStatus::default() };
         };
         let (mut of, mut done, mut is_any_unowned) = (0, 0, false);
         for (bucket, account, users) in buckets {
             match host.owner(*account) {
-                OwnerNode::Here => {
+                OwnerNode::Local => {
                     of += users;
                     done += if progress.done.contains_key(bucket) { *users } else { 0 };
                 }
                 OwnerNode::Node(_) => {}
                 // No node scans an unowned bucket.
-                OwnerNode::Nobody => is_any_unowned = true,
+                OwnerNode::Unowned => is_any_unowned = true,
             }
         }
-        CatchUpStatus { all: done == of && !is_any_unowned, at: done.max(progress.at.min(of)), of, trouble }
+        CatchUpStatus {
+            all: done == of && !is_any_unowned,
+            at: done.max(progress.at.min(of)),
+            of,
+            trouble: error,
+        }
     }
 }
 
-pub(crate) async fn run(sites: Arc<Replicator>, mut ended: watch::Receiver<bool>) {
-    let Some(host) = sites.host.get().cloned() else { return };
-    let sweep = CatchUpScan { sites, host, at_once: Arc::new(Semaphore::new(CONCURRENCY)) };
+pub(crate) async fn run(replicator: Arc<Replicator>, mut ended: watch::Receiver<bool>) {
+    let Some(host) = replicator.host.get().cloned() else { return };
+    let sweep = CatchUpScan { sites: replicator, host, at_once: Arc::new(Semaphore::new(CONCURRENCY)) };
     tokio::select! {
         () = sweep.scan_loop() => {}
         _ = ended.wait_for(|ended| *ended) => {}
@@ -216,7 +221,7 @@ impl CatchUpScan {
         let left = std::mem::take(&mut progress.left);
         let is_done = left.is_empty();
         if is_done {
-            progress.trouble = None;
+            progress.error = None;
         }
         left.into_iter().for_each(|user| queue.add(user, 0));
         Some(is_done)
@@ -243,7 +248,7 @@ impl CatchUpScan {
                     }
                 }
                 () = tokio::time::sleep_until(until.into()) => return true,
-                () = self.sites.comes.notified() => return true,
+                () = self.sites.wake_catch_up.notified() => return true,
             }
         }
     }
@@ -254,7 +259,7 @@ impl CatchUpScan {
             Ok(all) => all,
             Err(why) => {
                 tracing::warn!(%why, "cannot list users; unreplicated changes are found only as accounts are used");
-                lock(&self.sites.progress).trouble = Some(why.to_string());
+                lock(&self.sites.progress).error = Some(why.to_string());
                 return None;
             }
         };
@@ -272,7 +277,7 @@ impl CatchUpScan {
     /// This node's buckets that have users.
     fn owned_buckets(&self, users: &UsersByBucket) -> BucketEpochs {
         let is_here = |of: &[(AccountId, UserName)]| {
-            of.first().is_some_and(|(account, _)| self.host.owner(*account) == OwnerNode::Here)
+            of.first().is_some_and(|(account, _)| self.host.owner(*account) == OwnerNode::Local)
         };
         let here = users.iter().filter(|(_, of)| is_here(of));
         here.map(|(bucket, _)| (*bucket, self.host.epoch(*bucket))).collect()
@@ -298,15 +303,15 @@ impl CatchUpScan {
     async fn spawn_check(&self, user: UserName) {
         // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&self.at_once).acquire_owned().await else { return };
-        let (sites, host) = (Arc::clone(&self.sites), Arc::clone(&self.host));
+        let (replicator, host) = (Arc::clone(&self.sites), Arc::clone(&self.host));
         tokio::spawn(async move {
-            let looked = check_account(&sites, &*host, &user).await;
-            let mut progress = lock(&sites.progress);
+            let looked = check_account(&replicator, &*host, &user).await;
+            let mut progress = lock(&replicator.progress);
             match looked {
                 Ok(()) => progress.at += 1,
                 Err(why) => {
                     tracing::debug!(%user, why, "catch-up check failed; it will be retried");
-                    progress.trouble = Some(format!("{user}: {why}"));
+                    progress.error = Some(format!("{user}: {why}"));
                     progress.unopened.insert(user.as_str().to_owned());
                     progress.left.push(user);
                 }
@@ -319,20 +324,20 @@ impl CatchUpScan {
 
 /// Starts the account's streams if this node still owns it and a peer may be behind. After an error the check
 /// must be repeated.
-async fn check_account(sites: &Arc<Replicator>, host: &dyn Host, user: &UserName) -> Result<(), String> {
+async fn check_account(replicator: &Arc<Replicator>, host: &dyn Host, user: &UserName) -> Result<(), String> {
     let record = host.auth().lookup(user.as_str()).await.map_err(|error| error.to_string())?;
-    let Some(record) = record.filter(|record| host.owner(account_id(&record.account)) == OwnerNode::Here)
+    let Some(record) = record.filter(|record| host.owner(account_id(&record.account)) == OwnerNode::Local)
     else {
         return Ok(());
     };
     let (account, name) = (account_id(&record.account), record.user.as_str());
     let last = host.last_record(account);
     let unix_ms = time::unix_us() / 1000;
-    let has_it = |other: &Arc<PeerSite>| {
-        !other.policy.sends(name)
-            || (other.reached.covers(account, last) && !other.checks.is_due(account, unix_ms))
+    let has_it = |peer: &Arc<PeerSite>| {
+        !peer.policy.sends(name)
+            || (peer.reached.covers(account, last) && !peer.checks.is_due(account, unix_ms))
     };
-    if last > 0 && sites.others.iter().all(has_it) {
+    if last > 0 && replicator.peers.iter().all(has_it) {
         return Ok(());
     }
     // A user without a home directory has nothing to replicate.
@@ -342,7 +347,7 @@ async fn check_account(sites: &Arc<Replicator>, host: &dyn Host, user: &UserName
     let account = host.open(&record).await?;
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
-    sites.others.iter().for_each(|other| send::wake_stream(sites, other, &account));
+    replicator.peers.iter().for_each(|peer| send::wake_stream(replicator, peer, &account));
     Ok(())
 }
 
@@ -353,7 +358,7 @@ struct CatchUpQueue {
     held: BucketEpochs,
     /// Ordered by the ownership check that queued the user, then by change time, both newest first.
     waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, UserName)>,
-    look: u64,
+    scan: u64,
 }
 
 impl CatchUpQueue {
@@ -364,7 +369,7 @@ impl CatchUpQueue {
 
     /// Replaces the set of owned buckets and returns the newly acquired ones.
     fn set_owned(&mut self, held: BucketEpochs) -> Vec<u16> {
-        self.look += 1;
+        self.scan += 1;
         let taken = held.iter().filter(|(bucket, epoch)| !is_still_owned(&self.held, **bucket, **epoch));
         let taken = taken.map(|(bucket, _)| *bucket).collect();
         self.held = held;
@@ -372,7 +377,7 @@ impl CatchUpQueue {
     }
 
     fn add(&mut self, user: UserName, changed: u64) {
-        self.waiting.insert((Reverse(self.look), Reverse(changed), user));
+        self.waiting.insert((Reverse(self.scan), Reverse(changed), user));
     }
 
     fn next(&mut self) -> Option<UserName> {

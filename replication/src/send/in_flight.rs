@@ -21,7 +21,7 @@ pub(crate) struct SentBatch {
     /// The oldest change in this batch.
     oldest: Option<ModSeq>,
     /// Held until the batch is acknowledged. Other streams may be waiting for it.
-    _turn: SendPermit,
+    _permit: SendPermit,
 }
 
 /// The unacknowledged batches of one stream.
@@ -35,21 +35,21 @@ pub(crate) struct InFlightBatches {
     /// True if such bodies have been retried once. The next attempt waits for a change to the account.
     sent_twice: bool,
     /// Partial bodies that the peer kept from a broken stream.
-    pub(crate) begun: ResumeOffsets,
+    pub(crate) resume_offsets: ResumeOffsets,
 }
 
 impl InFlightBatches {
     /// Starts with no batches in flight and the peer's partial bodies.
-    pub(crate) fn new(begun: ResumeOffsets) -> Self {
-        Self { begun, ..Self::default() }
+    pub(crate) fn new(resume_offsets: ResumeOffsets) -> Self {
+        Self { resume_offsets, ..Self::default() }
     }
 
-    pub(crate) fn add(&mut self, records: &[OutgoingRecord], turn: SendPermit) {
+    pub(crate) fn add(&mut self, records: &[OutgoingRecord], permit: SendPermit) {
         // An adopted record can have a legacy server's mod-sequence, which is not a timestamp.
         let mut all = records.iter().map(|outgoing| &outgoing.record);
         let first = all.clone().find(|record| record.stamp != Stamp::ZERO).or_else(|| all.next());
         let oldest = first.map(|record| record.modseq.max(record.stamp.into()));
-        self.batches.push_back(SentBatch { sent: self.sent().including(records), oldest, _turn: turn });
+        self.batches.push_back(SentBatch { sent: self.sent().including(records), oldest, _permit: permit });
     }
 
     /// The operations sent in all batches in flight.
@@ -66,7 +66,7 @@ impl InFlightBatches {
     /// retried once.
     pub(crate) fn finish_round(&mut self, there: &AckedState, waited: &[EntryId]) -> bool {
         let lacks = |entry: &&EntryId| there.may_lack(entry);
-        let mut missing = there.awaited.iter().chain(waited.iter().filter(lacks));
+        let mut missing = there.pending_bodies.iter().chain(waited.iter().filter(lacks));
         let untaken = missing.any(|entry| self.bodies.contains(entry));
         self.bodies.clear();
         self.sent_twice = untaken && !self.sent_twice;
@@ -82,6 +82,6 @@ impl InFlightBatches {
         if !first.is_empty() {
             return first;
         }
-        there.awaited.iter().filter(unsent).take(BODIES_MAX).copied().collect()
+        there.pending_bodies.iter().filter(unsent).take(BODIES_MAX).copied().collect()
     }
 }

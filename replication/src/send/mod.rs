@@ -71,20 +71,20 @@ const READ_BYTES: usize = 1 << 20;
 const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
 
 /// Wakes the account's stream to this peer, or starts one.
-pub(crate) fn wake_stream(sites: &Arc<Replicator>, other: &Arc<PeerSite>, account: &Arc<dyn Replica>) {
-    if !other.policy.sends(account.user()) {
+pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, account: &Arc<dyn Replica>) {
+    if !peer.policy.sends(account.user()) {
         return;
     }
     let now_ms = time::unix_us() / 1000;
-    let mut lines = lock(&other.lines);
+    let mut lines = lock(&peer.lines);
     // An account that left this node and returned has a new handle. The old handle's stream ends.
-    if let Some(line) = lines.get(&account.id()).filter(|line| Arc::ptr_eq(&line.account, account)) {
-        return line.notify_changed(now_ms);
+    if let Some(stream) = lines.get(&account.id()).filter(|stream| Arc::ptr_eq(&stream.account, account)) {
+        return stream.notify_changed(now_ms);
     }
-    let line = Arc::new(ReplicationStream::new(Arc::clone(account)));
-    line.notify_changed(now_ms);
-    lines.insert(account.id(), Arc::clone(&line));
-    tokio::spawn(StreamSender { sites: Arc::clone(sites), other: Arc::clone(other), line }.run());
+    let stream = Arc::new(ReplicationStream::new(Arc::clone(account)));
+    stream.notify_changed(now_ms);
+    lines.insert(account.id(), Arc::clone(&stream));
+    tokio::spawn(StreamSender { sites: Arc::clone(replicator), other: Arc::clone(peer), line: stream }.run());
 }
 
 /// A newly opened stream and the state that the peer reported on it.
@@ -92,36 +92,41 @@ pub(crate) struct PeerProbe {
     pub(crate) line: line_protocol::ReplicationCall,
     pub(crate) seen: VersionVector,
     /// The first of the messages whose bodies the peer lacks.
-    pub(crate) awaited: Vec<EntryId>,
+    pub(crate) pending_bodies: Vec<EntryId>,
     pub(crate) round_trips: u32,
 }
 
 /// Asks a peer for its state of an account, without sending changes.
 pub(crate) async fn probe_peer(
-    sites: &Arc<Replicator>,
-    other: &Arc<PeerSite>,
+    replicator: &Arc<Replicator>,
+    peer: &Arc<PeerSite>,
     account: &Arc<dyn Replica>,
     seen: &VersionVector,
 ) -> Result<PeerProbe, String> {
-    if !other.policy.sends(account.user()) {
+    if !peer.policy.sends(account.user()) {
         return Err("this account is not replicated to that site (replication.site.users, direction)".into());
     }
-    if !*other.up.borrow() {
-        return Err(lock(&other.trouble).clone());
+    if !*peer.up.borrow() {
+        return Err(lock(&peer.down_reason).clone());
     }
-    let line = Arc::new(ReplicationStream::new(Arc::clone(account)));
-    let looking = StreamSender { sites: Arc::clone(sites), other: Arc::clone(other), line };
+    let call = Arc::new(ReplicationStream::new(Arc::clone(account)));
+    let looking = StreamSender { sites: Arc::clone(replicator), other: Arc::clone(peer), line: call };
     let opened = tokio::time::timeout(RECEIPT_WAIT, looking.open(seen)).await;
-    let OpenedStream { line, there, round_trips, .. } =
+    let OpenedStream { line: call, peer_state, round_trips, .. } =
         opened.map_err(|_| "it does not answer".to_owned())?.map_err(StreamEnd::into_message)?;
-    Ok(PeerProbe { line, seen: there.has.seen, awaited: there.has.awaited, round_trips })
+    Ok(PeerProbe {
+        line: call,
+        seen: peer_state.has.seen,
+        pending_bodies: peer_state.has.pending_bodies,
+        round_trips,
+    })
 }
 
 /// A decoded receipt.
 struct PeerReceipt {
     has: AckedState,
     /// The highest mod-sequence that the peer has shown to clients.
-    told: Option<ModSeq>,
+    reported: Option<ModSeq>,
     /// True if the peer's mail volume is full.
     is_full: bool,
     /// True if the peer's policy rejects message bodies from this site.
@@ -134,19 +139,29 @@ struct PeerReceipt {
 struct OpenedStream {
     line: line_protocol::ReplicationCall,
     /// The peer's initial state.
-    there: PeerReceipt,
-    begun: ResumeOffsets,
+    peer_state: PeerReceipt,
+    resume_offsets: ResumeOffsets,
     round_trips: u32,
 }
 
 /// Decodes the peer's committed state and the offsets of its partial bodies.
 fn decode_receipt(joined: BatchAck) -> Result<(PeerReceipt, ResumeOffsets), StreamEnd> {
-    let BatchAck { seen, awaited, told, whole, begun, full: is_full, bodiless: is_bodiless, digest } = joined;
+    let BatchAck {
+        seen,
+        pending_bodies,
+        reported,
+        whole,
+        resume_offsets,
+        full: is_full,
+        bodiless: is_bodiless,
+        digest,
+    } = joined;
     let seen = wire::decode_version(&seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
     let entries = |entries: Vec<[u8; 16]>| entries.into_iter().map(EntryId::from_bytes).collect();
-    let has = AckedState { seen, awaited: entries(awaited), whole: entries(whole) };
-    let begun = begun.into_iter().map(|(entry, octets)| (EntryId::from_bytes(entry), octets)).collect();
-    Ok((PeerReceipt { has, told: told.map(ModSeq), is_full, is_bodiless, digest }, begun))
+    let has = AckedState { seen, pending_bodies: entries(pending_bodies), whole: entries(whole) };
+    let resume_offsets =
+        resume_offsets.into_iter().map(|(entry, octets)| (EntryId::from_bytes(entry), octets)).collect();
+    Ok((PeerReceipt { has, reported: reported.map(ModSeq), is_full, is_bodiless, digest }, resume_offsets))
 }
 
 /// A message that is being sent.
@@ -246,7 +261,7 @@ impl StreamSender {
             };
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = self.line.again.notified() => {}
+                () = self.line.retry_now.notified() => {}
                 // The refusal may no longer apply when the peer comes back.
                 _ = up.wait_for(|up| !*up) => {}
             }
@@ -279,7 +294,7 @@ impl StreamSender {
 
     fn unregister(&self, lines: &mut HashMap<AccountId, Arc<ReplicationStream>>) {
         let account = self.line.account.id();
-        if lines.get(&account).is_some_and(|line| Arc::ptr_eq(line, &self.line)) {
+        if lines.get(&account).is_some_and(|stream| Arc::ptr_eq(stream, &self.line)) {
             lines.remove(&account);
             self.other.confirmed.forget(account);
         }
@@ -300,11 +315,12 @@ impl StreamSender {
 
     async fn try_serve(&self) -> Result<StreamEnd, StreamEnd> {
         let had = self.local_version().await?;
-        let OpenedStream { mut line, mut there, begun, .. } = self.open(&had).await?;
+        let OpenedStream { line: mut call, peer_state: mut there, resume_offsets, .. } =
+            self.open(&had).await?;
         self.record_state(&there.has);
         self.line.set_catch_up(Some(CatchUp::Incremental));
         let mut had = Some(self.await_lost_ops(had, &there.has.seen).await?);
-        let (mut under_way, mut relaying) = (InFlightBatches::new(begun), RelayBackoff::default());
+        let (mut in_flight, mut relaying) = (InFlightBatches::new(resume_offsets), RelayBackoff::default());
         // An inconclusive comparison is repeated only after the next change.
         let mut has_checked = false;
         loop {
@@ -312,7 +328,7 @@ impl StreamSender {
             let _comparing;
             self.line.clear_changed();
             let lsn = self.line.account.snapshot().map_or(0, |snapshot| snapshot.lsn);
-            match self.missing(&mut there, &under_way, had.take()).await? {
+            match self.missing(&mut there, &in_flight, had.take()).await? {
                 PeerBacklog::Records(mut records) if !records.is_empty() => {
                     if there.is_full || there.is_bodiless {
                         records.iter_mut().for_each(|outgoing| outgoing.bytes = None);
@@ -322,78 +338,78 @@ impl StreamSender {
                             .hold_back(&mut records, &there.has.seen, |replica| self.peer_reaches(replica));
                     }
                     if records.is_empty() {
-                        if under_way.batches.is_empty() {
+                        if in_flight.batches.is_empty() {
                             self.wait_for_origin(relaying.wait()).await;
-                            self.end_batch(&line, self.shown(), false).await?;
-                            there = self.receipt(&mut line).await?;
+                            self.end_batch(&call, self.shown(), false).await?;
+                            there = self.receipt(&mut call).await?;
                             continue;
                         }
-                        self.await_ack(&mut line, &mut there, &mut under_way).await?;
+                        self.await_ack(&mut call, &mut there, &mut in_flight).await?;
                         continue;
                     }
-                    if let Some(turn) = self.permit_for(&records, &under_way).await {
-                        let class = turn.class;
-                        under_way.add(&records, turn);
-                        under_way
+                    if let Some(permit) = self.permit_for(&records, &in_flight).await {
+                        let class = permit.class;
+                        in_flight.add(&records, permit);
+                        in_flight
                             .oldest()
                             .into_iter()
                             .for_each(|oldest| self.line.set_oldest_unacked(oldest));
-                        self.send_records(&line, records, &mut under_way, class).await?;
-                        self.end_batch(&line, self.shown(), false).await?;
-                        if under_way.batches.len() < BATCHES_MAX {
+                        self.send_records(&call, records, &mut in_flight, class).await?;
+                        self.end_batch(&call, self.shown(), false).await?;
+                        if in_flight.batches.len() < BATCHES_MAX {
                             continue;
                         }
                     }
                 }
-                PeerBacklog::Records(_) if self.fill(&line, &there, &mut under_way).await? => {
-                    if under_way.batches.len() < BATCHES_MAX {
+                PeerBacklog::Records(_) if self.fill(&call, &there, &mut in_flight).await? => {
+                    if in_flight.batches.len() < BATCHES_MAX {
                         continue;
                     }
                 }
                 PeerBacklog::Records(_) | PeerBacklog::State(_) | PeerBacklog::Unsure
-                    if !under_way.batches.is_empty() => {}
+                    if !in_flight.batches.is_empty() => {}
                 PeerBacklog::Records(_) => {
-                    if under_way.finish_round(&there.has, &self.urgent()) {
+                    if in_flight.finish_round(&there.has, &self.urgent()) {
                         continue;
                     }
                     relaying.reset();
                     self.log_if_unparked(self.line.mark_caught_up());
-                    if there.has.awaited.is_empty() {
+                    if there.has.pending_bodies.is_empty() {
                         self.other.reached.record(self.line.account.id(), lsn);
                     }
                     if !std::mem::take(&mut has_checked)
                         && self.other.checks.begin_attempt(self.line.account.id(), time::unix_us() / 1000)
                     {
                         has_checked = true;
-                        there = self.scrub(&mut line).await?;
+                        there = self.scrub(&mut call).await?;
                         continue;
                     }
                     tokio::select! {
-                        () = self.line.news.notified() => {}
+                        () = self.line.changed.notified() => {}
                         () = tokio::time::sleep(IDLE) => return Ok(StreamEnd::Idle),
                         // No batch is in flight, so this detects the end of the stream.
-                        heard = self.receipt(&mut line) => there = heard?,
+                        heard = self.receipt(&mut call) => there = heard?,
                     }
                     if self.line.take_body_check() {
-                        self.end_batch(&line, self.shown(), false).await?;
-                        there = self.receipt(&mut line).await?;
+                        self.end_batch(&call, self.shown(), false).await?;
+                        there = self.receipt(&mut call).await?;
                     }
                     continue;
                 }
                 PeerBacklog::State(state) => {
                     self.line.set_catch_up(Some(CatchUp::Compare));
                     _comparing = self.other.flow.acquire_compare().await;
-                    self.report(compare::send(&mut line, &self.other.flow, *state, &there.has.seen).await?);
-                    self.end_batch(&line, self.shown(), false).await?;
+                    self.report(compare::send(&mut call, &self.other.flow, *state, &there.has.seen).await?);
+                    self.end_batch(&call, self.shown(), false).await?;
                 }
                 PeerBacklog::Unsure => {
                     had = Some(self.local_version().await?);
-                    self.end_batch(&line, self.shown(), false).await?;
-                    there = self.receipt(&mut line).await?;
+                    self.end_batch(&call, self.shown(), false).await?;
+                    there = self.receipt(&mut call).await?;
                     continue;
                 }
             }
-            self.await_ack(&mut line, &mut there, &mut under_way).await?;
+            self.await_ack(&mut call, &mut there, &mut in_flight).await?;
         }
     }
 
@@ -401,35 +417,35 @@ impl StreamSender {
     async fn permit_for(
         &self,
         records: &[OutgoingRecord],
-        under_way: &InFlightBatches,
+        in_flight: &InFlightBatches,
     ) -> Option<SendPermit> {
         // A client may be waiting for this batch, so skip the queue.
         if self.is_semi_sync() && self.line.is_streaming() {
             return Some(SendPermit::FRESH);
         }
         let octets = records.iter().filter_map(|record| record.bytes.as_ref()).map(|body| body.size).sum();
-        self.permit(octets, under_way).await
+        self.permit(octets, in_flight).await
     }
 
     /// Whether `replica` belongs to a third site that the peer reaches directly.
     fn peer_reaches(&self, replica: ReplicaId) -> bool {
         let site = replica.site();
-        site != self.sites.slot && self.other.hears.load(Ordering::Relaxed) & 1 << site.slot() != 0
+        site != self.sites.slot && self.other.reaches.load(Ordering::Relaxed) & 1 << site.slot() != 0
     }
 
     /// Gives the peer time to receive operations from their origin. Semi-sync streams do not wait.
     async fn wait_for_origin(&self, wait: Duration) {
-        let awaited = async {
+        let pending = async {
             while !self.is_semi_sync() {
-                self.line.news.notified().await;
+                self.line.changed.notified().await;
             }
         };
-        let _ = tokio::time::timeout(wait, awaited).await;
+        let _ = tokio::time::timeout(wait, pending).await;
     }
 
     /// Acquires a permit for `octets` bytes. `None` means that batches in flight must be acknowledged first.
-    async fn permit(&self, octets: u64, under_way: &InFlightBatches) -> Option<SendPermit> {
-        self.other.flow.acquire(octets, !under_way.batches.is_empty()).await
+    async fn permit(&self, octets: u64, in_flight: &InFlightBatches) -> Option<SendPermit> {
+        self.other.flow.acquire(octets, !in_flight.batches.is_empty()).await
     }
 
     /// Returns the local version after a bounded wait for any operations that this site issued but lost in a
@@ -464,11 +480,11 @@ impl StreamSender {
     async fn missing(
         &self,
         there: &mut PeerReceipt,
-        under_way: &InFlightBatches,
+        in_flight: &InFlightBatches,
         had: Option<VersionVector>,
     ) -> Result<PeerBacklog, StreamEnd> {
-        let (site, seen, told) = (self.other.slot, there.has.seen.clone(), there.told.take());
-        let asked = SyncRequest::Missing { site, seen, told, had, under_way: under_way.sent() };
+        let (site, seen, reported) = (self.other.slot, there.has.seen.clone(), there.reported.take());
+        let asked = SyncRequest::Missing { site, seen, reported, had, in_flight: in_flight.sent() };
         let SyncReply::Missing(missing) = self.exchange(asked).await? else {
             return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
@@ -478,20 +494,20 @@ impl StreamSender {
     /// Processes the receipt for the oldest batch in flight.
     async fn await_ack(
         &self,
-        line: &mut line_protocol::ReplicationCall,
+        call: &mut line_protocol::ReplicationCall,
         there: &mut PeerReceipt,
-        under_way: &mut InFlightBatches,
+        in_flight: &mut InFlightBatches,
     ) -> Result<(), StreamEnd> {
-        let before = std::mem::replace(there, self.receipt(line).await?);
-        let is_in = under_way.batches.pop_front().map(|batch| batch.sent.is_covered_by(&there.has.seen));
+        let before = std::mem::replace(there, self.receipt(call).await?);
+        let is_in = in_flight.batches.pop_front().map(|batch| batch.sent.is_covered_by(&there.has.seen));
         if is_in == Some(false) {
             // Later batches do not follow on from what the peer applied, so they are sent again.
-            under_way.bodies.clear();
-            while under_way.batches.pop_front().is_some() {
-                *there = self.receipt(line).await?;
+            in_flight.bodies.clear();
+            while in_flight.batches.pop_front().is_some() {
+                *there = self.receipt(call).await?;
             }
         }
-        let has = |there: &PeerReceipt| (there.has.seen.clone(), there.has.awaited.clone());
+        let has = |there: &PeerReceipt| (there.has.seen.clone(), there.has.pending_bodies.clone());
         if is_in != Some(true) && has(there) == has(&before) {
             return Err(StreamEnd::Refused("the peer site applied none of the changes".into()));
         }
@@ -499,27 +515,27 @@ impl StreamSender {
         if !there.is_full {
             self.log_if_unparked(self.line.record_ack(time::unix_us() / 1000));
         }
-        under_way.oldest().into_iter().for_each(|oldest| self.line.set_oldest_unacked(oldest));
+        in_flight.oldest().into_iter().for_each(|oldest| self.line.set_oldest_unacked(oldest));
         Ok(())
     }
 
     /// Sends bodies that the peer lacks. Returns `false` if nothing can be sent now.
     async fn fill(
         &self,
-        line: &line_protocol::ReplicationCall,
+        call: &line_protocol::ReplicationCall,
         there: &PeerReceipt,
-        under_way: &mut InFlightBatches,
+        in_flight: &mut InFlightBatches,
     ) -> Result<bool, StreamEnd> {
         loop {
-            let unsent = under_way.unsent(&there.has, &self.urgent());
-            let waits = there.is_full && !under_way.batches.is_empty();
+            let unsent = in_flight.unsent(&there.has, &self.urgent());
+            let waits = there.is_full && !in_flight.batches.is_empty();
             if unsent.is_empty() || waits || there.is_bodiless {
                 return Ok(false);
             }
             if there.is_full {
                 return Err(StreamEnd::Refused(FULL.into()));
             }
-            match self.send_bodies(line, &unsent, under_way).await? {
+            match self.send_bodies(call, &unsent, in_flight).await? {
                 BodySendOutcome::Sent => return Ok(true),
                 BodySendOutcome::Later => return Ok(false),
                 BodySendOutcome::Gone => {}
@@ -528,11 +544,11 @@ impl StreamSender {
     }
 
     /// Compares digests with a peer that has caught up. If they differ, the two states are merged.
-    async fn scrub(&self, line: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
+    async fn scrub(&self, call: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
         let state = compare::state(&self.line.account).await.map_err(StreamEnd::Refused)?;
         let (state, here) = compare::digest(state).await.map_err(StreamEnd::Refused)?;
-        self.end_batch(line, self.shown(), true).await?;
-        let there = self.receipt(line).await?;
+        self.end_batch(call, self.shown(), true).await?;
+        let there = self.receipt(call).await?;
         if there.digest.is_empty() || there.has.seen != *state.version() {
             // The account changed meanwhile, or the peer runs the previous release.
             return Ok(there);
@@ -553,13 +569,13 @@ impl StreamSender {
              both sites"
         );
         let _comparing = self.other.flow.acquire_compare().await;
-        self.report(compare::send(line, &self.other.flow, *state, &there.has.seen).await?);
-        self.end_batch(line, self.shown(), false).await?;
-        self.receipt(line).await
+        self.report(compare::send(call, &self.other.flow, *state, &there.has.seen).await?);
+        self.end_batch(call, self.shown(), false).await?;
+        self.receipt(call).await
     }
 
     /// Logs and counts a state transfer, which is rare and can be large.
-    fn report(&self, compare::CompareStats { octets, questions }: compare::CompareStats) {
+    fn report(&self, compare::CompareStats { octets, rounds: questions }: compare::CompareStats) {
         let (user, site) = (&self.line.user, &self.other.name);
         self.other.numbers.compared.inc();
         self.other.numbers.sent(TrafficClass::Compare, octets as u64);
@@ -571,8 +587,8 @@ impl StreamSender {
         }
     }
 
-    async fn exchange(&self, ask: SyncRequest) -> Result<SyncReply, StreamEnd> {
-        let reply = self.line.account.request(Request::Exchange(ask)).await?.reply;
+    async fn exchange(&self, request: SyncRequest) -> Result<SyncReply, StreamEnd> {
+        let reply = self.line.account.request(Request::Exchange(request)).await?.reply;
         let Reply::Exchanged(told) = reply else {
             return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
@@ -588,14 +604,14 @@ impl StreamSender {
         let opening = StreamOpening { user, slot, seen: seen.into(), account, deleted_us };
         let mut channel: Channel = self.other.any.borrow().clone();
         for round_trips in 1..=REDIRECTS_MAX {
-            let mut line = line_protocol::ReplicationCall::open(channel, &opening).await?;
-            match line.receipt().await? {
+            let mut call = line_protocol::ReplicationCall::open(channel, &opening).await?;
+            match call.receipt().await? {
                 Receipt::Joined(joined) => {
-                    let (there, begun) = decode_receipt(joined)?;
-                    self.other.record_full(there.is_full, self.sites.now_ms());
-                    return Ok(OpenedStream { line, there, begun, round_trips });
+                    let (peer_state, resume_offsets) = decode_receipt(joined)?;
+                    self.other.record_full(peer_state.is_full, self.sites.now_ms());
+                    return Ok(OpenedStream { line: call, peer_state, resume_offsets, round_trips });
                 }
-                Receipt::Elsewhere { node, address } => {
+                Receipt::Redirect { node, address } => {
                     self.other.nodes.set_address(node, address);
                     let no_such = || StreamEnd::Refused(format!("node {node} has no address"));
                     channel = self.other.nodes.to(node).ok_or_else(no_such)?;
@@ -631,16 +647,16 @@ impl StreamSender {
 
     async fn end_batch(
         &self,
-        line: &line_protocol::ReplicationCall,
+        call: &line_protocol::ReplicationCall,
         shown: Option<line_protocol::ClientVisible>,
         checks: bool,
     ) -> Result<(), SiteCallError> {
         let waited = self.urgent().iter().map(|entry| *entry.as_bytes()).collect();
-        line.send(ReplicationFrame::BatchEnd { shown, waited, checks }).await
+        call.send(ReplicationFrame::BatchEnd { shown, waited, checks }).await
     }
 
-    async fn receipt(&self, line: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
-        let receipt = tokio::time::timeout(RECEIPT_WAIT, line.receipt()).await;
+    async fn receipt(&self, call: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
+        let receipt = tokio::time::timeout(RECEIPT_WAIT, call.receipt()).await;
         match receipt.map_err(|_| StreamEnd::Broken("timed out waiting for a receipt".into()))?? {
             Receipt::Joined(joined) => {
                 let (there, _) = decode_receipt(joined)?;
@@ -648,7 +664,7 @@ impl StreamSender {
                 self.record_state(&there.has);
                 Ok(there)
             }
-            Receipt::Elsewhere { .. } => {
+            Receipt::Redirect { .. } => {
                 Err(StreamEnd::Broken("the account has moved to another node there".into()))
             }
             Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
@@ -662,19 +678,19 @@ impl StreamSender {
         let snapshot = self.line.account.snapshot()?;
         let VisibleVersion { modseq, seen } = snapshot.shown.as_ref()?;
         let seen = wire::encode_version(seen).ok()?.into();
-        Some(line_protocol::ClientVisible { seen, told: modseq.0 })
+        Some(line_protocol::ClientVisible { seen, reported: modseq.0 })
     }
 
     async fn send_records(
         &self,
-        line: &line_protocol::ReplicationCall,
+        call: &line_protocol::ReplicationCall,
         records: Vec<OutgoingRecord>,
-        under_way: &mut InFlightBatches,
+        in_flight: &mut InFlightBatches,
         class: TrafficClass,
     ) -> Result<(), StreamEnd> {
         for records in records.chunks(READ_AT_ONCE) {
             let held = records.iter().filter_map(|outgoing| outgoing.bytes.clone()).collect();
-            let mut bodies = self.read(held, under_way).await?.into_iter();
+            let mut bodies = self.read(held, in_flight).await?.into_iter();
             for OutgoingRecord { record, bytes } in records {
                 let record =
                     wire::encode_record(record).map_err(|error| StreamEnd::Refused(error.to_string()))?;
@@ -684,10 +700,10 @@ impl StreamSender {
                 self.other.numbers.sent_operations.inc();
                 self.other.numbers.sent(class, record.len() as u64);
                 self.other.flow.throttle(class, record.len()).await;
-                line.send(ReplicationFrame::Operation { record: record.into(), octets, offset }).await?;
+                call.send(ReplicationFrame::Operation { record: record.into(), octets, offset }).await?;
                 if let Some((entry, reading)) = reading {
-                    under_way.bodies.insert(entry);
-                    self.send_body(line, reading, class).await?;
+                    in_flight.bodies.insert(entry);
+                    self.send_body(call, reading, class).await?;
                 }
             }
         }
@@ -696,14 +712,14 @@ impl StreamSender {
 }
 
 pub(crate) async fn send_pieces(
-    line: &line_protocol::ReplicationCall,
+    call: &line_protocol::ReplicationCall,
     (flow, class): (&SendScheduler, TrafficClass),
     mut octets: Bytes,
 ) -> Result<(), SiteCallError> {
     while !octets.is_empty() {
         let piece = octets.split_to(octets.len().min(PIECE_BYTES_MAX));
         flow.throttle(class, piece.len()).await;
-        line.send(ReplicationFrame::Piece(piece)).await?;
+        call.send(ReplicationFrame::Piece(piece)).await?;
     }
     Ok(())
 }

@@ -19,13 +19,13 @@ const LAST_WAIT: Duration = Duration::from_millis(800);
 /// The relay backoff of one stream.
 pub(crate) struct RelayBackoff {
     /// The origin being waited for, and the peer's sequence number for it at the last check.
-    heard: Option<(ReplicaId, u64)>,
+    waiting_for: Option<(ReplicaId, u64)>,
     next: Duration,
 }
 
 impl Default for RelayBackoff {
     fn default() -> Self {
-        Self { heard: None, next: FIRST_WAIT }
+        Self { waiting_for: None, next: FIRST_WAIT }
     }
 }
 
@@ -47,9 +47,9 @@ impl RelayBackoff {
         let Some(first) = records.iter().position(comes).filter(|_| self.next <= LAST_WAIT) else { return };
         if first == 0 {
             let replica = records[0].record.dot.rid();
-            let heard = Some((replica, seen_there.seq(replica)));
-            if self.heard != heard {
-                *self = Self { heard, next: FIRST_WAIT };
+            let waiting_for = Some((replica, seen_there.seq(replica)));
+            if self.waiting_for != waiting_for {
+                *self = Self { waiting_for, next: FIRST_WAIT };
             }
         }
         records.truncate(first);

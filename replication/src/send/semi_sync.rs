@@ -29,7 +29,7 @@ struct State {
 pub(crate) struct AckedState {
     pub(crate) seen: VersionVector,
     /// Messages whose bodies the peer lacks. The list is complete only if it is shorter than [`PENDING_BODIES_MAX`].
-    pub(crate) awaited: Vec<EntryId>,
+    pub(crate) pending_bodies: Vec<EntryId>,
     /// Messages that have a waiter and whose bodies the peer has.
     pub(crate) whole: Vec<EntryId>,
 }
@@ -37,8 +37,8 @@ pub(crate) struct AckedState {
 impl AckedState {
     /// Whether the peer may lack the body of a message whose operation it has.
     pub(crate) fn may_lack(&self, entry: &EntryId) -> bool {
-        let names_all = self.awaited.len() < PENDING_BODIES_MAX;
-        !self.whole.contains(entry) && (!names_all || self.awaited.contains(entry))
+        let names_all = self.pending_bodies.len() < PENDING_BODIES_MAX;
+        !self.whole.contains(entry) && (!names_all || self.pending_bodies.contains(entry))
     }
 
     fn covers(&self, waiting: &AckWaiter) -> bool {
@@ -50,7 +50,7 @@ struct AckWaiter {
     account: AccountId,
     until: Dot,
     entries: Vec<EntryId>,
-    told: oneshot::Sender<()>,
+    done: oneshot::Sender<()>,
 }
 
 impl PeerAcks {
@@ -59,9 +59,9 @@ impl PeerAcks {
         let mut state = lock(&self.0);
         state.had.insert(account, has.clone());
         let covered = |one: &mut AckWaiter| one.account == account && has.covers(one);
-        for AckWaiter { told, .. } in state.waiting.extract_if(.., covered) {
+        for AckWaiter { done, .. } in state.waiting.extract_if(.., covered) {
             // The waiter may have timed out.
-            let _ = told.send(());
+            let _ = done.send(());
         }
     }
 
@@ -73,20 +73,20 @@ impl PeerAcks {
     /// The account's messages that have a waiter.
     pub(crate) fn waiting_entries(&self, account: AccountId) -> Vec<EntryId> {
         let state = lock(&self.0);
-        let waiting = state.waiting.iter().filter(|one| one.account == account && !one.told.is_closed());
+        let waiting = state.waiting.iter().filter(|one| one.account == account && !one.done.is_closed());
         waiting.flat_map(|one| one.entries.iter().copied()).collect()
     }
 
     /// Waits until the peer has all operations up to `until` and the bodies of `entries`.
     pub(crate) async fn wait_for(&self, account: AccountId, until: Dot, entries: Vec<EntryId>) {
-        let (told, confirmed) = oneshot::channel();
+        let (done, confirmed) = oneshot::channel();
         {
             let mut state = lock(&self.0);
-            let waiting = AckWaiter { account, until, entries, told };
+            let waiting = AckWaiter { account, until, entries, done };
             if state.had.get(&account).is_some_and(|has| has.covers(&waiting)) {
                 return;
             }
-            state.waiting.retain(|one| !one.told.is_closed());
+            state.waiting.retain(|one| !one.done.is_closed());
             state.waiting.push(waiting);
         }
         // The sender stays in the list until it is used, so this cannot fail.
@@ -140,15 +140,15 @@ mod tests {
         let mut waits = std::pin::pin!(confirmed.wait_for(account, dots[0], vec![entry(7)]));
         assert_eq!(waits.as_mut().now_or_never(), None);
         assert_eq!(confirmed.waiting_entries(account), [entry(7)]);
-        confirmed.record(account, &AckedState { awaited: vec![entry(7)], ..has(1) });
+        confirmed.record(account, &AckedState { pending_bodies: vec![entry(7)], ..has(1) });
         assert_eq!(waits.as_mut().now_or_never(), None);
         // The list is full, so the peer may lack other bodies too.
         let much: Vec<_> = (100..100 + PENDING_BODIES_MAX).map(entry).collect();
-        confirmed.record(account, &AckedState { awaited: much.clone(), ..has(1) });
+        confirmed.record(account, &AckedState { pending_bodies: much.clone(), ..has(1) });
         assert_eq!(waits.as_mut().now_or_never(), None);
-        confirmed.record(account, &AckedState { awaited: much, whole: vec![entry(7)], ..has(1) });
+        confirmed.record(account, &AckedState { pending_bodies: much, whole: vec![entry(7)], ..has(1) });
         waits.await;
-        confirmed.record(account, &AckedState { awaited: vec![entry(8)], ..has(1) });
+        confirmed.record(account, &AckedState { pending_bodies: vec![entry(8)], ..has(1) });
         confirmed.wait_for(account, dots[0], vec![entry(7)]).await;
     }
 }

@@ -16,9 +16,9 @@ pub(crate) struct ReplicationStream {
     pub(crate) user: String,
     pub(crate) account: Arc<dyn Replica>,
     /// Signalled when the account has changed.
-    pub(crate) news: Notify,
+    pub(crate) changed: Notify,
     /// Signalled when an operator requests an immediate retry.
-    pub(crate) again: Notify,
+    pub(crate) retry_now: Notify,
     state: Mutex<State>,
 }
 
@@ -29,12 +29,12 @@ struct State {
     /// set.
     fresh: bool,
     /// True if the peer may have lost message bodies since its last receipt.
-    lacks_bytes: bool,
+    may_lack_bodies: bool,
     /// How changes are being sent, or `None` if the stream is not connected.
     catch_up: Option<CatchUp>,
-    /// The local version at the last change, if known. `there` is the version that the peer last reported.
-    here: Option<VersionVector>,
-    there: Option<VersionVector>,
+    /// The local version at the last change, if known. `remote` is the version that the peer last reported.
+    local: Option<VersionVector>,
+    remote: Option<VersionVector>,
 }
 
 /// A peer's replication lag for one account.
@@ -45,7 +45,7 @@ pub(crate) struct AccountLag {
     pub(crate) catch_up: Option<CatchUp>,
     pub(crate) is_parked: bool,
     /// The error that is blocking the stream.
-    pub(crate) trouble: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 impl ReplicationStream {
@@ -53,8 +53,8 @@ impl ReplicationStream {
         Self {
             user: account.user().to_owned(),
             account,
-            news: Notify::new(),
-            again: Notify::new(),
+            changed: Notify::new(),
+            retry_now: Notify::new(),
             state: Mutex::default(),
         }
     }
@@ -63,14 +63,14 @@ impl ReplicationStream {
         let shown = self.account.snapshot().and_then(|snapshot| snapshot.shown.clone());
         let mut state = lock(&self.state);
         state.pace.record_change(now_ms, shown.as_ref().map(|shown| shown.modseq));
-        state.here = shown.map(|shown| shown.seen);
+        state.local = shown.map(|shown| shown.seen);
         state.fresh = true;
         drop(state);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     pub(crate) fn retry(&self) {
-        self.again.notify_one();
+        self.retry_now.notify_one();
     }
 
     /// Clears the change marker. The sender calls this just before it checks for changes.
@@ -97,7 +97,7 @@ impl ReplicationStream {
     }
 
     pub(crate) fn set_peer_version(&self, seen: &VersionVector) {
-        lock(&self.state).there = Some(seen.clone());
+        lock(&self.state).remote = Some(seen.clone());
     }
 
     /// Records the oldest change that the peer has not acknowledged.
@@ -106,12 +106,12 @@ impl ReplicationStream {
     }
 
     pub(crate) fn request_body_check(&self) {
-        lock(&self.state).lacks_bytes = true;
+        lock(&self.state).may_lack_bodies = true;
     }
 
     /// Returns whether the peer should be asked which bodies it lacks, and clears the request.
     pub(crate) fn take_body_check(&self) -> bool {
-        std::mem::take(&mut lock(&self.state).lacks_bytes)
+        std::mem::take(&mut lock(&self.state).may_lack_bodies)
     }
 
     /// Records an acknowledgement. Returns `true` if this unparks the account.
@@ -134,20 +134,20 @@ impl ReplicationStream {
     /// The local and peer versions. Returns `None` while message bodies are pending locally.
     pub(crate) fn versions(&self) -> Option<SiteVersions> {
         let snapshot = self.account.snapshot()?;
-        Some(SiteVersions::of(&snapshot.shown.as_ref()?.seen, lock(&self.state).there.as_ref()))
+        Some(SiteVersions::of(&snapshot.shown.as_ref()?.seen, lock(&self.state).remote.as_ref()))
     }
 
     /// The peer's lag, or `None` if it is caught up.
     pub(crate) fn lag(&self, now_ms: u64) -> Option<AccountLag> {
         let state = lock(&self.state);
-        let State { pace, catch_up, here, there, .. } = &*state;
+        let State { pace, catch_up, local, remote, .. } = &*state;
         let is_behind = pace.is_behind() || pace.last_error().is_some();
         is_behind.then(|| AccountLag {
             lag_ms: pace.lag_ms(now_ms),
-            changes: here.as_ref().zip(there.as_ref()).map(|(here, there)| ops_ahead(here, there)),
+            changes: local.as_ref().zip(remote.as_ref()).map(|(local, remote)| ops_ahead(local, remote)),
             catch_up: *catch_up,
             is_parked: pace.parked().is_some(),
-            trouble: pace.last_error().map(str::to_owned),
+            error: pace.last_error().map(str::to_owned),
         })
     }
 

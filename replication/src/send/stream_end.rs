@@ -38,7 +38,7 @@ impl From<SiteCallError> for StreamEnd {
 impl From<Refused> for StreamEnd {
     fn from(refused: Refused) -> Self {
         let why = refused.to_string();
-        if matches!(refused, Refused::Deposed) {
+        if matches!(refused, Refused::NotOwner) {
             Self::NotOurs
         } else if refused.is_retryable() {
             Self::NotYet(why)

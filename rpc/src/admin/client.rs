@@ -24,7 +24,7 @@ pub enum ConnectError {
     #[error("no server is running: the admin socket {} does not exist", .0.display())]
     NoSocket(PathBuf),
     #[error("no server is running: no process is listening on the admin socket {}", .0.display())]
-    NobodyAnswers(PathBuf),
+    NoServer(PathBuf),
     #[error("not permitted to use the admin socket {}; run this as the server's user or as root", .0.display())]
     NotPermitted(PathBuf),
     #[error("cannot use the admin socket {}: {why}", path.display())]
@@ -72,7 +72,7 @@ fn connect_error(path: &Path, error: &io::Error) -> ConnectError {
     if kind == io::ErrorKind::NotFound {
         ConnectError::NoSocket(path)
     } else if kind == io::ErrorKind::ConnectionRefused {
-        ConnectError::NobodyAnswers(path)
+        ConnectError::NoServer(path)
     } else if kind == io::ErrorKind::PermissionDenied {
         ConnectError::NotPermitted(path)
     } else {

@@ -80,7 +80,7 @@ impl<H: ForwardHandler> admin_server::Admin for Receiver<H> {
         let first = first
             .map_err(|_| Status::deadline_exceeded("timed out waiting for the first message of the call"))?;
         let call = first_call(first?)?;
-        if call.carried.is_none() {
+        if call.forwarded.is_none() {
             return Err(Status::invalid_argument("the call is not marked as forwarded"));
         }
         let (sender, events) = mpsc::channel(EVENTS_MAX);
@@ -142,7 +142,7 @@ pub async fn begin(
     within: Duration,
 ) -> Result<RemoteCommand, CommandForwardError> {
     match tokio::time::timeout(within, request_admission(channel, call)).await {
-        Ok(begun) => begun,
+        Ok(started) => started,
         Err(_) => {
             Err(CommandForwardError::Unreachable(format!("no answer within {} s", within.as_secs_f32())))
         }
@@ -151,7 +151,7 @@ pub async fn begin(
 
 async fn request_admission(channel: Channel, call: &Call) -> Result<RemoteCommand, CommandForwardError> {
     let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
-    let ForwardContext { user, continued } = call.carried.clone().unwrap_or_default();
+    let ForwardContext { user, continued } = call.forwarded.clone().unwrap_or_default();
     let carried = Some(wire::Carried { user: user.unwrap_or_default(), continued });
     let call = wire::AdminCall { version: VERSION, arguments: call.arguments.clone(), carried };
     // This cannot fail, because the receiver is still in scope.

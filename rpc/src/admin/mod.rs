@@ -34,7 +34,7 @@ pub struct Call {
     /// The subcommand and all that follows it, without the global options.
     pub arguments: Vec<String>,
     /// Set if another node forwarded the command.
-    pub carried: Option<ForwardContext>,
+    pub forwarded: Option<ForwardContext>,
 }
 
 /// Extra context that accompanies a forwarded command.

@@ -195,7 +195,7 @@ impl<H: Handler> admin_server::Admin for Service<H> {
     ) -> Result<Response<Self::RunStream>, Status> {
         let mut chunks = request.into_inner();
         let call = first_call(chunks.message().await?)?;
-        if call.carried.is_some() {
+        if call.forwarded.is_some() {
             return Err(Status::invalid_argument("the admin socket does not accept forwarded calls"));
         }
         let (sender, events) = mpsc::channel(EVENTS_MAX);
@@ -221,9 +221,9 @@ pub(super) fn first_call(chunk: Option<wire::AdminChunk>) -> Result<Call, Status
             call.version
         )));
     }
-    let carried = call.carried.map(|wire::Carried { user, continued }| ForwardContext {
+    let forwarded = call.carried.map(|wire::Carried { user, continued }| ForwardContext {
         user: Some(user).filter(|user| !user.is_empty()),
         continued,
     });
-    Ok(Call { arguments: call.arguments, carried })
+    Ok(Call { arguments: call.arguments, forwarded })
 }

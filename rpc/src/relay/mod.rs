@@ -84,7 +84,7 @@ pub enum Login {
     },
     /// No login. The session was exported by the account's previous owner (L-CN3).
     Resumed {
-        blob: Bytes,
+        export: Bytes,
     },
     /// No login. An existing session is accessing shared mailboxes in another user's account.
     Visitor(SharedLogin),
@@ -188,7 +188,7 @@ impl RelayOpen {
             Login::ManageSieve { final_data } => {
                 wire::open::Login::Managesieve(wire::ManageSieveLogin { final_data: final_data.clone() })
             }
-            Login::Resumed { blob } => wire::open::Login::Resumed(wire::Resumed { blob: blob.clone() }),
+            Login::Resumed { export } => wire::open::Login::Resumed(wire::Resumed { blob: export.clone() }),
             Login::Visitor(visitor) => wire::open::Login::Visitor(visitor.to_wire()),
         };
         wire::Open {
@@ -222,7 +222,7 @@ impl RelayOpen {
             wire::open::Login::Resumed(resumed) if resumed.blob.len() > EXPORT_BYTES_MAX => {
                 return Err("an exported session that is too large");
             }
-            wire::open::Login::Resumed(resumed) => Login::Resumed { blob: resumed.blob },
+            wire::open::Login::Resumed(resumed) => Login::Resumed { export: resumed.blob },
             wire::open::Login::Visitor(visitor) => Login::Visitor(SharedLogin::from_wire(visitor)?),
         };
         if user.is_empty() || user.len() > USER_BYTES_MAX {

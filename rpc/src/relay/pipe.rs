@@ -40,14 +40,14 @@ pub enum PipeStatus {
 /// A session that its owner has exported for another node.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MovedSession {
-    pub blob: Bytes,
+    pub export: Bytes,
     /// Client data that the session has not consumed.
     pub unread: Bytes,
 }
 
 impl std::fmt::Debug for MovedSession {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Moved({} and {} bytes)", self.blob.len(), self.unread.len())
+        write!(f, "Moved({} and {} bytes)", self.export.len(), self.unread.len())
     }
 }
 
@@ -61,7 +61,7 @@ pub struct Pipe {
     /// returns none.
     uncredited: usize,
     ended: bool,
-    wishes: watch::Receiver<Option<RelayEndRequest>>,
+    end_requests: watch::Receiver<Option<RelayEndRequest>>,
     receiver: AbortHandle,
 }
 
@@ -74,9 +74,9 @@ struct State {
     writer: Option<Waker>,
     inbox: VecDeque<Bytes>,
     /// The peer's remaining credit, in bytes.
-    allowance: usize,
+    peer_credit: usize,
     reader: Option<Waker>,
-    fate: PipeStatus,
+    status: PipeStatus,
     /// True if the peer asked this end to pause, and this end has confirmed.
     paused: bool,
     /// True if the peer has confirmed a pause.
@@ -92,11 +92,11 @@ impl Shared {
 
     /// Records how the session ended. The first status wins, so that closing the call does not turn a clean
     /// end into a failure.
-    fn end(&self, fate: PipeStatus) {
+    fn end(&self, outcome: PipeStatus) {
         let mut state = self.lock();
-        state.over |= fate != PipeStatus::Ended;
-        if state.fate == PipeStatus::Open {
-            state.fate = fate;
+        state.over |= outcome != PipeStatus::Ended;
+        if state.status == PipeStatus::Open {
+            state.status = outcome;
         }
         wake(&mut state);
     }
@@ -120,9 +120,9 @@ impl Pipe {
             credit: WINDOW,
             writer: None,
             inbox: VecDeque::new(),
-            allowance: WINDOW,
+            peer_credit: WINDOW,
             reader: None,
-            fate: PipeStatus::Open,
+            status: PipeStatus::Open,
             paused: false,
             other_paused: false,
             over: false,
@@ -132,20 +132,20 @@ impl Pipe {
             state.inbox.push_back(first);
         }
         let shared = Arc::new(Shared { state: Mutex::new(state) });
-        let (wish, wishes) = watch::channel(None);
-        let task = tokio::spawn(receive(incoming, Arc::clone(&shared), wish, outgoing.clone()));
+        let (request, end_requests) = watch::channel(None);
+        let task = tokio::spawn(receive(incoming, Arc::clone(&shared), request, outgoing.clone()));
         let receiver = task.abort_handle();
-        Self { shared, outgoing, passed_on: 0, uncredited, ended: false, wishes, receiver }
+        Self { shared, outgoing, passed_on: 0, uncredited, ended: false, end_requests, receiver }
     }
 
     /// How the session ended. Check this after a read returns EOF.
     pub fn status(&self) -> PipeStatus {
-        self.shared.lock().fate.clone()
+        self.shared.lock().status.clone()
     }
 
     /// Asks the other side to end the session.
-    pub fn request_end(&self, wish: RelayEndRequest) {
-        let why = match wish {
+    pub fn request_end(&self, request: RelayEndRequest) {
+        let why = match request {
             RelayEndRequest::Stopping => end_wish::Why::Stopping(wire::Stopping {}),
             RelayEndRequest::Kicked => end_wish::Why::Kicked(wire::Kicked {}),
         };
@@ -154,7 +154,7 @@ impl Pipe {
 
     /// Subscribes to the peer's requests to end the session.
     pub fn end_requests(&self) -> watch::Receiver<Option<RelayEndRequest>> {
-        self.wishes.clone()
+        self.end_requests.clone()
     }
 
     /// Asks the other side to send no data until [`resume`](Self::resume).
@@ -192,8 +192,8 @@ impl Pipe {
     /// Sends the exported session to the edge, which resumes it on the new owner. Later writes fail.
     pub fn send_moved(&mut self, moved: MovedSession) {
         self.ended = true;
-        let MovedSession { blob, unread } = moved;
-        self.send(frame::Frame::Moved(wire::Moved { blob, unread }));
+        let MovedSession { export, unread } = moved;
+        self.send(frame::Frame::Moved(wire::Moved { blob: export, unread }));
     }
 
     fn send(&self, frame: frame::Frame) -> bool {
@@ -206,7 +206,7 @@ impl Pipe {
         self.passed_on += count - free;
         if self.passed_on >= CREDIT_STEP {
             let credit = u32::try_from(self.passed_on).unwrap_or(u32::MAX);
-            self.shared.lock().allowance += self.passed_on;
+            self.shared.lock().peer_credit += self.passed_on;
             self.passed_on = 0;
             // Ignore a failure: a disconnected peer needs no credit.
             self.send(frame::Frame::Credit(credit));
@@ -241,7 +241,7 @@ impl AsyncRead for Pipe {
                 }
                 taken += count;
             }
-            if taken == 0 && buffer.remaining() > 0 && state.fate == PipeStatus::Open {
+            if taken == 0 && buffer.remaining() > 0 && state.status == PipeStatus::Open {
                 state.reader = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -294,12 +294,12 @@ impl AsyncWrite for Pipe {
 async fn receive(
     mut incoming: Streaming<wire::Frame>,
     shared: Arc<Shared>,
-    wish: watch::Sender<Option<RelayEndRequest>>,
+    request: watch::Sender<Option<RelayEndRequest>>,
     outgoing: mpsc::UnboundedSender<wire::Frame>,
 ) {
     loop {
         let broken = match incoming.message().await {
-            Ok(Some(frame)) => match handle_frame(frame, &shared, &wish, &outgoing) {
+            Ok(Some(frame)) => match handle_frame(frame, &shared, &request, &outgoing) {
                 Ok(()) => continue,
                 Err(what) => {
                     tracing::warn!(
@@ -320,20 +320,20 @@ async fn receive(
 fn handle_frame(
     frame: wire::Frame,
     shared: &Shared,
-    wish: &watch::Sender<Option<RelayEndRequest>>,
+    request: &watch::Sender<Option<RelayEndRequest>>,
     outgoing: &mpsc::UnboundedSender<wire::Frame>,
 ) -> Result<(), &'static str> {
     match frame.frame.ok_or("a frame of an unknown kind")? {
         frame::Frame::Data(data) => {
             let mut state = shared.lock();
-            if state.fate != PipeStatus::Open {
+            if state.status != PipeStatus::Open {
                 return Err("data after the end");
             }
             if state.other_paused {
                 return Err("data while paused");
             }
-            let left = state.allowance.checked_sub(data.len());
-            state.allowance = left.ok_or("data beyond the granted credit")?;
+            let left = state.peer_credit.checked_sub(data.len());
+            state.peer_credit = left.ok_or("data beyond the granted credit")?;
             if !data.is_empty() {
                 state.inbox.push_back(data);
                 wake(&mut state);
@@ -354,7 +354,7 @@ fn handle_frame(
                 end_wish::Why::Stopping(_) => RelayEndRequest::Stopping,
                 end_wish::Why::Kicked(_) => RelayEndRequest::Kicked,
             };
-            wish.send_replace(Some(why));
+            request.send_replace(Some(why));
         }
         frame::Frame::Pause(_) => {
             let mut state = shared.lock();
@@ -372,11 +372,11 @@ fn handle_frame(
             state.paused = false;
             wake(&mut state);
         }
-        frame::Frame::Moved(wire::Moved { blob, unread }) => {
-            if blob.len() > EXPORT_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
+        frame::Frame::Moved(wire::Moved { blob: export, unread }) => {
+            if export.len() > EXPORT_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
                 return Err("an exported session that is too large");
             }
-            shared.end(PipeStatus::Moved(MovedSession { blob, unread }));
+            shared.end(PipeStatus::Moved(MovedSession { export, unread }));
         }
         frame::Frame::Open(_) | frame::Frame::Admission(_) => return Err("a second Open frame"),
     }

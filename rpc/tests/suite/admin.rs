@@ -166,8 +166,8 @@ impl AsyncRead for FailingInput {
 async fn truncated_input_is_not_mistaken_for_eof() {
     let mut running = running().await;
     let events = run_to_end(&running.path, "save", FailingInput(false)).await;
-    let said = "the client could not read its input: the disk is gone";
-    assert_eq!(events, [Event::Stderr(said.into()), Event::Finished(75)]);
+    let output = "the client could not read its input: the disk is gone";
+    assert_eq!(events, [Event::Stderr(output.into()), Event::Finished(75)]);
 
     // Kill a client in the middle of its input.
     let (held_open, input) = tokio::io::duplex(64);
@@ -216,8 +216,11 @@ async fn a_version_mismatch_gets_an_explanatory_error() {
     let mut client = AdminClient::connect(&running.path).await.expect("connects");
     let Err(error) = client.run_as(99, words("echo"), tokio::io::empty()).await else { panic!("understood") };
     assert!(matches!(error, CallError::Version(_)));
-    let said = error.to_string();
-    assert!(said.contains("version 1") && said.contains("version 99") && said.contains("restart"), "{said}");
+    let output = error.to_string();
+    assert!(
+        output.contains("version 1") && output.contains("version 99") && output.contains("restart"),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -272,7 +275,7 @@ async fn a_stale_socket_is_replaced_and_a_live_one_is_not() {
     drop(std::os::unix::net::UnixListener::bind(&path).expect("binds"));
     assert!(path.exists());
     let error = AdminClient::connect(&path).await.err().expect("nobody answers");
-    assert!(matches!(error, ConnectError::NobodyAnswers(_)), "{error}");
+    assert!(matches!(error, ConnectError::NoServer(_)), "{error}");
     let replaced = AdminSocket::bind(&path, 0o600).await.expect("stale");
     drop(replaced);
     assert!(!path.exists());

@@ -41,13 +41,13 @@ struct Echo;
 
 impl ForwardHandler for Echo {
     async fn admit(&self, from: PeerIdentity, call: Call) -> Result<AdmittedCommand, Declined> {
-        let carried = call.carried.unwrap();
+        let forwarded = call.forwarded.unwrap();
         match call.arguments[0].as_str() {
             "moved" => Err(Declined::NotOwner(7)),
             "busy" => Err(Declined::Unavailable("not now".into())),
             _ => Ok(Box::new(move |mut input, events| {
                 Box::pin(async move {
-                    events.stderr(format!("{from}: {:?}", carried.user)).await.unwrap();
+                    events.stderr(format!("{from}: {:?}", forwarded.user)).await.unwrap();
                     let bytes = input.read_all(1 << 24).await;
                     events.stdout(bytes.unwrap_or_else(|error| error.to_string().into())).await.unwrap();
                     9
@@ -74,8 +74,8 @@ async fn serve(tls: NodeTls) -> String {
 }
 
 fn call(word: &str) -> Call {
-    let carried = ForwardContext { user: Some("ada".into()), continued: false };
-    Call { arguments: vec![word.to_owned()], carried: Some(carried) }
+    let forwarded = ForwardContext { user: Some("ada".into()), continued: false };
+    Call { arguments: vec![word.to_owned()], forwarded: Some(forwarded) }
 }
 
 async fn collect_events(mut replies: admin::Replies) -> Vec<Event> {
@@ -91,9 +91,9 @@ async fn a_forwarded_command_returns_its_output_or_is_declined() {
     let ca = pki::make_ca().unwrap();
     let address = serve(tls(&ca, "a", 2)).await;
     let channels = Channels::new(tls(&ca, "a", 1), "a", [(2, address)]);
-    let begun = admin::begin(channels.to(2).unwrap(), &call("echo"), WITHIN).await.unwrap();
-    let said = "node 1 of site a: Some(\"ada\")";
-    assert_eq!(collect_events(begun.run(None)).await, [Event::Stderr(said.into()), Event::Finished(9)]);
+    let started = admin::begin(channels.to(2).unwrap(), &call("echo"), WITHIN).await.unwrap();
+    let output = "node 1 of site a: Some(\"ada\")";
+    assert_eq!(collect_events(started.run(None)).await, [Event::Stderr(output.into()), Event::Finished(9)]);
     let declined =
         async |word| admin::begin(channels.to(2).unwrap(), &call(word), WITHIN).await.map(drop).unwrap_err();
     assert_eq!(declined("moved").await, CommandForwardError::Declined(Declined::NotOwner(7)));

@@ -184,7 +184,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
         known: 0,
     };
     let mut pipe = relay::proxy_session(channels.to(2).unwrap(), &open, WITHIN).await.unwrap();
-    let mut heard = String::new();
-    pipe.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "hello");
+    let mut received = String::new();
+    pipe.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "hello");
 }

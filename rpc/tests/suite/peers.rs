@@ -42,7 +42,7 @@ struct Owner(Arc<OwnerRecord>);
 #[derive(Default)]
 struct OwnerRecord {
     written: AtomicUsize,
-    wishes: Mutex<Vec<RelayEndRequest>>,
+    end_requests: Mutex<Vec<RelayEndRequest>>,
     delivered: Mutex<Vec<Envelope>>,
 }
 
@@ -70,8 +70,8 @@ impl relay::Handler for Owner {
                     "dier" => drop(pipe),
                     "wisher" => {
                         let mut wishes = pipe.end_requests();
-                        let wish = wishes.wait_for(Option::is_some).await.unwrap().unwrap();
-                        owner.wishes.lock().unwrap().push(wish);
+                        let request = wishes.wait_for(Option::is_some).await.unwrap().unwrap();
+                        owner.end_requests.lock().unwrap().push(request);
                         pipe.shutdown().await.unwrap();
                     }
                     "leaver" => {
@@ -80,7 +80,7 @@ impl relay::Handler for Owner {
                         assert!(pipe.wait_paused().await);
                         pipe.write_all(b"last words").await.unwrap();
                         let unread = pipe.take_unread();
-                        pipe.send_moved(MovedSession { blob: "packed".into(), unread });
+                        pipe.send_moved(MovedSession { export: "packed".into(), unread });
                     }
                     _ => {
                         if open.user == "stayer" {
@@ -216,10 +216,10 @@ async fn a_stalled_reader_blocks_only_its_own_session() {
     for _ in 0..100 {
         slow.push(proxy(&channels, &open("talker")).await.unwrap());
     }
-    let most = 100 * relay::WINDOW;
-    eventually("a full window", || served.owner.written.load(Ordering::SeqCst) >= most - 100 * 8192).await;
+    let limit = 100 * relay::WINDOW;
+    eventually("a full window", || served.owner.written.load(Ordering::SeqCst) >= limit - 100 * 8192).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(served.owner.written.load(Ordering::SeqCst) <= most);
+    assert!(served.owner.written.load(Ordering::SeqCst) <= limit);
     let mut other = proxy(&channels, &open("echo")).await.unwrap();
     let mut line = vec![0; b"s-1 via 1\n".len()];
     tokio::time::timeout(WITHIN, other.read_exact(&mut line)).await.unwrap().unwrap();
@@ -233,7 +233,7 @@ async fn a_stalled_reader_blocks_only_its_own_session() {
 async fn a_moved_session_includes_exactly_its_unread_bytes() {
     // (L-CN3)
     let (channels, _served) = pair().await;
-    let resumed = Login::Resumed { blob: "packed elsewhere".into() };
+    let resumed = Login::Resumed { export: "packed elsewhere".into() };
     let mut pipe = proxy(&channels, &RelayOpen { login: resumed, ..open("leaver") }).await.unwrap();
     let (mut from, mut to) = tokio::io::split(&mut pipe);
     let sending = async {
@@ -253,10 +253,10 @@ async fn a_moved_session_includes_exactly_its_unread_bytes() {
     };
     let (sent, got) = tokio::join!(sending, reading);
     assert_eq!(got, b"last words");
-    let PipeStatus::Moved(MovedSession { blob, unread }) = pipe.status() else {
+    let PipeStatus::Moved(MovedSession { export, unread }) = pipe.status() else {
         panic!("{:?}", pipe.status())
     };
-    assert_eq!((&blob[..], unread.len() + 10), (&b"packed"[..], sent));
+    assert_eq!((&export[..], unread.len() + 10), (&b"packed"[..], sent));
     assert!(unread.iter().all(|byte| *byte == b'z'));
 }
 
@@ -297,7 +297,7 @@ async fn an_edge_can_request_the_end_of_a_session() {
     pipe.request_end(RelayEndRequest::Kicked);
     assert_eq!(pipe.read(&mut [0; 10]).await.unwrap(), 0);
     assert_eq!(pipe.status(), PipeStatus::Ended);
-    assert_eq!(*served.owner.wishes.lock().unwrap(), [RelayEndRequest::Kicked]);
+    assert_eq!(*served.owner.end_requests.lock().unwrap(), [RelayEndRequest::Kicked]);
 }
 
 #[tokio::test]
@@ -310,8 +310,8 @@ async fn an_owner_that_declines_says_why() {
     ] {
         assert_eq!(proxy(&channels, &open(user)).await.err(), Some(RelayOpenError::Declined(why)));
     }
-    let garbled = RelayOpen { login: Login::Imap { tag: "a b\r\n".into() }, ..open("echo") };
-    assert!(matches!(proxy(&channels, &garbled).await.err(), Some(RelayOpenError::Refused(_))));
+    let corrupt = RelayOpen { login: Login::Imap { tag: "a b\r\n".into() }, ..open("echo") };
+    assert!(matches!(proxy(&channels, &corrupt).await.err(), Some(RelayOpenError::Refused(_))));
 }
 
 fn envelope(users: &[&str]) -> Envelope {
@@ -404,8 +404,8 @@ async fn a_site_is_reached_although_most_of_its_nodes_are_unresponsive() {
     let addresses = silent.iter().map(|listener| listener.local_addr().unwrap()).chain([served.address]);
     let site =
         peer::site_channel(tls(&ca, "a", 1), "a", addresses.map(|address| address.to_string()).collect());
-    let carried = relay::proxy_session(site, &open("echo"), WITHIN).await;
-    assert_eq!(carried.err().map(|error| error.to_string()), None);
+    let proxied = relay::proxy_session(site, &open("echo"), WITHIN).await;
+    assert_eq!(proxied.err().map(|error| error.to_string()), None);
 }
 
 /// Dials node 2 of site a, expecting node `wanted`. Returns the dialler's error and the server's refusals.
@@ -417,29 +417,29 @@ async fn dial(dialler: NodeTls, wanted: u8) -> (Option<String>, Vec<String>) {
 async fn dial_with(ca: &CertificateAndKey, dialler: NodeTls, wanted: u8) -> (Option<String>, Vec<String>) {
     let served = serve(tls(ca, "a", 2)).await;
     let channels = Channels::new(dialler, "a", [(wanted, served.address.to_string())]);
-    let carried = relay::proxy_session(channels.to(wanted).unwrap(), &open("echo"), WITHIN).await;
-    let said = carried.err().map(|error| error.to_string());
-    if said.is_some() {
+    let proxied = relay::proxy_session(channels.to(wanted).unwrap(), &open("echo"), WITHIN).await;
+    let output = proxied.err().map(|error| error.to_string());
+    if output.is_some() {
         eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
     }
     let refused = served.refused.lock().unwrap().clone();
-    (said, refused)
+    (output, refused)
 }
 
 #[tokio::test]
 async fn a_node_of_another_ca_is_refused_by_both_sides() {
     let other = pki::make_ca().unwrap();
-    let (said, logged) = dial(tls(&other, "a", 1), 2).await;
-    assert!(said.unwrap().contains("not signed by the CA of its site"));
+    let (output, logged) = dial(tls(&other, "a", 1), 2).await;
+    assert!(output.unwrap().contains("not signed by the CA of its site"));
     assert!(logged[0].contains("cluster.tls.ca"), "{logged:?}");
 }
 
 #[tokio::test]
 async fn the_dialler_refuses_an_unexpected_node() {
     let ca = pki::make_ca().unwrap();
-    let (said, _) = dial_with(&ca, tls(&ca, "a", 1), 3).await;
-    let said = said.unwrap();
-    assert!(said.contains("for node 2 of site a, not for node 3 of site a"), "{said}");
+    let (output, _) = dial_with(&ca, tls(&ca, "a", 1), 3).await;
+    let output = output.unwrap();
+    assert!(output.contains("for node 2 of site a, not for node 3 of site a"), "{output}");
 }
 
 #[tokio::test]
@@ -448,8 +448,8 @@ async fn a_node_of_another_site_is_refused_though_the_ca_is_the_same() {
     let pair = pki::issue(&ca, &identity("b", 1), &[]).unwrap();
     let pems = Pems { ca: &ca.certificate, certificate: &pair.certificate, key: &pair.key };
     let stranger = NodeTls::new(identity("b", 1), pems).unwrap().trusting("a", &ca.certificate).unwrap();
-    let (said, logged) = dial_with(&ca, stranger, 2).await;
-    assert!(said.is_some());
+    let (output, logged) = dial_with(&ca, stranger, 2).await;
+    assert!(output.is_some());
     assert!(logged[0].contains("node 1 of site b") && logged[0].contains("no CA"), "{logged:?}");
 }
 
@@ -458,8 +458,8 @@ async fn a_mismatched_certificate_is_rejected_at_startup() {
     let ca = pki::make_ca().unwrap();
     let pair = pki::issue(&ca, &identity("a", 3), &[]).unwrap();
     let pems = Pems { ca: &ca.certificate, certificate: &pair.certificate, key: &pair.key };
-    let said = NodeTls::new(identity("a", 1), pems).err().unwrap().to_string();
-    assert!(said.contains("for node 3 of site a, not for node 1 of site a"), "{said}");
+    let output = NodeTls::new(identity("a", 1), pems).err().unwrap().to_string();
+    assert!(output.contains("for node 3 of site a, not for node 1 of site a"), "{output}");
     let other = pki::issue(&ca, &identity("a", 1), &[]).unwrap();
     let mixed = Pems { ca: &ca.certificate, certificate: &other.certificate, key: &pair.key };
     assert!(NodeTls::new(identity("a", 1), mixed).is_err());
@@ -473,8 +473,8 @@ async fn garbage_and_plain_text_are_refused_with_advice() {
     let mut stream = TcpStream::connect(served.address).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
-    let said = served.refused.lock().unwrap()[0].clone();
-    assert!(said.contains("did not start TLS"), "{said}");
+    let output = served.refused.lock().unwrap()[0].clone();
+    assert!(output.contains("did not start TLS"), "{output}");
 }
 
 #[tokio::test]
@@ -491,6 +491,6 @@ async fn another_version_of_the_wire_is_refused_in_the_handshake() {
     let stream = TcpStream::connect(served.address).await.unwrap();
     assert!(connector.connect("x.internal".try_into().unwrap(), stream).await.is_err());
     eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
-    let said = served.refused.lock().unwrap()[0].clone();
-    assert!(said.contains("same version of roost"), "{said}");
+    let output = served.refused.lock().unwrap()[0].clone();
+    assert!(output.contains("same version of roost"), "{output}");
 }

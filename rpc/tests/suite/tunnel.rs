@@ -71,8 +71,8 @@ async fn serve(tls: NodeTls, channels: Channels) -> (String, Arc<AtomicUsize>) {
 }
 
 async fn call_node(channels: &Channels, node: u8) -> CommandForwardError {
-    let carried = ForwardContext { user: None, continued: false };
-    let call = Call { arguments: vec!["who".into()], carried: Some(carried) };
+    let forwarded = ForwardContext { user: None, continued: false };
+    let call = Call { arguments: vec!["who".into()], forwarded: Some(forwarded) };
     admin::begin(channels.to(node).unwrap(), &call, WITHIN).await.map(drop).unwrap_err()
 }
 

@@ -34,8 +34,8 @@ pub fn check(history: &[Entry<LockOp>]) -> Vec<Violation> {
 /// An acknowledged grant or witness, with its epoch and time interval.
 #[derive(Clone, Copy)]
 struct EpochOp {
-    begun_us: u64,
-    told_us: u64,
+    started_us: u64,
+    completed_us: u64,
     epoch: u64,
     mark: HistoryEntryId,
 }
@@ -49,7 +49,8 @@ fn check_simple_rules(entries: &[&Entry<LockOp>]) -> LockViolations {
     let mut subkeys: BTreeMap<u8, Subkey> = BTreeMap::new();
     for entry in entries.iter().filter(|entry| entry.outcome == Outcome::Ok) {
         let mark = entry_id(entry);
-        let told = |epoch| EpochOp { begun_us: entry.begun_us, told_us: entry.told_us, epoch, mark };
+        let told =
+            |epoch| EpochOp { started_us: entry.started_us, completed_us: entry.completed_us, epoch, mark };
         match &entry.op {
             LockOp::Grant { session, epoch } => {
                 let first = *sessions.entry(*epoch).or_insert((*session, mark));
@@ -61,13 +62,13 @@ fn check_simple_rules(entries: &[&Entry<LockOp>]) -> LockViolations {
             }
             LockOp::Witness { subkey, epoch, counter, .. } => {
                 accepted.push(told(*epoch));
-                subkeys.entry(*subkey).or_default().bounds.push((entry.told_us, *counter, mark));
+                subkeys.entry(*subkey).or_default().bounds.push((entry.completed_us, *counter, mark));
             }
             LockOp::Read { subkey, found } => {
                 let counter = found.map_or(0, |found| found.counter);
                 let subkey = subkeys.entry(*subkey).or_default();
-                subkey.bounds.push((entry.told_us, counter, mark));
-                subkey.reads.push((entry.begun_us, counter, mark));
+                subkey.bounds.push((entry.completed_us, counter, mark));
+                subkey.reads.push((entry.started_us, counter, mark));
             }
             LockOp::Release { .. } | LockOp::Nemesis(_) => {}
         }
@@ -80,14 +81,14 @@ fn check_simple_rules(entries: &[&Entry<LockOp>]) -> LockViolations {
 
 /// Reports each operation in `later` that began after a grant of a higher epoch was acknowledged.
 fn after_a_higher_grant(grants: &mut [EpochOp], later: &[EpochOp], what: &str) -> LockViolations {
-    grants.sort_by_key(|grant| grant.told_us);
+    grants.sort_by_key(|grant| grant.completed_us);
     let mut later: Vec<EpochOp> = later.to_vec();
-    later.sort_by_key(|told| told.begun_us);
+    later.sort_by_key(|told| told.started_us);
     let mut grants = grants.iter().peekable();
     let mut highest: Option<&EpochOp> = None;
     let mut wrong = LockViolations::new();
     for told in &later {
-        while let Some(grant) = grants.next_if(|grant| grant.told_us < told.begun_us) {
+        while let Some(grant) = grants.next_if(|grant| grant.completed_us < told.started_us) {
             if highest.is_none_or(|before| before.epoch < grant.epoch) {
                 highest = Some(grant);
             }
@@ -114,8 +115,8 @@ impl Subkey {
         let mut bounds = self.bounds.into_iter().peekable();
         let mut highest: Option<(u64, HistoryEntryId)> = None;
         let mut wrong = LockViolations::new();
-        for (begun_us, counter, mark) in self.reads {
-            while let Some((_, bound, at)) = bounds.next_if(|(told_us, ..)| *told_us < begun_us) {
+        for (started_us, counter, mark) in self.reads {
+            while let Some((_, bound, at)) = bounds.next_if(|(completed_us, ..)| *completed_us < started_us) {
                 if highest.is_none_or(|(before, _)| before < bound) {
                     highest = Some((bound, at));
                 }

@@ -110,13 +110,13 @@ fn unanswered_grants(
     for entry in entries {
         match (&entry.op, entry.outcome) {
             (LockOp::Grant { epoch, .. }, Outcome::Ok) => {
-                let begun = granted.entry(*epoch).or_insert(entry.begun_us);
-                *begun = entry.begun_us.min(*begun);
+                let started = granted.entry(*epoch).or_insert(entry.started_us);
+                *started = entry.started_us.min(*started);
             }
-            (LockOp::Grant { .. }, Outcome::Info) => unanswered.push(entry.begun_us),
+            (LockOp::Grant { .. }, Outcome::Info) => unanswered.push(entry.started_us),
             (LockOp::Witness { epoch, .. } | LockOp::Release { epoch }, _) => {
                 let first = used.entry(*epoch).or_insert(entry);
-                if entry.begun_us < first.begun_us {
+                if entry.started_us < first.started_us {
                     *first = entry;
                 }
             }
@@ -125,11 +125,11 @@ fn unanswered_grants(
     }
     let mut found = Vec::new();
     for (epoch, first) in used {
-        if granted.get(&epoch).is_some_and(|begun| *begun < first.begun_us) {
+        if granted.get(&epoch).is_some_and(|started| *started < first.started_us) {
             continue;
         }
-        let begun = unanswered.iter().copied().filter(|begun| *begun < first.begun_us).min();
-        let Some(begun_us) = begun else {
+        let started = unanswered.iter().copied().filter(|started| *started < first.started_us).min();
+        let Some(started_us) = started else {
             if granted.contains_key(&epoch) {
                 continue;
             }
@@ -137,8 +137,8 @@ fn unanswered_grants(
         };
         let op = LockOp::Grant { session: UNKNOWN_SESSION, epoch };
         let (client, account) = (first.client, first.account);
-        let (told_us, outcome) = (first.begun_us, Outcome::Ok);
-        found.push(Entry { client, account, begun_us, told_us, outcome, op });
+        let (completed_us, outcome) = (first.started_us, Outcome::Ok);
+        found.push(Entry { client, account, started_us, completed_us, outcome, op });
     }
     Ok(found)
 }
@@ -146,39 +146,39 @@ fn unanswered_grants(
 fn search(entries: &[&Entry<LockOp>]) -> Option<(String, Vec<HistoryEntryId>)> {
     let mut events = Vec::new();
     for (place, entry) in entries.iter().enumerate().filter(|(_, entry)| is_relevant(entry)) {
-        events.push((entry.begun_us, false, place));
-        if entry.outcome == Outcome::Ok && entry.told_us != NEVER {
-            events.push((entry.told_us, true, place));
+        events.push((entry.started_us, false, place));
+        if entry.outcome == Outcome::Ok && entry.completed_us != NEVER {
+            events.push((entry.completed_us, true, place));
         }
     }
     // Within one microsecond, invocations sort first, because the operations may have overlapped.
     events.sort_unstable();
     let mut states = HashSet::from([Linearization { state: State::default(), happened: BTreeSet::new() }]);
-    let mut under_way = InFlightOps::default();
+    let mut in_flight = InFlightOps::default();
     for (_, answered, place) in events {
         let entry = *entries.get(place)?;
         if !answered {
             match entry.outcome {
                 Outcome::Ok => {
-                    under_way.answered.insert(place);
+                    in_flight.answered.insert(place);
                 }
-                Outcome::Info | Outcome::Fail => under_way.unknown.push(place),
+                Outcome::Info | Outcome::Fail => in_flight.unknown.push(place),
             }
             continue;
         }
         let before = states;
-        states = match explain(before.clone(), place, entries, &under_way) {
+        states = match explain(before.clone(), place, entries, &in_flight) {
             Some(states) => states,
             None => {
                 let what = format!("undecided: more than {STATES_MAX} orders are possible at {:?}", entry.op);
                 return Some((what, vec![entry_id(entry)]));
             }
         };
-        under_way.answered.remove(&place);
+        in_flight.answered.remove(&place);
         if states.is_empty() {
-            return Some(describe_violation(entry, &before, entries, &under_way));
+            return Some(describe_violation(entry, &before, entries, &in_flight));
         }
-        prune_expired(&mut under_way, &states, entries);
+        prune_expired(&mut in_flight, &states, entries);
     }
     None
 }
@@ -202,13 +202,13 @@ fn explain(
     states: HashSet<Linearization>,
     place: usize,
     entries: &[&Entry<LockOp>],
-    under_way: &InFlightOps,
+    in_flight: &InFlightOps,
 ) -> Option<HashSet<Linearization>> {
     let mut explained = HashSet::new();
     let mut seen = HashSet::new();
     let mut next: Vec<Linearization> = states.into_iter().collect();
     while let Some(mut possible) = next.pop() {
-        apply_matching_reads(&mut possible, entries, under_way);
+        apply_matching_reads(&mut possible, entries, in_flight);
         if !seen.insert(possible.clone()) {
             continue;
         }
@@ -222,14 +222,14 @@ fn explain(
             continue;
         }
         let op_at = |place: &usize| entries.get(*place).map(|entry| &entry.op);
-        for other in under_way.answered.iter().filter(|other| !possible.happened.contains(other)) {
+        for other in in_flight.answered.iter().filter(|other| !possible.happened.contains(other)) {
             if let Some(state) = op_at(other).and_then(|op| possible.state.after(op)) {
                 let mut happened = possible.happened.clone();
                 happened.insert(*other);
                 next.push(Linearization { state, happened });
             }
         }
-        for other in &under_way.unknown {
+        for other in &in_flight.unknown {
             let after = op_at(other).and_then(|op| possible.state.after(op));
             if let Some(state) = after.filter(|state| *state != possible.state) {
                 next.push(Linearization { state, happened: possible.happened.clone() });
@@ -240,8 +240,8 @@ fn explain(
 }
 
 /// Applies each in-flight read that matches the state. Reads change nothing, so applying them early is safe.
-fn apply_matching_reads(possible: &mut Linearization, entries: &[&Entry<LockOp>], under_way: &InFlightOps) {
-    for place in &under_way.answered {
+fn apply_matching_reads(possible: &mut Linearization, entries: &[&Entry<LockOp>], in_flight: &InFlightOps) {
+    for place in &in_flight.answered {
         let Some(entry) = entries.get(*place) else { continue };
         if matches!(entry.op, LockOp::Read { .. }) && possible.state.after(&entry.op).is_some() {
             possible.happened.insert(*place);
@@ -250,9 +250,9 @@ fn apply_matching_reads(possible: &mut Linearization, entries: &[&Entry<LockOp>]
 }
 
 /// Drops unanswered operations whose epoch has ended in every state, since they can no longer take effect.
-fn prune_expired(under_way: &mut InFlightOps, states: &HashSet<Linearization>, entries: &[&Entry<LockOp>]) {
+fn prune_expired(in_flight: &mut InFlightOps, states: &HashSet<Linearization>, entries: &[&Entry<LockOp>]) {
     let lowest = states.iter().map(|possible| possible.state.epoch).min().unwrap_or(0);
-    under_way.unknown.retain(|place| match entries.get(*place).map(|entry| &entry.op) {
+    in_flight.unknown.retain(|place| match entries.get(*place).map(|entry| &entry.op) {
         Some(LockOp::Witness { epoch, .. } | LockOp::Release { epoch }) => *epoch >= lowest,
         Some(LockOp::Grant { .. } | LockOp::Read { .. } | LockOp::Nemesis(_)) | None => false,
     });
@@ -262,7 +262,7 @@ fn describe_violation(
     entry: &Entry<LockOp>,
     states: &HashSet<Linearization>,
     entries: &[&Entry<LockOp>],
-    under_way: &InFlightOps,
+    in_flight: &InFlightOps,
 ) -> (String, Vec<HistoryEntryId>) {
     let mut shown: Vec<String> = states
         .iter()
@@ -277,6 +277,6 @@ fn describe_violation(
         shown.join(" or ")
     );
     let meanwhile =
-        under_way.answered.iter().filter_map(|place| entries.get(*place).map(|entry| entry_id(entry)));
+        in_flight.answered.iter().filter_map(|place| entries.get(*place).map(|entry| entry_id(entry)));
     (what, std::iter::once(entry_id(entry)).chain(meanwhile).collect())
 }

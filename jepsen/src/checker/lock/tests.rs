@@ -27,8 +27,8 @@ fn sequence(steps: Vec<(Outcome, LockOp)>) -> Vec<Entry<LockOp>> {
     let entry = |(at, (outcome, op)): (u64, (Outcome, LockOp))| Entry {
         client: u32::try_from(at).unwrap(),
         account: 5,
-        begun_us: at * 10,
-        told_us: at * 10 + 9,
+        started_us: at * 10,
+        completed_us: at * 10 + 9,
         outcome,
         op,
     };
@@ -101,10 +101,10 @@ fn concurrent_operations_may_apply_in_any_order() {
     let mut history =
         sequence(vec![(OK, grant(1, 1)), (OK, witness(1, 1)), (OK, grant(2, 2)), (OK, witness(2, 3))]);
     // The old owner's witness overlaps the grant to the new owner.
-    history[1].told_us = history[2].told_us;
+    history[1].completed_us = history[2].completed_us;
     assert_eq!(violations(&history), Vec::<String>::new());
     let mut history = sequence(vec![(OK, grant(1, 1)), (OK, witness(1, 2)), (OK, witness(1, 1))]);
-    history[1].told_us = history[2].told_us;
+    history[1].completed_us = history[2].completed_us;
     assert_eq!(violations(&history), Vec::<String>::new());
 }
 
@@ -166,12 +166,12 @@ fn witnesses_of_two_epochs_that_overlap_are_caught() {
         (OK, read(Some((1, 5)))),
     ]);
     // All operations between the first grant and the last read overlap.
-    let end = history[4].told_us;
+    let end = history[4].completed_us;
     for entry in &mut history[1..5] {
-        entry.told_us = end;
+        entry.completed_us = end;
     }
     for entry in &mut history[1..5] {
-        entry.begun_us = 20;
+        entry.started_us = 20;
     }
     let wrong = violations(&history);
     assert_eq!(wrong.len(), 1, "{wrong:?}");
@@ -232,9 +232,13 @@ fn a_long_history_with_many_unknowns_is_decided_quickly() {
     let mut history = sequence(steps);
     // Keep three operations in flight at all times.
     for entry in &mut history {
-        entry.begun_us = entry.begun_us.saturating_sub(20).max(1);
+        entry.started_us = entry.started_us.saturating_sub(20).max(1);
     }
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     assert_eq!(violations(&history), Vec::<String>::new());
-    testkit::time_limit("checking a long lock history", begun.elapsed(), std::time::Duration::from_secs(20));
+    testkit::time_limit(
+        "checking a long lock history",
+        started.elapsed(),
+        std::time::Duration::from_secs(20),
+    );
 }

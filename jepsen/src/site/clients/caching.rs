@@ -132,21 +132,21 @@ fn uids(set: &[u8]) -> Option<Vec<RangeInclusive<u32>>> {
 impl Worker<'_> {
     /// Resyncs one of this client's caches against a random node.
     pub(super) fn resync_cache(&mut self) -> Result<()> {
-        let (node, account, patience) = (self.pick_node(), self.pick_account(), self.pick_timeout());
+        let (node, account, timeout) = (self.pick_node(), self.pick_account(), self.pick_timeout());
         let key = (self.client, account);
-        let mut kept = locked(&self.arena.kept).get(&key).cloned().unwrap_or_default();
-        let mut imap = node.imap(account, patience)?;
-        let begun = self.arena.recorder.now_us();
-        let fetched = kept.resync(&mut imap)?;
-        self.arena.check_uidvalidity(account, kept.uidvalidity);
+        let mut cache = locked(&self.arena.caches).get(&key).cloned().unwrap_or_default();
+        let mut imap = node.imap(account, timeout)?;
+        let started = self.arena.recorder.now_us();
+        let fetched = cache.resync(&mut imap)?;
+        self.arena.check_uidvalidity(account, cache.uidvalidity);
         for (uid, token) in fetched {
-            if !kept.fetched.insert(token.clone()) {
+            if !cache.fetched.insert(token.clone()) {
                 self.arena.fetched_again.fetch_add(1, Ordering::AcqRel);
             }
-            let place = UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: kept.uidvalidity, uid };
-            self.record(account, begun, Outcome::Ok, Op::Met { token, place });
+            let location = UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: cache.uidvalidity, uid };
+            self.record(account, started, Outcome::Ok, Op::Met { token, place: location });
         }
-        locked(&self.arena.kept).insert(key, kept);
+        locked(&self.arena.caches).insert(key, cache);
         self.rest(50, 500);
         imap.logout()
     }
@@ -171,22 +171,22 @@ impl SiteClients {
     }
 
     fn sites(&self) -> u8 {
-        self.doors.iter().map(|doors| doors.site + 1).max().unwrap_or(1)
+        self.endpoints.iter().map(|endpoints| endpoints.site + 1).max().unwrap_or(1)
     }
 
     /// Checks that every cache resyncs correctly against every node. No other client may be active.
     pub(in crate::site) fn check_caches(&self) -> Vec<String> {
-        let all = locked(&self.kept);
+        let all = locked(&self.caches);
         if all.is_empty() {
             return vec!["no Cache operation succeeded, so the run is inconclusive".to_owned()];
         }
         let mut wrong = Vec::new();
-        for ((client, account), kept) in &*all {
-            for (doors, node) in self.doors.iter().zip(1..) {
-                let mut kept = kept.clone();
-                let differs = doors.imap(*account, FINAL_READ_TIMEOUT).and_then(|mut imap| {
-                    kept.resync(&mut imap)?;
-                    kept.first_difference(&mut imap)
+        for ((client, account), cache) in &*all {
+            for (endpoints, node) in self.endpoints.iter().zip(1..) {
+                let mut cache = cache.clone();
+                let differs = endpoints.imap(*account, FINAL_READ_TIMEOUT).and_then(|mut imap| {
+                    cache.resync(&mut imap)?;
+                    cache.first_difference(&mut imap)
                 });
                 let differs = differs.unwrap_or_else(|failure| Some(failure.to_string()));
                 wrong.extend(differs.map(|what| {

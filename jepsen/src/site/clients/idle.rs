@@ -19,12 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 impl SiteClients {
     /// Waits until every IDLE session has been notified of a new message since its account's time in
     /// `since_us`.
-    pub(in crate::site) fn wait_notified(&self, since_us: &BTreeMap<usize, u64>, patience: Duration) {
+    pub(in crate::site) fn wait_notified(&self, since_us: &BTreeMap<usize, u64>, timeout: Duration) {
         let has_heard = |(account, heard_us): &(usize, u64)| {
             since_us.get(account).is_none_or(|since_us| heard_us >= since_us)
         };
         // A timeout is not an error here. The checker reports missed notifications.
-        let _all = wait::until(patience, || locked(&self.ears).values().all(has_heard).then_some(()));
+        let _all = wait::until(timeout, || locked(&self.ears).values().all(has_heard).then_some(()));
     }
 }
 
@@ -42,12 +42,12 @@ impl Worker<'_> {
         let (node, account) = (self.pick_node(), self.pick_account());
         let mut imap = node.imap(account, TIMEOUT)?;
         imap.wire().keep_alive()?;
-        let begun = self.arena.recorder.now_us();
+        let started = self.arena.recorder.now_us();
         let selected = imap.select("INBOX")?;
         let (session, exists, uidnext) = (self.arena.next_session(), selected.exists, selected.uidnext);
         let mut ear = IdleView { session, account, exists, named: exists };
-        self.record_idle_event(&ear, begun, IdleSessionEvent::Begins { exists, uidnext });
-        locked(&self.arena.ears).insert(session, (account, begun));
+        self.record_idle_event(&ear, started, IdleSessionEvent::Begins { exists, uidnext });
+        locked(&self.arena.ears).insert(session, (account, started));
         let stayed = self.idle_loop(&mut imap, &mut ear);
         locked(&self.arena.ears).remove(&session);
         let event = match &stayed {
@@ -62,8 +62,8 @@ impl Worker<'_> {
         imap.logout()
     }
 
-    fn record_idle_event(&self, ear: &IdleView, begun: u64, event: IdleSessionEvent) {
-        self.record(ear.account, begun, Outcome::Ok, Op::Idle { session: ear.session, event });
+    fn record_idle_event(&self, ear: &IdleView, started: u64, event: IdleSessionEvent) {
+        self.record(ear.account, started, Outcome::Ok, Op::Idle { session: ear.session, event });
     }
 
     fn idle_loop(&mut self, imap: &mut Imap, ear: &mut IdleView) -> Result<()> {
@@ -73,25 +73,25 @@ impl Worker<'_> {
             // messages.
             let mut gathers = None;
             while self.arena.is_running() && gathers != Some(0) {
-                if let Some(news) = imap.idle_next_within(POLL_INTERVAL)? {
-                    self.handle_untagged(ear, news)?;
+                if let Some(update) = imap.idle_next_within(POLL_INTERVAL)? {
+                    self.handle_untagged(ear, update)?;
                 } else if let Some(left) = &mut gathers {
                     *left -= 1;
                 }
                 if ear.exists > ear.named && gathers.is_none() {
-                    gathers = Some(self.dice.between(1, 20));
+                    gathers = Some(self.rng.between(1, 20));
                 }
             }
             let over = !self.arena.is_running();
-            for news in imap.idle_end(&tag)?.untagged {
-                self.handle_untagged(ear, news)?;
+            for update in imap.idle_end(&tag)?.untagged {
+                self.handle_untagged(ear, update)?;
             }
             while ear.exists > ear.named {
                 let items = "(UID BODY.PEEK[HEADER.FIELDS (X-Token)])";
                 let reply = imap.command(&format!("FETCH {}:{} {items}", ear.named + 1, ear.exists))?;
                 let asked_to = ear.exists;
-                for news in reply.untagged {
-                    self.handle_untagged(ear, news)?;
+                for update in reply.untagged {
+                    self.handle_untagged(ear, update)?;
                 }
                 ear.named = asked_to.min(ear.exists);
             }
@@ -101,9 +101,9 @@ impl Worker<'_> {
         }
     }
 
-    fn handle_untagged(&self, ear: &mut IdleView, news: Untagged) -> Result<()> {
+    fn handle_untagged(&self, ear: &mut IdleView, update: Untagged) -> Result<()> {
         let at = self.arena.recorder.now_us();
-        let event = match news {
+        let event = match update {
             Untagged::Exists(exists) => {
                 if exists > ear.exists {
                     locked(&self.arena.ears).insert(ear.session, (ear.account, at));

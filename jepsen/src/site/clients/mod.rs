@@ -61,12 +61,12 @@ impl NodeEndpoints {
         client + u32::from(self.site) * SECOND_SITE
     }
 
-    pub(super) fn imap(&self, account: usize, patience: Duration) -> Result<Imap> {
-        Imap::login(self.imap, &user(account), &password(account), patience)
+    pub(super) fn imap(&self, account: usize, timeout: Duration) -> Result<Imap> {
+        Imap::login(self.imap, &user(account), &password(account), timeout)
     }
 
-    pub(super) fn pop3(&self, account: usize, patience: Duration) -> Result<Pop3> {
-        Pop3::login(self.pop3, &user(account), &password(account), patience)
+    pub(super) fn pop3(&self, account: usize, timeout: Duration) -> Result<Pop3> {
+        Pop3::login(self.pop3, &user(account), &password(account), timeout)
     }
 }
 
@@ -80,7 +80,7 @@ struct Undelivered {
 /// State shared by all clients of a run.
 #[derive(Debug)]
 pub(super) struct SiteClients {
-    pub(super) doors: Vec<NodeEndpoints>,
+    pub(super) endpoints: Vec<NodeEndpoints>,
     pub(super) accounts: usize,
     pub(super) recorder: Recorder,
     pub(super) stopping: AtomicBool,
@@ -88,12 +88,12 @@ pub(super) struct SiteClients {
     patient: AtomicBool,
     acknowledged: AtomicUsize,
     sessions: AtomicU64,
-    places: Mutex<BTreeMap<(usize, String), UidLocation>>,
+    locations: Mutex<BTreeMap<(usize, String), UidLocation>>,
     undelivered: Mutex<Vec<Undelivered>>,
     /// For each IDLE session, its account and the time of its last new-message notification.
     ears: Mutex<BTreeMap<u64, (usize, u64)>>,
     /// The INBOX caches, by client and account.
-    kept: Mutex<BTreeMap<(u32, usize), InboxCache>>,
+    caches: Mutex<BTreeMap<(u32, usize), InboxCache>>,
     /// The number of cached messages that clients had to fetch again.
     fetched_again: AtomicUsize,
     /// The UIDVALIDITY values seen for each account's INBOX.
@@ -108,19 +108,19 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl SiteClients {
-    pub(super) fn new(doors: Vec<NodeEndpoints>, accounts: usize, recorder: Recorder) -> Self {
+    pub(super) fn new(endpoints: Vec<NodeEndpoints>, accounts: usize, recorder: Recorder) -> Self {
         Self {
-            doors,
+            endpoints,
             accounts,
             recorder,
             stopping: AtomicBool::new(false),
             patient: AtomicBool::new(false),
             acknowledged: AtomicUsize::new(0),
             sessions: AtomicU64::new(1),
-            places: Mutex::default(),
+            locations: Mutex::default(),
             undelivered: Mutex::default(),
             ears: Mutex::default(),
-            kept: Mutex::default(),
+            caches: Mutex::default(),
             fetched_again: AtomicUsize::new(0),
             uidvalidities: Mutex::default(),
             put_off: Mutex::default(),
@@ -180,9 +180,9 @@ impl SiteClients {
     ) {
         let each = works.iter().flat_map(|work| (0..work.clients()).map(move |share| (*work, share)));
         for (client, (work, share)) in (1_u32..).zip(each) {
-            let dice = SeedRng::substream(seed, u64::from(client));
+            let rng = SeedRng::substream(seed, u64::from(client));
             let marks = BTreeMap::new();
-            let mut worker = Worker { arena: self, client, at: client, share, seed, dice, made: 0, marks };
+            let mut worker = Worker { arena: self, client, at: client, share, seed, rng, made: 0, marks };
             scope.spawn(move || worker.work(work));
         }
     }
@@ -195,7 +195,7 @@ impl SiteClients {
         token: &str,
         accounts: &[usize],
     ) -> Result<()> {
-        let begun = self.recorder.now_us();
+        let started = self.recorder.now_us();
         let recipients: Vec<String> = accounts.iter().map(|account| user(*account)).collect();
         let to: Vec<&str> = recipients.iter().map(String::as_str).collect();
         let verdicts = lmtp.deliver("s@example.net", &to, &compose(token));
@@ -218,7 +218,7 @@ impl SiteClients {
                 unknown.push(*account);
             }
             let op = Op::Add { token: token.to_owned(), mailbox: "INBOX".to_owned(), placed: None };
-            self.recorder.record(client, *account, begun, outcome, op);
+            self.recorder.record(client, *account, started, outcome, op);
             if matches!(verdict, Err(Failure::Lost(_) | Failure::Broken(_))) && end.is_ok() {
                 end = verdict;
             }
@@ -235,17 +235,17 @@ impl SiteClients {
         node: &NodeEndpoints,
         account: usize,
         token: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> bool {
         let before = self.pending_retries();
-        let done = Lmtp::connect(node.lmtp, patience)
+        let done = Lmtp::connect(node.lmtp, timeout)
             .and_then(|mut lmtp| self.deliver(&mut lmtp, 0, token, &[account]));
         done.is_ok() && self.pending_retries() <= before
     }
 
     /// Retries all deliveries with an unknown outcome through this node.
-    pub(super) fn retry_deliveries(&self, node: &NodeEndpoints, patience: Duration) -> Result<()> {
-        let mut lmtp = Lmtp::connect(node.lmtp, patience)?;
+    pub(super) fn retry_deliveries(&self, node: &NodeEndpoints, timeout: Duration) -> Result<()> {
+        let mut lmtp = Lmtp::connect(node.lmtp, timeout)?;
         let again = std::mem::take(&mut *locked(&self.undelivered));
         let mut again = again.into_iter();
         for Undelivered { token, accounts } in again.by_ref() {
@@ -266,7 +266,7 @@ struct Worker<'a> {
     /// This client's index among the clients of the same workload.
     share: usize,
     seed: u64,
-    dice: SeedRng,
+    rng: SeedRng,
     made: u32,
     /// The number of the last keyword set on each message.
     marks: BTreeMap<(usize, String), u32>,
@@ -295,13 +295,13 @@ impl Worker<'_> {
 
     /// Pauses for a random time, to imitate the pace of a user or an MTA.
     fn rest(&mut self, low_ms: u64, high_ms: u64) {
-        let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
+        let time = Duration::from_millis(self.rng.between(low_ms, high_ms));
         let _over = wait::until(time, || (!self.arena.is_running()).then_some(()));
     }
 
     fn pick_node(&mut self) -> NodeEndpoints {
-        let all = &self.arena.doors;
-        let node = all[self.dice.index(all.len())];
+        let all = &self.arena.endpoints;
+        let node = all[self.rng.index(all.len())];
         self.at = node.as_client(self.client);
         node
     }
@@ -310,24 +310,24 @@ impl Worker<'_> {
         if self.arena.patient.load(Ordering::Acquire) {
             return MTA_TIMEOUT;
         }
-        Duration::from_millis(self.dice.between(3_000, 26_000))
+        Duration::from_millis(self.rng.between(3_000, 26_000))
     }
 
     fn pick_account(&mut self) -> usize {
-        self.dice.index(self.arena.accounts)
+        self.rng.index(self.arena.accounts)
     }
 
-    fn record(&self, account: usize, begun: u64, outcome: Outcome, op: Op) {
-        self.arena.recorder.record(self.at, account, begun, outcome, op);
+    fn record(&self, account: usize, started: u64, outcome: Outcome, op: Op) {
+        self.arena.recorder.record(self.at, account, started, outcome, op);
     }
 
     fn deliver(&mut self) -> Result<()> {
         let mut lmtp = Lmtp::connect(self.pick_node().lmtp, self.pick_timeout())?;
-        for _ in 0..self.dice.between(1, 10) {
+        for _ in 0..self.rng.between(1, 10) {
             if !self.arena.is_running() {
                 break;
             }
-            let again = if self.dice.once_in(2) { locked(&self.arena.undelivered).pop() } else { None };
+            let again = if self.rng.once_in(2) { locked(&self.arena.undelivered).pop() } else { None };
             let Undelivered { token, accounts } = again.unwrap_or_else(|| self.new_message());
             self.arena.deliver(&mut lmtp, self.at, &token, &accounts)?;
             self.rest(10, 80);
@@ -339,7 +339,7 @@ impl Worker<'_> {
         self.made += 1;
         let token = format!("s{}-c{}-{}", self.seed, self.client, self.made);
         let mut accounts = BTreeSet::from([self.pick_account()]);
-        if self.dice.once_in(5) {
+        if self.rng.once_in(5) {
             accounts.insert(self.pick_account());
         }
         Undelivered { token, accounts: accounts.into_iter().collect() }
@@ -347,57 +347,56 @@ impl Worker<'_> {
 
     /// Runs a session that reads INBOX once or polls it repeatedly.
     fn read_inbox(&mut self) -> Result<()> {
-        let (node, account, patience) = (self.pick_node(), self.pick_account(), self.pick_timeout());
-        let mut imap = node.imap(account, patience)?;
-        let mut begun = self.arena.recorder.now_us();
+        let (node, account, timeout) = (self.pick_node(), self.pick_account(), self.pick_timeout());
+        let mut imap = node.imap(account, timeout)?;
+        let mut started = self.arena.recorder.now_us();
         let selected = imap.select("INBOX")?;
-        self.record_select(account, begun, &selected, imap.is_frozen());
+        self.record_select(account, started, &selected, imap.is_frozen());
         let session = self.arena.next_session();
-        let looks = if self.dice.once_in(3) { self.dice.between(5, 40) } else { 1 };
+        let looks = if self.rng.once_in(3) { self.rng.between(5, 40) } else { 1 };
         for look in 1..=looks {
             let first = selected.uidnext.saturating_sub(NEWEST).max(1);
             let items = "(UID FLAGS BODY.PEEK[HEADER.FIELDS (X-Token)])";
             let mut counters = BTreeMap::new();
             for one in imap.uid_fetch(&format!("{first}:*"), items)? {
                 let (Some(uid), Some(token)) = (one.uid(), one.body().and_then(token_of)) else { continue };
-                let place =
+                let location =
                     UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: selected.uidvalidity, uid };
                 counters.insert(token.clone(), counter(&one.flags().unwrap_or_default()));
-                locked(&self.arena.places).insert((account, token.clone()), place.clone());
-                self.record(account, begun, Outcome::Ok, Op::Met { token, place });
+                locked(&self.arena.locations).insert((account, token.clone()), location.clone());
+                self.record(account, started, Outcome::Ok, Op::Met { token, place: location });
             }
             let frozen = imap.is_frozen();
-            self.record(account, begun, Outcome::Ok, Op::Counters { session, frozen, counters });
+            self.record(account, started, Outcome::Ok, Op::Counters { session, frozen, counters });
             self.rest(50, 300);
             if look == looks || !self.arena.is_running() {
                 break;
             }
-            begun = self.arena.recorder.now_us();
+            started = self.arena.recorder.now_us();
             imap.command("NOOP")?;
         }
         imap.logout()
     }
 
-    fn record_select(&self, account: usize, begun: u64, selected: &Selected, frozen: bool) {
+    fn record_select(&self, account: usize, started: u64, selected: &Selected, frozen: bool) {
         let (uidvalidity, uidnext, modseq) = (selected.uidvalidity, selected.uidnext, selected.modseq);
         let mailbox = "INBOX".to_owned();
         let op = Op::Glance { frozen, mailbox, uidvalidity, uidnext, modseq };
-        self.record(account, begun, Outcome::Ok, op);
+        self.record(account, started, Outcome::Ok, op);
     }
 
     /// Runs a session that adds successive counter keywords to messages.
     fn add_keywords(&mut self) -> Result<()> {
-        let (node, patience, clients) =
-            (self.pick_node(), self.pick_timeout(), SiteWorkload::Flags.clients());
+        let (node, timeout, clients) = (self.pick_node(), self.pick_timeout(), SiteWorkload::Flags.clients());
         let account = self.pick_account() / clients * clients + self.share;
         if account >= self.arena.accounts {
             return Ok(());
         }
-        let mut imap = node.imap(account, patience)?;
-        let begun = self.arena.recorder.now_us();
+        let mut imap = node.imap(account, timeout)?;
+        let started = self.arena.recorder.now_us();
         let selected = imap.select("INBOX")?;
-        self.record_select(account, begun, &selected, imap.is_frozen());
-        for _ in 0..self.dice.between(1, 12) {
+        self.record_select(account, started, &selected, imap.is_frozen());
+        for _ in 0..self.rng.between(1, 12) {
             let Some((token, uid)) = self.pick_message(account, selected.uidvalidity) else { break };
             let mark = self.marks.entry((account, token.clone())).or_default();
             *mark += 1;
@@ -405,7 +404,7 @@ impl Worker<'_> {
                 continue;
             }
             let flag = format!("n{mark}");
-            let begun = self.arena.recorder.now_us();
+            let started = self.arena.recorder.now_us();
             let verdict = imap.command(&format!("UID STORE {uid} +FLAGS ({flag})"));
             let verdict = verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(uid)));
             let outcome = match &verdict {
@@ -415,8 +414,8 @@ impl Worker<'_> {
                 Err(_) => Outcome::Info,
             };
             let counter = u64::from(*mark);
-            self.record(account, begun, outcome, Op::Flag { token: token.clone(), flag, set: true });
-            self.record(account, begun, outcome, Op::Raise { token, counter });
+            self.record(account, started, outcome, Op::Flag { token: token.clone(), flag, set: true });
+            self.record(account, started, outcome, Op::Raise { token, counter });
             verdict?;
             self.rest(20, 120);
         }
@@ -424,35 +423,35 @@ impl Worker<'_> {
     }
 
     fn pick_message(&mut self, account: usize, uidvalidity: u32) -> Option<(String, u32)> {
-        let places = locked(&self.arena.places);
+        let places = locked(&self.arena.locations);
         let ours =
-            places.iter().filter(|((of, _), place)| *of == account && place.uidvalidity == uidvalidity);
-        let mut ours: Vec<_> = ours.map(|((_, token), place)| (place.uid, token)).collect();
+            places.iter().filter(|((of, _), location)| *of == account && location.uidvalidity == uidvalidity);
+        let mut ours: Vec<_> = ours.map(|((_, token), location)| (location.uid, token)).collect();
         ours.sort_unstable();
         // Pick among the newest messages, so that some get many keywords while readers watch them.
         let newest = ours.get(ours.len().saturating_sub(5)..)?;
-        self.dice.pick(newest).map(|(uid, token)| ((*token).clone(), *uid))
+        self.rng.pick(newest).map(|(uid, token)| ((*token).clone(), *uid))
     }
 
     /// Runs a POP3 session that holds the maildrop for a while and deletes some messages.
     fn pop(&mut self) -> Result<()> {
         // Use only the last two accounts, so that the others keep enough messages.
-        let account = self.arena.accounts.saturating_sub(1 + self.dice.index(2));
-        let (node, patience) = (self.pick_node(), self.pick_timeout());
+        let account = self.arena.accounts.saturating_sub(1 + self.rng.index(2));
+        let (node, timeout) = (self.pick_node(), self.pick_timeout());
         let session = self.arena.next_session();
-        let begun = self.arena.recorder.now_us();
-        let mut pop3 = node.pop3(account, patience)?;
-        self.record(account, begun, Outcome::Ok, Op::MaildropOpened { session });
+        let started = self.arena.recorder.now_us();
+        let mut pop3 = node.pop3(account, timeout)?;
+        self.record(account, started, Outcome::Ok, Op::MaildropOpened { session });
         let marked = self.hold(&mut pop3, account, session)?;
-        let begun = self.arena.recorder.now_us();
+        let started = self.arena.recorder.now_us();
         let verdict = pop3.quit();
         // -ERR means that some messages were not deleted, without saying which (RFC 1939 §6).
-        let certain = verdict.as_ref().is_ok_and(|told| !told.contains(FROZEN));
+        let certain = verdict.as_ref().is_ok_and(|output| !output.contains(FROZEN));
         let outcome = if certain { Outcome::Ok } else { Outcome::Info };
-        self.record(account, begun, outcome, Op::Quit { session });
+        self.record(account, started, outcome, Op::Quit { session });
         for token in marked {
-            locked(&self.arena.places).remove(&(account, token.clone()));
-            self.record(account, begun, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
+            locked(&self.arena.locations).remove(&(account, token.clone()));
+            self.record(account, started, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
         }
         verdict?;
         self.rest(50, 400);
@@ -464,31 +463,31 @@ impl Worker<'_> {
     fn hold(&mut self, pop3: &mut Pop3, account: usize, session: u64) -> Result<Vec<String>> {
         let mut marked = Vec::new();
         for (number, _) in pop3.uidl()?.into_iter().take(12) {
-            let begun = self.arena.recorder.now_us();
-            let (told, head) = pop3.top(number)?;
+            let started = self.arena.recorder.now_us();
+            let (output, head) = pop3.top(number)?;
             let token = token_of(&head).ok_or_else(|| Failure::Broken("TOP without token".to_owned()))?;
-            self.record_maildrop_held(account, begun, session, &told);
-            if self.dice.once_in(2) {
-                let begun = self.arena.recorder.now_us();
+            self.record_maildrop_held(account, started, session, &output);
+            if self.rng.once_in(2) {
+                let started = self.arena.recorder.now_us();
                 pop3.delete(number)?;
-                self.record(account, begun, Outcome::Ok, Op::Marked { session, token: token.clone() });
+                self.record(account, started, Outcome::Ok, Op::Marked { session, token: token.clone() });
                 marked.push(token);
             }
         }
-        for _ in 0..self.dice.below(15) {
+        for _ in 0..self.rng.below(15) {
             self.rest(50, 150);
-            let begun = self.arena.recorder.now_us();
-            let told = pop3.command("NOOP")?;
-            self.record_maildrop_held(account, begun, session, &told);
+            let started = self.arena.recorder.now_us();
+            let output = pop3.command("NOOP")?;
+            self.record_maildrop_held(account, started, session, &output);
         }
         Ok(marked)
     }
 
     /// Records that a session still holds its maildrop. A response marked as possibly stale does not prove
     /// that, and is skipped.
-    fn record_maildrop_held(&self, account: usize, begun: u64, session: u64, told: &str) {
-        if !told.contains(FROZEN) {
-            self.record(account, begun, Outcome::Ok, Op::MaildropAnswered { session });
+    fn record_maildrop_held(&self, account: usize, started: u64, session: u64, output: &str) {
+        if !output.contains(FROZEN) {
+            self.record(account, started, Outcome::Ok, Op::MaildropAnswered { session });
         }
     }
 }

@@ -188,12 +188,12 @@ fn run_neighbour(ports: Ports, stopping: &AtomicBool) -> anyhow::Result<Duration
     let mut imap = ports.imap(NEIGHBOUR)?;
     imap.select("INBOX")?;
     while !stopping.load(Ordering::Acquire) {
-        let begun = Instant::now();
+        let started = Instant::now();
         let fetched = imap.uid_fetch("1:*", "(UID FLAGS BODY.PEEK[])")?;
         ensure!(fetched.len() as u64 == MESSAGES, "{} messages instead of {MESSAGES}", fetched.len());
         imap.command("NOOP")?;
         read_inbox(ports, NEIGHBOUR)?;
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
     }
     imap.logout()?;
     Ok(slowest)

@@ -116,13 +116,13 @@ pub(super) fn oversize_literals(scene: &mut GarbageFixture) -> anyhow::Result<()
     imap.wire().set_read_timeout(TIMEOUT)?;
     imap.wire().send(b"a APPEND INBOX {99999999999+}\r\n")?;
     let answer = imap.wire().line();
-    let said = answer.map(|line| String::from_utf8_lossy(&line).into_owned());
-    let refused = match &said {
+    let output = answer.map(|line| String::from_utf8_lossy(&line).into_owned());
+    let refused = match &output {
         Ok(line) => ["a NO", "a BAD", "* BYE", "* BAD"].iter().any(|start| line.starts_with(start)),
         Err(Failure::Lost(_)) => true,
         Err(Failure::Refused(_) | Failure::Broken(_)) => false,
     };
-    ensure!(refused, "an oversized literal was answered {said:?}");
+    ensure!(refused, "an oversized literal was answered {output:?}");
     let mut lmtp = scene.server.lmtp()?;
     let answer = lmtp.command("MAIL FROM:<a@example.net> SIZE=99999999999");
     ensure!(matches!(answer, Err(Failure::Refused(_))), "LMTP did not refuse an oversized SIZE: {answer:?}");

@@ -95,8 +95,8 @@ pub(super) fn small_disk(setup: &mut Setup) -> anyhow::Result<Option<String>> {
     let Some(owner) = unprivileged()? else {
         return Ok(Some("mounting a small disk requires root".to_owned()));
     };
-    let mut dice = SeedRng::new(u64::from(std::process::id()));
-    let path = std::env::temp_dir().join(format!("jepsen-disk-{:x}", dice.next_u64()));
+    let mut rng = SeedRng::new(u64::from(std::process::id()));
+    let path = std::env::temp_dir().join(format!("jepsen-disk-{:x}", rng.next_u64()));
     fs::create_dir_all(&path)?;
     let mounted = nix::mount::mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), Some(DISK));
     if let Err(error) = mounted {

@@ -39,7 +39,7 @@ pub(super) struct KillClients {
     /// If true, LMTP clients deliver some messages twice.
     repeating: bool,
     acknowledged: AtomicUsize,
-    places: Mutex<BTreeMap<(usize, String), UidLocation>>,
+    locations: Mutex<BTreeMap<(usize, String), UidLocation>>,
     undelivered: Mutex<Vec<Undelivered>>,
     faults: Mutex<Vec<String>>,
 }
@@ -56,7 +56,7 @@ impl KillClients {
             stopping: AtomicBool::new(false),
             repeating,
             acknowledged: AtomicUsize::new(0),
-            places: Mutex::default(),
+            locations: Mutex::default(),
             undelivered: Mutex::default(),
             faults: Mutex::default(),
         }
@@ -89,8 +89,8 @@ impl KillClients {
             (1, Work::Shift),
         ];
         for (client, (account, work)) in (1_u32..).zip(works) {
-            let dice = SeedRng::substream(seed, (u64::from(round) << 8) + u64::from(client));
-            let mut worker = Worker { arena: self, client, account, round, dice, made: 0 };
+            let rng = SeedRng::substream(seed, (u64::from(round) << 8) + u64::from(client));
+            let mut worker = Worker { arena: self, client, account, round, rng, made: 0 };
             scope.spawn(move || {
                 if let Err(Failure::Broken(what)) = worker.work(work) {
                     locked(&self.faults).push(format!("client {client}: {what}"));
@@ -101,7 +101,7 @@ impl KillClients {
 
     /// Replaces an account's known message locations with the result of a complete read.
     pub(super) fn reset_locations(&self, account: usize, mailboxes: &[MailboxView]) {
-        let mut places = locked(&self.places);
+        let mut places = locked(&self.locations);
         places.retain(|(of, _), _| *of != account);
         for view in mailboxes {
             for seen in &view.messages {
@@ -135,7 +135,7 @@ impl KillClients {
         accounts: &[usize],
         chunked: bool,
     ) -> Result<()> {
-        let begun = self.recorder.now_us();
+        let started = self.recorder.now_us();
         let recipients: Vec<String> = accounts.iter().map(|account| user(*account)).collect();
         let to: Vec<&str> = recipients.iter().map(String::as_str).collect();
         let message = compose(token);
@@ -154,7 +154,7 @@ impl KillClients {
                 unknown.push(*account);
             }
             let op = Op::Add { token: token.to_owned(), mailbox: "INBOX".to_owned(), placed: None };
-            self.record(client, *account, begun, outcome, op);
+            self.record(client, *account, started, outcome, op);
             if matches!(verdict, Err(Failure::Lost(_) | Failure::Broken(_))) {
                 worst = verdict;
             }
@@ -165,8 +165,8 @@ impl KillClients {
         worst
     }
 
-    fn record(&self, client: u32, account: usize, begun: u64, outcome: Outcome, op: Op) {
-        self.recorder.record(client, account, begun, outcome, op);
+    fn record(&self, client: u32, account: usize, started: u64, outcome: Outcome, op: Op) {
+        self.recorder.record(client, account, started, outcome, op);
         if outcome == Outcome::Ok {
             self.acknowledged.fetch_add(1, Ordering::AcqRel);
         }
@@ -211,7 +211,7 @@ struct Worker<'a> {
     client: u32,
     account: usize,
     round: u32,
-    dice: SeedRng,
+    rng: SeedRng,
     made: u32,
 }
 
@@ -241,8 +241,8 @@ impl Worker<'_> {
         format!("r{}-c{}-{}", self.round, self.client, self.made)
     }
 
-    fn told(&self, begun: u64, outcome: Outcome, op: Op) {
-        self.arena.record(self.client, self.account, begun, outcome, op);
+    fn told(&self, started: u64, outcome: Outcome, op: Op) {
+        self.arena.record(self.client, self.account, started, outcome, op);
     }
 
     fn deliver(&mut self) -> Result<()> {
@@ -251,11 +251,11 @@ impl Worker<'_> {
         let everybody: Vec<usize> = (0..ACCOUNTS).collect();
         while self.working() {
             let token = self.token();
-            let accounts = if self.dice.once_in(4) { everybody.clone() } else { vec![self.account] };
-            let chunked = chunking && self.dice.once_in(4);
+            let accounts = if self.rng.once_in(4) { everybody.clone() } else { vec![self.account] };
+            let chunked = chunking && self.rng.once_in(4);
             self.arena.deliver_to(&mut lmtp, self.client, &token, &accounts, chunked)?;
             // An MTA that misses the 250 resends the message, possibly at once.
-            if self.dice.once_in(10) && self.arena.repeating {
+            if self.rng.once_in(10) && self.arena.repeating {
                 self.arena.deliver_to(&mut lmtp, self.client, &token, &accounts, false)?;
             }
         }
@@ -267,20 +267,20 @@ impl Worker<'_> {
         let _there_already = unless_refused(imap.command(&format!("CREATE {ARCHIVE}")))?;
         while self.working() {
             let token = self.token();
-            let mailbox = if self.dice.once_in(3) { ARCHIVE } else { "INBOX" };
-            let flag = if self.dice.once_in(2) { "\\Seen" } else { "" };
-            let begun = self.arena.recorder.now_us();
+            let mailbox = if self.rng.once_in(3) { ARCHIVE } else { "INBOX" };
+            let flag = if self.rng.once_in(2) { "\\Seen" } else { "" };
+            let started = self.arena.recorder.now_us();
             let verdict = imap.append(mailbox, flag, &compose(&token));
             let outcome = outcome_of(&verdict);
             let placed = verdict.as_ref().ok().and_then(|placed| place(mailbox, *placed));
             let op = Op::Add { token: token.clone(), mailbox: mailbox.to_owned(), placed: placed.clone() };
             if !flag.is_empty() {
                 let (token, flag) = (token.clone(), flag.to_owned());
-                self.told(begun, outcome, Op::Flag { token, flag, set: true });
+                self.told(started, outcome, Op::Flag { token, flag, set: true });
             }
-            self.told(begun, outcome, op);
+            self.told(started, outcome, op);
             if let Some(placed) = placed {
-                locked(&self.arena.places).insert((self.account, token), placed);
+                locked(&self.arena.locations).insert((self.account, token), placed);
             }
             unless_refused(verdict)?;
         }
@@ -291,22 +291,23 @@ impl Worker<'_> {
         let mut eye = self.open_session()?;
         while self.working() {
             self.fetch_new(&mut eye)?;
-            let Some((token, place)) = self.any_message() else { continue };
-            if !self.select_for(&mut eye, &place)? {
+            let Some((token, location)) = self.any_message() else { continue };
+            if !self.select_for(&mut eye, &location)? {
                 continue;
             }
-            let flag = self.dice.pick(&FLAGS).copied().unwrap_or("\\Seen");
-            let set = self.dice.once_in(2);
+            let flag = self.rng.pick(&FLAGS).copied().unwrap_or("\\Seen");
+            let set = self.rng.once_in(2);
             let sign = if set { '+' } else { '-' };
-            let begun = self.arena.recorder.now_us();
-            let verdict = eye.imap.command(&format!("UID STORE {} {sign}FLAGS ({flag})", place.uid));
-            let verdict = verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(place.uid)));
+            let started = self.arena.recorder.now_us();
+            let verdict = eye.imap.command(&format!("UID STORE {} {sign}FLAGS ({flag})", location.uid));
+            let verdict =
+                verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(location.uid)));
             let outcome = match verdict {
                 // The message was moved or expunged since the last fetch.
                 Ok(false) => Outcome::Fail,
                 Ok(true) | Err(_) => outcome_of(&verdict),
             };
-            self.told(begun, outcome, Op::Flag { token, flag: flag.to_owned(), set });
+            self.told(started, outcome, Op::Flag { token, flag: flag.to_owned(), set });
             unless_refused(verdict)?;
         }
         Ok(())
@@ -317,39 +318,39 @@ impl Worker<'_> {
         while self.working() {
             self.fetch_new(&mut eye)?;
             let count =
-                locked(&self.arena.places).keys().filter(|(account, _)| *account == self.account).count();
-            let Some((token, place)) = self.any_message() else { continue };
-            if self.dice.once_in(12) {
+                locked(&self.arena.locations).keys().filter(|(account, _)| *account == self.account).count();
+            let Some((token, location)) = self.any_message() else { continue };
+            if self.rng.once_in(12) {
                 self.pop()?;
-            } else if !self.select_for(&mut eye, &place)? {
+            } else if !self.select_for(&mut eye, &location)? {
                 continue;
-            } else if count > MESSAGES_MAX || self.dice.once_in(4) {
-                self.expunge(&mut eye, token, &place)?;
+            } else if count > MESSAGES_MAX || self.rng.once_in(4) {
+                self.expunge(&mut eye, token, &location)?;
             } else {
-                self.move_away(&mut eye, token, &place)?;
+                self.move_away(&mut eye, token, &location)?;
             }
         }
         Ok(())
     }
 
-    fn expunge(&mut self, eye: &mut TrackingSession, token: String, place: &UidLocation) -> Result<()> {
-        let (uid, mailbox) = (place.uid, place.mailbox.clone());
+    fn expunge(&mut self, eye: &mut TrackingSession, token: String, location: &UidLocation) -> Result<()> {
+        let (uid, mailbox) = (location.uid, location.mailbox.clone());
         let marked = unless_refused(eye.imap.command(&format!("UID STORE {uid} +FLAGS (\\Deleted)")))?;
         // No FETCH response means that the UID does not exist. EXPUNGE would not reveal that.
         if !marked.is_some_and(|reply| reply.fetched().iter().any(|one| one.uid() == Some(uid))) {
             self.forget(&token);
             return Ok(());
         }
-        let begun = self.arena.recorder.now_us();
+        let started = self.arena.recorder.now_us();
         let verdict = eye.imap.command(&format!("UID EXPUNGE {uid}"));
         self.forget(&token);
-        self.told(begun, outcome_of(&verdict), Op::Expunge { token, mailbox });
+        self.told(started, outcome_of(&verdict), Op::Expunge { token, mailbox });
         unless_refused(verdict).map(drop)
     }
 
     fn move_away(&mut self, eye: &mut TrackingSession, token: String, from: &UidLocation) -> Result<()> {
         let to = if from.mailbox == ARCHIVE { "INBOX" } else { ARCHIVE };
-        let begun = self.arena.recorder.now_us();
+        let started = self.arena.recorder.now_us();
         let verdict = eye.imap.uid_move(from.uid, to);
         let placed = verdict.as_ref().ok().and_then(|placed| place(to, *placed));
         let outcome = match &verdict {
@@ -359,11 +360,11 @@ impl Worker<'_> {
         };
         let (from, to) = (from.mailbox.clone(), to.to_owned());
         if let Some(placed) = placed.clone() {
-            locked(&self.arena.places).insert((self.account, token.clone()), placed);
+            locked(&self.arena.locations).insert((self.account, token.clone()), placed);
         } else {
             self.forget(&token);
         }
-        self.told(begun, outcome, Op::Move { token, from, to, placed });
+        self.told(started, outcome, Op::Move { token, from, to, placed });
         unless_refused(verdict).map(drop)
     }
 
@@ -378,25 +379,25 @@ impl Worker<'_> {
             let token = token_of(&message).ok_or_else(|| Failure::Broken("TOP without token".to_owned()))?;
             taken.push(token);
         }
-        let begun = self.arena.recorder.now_us();
+        let started = self.arena.recorder.now_us();
         let verdict = pop3.quit();
         // -ERR means that some messages were not deleted, without saying which (RFC 1939 §6).
         let outcome = if verdict.is_ok() { Outcome::Ok } else { Outcome::Info };
         for token in taken {
             self.forget(&token);
-            self.told(begun, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
+            self.told(started, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
         }
         unless_refused(verdict).map(drop)
     }
 
     fn forget(&self, token: &str) {
-        locked(&self.arena.places).remove(&(self.account, token.to_owned()));
+        locked(&self.arena.locations).remove(&(self.account, token.to_owned()));
     }
 
     fn any_message(&mut self) -> Option<(String, UidLocation)> {
-        let places = locked(&self.arena.places);
+        let places = locked(&self.arena.locations);
         let ours: Vec<_> = places.iter().filter(|((account, _), _)| *account == self.account).collect();
-        self.dice.pick(&ours).map(|((_, token), place)| (token.clone(), (*place).clone()))
+        self.rng.pick(&ours).map(|((_, token), location)| (token.clone(), (*location).clone()))
     }
 
     fn open_session(&self) -> Result<TrackingSession> {
@@ -414,11 +415,11 @@ impl Worker<'_> {
     }
 
     /// Selects the message's mailbox if necessary. Returns whether its UIDVALIDITY still matches.
-    fn select_for(&self, eye: &mut TrackingSession, place: &UidLocation) -> Result<bool> {
-        if eye.selected.as_ref().is_none_or(|(mailbox, _)| *mailbox != place.mailbox) {
-            self.select(eye, &place.mailbox)?;
+    fn select_for(&self, eye: &mut TrackingSession, location: &UidLocation) -> Result<bool> {
+        if eye.selected.as_ref().is_none_or(|(mailbox, _)| *mailbox != location.mailbox) {
+            self.select(eye, &location.mailbox)?;
         }
-        Ok(eye.selected.as_ref().is_some_and(|(_, validity)| *validity == place.uidvalidity))
+        Ok(eye.selected.as_ref().is_some_and(|(_, validity)| *validity == location.uidvalidity))
     }
 
     /// Fetches new messages and records their UIDs.
@@ -427,17 +428,17 @@ impl Worker<'_> {
             self.select(eye, "INBOX")?;
         }
         let Some((mailbox, uidvalidity)) = eye.selected.clone() else { return Ok(()) };
-        let begun = self.arena.recorder.now_us();
+        let started = self.arena.recorder.now_us();
         let set = format!("{}:*", eye.next);
         let fetched = eye.imap.uid_fetch(&set, "(UID BODY.PEEK[HEADER.FIELDS (X-Token)])")?;
         for one in fetched {
             let (Some(uid), Some(body)) = (one.uid(), one.body()) else { continue };
             let Some(token) = token_of(body).filter(|_| uid >= eye.next) else { continue };
             eye.next = uid + 1;
-            let place = UidLocation { mailbox: mailbox.clone(), uidvalidity, uid };
-            let op = Op::Met { token: token.clone(), place: place.clone() };
-            self.arena.recorder.record(self.client, self.account, begun, Outcome::Ok, op);
-            locked(&self.arena.places).entry((self.account, token)).or_insert(place);
+            let location = UidLocation { mailbox: mailbox.clone(), uidvalidity, uid };
+            let op = Op::Met { token: token.clone(), place: location.clone() };
+            self.arena.recorder.record(self.client, self.account, started, Outcome::Ok, op);
+            locked(&self.arena.locations).entry((self.account, token)).or_insert(location);
         }
         Ok(())
     }

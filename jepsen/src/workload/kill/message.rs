@@ -5,16 +5,16 @@ use crate::rng::SeedRng;
 /// Builds the message for a token. It includes a queue id, which an MTA keeps across retries.
 pub(crate) fn compose(token: &str) -> Vec<u8> {
     let seed = token.bytes().fold(7_u64, |sum, byte| sum.wrapping_mul(131).wrapping_add(u64::from(byte)));
-    let mut dice = SeedRng::new(seed);
+    let mut rng = SeedRng::new(seed);
     let mut message = format!(
         "Received: from client.example (client.example [192.0.2.7])\r\n\tby mx.example.net (Postfix) with ESMTP id \
          Q{token}\r\n\tfor <user@example.org>; Mon, 1 Jan 2024 12:00:00 +0000 (UTC)\r\nFrom: s@example.net\r\n\
          Subject: {token}\r\nX-Token: {token}\r\nMessage-ID: <{token}@example.net>\r\n\r\n",
     )
     .into_bytes();
-    let lines = if dice.once_in(30) { 3000 } else { dice.between(0, 40) };
+    let lines = if rng.once_in(30) { 3000 } else { rng.between(0, 40) };
     for line in 0..lines {
-        message.extend_from_slice(format!("{line} {:x}\r\n", dice.next_u64()).as_bytes());
+        message.extend_from_slice(format!("{line} {:x}\r\n", rng.next_u64()).as_bytes());
     }
     message
 }

@@ -98,9 +98,9 @@ fn one_round(
     round: u32,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let mut dice = SeedRng::substream(options.seed, u64::from(round) << 8);
-    let told = arena.acknowledged() + dice.index(80);
-    let after = Duration::from_micros(dice.below(8000));
+    let mut rng = SeedRng::substream(options.seed, u64::from(round) << 8);
+    let told = arena.acknowledged() + rng.index(80);
+    let after = Duration::from_micros(rng.below(8000));
     arena.stopping.store(false, Ordering::Release);
     std::thread::scope(|scope| -> anyhow::Result<()> {
         arena.spawn(scope, options.seed, round);
@@ -111,22 +111,22 @@ fn one_round(
         if options.gentle {
             return alive;
         }
-        let begun = arena.recorder.now_us();
+        let started = arena.recorder.now_us();
         server.kill();
-        arena.recorder.record(0, 0, begun, Outcome::Ok, Op::Kill);
+        arena.recorder.record(0, 0, started, Outcome::Ok, Op::Kill);
         alive
     })?;
     if options.gentle {
         server.stop()?;
-    } else if dice.once_in(6) {
+    } else if rng.once_in(6) {
         server.launch()?;
-        std::thread::sleep(Duration::from_micros(dice.below(150_000)));
+        std::thread::sleep(Duration::from_micros(rng.below(150_000)));
         server.kill();
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     server.restart()?;
-    report.restart_max = report.restart_max.max(begun.elapsed());
-    report.restart_total += begun.elapsed();
+    report.restart_max = report.restart_max.max(started.elapsed());
+    report.restart_total += started.elapsed();
     for account in 0..ACCOUNTS {
         reader::read_account(arena, account)?;
     }

@@ -10,10 +10,10 @@ use crate::history::{MailboxView, ObservedMessage, Op, Outcome};
 const READER: u32 = 0;
 
 pub(super) fn read_account(arena: &KillClients, account: usize) -> Result<()> {
-    let begun = arena.recorder.now_us();
+    let started = arena.recorder.now_us();
     let mailboxes = all_mailboxes(arena.ports.imap(account)?)?;
     arena.reset_locations(account, &mailboxes);
-    arena.recorder.record(READER, account, begun, Outcome::Ok, Op::Read { mailboxes });
+    arena.recorder.record(READER, account, started, Outcome::Ok, Op::Read { mailboxes });
     pop_account(arena, account)
 }
 
@@ -49,7 +49,7 @@ fn verify_message(message: &[u8]) -> Result<(bool, String)> {
 }
 
 fn pop_account(arena: &KillClients, account: usize) -> Result<()> {
-    let begun = arena.recorder.now_us();
+    let started = arena.recorder.now_us();
     let mut pop3 = arena.ports.pop3(account)?;
     let mut messages = Vec::new();
     for (number, id) in pop3.uidl()? {
@@ -60,6 +60,6 @@ fn pop_account(arena: &KillClients, account: usize) -> Result<()> {
         messages.push((id, token));
     }
     pop3.quit()?;
-    arena.recorder.record(READER, account, begun, Outcome::Ok, Op::Popped { messages });
+    arena.recorder.record(READER, account, started, Outcome::Ok, Op::Popped { messages });
     Ok(())
 }

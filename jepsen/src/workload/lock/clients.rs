@@ -81,7 +81,7 @@ pub(super) struct Client<'a> {
     arena: &'a LockClients,
     number: u32,
     bucket: usize,
-    dice: SeedRng,
+    rng: SeedRng,
     node: usize,
     line: Option<VoterConnection>,
     epoch: Option<u64>,
@@ -90,19 +90,19 @@ pub(super) struct Client<'a> {
 
 impl<'a> Client<'a> {
     pub(super) fn new(arena: &'a LockClients, number: u32, bucket: usize, seed: u64) -> Self {
-        let mut dice = SeedRng::substream(seed, u64::from(number));
-        let node = dice.index(arena.addresses.len());
-        Self { arena, number, bucket, dice, node, line: None, epoch: None, faults: Vec::new() }
+        let mut rng = SeedRng::substream(seed, u64::from(number));
+        let node = rng.index(arena.addresses.len());
+        Self { arena, number, bucket, rng, node, line: None, epoch: None, faults: Vec::new() }
     }
 
     /// Sends random requests until the run stops. Returns the malformed responses.
     pub(super) fn work(mut self) -> Vec<String> {
         while !self.arena.stopping.load(Ordering::Acquire) {
-            std::thread::sleep(Duration::from_millis(self.dice.below(PAUSE_MAX_MS)));
-            match (self.dice.below(100), self.epoch) {
+            std::thread::sleep(Duration::from_millis(self.rng.below(PAUSE_MAX_MS)));
+            match (self.rng.below(100), self.epoch) {
                 (0..60, Some(epoch)) => self.witness(epoch),
                 (60..85, _) => {
-                    let subkey = self.dice.below(SUBKEYS);
+                    let subkey = self.rng.below(SUBKEYS);
                     self.read(subkey);
                 }
                 (85..88, Some(epoch)) => self.release(epoch),
@@ -113,18 +113,18 @@ impl<'a> Client<'a> {
     }
 
     /// Reads every subkey, retrying each until it succeeds or times out.
-    pub(super) fn read_all(mut self, node: usize, patience: Duration) -> Result<(), String> {
+    pub(super) fn read_all(mut self, node: usize, timeout: Duration) -> Result<(), String> {
         self.node = node;
         for subkey in 0..SUBKEYS {
-            let answered = crate::wait::until(patience, || self.read(subkey).then_some(()));
-            answered.ok_or_else(|| format!("bucket {}: no read within {patience:?}", self.bucket))?;
+            let answered = crate::wait::until(timeout, || self.read(subkey).then_some(()));
+            answered.ok_or_else(|| format!("bucket {}: no read within {timeout:?}", self.bucket))?;
         }
         Ok(())
     }
 
     /// Retries until the bucket is granted and a witness is accepted, or until the timeout.
-    pub(super) fn grant_and_witness(mut self, patience: Duration) -> Result<(), String> {
-        let done = crate::wait::until(patience, || {
+    pub(super) fn grant_and_witness(mut self, timeout: Duration) -> Result<(), String> {
+        let done = crate::wait::until(timeout, || {
             self.epoch = None;
             self.grant();
             let before = self.arena.accepted.load(Ordering::Acquire);
@@ -133,7 +133,7 @@ impl<'a> Client<'a> {
             (self.arena.accepted.load(Ordering::Acquire) > before).then_some(())
         });
         done.ok_or_else(|| {
-            format!("bucket {}: no grant and witness succeeded within {patience:?}", self.bucket)
+            format!("bucket {}: no grant and witness succeeded within {timeout:?}", self.bucket)
         })
     }
 
@@ -148,7 +148,7 @@ impl<'a> Client<'a> {
             Some(Ok(answer)) => LockNodeReply::Answer(answer),
             Some(Err(_)) | None => {
                 self.line = None;
-                self.node = self.dice.index(self.arena.addresses.len());
+                self.node = self.rng.index(self.arena.addresses.len());
                 LockNodeReply::Lost
             }
         }
@@ -166,11 +166,11 @@ impl<'a> Client<'a> {
             let address = self.arena.addresses.get(self.node);
             self.line = address.and_then(|address| VoterConnection::connect(*address).ok());
             if self.line.is_none() {
-                self.node = self.dice.index(self.arena.addresses.len());
+                self.node = self.rng.index(self.arena.addresses.len());
                 return Outcome::Fail;
             }
         }
-        let begun = self.arena.recorder.begin(self.number, self.bucket, &op);
+        let invoked = self.arena.recorder.begin(self.number, self.bucket, &op);
         let (outcome, op) = match self.request(question) {
             LockNodeReply::Unknown | LockNodeReply::Lost => (Outcome::Info, op),
             LockNodeReply::Answer(answer) => {
@@ -181,7 +181,7 @@ impl<'a> Client<'a> {
                 })
             }
         };
-        self.arena.recorder.end(begun, outcome, op);
+        self.arena.recorder.end(invoked, outcome, op);
         outcome
     }
 
@@ -207,7 +207,7 @@ impl<'a> Client<'a> {
             self.arena.granted.fetch_add(1, Ordering::AcqRel);
         }
         // Sometimes keep the old epoch, to test that it is rejected.
-        if learnt.is_some() || self.dice.once_in(3) {
+        if learnt.is_some() || self.rng.once_in(3) {
             self.epoch = learnt;
         }
     }
@@ -220,14 +220,14 @@ impl<'a> Client<'a> {
             ["no", ..] => Some((Outcome::Fail, op)),
             _ => None,
         });
-        if !self.dice.once_in(4) {
+        if !self.rng.once_in(4) {
             self.epoch = None;
         }
     }
 
     fn witness(&mut self, epoch: u64) {
-        let subkey = self.dice.below(SUBKEYS);
-        let (bucket, value) = (self.bucket, self.dice.below(1_000_000));
+        let subkey = self.rng.below(SUBKEYS);
+        let (bucket, value) = (self.bucket, self.rng.below(1_000_000));
         let counters = self.arena.counters.get(bucket).zip(usize::try_from(subkey).ok());
         let counter = counters.and_then(|(counters, subkey)| counters.get(subkey));
         let counter = counter.map_or(1, |counter| counter.fetch_add(1, Ordering::AcqRel) + 1);
@@ -247,7 +247,7 @@ impl<'a> Client<'a> {
         if outcome == Outcome::Ok {
             self.arena.accepted.fetch_add(1, Ordering::AcqRel);
         }
-        if stale && !self.dice.once_in(8) {
+        if stale && !self.rng.once_in(8) {
             self.epoch = None;
         }
     }

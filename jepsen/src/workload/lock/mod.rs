@@ -77,9 +77,9 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     wrong.extend(outcome.err().map(|error| format!("{error:#}")));
     wrong.extend(arena.recorder.failure().map(|why| format!("the history is not complete: {why}")));
     let history = arena.recorder.history();
-    let begun = Instant::now();
+    let started = Instant::now();
     let violations = checker::lock::check(&history);
-    let check = begun.elapsed();
+    let check = started.elapsed();
     wrong.extend(violations.iter().map(ToString::to_string));
     if !wrong.is_empty() || options.keep.is_some() {
         temporary.disable_cleanup(options.keep.is_none());
@@ -125,7 +125,7 @@ fn run_workload(
             })
             .collect();
         let until = Instant::now() + Duration::from_secs(options.seconds);
-        let struck = Nemesis { site, arena, dice: SeedRng::substream(options.seed, 1 << 32), until }.run();
+        let struck = Nemesis { site, arena, rng: SeedRng::substream(options.seed, 1 << 32), until }.run();
         let revived = check_recovery(arena, options);
         arena.stopping.store(true, Ordering::Release);
         for client in working {
@@ -158,21 +158,21 @@ fn check_recovery(arena: &LockClients, options: &Options) -> anyhow::Result<()> 
 struct Nemesis<'a> {
     site: &'a mut Site,
     arena: &'a LockClients,
-    dice: SeedRng,
+    rng: SeedRng,
     until: Instant,
 }
 
 impl Nemesis<'_> {
     fn run(mut self) -> anyhow::Result<()> {
         while self.sleep_between(500, 3000) {
-            let node = self.dice.pick(&NODES).copied().unwrap_or(1);
-            match self.dice.below(10) {
+            let node = self.rng.pick(&NODES).copied().unwrap_or(1);
+            match self.rng.below(10) {
                 0..3 => self.kill(&[node])?,
                 3..6 => self.pause(node)?,
                 6..8 => self.cut(node, &[true, false])?,
                 // A one-way partition, either inbound or outbound.
                 8 => {
-                    let inward = self.dice.once_in(2);
+                    let inward = self.rng.once_in(2);
                     self.cut(node, &[inward])?;
                 }
                 _ => self.kill(&NODES)?,
@@ -186,7 +186,7 @@ impl Nemesis<'_> {
 
     /// Sleeps for a random time in the range. Returns false as soon as the run ends.
     fn sleep_between(&mut self, low_ms: u64, high_ms: u64) -> bool {
-        let time = Duration::from_millis(self.dice.between(low_ms, high_ms));
+        let time = Duration::from_millis(self.rng.between(low_ms, high_ms));
         let until = self.until;
         wait::until(time, || (Instant::now() >= until).then_some(())).is_none()
     }

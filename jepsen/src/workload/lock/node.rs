@@ -49,7 +49,7 @@ pub(super) struct Node {
 /// The links between the voters.
 enum VoterLinks {
     /// One proxy for each (from, to) pair.
-    Ways(BTreeMap<(u8, u8), PartitionProxy>),
+    Proxies(BTreeMap<(u8, u8), PartitionProxy>),
     Network(Network),
 }
 
@@ -58,12 +58,12 @@ pub(super) struct Site {
     joined: VoterLinks,
 }
 
-/// The voters' addresses. For each (from, to) pair, `to` listens on `doors` and `from` dials `reached`.
-/// Clients connect to `asked`.
+/// The voters' addresses. For each (from, to) pair, `to` listens on `peers` and `from` dials `reached`.
+/// Clients connect to `clients`.
 struct VoterAddresses {
-    doors: BTreeMap<(u8, u8), SocketAddr>,
+    peers: BTreeMap<(u8, u8), SocketAddr>,
     reached: BTreeMap<(u8, u8), SocketAddr>,
-    asked: BTreeMap<u8, SocketAddr>,
+    clients: BTreeMap<u8, SocketAddr>,
 }
 
 fn pairs() -> impl Iterator<Item = (u8, u8)> {
@@ -72,25 +72,25 @@ fn pairs() -> impl Iterator<Item = (u8, u8)> {
 
 impl VoterAddresses {
     fn with_proxies(ways: &mut BTreeMap<(u8, u8), PartitionProxy>) -> anyhow::Result<Self> {
-        let (mut doors, mut reached, mut asked) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (mut peers, mut reached, mut clients) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for pair in pairs() {
-            let door = testkit::reserve_port();
-            let way = PartitionProxy::open(testkit::reserve_port(), door)?;
-            doors.insert(pair, door);
-            reached.insert(pair, way.address());
-            ways.insert(pair, way);
+            let endpoint = testkit::reserve_port();
+            let proxy = PartitionProxy::open(testkit::reserve_port(), endpoint)?;
+            peers.insert(pair, endpoint);
+            reached.insert(pair, proxy.address());
+            ways.insert(pair, proxy);
         }
         for node in NODES {
-            asked.insert(node, testkit::reserve_port());
+            clients.insert(node, testkit::reserve_port());
         }
-        Ok(Self { doors, reached, asked })
+        Ok(Self { peers, reached, clients })
     }
 
     fn on_hosts() -> Self {
         let at = |(from, to): (u8, u8)| ((from, to), (hosts::address(to), PORT + u16::from(from)).into());
-        let doors: BTreeMap<_, SocketAddr> = pairs().map(at).collect();
+        let peers: BTreeMap<_, SocketAddr> = pairs().map(at).collect();
         let asked = NODES.map(|node| (node, (hosts::address(node), PORT).into()));
-        Self { reached: doors.clone(), doors, asked: asked.into() }
+        Self { reached: peers.clone(), peers, clients: asked.into() }
     }
 }
 
@@ -105,16 +105,16 @@ impl Site {
         let mut ways = BTreeMap::new();
         let map =
             if on_hosts { VoterAddresses::on_hosts() } else { VoterAddresses::with_proxies(&mut ways)? };
-        let joined = if on_hosts { VoterLinks::Network(hosts::make(3)?) } else { VoterLinks::Ways(ways) };
+        let joined = if on_hosts { VoterLinks::Network(hosts::make(3)?) } else { VoterLinks::Proxies(ways) };
         let mut nodes = Vec::new();
-        for (number, address) in map.asked {
+        for (number, address) in map.clients {
             let state = dir.join(format!("node{number}"));
             fs::create_dir_all(&state)?;
             let lease = lease.as_millis().to_string();
             let mut arguments =
                 vec![number.to_string(), state.display().to_string(), lease, address.to_string()];
-            let doors = map.doors.iter().filter(|((_, to), _)| *to == number);
-            arguments.extend(doors.map(|((from, _), door)| format!("accept:{from}={door}")));
+            let endpoints = map.peers.iter().filter(|((_, to), _)| *to == number);
+            arguments.extend(endpoints.map(|((from, _), endpoint)| format!("accept:{from}={endpoint}")));
             let reached = map.reached.iter().filter(|((from, _), _)| *from == number);
             arguments.extend(reached.map(|((_, to), way)| format!("reach:{to}={way}")));
             arguments.extend(bug.map(|bug| format!("bug:{bug}")));
@@ -133,9 +133,9 @@ impl Site {
                     link.cut = cut;
                 }
             }),
-            VoterLinks::Ways(ways) => {
-                for way in directions.iter().filter_map(|direction| ways.get(direction)) {
-                    if cut { way.cut() } else { way.heal() }
+            VoterLinks::Proxies(ways) => {
+                for proxy in directions.iter().filter_map(|direction| ways.get(direction)) {
+                    if cut { proxy.cut() } else { proxy.heal() }
                 }
                 Ok(())
             }

@@ -167,14 +167,14 @@ fn postfix_delivers_varied_messages_unchanged() -> anyhow::Result<()> {
         let text = String::from_utf8_lossy(bytes).into_owned();
         text.lines().find(|line| line.starts_with("Subject: ")).map(str::to_owned)
     };
-    let came: std::collections::BTreeMap<_, _> = fetched
+    let received: std::collections::BTreeMap<_, _> = fetched
         .iter()
         .map(|one| (key(one.body().unwrap_or_default()), one.body().unwrap_or_default()))
         .collect();
-    assert_eq!(came.len(), messages.len(), "some came twice");
+    assert_eq!(received.len(), messages.len(), "some came twice");
     for message in &messages {
         let stored =
-            came.get(&key(&message.bytes)).with_context(|| format!("no message {}", message.number))?;
+            received.get(&key(&message.bytes)).with_context(|| format!("no message {}", message.number))?;
         assert!(
             equals_ignoring_trace(stored, &message.bytes),
             "message {}, {:?}, has changed",
@@ -195,8 +195,8 @@ fn postfix_authenticates_clients_through_the_sasl_socket() -> anyhow::Result<()>
         Ok(smtp.command(&format!("AUTH PLAIN {response}")))
     };
     login(&password(0))?.context("the right password is refused")?;
-    let Err(Failure::Refused(told)) = login("wrong")? else { panic!("a wrong password is accepted") };
-    assert!(told.starts_with("535"), "{told}");
+    let Err(Failure::Refused(output)) = login("wrong")? else { panic!("a wrong password is accepted") };
+    assert!(output.starts_with("535"), "{output}");
     Ok(())
 }
 

@@ -29,12 +29,12 @@ fn swaks_delivers_messages_unchanged_over_lmtp() -> anyhow::Result<()> {
         fs::write(&path, &wire)?;
         let data = format!("@{}", path.display());
         let words = ["--protocol", "LMTP", "--server", &address, "--from", "s@example.net", "--to", &both];
-        let said = run_ok("swaks", &[&words[..], &["--no-data-fixup", "--data", &data]].concat(), TIMEOUT)?
+        let output = run_ok("swaks", &[&words[..], &["--no-data-fixup", "--data", &data]].concat(), TIMEOUT)?
             .combined_output();
         // LMTP replies once per recipient (RFC 2033 §4.2).
-        let dot = said.find(" -> .").or_else(|| said.find("\n.\n")).unwrap_or(0);
-        let answers = said.get(dot..).unwrap_or_default().matches("<-  250").count();
-        assert!(answers >= 2, "{said}");
+        let dot = output.find(" -> .").or_else(|| output.find("\n.\n")).unwrap_or(0);
+        let answers = output.get(dot..).unwrap_or_default().matches("<-  250").count();
+        assert!(answers >= 2, "{output}");
     }
     for account in [0, 1] {
         let mut imap = server.imap(account)?;

@@ -40,13 +40,13 @@ pub enum MessageVisibility {
     Removed,
     MailboxDeleted,
     /// The given duplicate of the same delivery is visible instead (V7).
-    Twin(EntryId),
+    Duplicate(EntryId),
     /// The body has not arrived.
-    Hollow,
+    BodyPending,
     /// The message waits for the bodies of messages with lower UIDs.
     Early,
     /// The message has no usable UID.
-    Unnumbered,
+    UidPending,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub enum Restore {
     GiveUpLost,
     /// Counts the messages that were missing or truncated before adoption. With `accept`, they are no longer
     /// reported.
-    Spoilt { accept: bool },
+    LegacyDamage { accept: bool },
     /// Salvages the damaged or missing bodies of these messages, or requests them from peer sites.
     Fetch(Vec<(MailboxName, Uid)>),
     /// Lists the deleted mailboxes that can be restored. Read-only.

@@ -23,8 +23,8 @@ pub struct Witnessed {
 
 impl Witnessed {
     /// The commit point at a journal mark.
-    pub fn at(Mark { epoch, segment, length, hash, lsn }: Mark, heights: HighWaterMarks) -> Self {
-        Self { epoch, segment, length, hash, lsn, heights }
+    pub fn at(Mark { epoch, segment, length, hash, lsn }: Mark, high_water: HighWaterMarks) -> Self {
+        Self { epoch, segment, length, hash, lsn, heights: high_water }
     }
 
     pub fn mark(&self) -> Mark {
@@ -45,11 +45,11 @@ pub trait Witness: Send + Sync {
     fn read(&self, account: AccountId) -> Result<Option<Witnessed>, WitnessError>;
 
     /// Submits a witness under the given epoch and waits for the result.
-    fn accept(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError>;
+    fn accept(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError>;
 
     /// Submits a witness without waiting. This is for private volumes (L-CM4), where a sync commits a change
     /// and the witness only distinguishes a lost disk from an empty one.
-    fn note(&self, account: AccountId, tenure: Epoch, witnessed: Witnessed);
+    fn note(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -24,17 +24,17 @@ pub struct HighWaterMarks {
 impl HighWaterMarks {
     /// The marks that can be derived from a state.
     pub(crate) fn from_state(state: &AccountState) -> Self {
-        let mut heights = Self { modseq: state.clock().last().get(), ..Self::default() };
+        let mut high_water = Self { modseq: state.clock().last().get(), ..Self::default() };
         for (_, mailbox) in state.mailboxes() {
             if let Some(uid_validity) = mailbox.uid_validity() {
-                heights.uid_validity = heights.uid_validity.max(uid_validity.get());
-                heights.uid = heights.uid.max(mailbox.greatest_uid(uid_validity));
+                high_water.uid_validity = high_water.uid_validity.max(uid_validity.get());
+                high_water.uid = high_water.uid.max(mailbox.greatest_uid(uid_validity));
             }
         }
         let site = state.clock().site();
         let own = state.version().iter().filter(|(replica, _)| replica.site() == site);
-        heights.incarnation = own.map(|(replica, _)| replica.incarnation()).max().unwrap_or(0);
-        heights
+        high_water.incarnation = own.map(|(replica, _)| replica.incarnation()).max().unwrap_or(0);
+        high_water
     }
 
     pub(crate) fn join(&mut self, other: &Self) {

@@ -44,7 +44,7 @@ pub struct ImportedMessage {
     /// The POP3 UIDL on the source server.
     pub uidl: Option<Arc<str>>,
     /// Import the message even if it was removed here.
-    pub again: bool,
+    pub even_if_removed: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -78,10 +78,10 @@ pub enum ImportOutcome {
     Mailbox {
         mailbox: MailboxId,
         /// True if the mailbox has the source's numbering.
-        counted: bool,
+        has_source_uids: bool,
     },
     /// How many messages were new, and how many of those could not keep their UID.
-    Taken {
+    Imported {
         new: u32,
         renumbered: u32,
     },

@@ -113,7 +113,7 @@ pub enum Request {
     /// selecting the mailbox, and so must get a higher one.
     Translate {
         mailbox: MailboxId,
-        told: ModSeq,
+        reported: ModSeq,
         opens: bool,
     },
     /// Assigns UIDs that clients are waiting for, as a fallback if the mailbox's home site does not answer.
@@ -296,7 +296,7 @@ pub enum Refused {
     NoSpace(String),
     /// This node lost ownership before the request started. Nothing was done.
     #[error("this node no longer owns the account")]
-    Deposed,
+    NotOwner,
     /// The site has no Raft quorum, so it cannot commit. Nothing was done.
     #[error("the site has no majority")]
     NoMajority,
@@ -315,7 +315,7 @@ impl Refused {
     /// Whether a retry may soon succeed without action by the user or operator.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Deposed | Self::NoMajority | Self::Unknown => true,
+            Self::NotOwner | Self::NoMajority | Self::Unknown => true,
             Self::NoMailbox(_) | Self::MailboxGone | Self::MailboxExists(_) | Self::CannotDo { .. } => false,
             Self::Script(_) | Self::Annotation(_) | Self::Access(_) => false,
             Self::BadName(_) | Self::Limit { .. } | Self::OverQuota { .. } | Self::NoSpace(_) => false,

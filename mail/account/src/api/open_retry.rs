@@ -47,7 +47,7 @@ impl Shortfall {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryVerdict {
     /// Retry after this delay.
-    Again(Duration),
+    RetryAfter(Duration),
     /// Acknowledged data is lost. Only the operator can restore it.
     Lost,
 }
@@ -104,7 +104,7 @@ impl OpenRetry {
             let wait = waiting.wait.min(end - now);
             waiting.next = now + wait;
             waiting.wait = (waiting.wait * 2).min(LONGEST_WAIT);
-            RetryVerdict::Again(wait)
+            RetryVerdict::RetryAfter(wait)
         };
         self.waiting = Some(waiting);
         verdict
@@ -124,19 +124,19 @@ mod tests {
     use crate::api::fencing::HighWaterMarks;
 
     fn witness(lsn: u64) -> Witnessed {
-        let heights = HighWaterMarks::default();
-        Witnessed { epoch: Epoch::new(1, 1), segment: 0, length: 100, hash: 7, lsn, heights }
+        let high_water = HighWaterMarks::default();
+        Witnessed { epoch: Epoch::new(1, 1), segment: 0, length: 100, hash: 7, lsn, heights: high_water }
     }
 
     /// Retries on schedule until the verdict is `Lost`, and returns the time of each attempt.
-    fn attempt_times(patience: &mut OpenRetry, start: Duration) -> Vec<Duration> {
+    fn attempt_times(retry: &mut OpenRetry, start: Duration) -> Vec<Duration> {
         let mut at = vec![start];
         loop {
             let now = at[at.len() - 1];
-            assert!(patience.may_attempt(now));
-            match patience.record_shortfall(witness(9), now) {
-                RetryVerdict::Again(wait) => {
-                    assert!(wait == Duration::ZERO || !patience.may_attempt(now + wait / 2));
+            assert!(retry.may_attempt(now));
+            match retry.record_shortfall(witness(9), now) {
+                RetryVerdict::RetryAfter(wait) => {
+                    assert!(wait == Duration::ZERO || !retry.may_attempt(now + wait / 2));
                     at.push(now + wait);
                 }
                 RetryVerdict::Lost => return at,
@@ -147,32 +147,32 @@ mod tests {
     #[test]
     fn retries_back_off_from_100_ms_to_5_seconds_for_65_seconds() {
         let start = Duration::from_secs(1000);
-        let mut patience = OpenRetry::default();
-        let at = attempt_times(&mut patience, start);
+        let mut retry = OpenRetry::default();
+        let at = attempt_times(&mut retry, start);
         let waits: Vec<_> = at.windows(2).map(|pair| (pair[1] - pair[0]).as_millis()).collect();
         assert_eq!(waits[..7], [100, 200, 400, 800, 1600, 3200, 5000]);
         assert!(waits[7..].iter().all(|wait| *wait <= 5000));
         assert_eq!(at.last(), Some(&(start + RETRY_PERIOD)), "the last retry is at the deadline");
-        assert!(patience.is_lost());
-        assert_eq!(patience.remaining(start + RETRY_PERIOD), None);
+        assert!(retry.is_lost());
+        assert_eq!(retry.remaining(start + RETRY_PERIOD), None);
     }
 
     #[test]
     fn a_loss_lasts_until_an_attempt_succeeds() {
-        let mut patience = OpenRetry::default();
-        let lost_at = attempt_times(&mut patience, Duration::ZERO).pop().unwrap();
-        assert!(!patience.may_attempt(lost_at) && patience.may_attempt(lost_at + LONGEST_WAIT));
-        assert_eq!(patience.record_shortfall(witness(9), lost_at + LONGEST_WAIT), RetryVerdict::Lost);
-        assert_eq!(patience.record_success(), Some(Duration::ZERO));
-        assert!(!patience.is_lost() && patience.may_attempt(lost_at));
+        let mut retry = OpenRetry::default();
+        let lost_at = attempt_times(&mut retry, Duration::ZERO).pop().unwrap();
+        assert!(!retry.may_attempt(lost_at) && retry.may_attempt(lost_at + LONGEST_WAIT));
+        assert_eq!(retry.record_shortfall(witness(9), lost_at + LONGEST_WAIT), RetryVerdict::Lost);
+        assert_eq!(retry.record_success(), Some(Duration::ZERO));
+        assert!(!retry.is_lost() && retry.may_attempt(lost_at));
     }
 
     #[test]
     fn a_new_witness_restarts_the_schedule() {
-        let mut patience = OpenRetry::default();
-        patience.record_shortfall(witness(9), Duration::ZERO);
-        let verdict = patience.record_shortfall(witness(10), Duration::from_secs(100));
-        assert_eq!(verdict, RetryVerdict::Again(FIRST_WAIT));
-        assert_eq!(patience.remaining(Duration::from_secs(101)), Some(RETRY_PERIOD - Duration::from_secs(1)));
+        let mut retry = OpenRetry::default();
+        retry.record_shortfall(witness(9), Duration::ZERO);
+        let verdict = retry.record_shortfall(witness(10), Duration::from_secs(100));
+        assert_eq!(verdict, RetryVerdict::RetryAfter(FIRST_WAIT));
+        assert_eq!(retry.remaining(Duration::from_secs(101)), Some(RETRY_PERIOD - Duration::from_secs(1)));
     }
 }

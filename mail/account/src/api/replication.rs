@@ -29,13 +29,13 @@ pub enum SyncRequest {
     /// - `had` is set for a fresh report, which replaces what was known about the peer. It is the local
     ///   version vector from before the peer was asked.
     /// - The mod-sequence is the highest that the peer's clients had seen at the time.
-    /// - Operations in `under_way` are in flight and are not returned again.
+    /// - Operations in `in_flight` are in flight and are not returned again.
     Missing {
         site: SiteId,
         seen: VersionVector,
-        told: Option<ModSeq>,
+        reported: Option<ModSeq>,
         had: Option<VersionVector>,
-        under_way: SentPositions,
+        in_flight: SentPositions,
     },
     /// Return the full state for comparison with a peer's. Read-only.
     State,
@@ -43,7 +43,7 @@ pub enum SyncRequest {
     Locate(Vec<EntryId>),
     /// List the removals that block a merge from `site`. With `believe`, approve them for the next merge.
     /// Removes nothing itself.
-    Doubted { site: SiteId, believe: bool },
+    BlockedRemovals { site: SiteId, believe: bool },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -51,13 +51,13 @@ pub enum SyncReply {
     /// This site's version vector, and some of the messages whose bodies it lacks.
     Joined {
         version: VersionVector,
-        awaited: Vec<EntryId>,
+        pending_bodies: Vec<EntryId>,
     },
     Missing(PeerBacklog),
     State(Box<AccountState>),
     /// The requested bodies that this site has.
     Located(Vec<BodyRef>),
-    Doubted(Vec<BlockedRemoval>),
+    BlockedRemovals(Vec<BlockedRemoval>),
 }
 
 /// What a peer site lacks.

@@ -15,7 +15,7 @@ use crate::snapshot::Snapshot;
 pub fn plan(
     snapshot: &Snapshot,
     reader: &Reader,
-    way: &AltMoveDirection,
+    direction: &AltMoveDirection,
     now: Now,
 ) -> nfs_compat::Result<Option<AltMove>> {
     let views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
@@ -24,5 +24,5 @@ pub fn plan(
         content: message.content.id(),
         save_date: message.save_date,
     });
-    reader.format().into_dbox().map(|dbox| AltMove::plan(dbox, way, messages, now.unix_us)).transpose()
+    reader.format().into_dbox().map(|dbox| AltMove::plan(dbox, direction, messages, now.unix_us)).transpose()
 }

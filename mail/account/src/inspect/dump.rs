@@ -73,7 +73,7 @@ pub fn dump(snapshot: &Snapshot, reader: &Reader, guids: &Guids, format: &UidlFo
         subscriptions: snapshot.subscriptions.iter().map(|name| name.as_str().to_owned()).collect(),
         pop3_uidl_inbox: inbox.map_or_else(Vec::new, |view| {
             let ranks =
-                snapshot.metadata.former.pop3_ranks(view).unwrap_or_else(|| (0..view.len()).collect());
+                snapshot.metadata.legacy.pop3_ranks(view).unwrap_or_else(|| (0..view.len()).collect());
             ranks
                 .into_iter()
                 .filter_map(|rank| Some(format.uidl(view.uid_validity, &view.get(rank)?)))
@@ -100,19 +100,19 @@ fn mailbox(
         list_flags.push("\\Noselect".to_owned());
     }
     list_flags.extend(entry.special_use.map(|purpose| purpose.as_str().to_owned()));
-    let is_marked = entry.view.as_ref().and_then(|view| snapshot.metadata.former.is_marked(view));
+    let is_marked = entry.view.as_ref().and_then(|view| snapshot.metadata.legacy.is_marked(view));
     list_flags.extend(is_marked.map(|is| if is { "\\Marked" } else { "\\UnMarked" }.to_owned()));
     list_flags.sort();
     DumpedMailbox {
         name: name.as_str().to_owned(),
         raw_name: encode_utf7(name.as_str()),
         list_flags,
-        content: entry.view.as_ref().map(|view| content(view, reader, &snapshot.metadata.former, guids)),
+        content: entry.view.as_ref().map(|view| content(view, reader, &snapshot.metadata.legacy, guids)),
     }
 }
 
-fn content(view: &MailboxView, reader: &Reader, former: &LegacyMetadata, guids: &Guids) -> DumpedContent {
-    let orders = former.pop3_orders(view);
+fn content(view: &MailboxView, reader: &Reader, legacy: &LegacyMetadata, guids: &Guids) -> DumpedContent {
+    let orders = legacy.pop3_orders(view);
     DumpedContent {
         uidvalidity: view.uid_validity.get(),
         uidnext: view.uid_next.get(),
@@ -120,7 +120,7 @@ fn content(view: &MailboxView, reader: &Reader, former: &LegacyMetadata, guids: 
         messages: view.len(),
         unseen: view.unseen,
         recent: view.recent_count(),
-        guid: former.guid(view).to_string(),
+        guid: legacy.guid(view).to_string(),
         msgs: view
             .iter()
             .map(|dumped| message(view, &dumped, reader, guids, orders.get(&dumped.uid).copied()))

@@ -57,7 +57,7 @@ impl OfflineAccount {
         let gap = || OpenError::Durability("records after the last readable checkpoint".into());
         let mut image = replay_after(image, covered, entries, last)?.ok_or_else(gap)?;
         let snapshot =
-            image.building.snapshot(&image.state, (model::Epoch::from_u64(0), last), ModSeq::default());
+            image.view_builder.snapshot(&image.state, (model::Epoch::from_u64(0), last), ModSeq::default());
         // The epoch does not matter, because nothing is written.
         let format = format::of_account(fs, &home, StoreKind::Maildir, Epoch::from_u64(0))?;
         let unnamed = count_unscanned(&*format, &snapshot)?;
@@ -90,7 +90,7 @@ fn to_open_error(error: ReadError) -> OpenError {
     match error {
         ReadError::Fs(error) => OpenError::Fs(error),
         ReadError::Foreign { .. } => OpenError::Newer(error.to_string()),
-        ReadError::Stale { .. } | ReadError::Mismatch { .. } | ReadError::Garbled(_) => {
+        ReadError::Stale { .. } | ReadError::Mismatch { .. } | ReadError::Corrupt(_) => {
             OpenError::Durability(error.to_string())
         }
     }

@@ -22,8 +22,8 @@ pub fn state(data: &[u8]) {
             "verification progress must round-trip"
         );
     }
-    if let Some((parting, site)) = clean_close::decode(data).zip(SiteId::new(1)) {
-        parting.apply_to(&mut AccountImage::new(AccountId::from_bytes([7; 16]), site));
+    if let Some((clean_close, site)) = clean_close::decode(data).zip(SiteId::new(1)) {
+        clean_close.apply_to(&mut AccountImage::new(AccountId::from_bytes([7; 16]), site));
     }
     let (whole, run) = data.split_at(data.len() / 2);
     let file = CheckpointRef { name: String::new(), length: 0, hash: 0 };
@@ -64,10 +64,10 @@ mod tests {
         fn corrupt_clean_close_and_progress_files_do_not_panic(
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
-            let parting = vec![1, 1, 0, 90, 7, 3, 0, 0, 0, 0, 0];
+            let clean_close = vec![1, 1, 0, 90, 7, 3, 0, 0, 0, 0, 0];
             let bookmark = b"1767225600\n4048c60bee67026b3a03000083ecc375 7 12\n".to_vec();
-            assert!(crate::owner::persist::clean_close::decode(&parting).is_some() && super::VerifyProgress::parse(&bookmark).is_some());
-            for mut data in [parting, bookmark] {
+            assert!(crate::owner::persist::clean_close::decode(&clean_close).is_some() && super::VerifyProgress::parse(&bookmark).is_some());
+            for mut data in [clean_close, bookmark] {
                 for (at, octet) in &changes {
                     let at = at.index(data.len());
                     data[at] = *octet;

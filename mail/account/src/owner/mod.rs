@@ -120,7 +120,7 @@ struct RescanState {
     unmatched: BTreeSet<MailboxId>,
     vanished: VanishedFiles,
     /// True if the current scan found that another program removed or moved messages.
-    others_removed: bool,
+    removed_externally: bool,
     /// True if a scan found message files that could not be read.
     has_unreadable: bool,
 }
@@ -281,14 +281,14 @@ impl Owner {
             | Request::Number
             | Request::MoveHomes { .. } => return false,
         };
-        let named = self.image.building.named(&self.image.state, to);
+        let named = self.image.view_builder.named(&self.image.state, to);
         named.is_none_or(|named| !named.exists || self.batch.created.contains(&named.id))
     }
 
     /// Creates an append's mailbox if the append asks for that. Returns the error on failure.
     fn create_for(&mut self, now: Now, request: &Request) -> Option<Refused> {
         let Request::Append(append) = request else { return None };
-        let known = self.image.building.named(&self.image.state, &append.mailbox);
+        let known = self.image.view_builder.named(&self.image.state, &append.mailbox);
         if !append.create || known.is_some_and(|named| named.exists) {
             return None;
         }
@@ -317,10 +317,10 @@ impl Owner {
             Request::Discover => self.scan_for_mailboxes(now),
             Request::Observe { mailbox } => self.rescan(now, mailbox),
             Request::Settle => self.flush(now),
-            Request::Exchange(ask) => self.handle_sync(now, ask),
+            Request::Exchange(sync_request) => self.handle_sync(now, sync_request),
             Request::Import(import) => self.import(now, import),
             Request::Explain(wanted) => Ok(self.explain(&wanted)),
-            Request::Translate { mailbox, told, opens } => self.translate(now, mailbox, told, opens),
+            Request::Translate { mailbox, reported, opens } => self.translate(now, mailbox, reported, opens),
             Request::Number => self.assign_pending_uids(now, true),
             Request::MoveHomes { to } => Ok(self.move_homes(now, to)),
             Request::RebuildIndex => self.rebuild_index(now),
@@ -338,20 +338,20 @@ impl Owner {
         if !self.batch.records.is_empty() {
             self.skip_uncommitted(now);
         }
-        let turn = std::mem::take(&mut self.batch);
-        if let Err(failure) = self.commit_batch(&turn) {
+        let batch = std::mem::take(&mut self.batch);
+        if let Err(failure) = self.commit_batch(&batch) {
             tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "commit failed; the account will be reopened from its journal");
             if matches!(failure, CommitFailure::NotStored { .. }) {
-                turn.staged.iter().for_each(|(mailbox, base)| self.setup.format.unstage(*mailbox, base));
+                batch.staged.iter().for_each(|(mailbox, base)| self.setup.format.unstage(*mailbox, base));
             }
             self.mark_failed(&failure);
             let refused =
                 |answer: Result<Reply, Refused>| Err(answer.err().unwrap_or_else(|| failure.refused()));
             return decided.into_iter().map(refused).collect();
         }
-        if !turn.records.is_empty() {
-            self.offer_committed(&turn.records);
-            self.note_incarnation_committed(&turn.records);
+        if !batch.records.is_empty() {
+            self.offer_committed(&batch.records);
+            self.note_incarnation_committed(&batch.records);
             self.publish();
             self.apply_writeback(now);
         }
@@ -363,26 +363,26 @@ impl Owner {
 
     /// Syncs the staged bodies, then journals and witnesses the records. Nothing is published until this
     /// succeeds (L-CM1).
-    fn commit_batch(&mut self, turn: &CommitBatch) -> Result<(), CommitFailure> {
-        if let Some(what) = &turn.failed {
+    fn commit_batch(&mut self, batch: &CommitBatch) -> Result<(), CommitFailure> {
+        if let Some(what) = &batch.failed {
             return Err(CommitFailure::NotStored { full: false, what: what.clone() });
         }
-        if turn.records.is_empty() {
+        if batch.records.is_empty() {
             return Ok(());
         }
-        let staged: BTreeSet<_> = turn.staged.iter().map(|(mailbox, _)| *mailbox).collect();
+        let staged: BTreeSet<_> = batch.staged.iter().map(|(mailbox, _)| *mailbox).collect();
         if !staged.is_empty() {
             let staged: Vec<_> = staged.into_iter().collect();
             let synced = self.setup.format.sync_staged(&staged);
             synced.map_err(|error| CommitFailure::not_stored(&error))?;
         }
-        self.log.commit(&turn.records)
+        self.log.commit(&batch.records)
     }
 
     pub(crate) fn publish(&mut self) {
         self.sync_keywords();
-        let at = (self.setup.tenure.epoch, self.log.lsn());
-        self.snapshot = self.image.building.snapshot(&self.image.state, at, self.log.modseq());
+        let at = (self.setup.fencing.epoch, self.log.lsn());
+        self.snapshot = self.image.view_builder.snapshot(&self.image.state, at, self.log.modseq());
         self.setup.messages.store(self.snapshot.messages, std::sync::atomic::Ordering::Relaxed);
     }
 
@@ -390,7 +390,7 @@ impl Owner {
         self.broken = Some(match failure {
             CommitFailure::NotStored { .. } => "a change could not be stored",
             CommitFailure::Unknown(_) => "the outcome of a commit is unknown",
-            CommitFailure::Deposed => "another node owns the account",
+            CommitFailure::Fenced => "another node owns the account",
         });
     }
 
@@ -405,7 +405,7 @@ impl Owner {
 pub(crate) fn seed(setup: &Setup, now: Now) -> u64 {
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 entry ids");
     hasher.update(setup.account.as_bytes());
-    hasher.update(&setup.tenure.epoch.get().to_le_bytes());
+    hasher.update(&setup.fencing.epoch.get().to_le_bytes());
     hasher.update(&[setup.node]);
     hasher.update(&now.unix_us.to_le_bytes());
     let mut bytes = [0; 8];
@@ -432,8 +432,8 @@ impl Owner {
     }
 
     /// Like [`issue`](Self::issue), with the local location of the operation's bodies.
-    pub(crate) fn issue_with_bodies(&mut self, stamp: Stamp, op: Op, kept: BodyLocation) {
-        self.issue_record(stamp, stamp.into(), op, Some(kept));
+    pub(crate) fn issue_with_bodies(&mut self, stamp: Stamp, op: Op, location: BodyLocation) {
+        self.issue_record(stamp, stamp.into(), op, Some(location));
     }
 
     /// Like [`issue`](Self::issue), for an operation whose stamp is not the time at which it becomes visible
@@ -443,14 +443,20 @@ impl Owner {
     }
 
     /// Issues an operation under the next dot, with an explicit modseq and body location.
-    pub(crate) fn issue_record(&mut self, stamp: Stamp, modseq: ModSeq, op: Op, kept: Option<BodyLocation>) {
+    pub(crate) fn issue_record(
+        &mut self,
+        stamp: Stamp,
+        modseq: ModSeq,
+        op: Op,
+        location: Option<BodyLocation>,
+    ) {
         self.ensure_safe_incarnation();
         let Some(dot) = self.next_dot(0) else {
             self.batch.failed = Some("this replica has used all its operation numbers".to_owned());
             return;
         };
         let modseq = self.adoption.legacy_modseqs.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
-        self.apply_record(Record { dot, stamp, modseq, op, kept });
+        self.apply_record(Record { dot, stamp, modseq, op, kept: location });
     }
 
     /// Applies a local or replicated record to the state and adds it to the batch.
@@ -464,8 +470,8 @@ impl Owner {
 
     /// Ends the batch and returns its records. The caller is responsible for committing them.
     pub(crate) fn take_records(&mut self) -> Result<Vec<Record>, String> {
-        let turn = std::mem::take(&mut self.batch);
-        turn.failed.map_or(Ok(turn.records), Err)
+        let batch = std::mem::take(&mut self.batch);
+        batch.failed.map_or(Ok(batch.records), Err)
     }
 
     pub(crate) fn note_staged(&mut self, mailbox: MailboxId, base: Arc<str>) {
@@ -483,7 +489,7 @@ impl Owner {
 
     /// Records the mailbox in which a received message's body is staged.
     pub(crate) fn note_staged_in(&mut self, entry: EntryId, stage: MailboxId) {
-        if let Some(placing) = self.image.dues.place.get_mut(&entry)
+        if let Some(placing) = self.image.writeback.place.get_mut(&entry)
             && placing.mailbox != stage
             && !placing.from.contains(&stage)
         {

@@ -76,8 +76,8 @@ pub(crate) struct LoadedAccount {
 impl Owner {
     /// Opens an account. The caller must have been granted the epoch in `setup`.
     pub fn open(setup: Setup, now: Now) -> Result<Self, OpenError> {
-        let stalls = setup.tenure.watched.stalls();
-        let witness = setup.tenure.witness.read(setup.account)?;
+        let stalls = setup.fencing.watched.stalls();
+        let witness = setup.fencing.witness.read(setup.account)?;
         let start = LoadedAccount::read_committed(&setup, witness.as_ref())?;
         Self::from_loaded(setup, start, witness.as_ref(), stalls, now)
     }
@@ -100,32 +100,36 @@ impl Owner {
         stalls: u64,
         now: Now,
     ) -> Result<Self, OpenError> {
-        let mut heights = HighWaterMarks::from_state(&start.image.state);
-        witness.iter().for_each(|witness| heights.join(&witness.heights));
-        heights.uid_validity = heights.uid_validity.max(setup.past.uid_validity_floor());
+        let mut high_water = HighWaterMarks::from_state(&start.image.state);
+        witness.iter().for_each(|witness| high_water.join(&witness.heights));
+        high_water.uid_validity = high_water.uid_validity.max(setup.rollback.uid_validity_floor());
         let replica = replica_of(&start.image, &setup, now);
-        let uncounted = UncommittedTail::read(&setup, &start, replica, &mut heights);
+        let uncounted = UncommittedTail::read(&setup, &start, replica, &mut high_water);
         let LoadedAccount { mut image, found, loss, healed } = start;
-        image.state.clock_mut().observe(Stamp::from_u64(heights.modseq));
+        image.state.clock_mut().observe(Stamp::from_u64(high_water.modseq));
         // An earlier owner may have created the journal and stopped before the first record.
         let is_new = loss.is_none() && found.mark.is_none_or(|mark| mark.lsn == 0);
-        image.building.quota = Arc::clone(&setup.quota);
-        image.dues.epoch = setup.tenure.epoch;
+        image.view_builder.quota = Arc::clone(&setup.quota);
+        image.writeback.epoch = setup.fencing.epoch;
         // A stale owner that could still rename files has the previous epoch (L-OB1).
-        let oldest = found.mark.as_ref().map_or(setup.tenure.epoch, |mark| mark.epoch);
-        let left_renames = image.dues.resume(oldest, now.unix_us);
-        image.dues.departed.iter().for_each(|left| setup.format.record_retired(&left.base, now.unix_s()));
+        let oldest = found.mark.as_ref().map_or(setup.fencing.epoch, |mark| mark.epoch);
+        let left_renames = image.writeback.resume(oldest, now.unix_us);
+        image
+            .writeback
+            .departed
+            .iter()
+            .for_each(|left| setup.format.record_retired(&left.base, now.unix_s()));
         let is_settled = found.is_settled;
         let home = setup.home.clone();
-        let (fs, tenure) = (Arc::clone(&setup.fs), setup.tenure.clone());
-        let log = CommitLog::new(fs, &home, setup.account, setup.node, tenure, found, (heights, stalls));
-        let mut owner = Self::assemble(setup, image, log, (replica, heights), now);
+        let (fs, fencing) = (Arc::clone(&setup.fs), setup.fencing.clone());
+        let log = CommitLog::new(fs, &home, setup.account, setup.node, fencing, found, (high_water, stalls));
+        let mut owner = Self::assemble(setup, image, log, (replica, high_water), now);
         owner.recovery.uncommitted = uncounted;
         healed.into_iter().for_each(|healed| owner.report_damage(healed));
         let wanted = owner.existing_mailboxes().into_iter().map(|(id, _)| id).collect();
-        owner.image.dues.cancel_placements(&wanted);
+        owner.image.writeback.cancel_placements(&wanted);
         if left_renames || (owner.log.records_since_checkpoint() > 0 && !is_settled) {
-            owner.image.dues.unsynced = wanted;
+            owner.image.writeback.unsynced = wanted;
         }
         owner.restore_revived(now);
         owner.publish();
@@ -157,11 +161,11 @@ impl Owner {
                 self.create_configured(now).map_err(refused)?;
             }
             Some(Ok(false)) => self.ensure_inbox(now).map_err(refused)?,
-            Some(Err(trouble)) => {
+            Some(Err(error)) => {
                 self.check_healthy().map_err(refused)?;
                 self.log_failure(
                     "cannot scan for mailboxes created by other programs; will retry",
-                    &trouble.to_string(),
+                    &error.to_string(),
                 );
                 self.ensure_inbox(now).map_err(refused)?;
             }
@@ -174,7 +178,7 @@ impl Owner {
         self.try_adopt_subscriptions(now);
         self.finish_batch(now, Vec::new());
         self.check_healthy().map_err(refused)?;
-        self.image.dues.arrange = true;
+        self.image.writeback.reconcile_all = true;
         self.apply_writeback(now);
         self.load_dir_times();
         self.scan_recreated(now);
@@ -215,12 +219,12 @@ impl LoadedAccount {
         let start = Self::read(setup, witness);
         // Another account's journal looks garbled or missing, and healing it would destroy that account.
         let is_whole = start.as_ref().is_ok_and(|start| start.loss.is_none() && start.found.mark.is_some());
-        let whose = if is_whole {
+        let account = if is_whole {
             None
         } else {
             journal::account_of(&*setup.fs, &setup.home.journal()).ok().flatten()
         };
-        match whose.filter(|whose| *whose != setup.account) {
+        match account.filter(|account| *account != setup.account) {
             Some(other) => {
                 let user = &setup.user;
                 let why = format!(
@@ -234,7 +238,7 @@ impl LoadedAccount {
     }
 
     fn read(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
-        match (setup.tenure.volume, witness) {
+        match (setup.fencing.volume, witness) {
             (Volume::Shared, None) => Ok(Self::fresh(setup)),
             (Volume::Shared, Some(witness)) => Self::read_witnessed(setup, witness),
             (Volume::Private, witness) => Self::read_synced(setup, witness.map(Witnessed::mark).as_ref()),
@@ -268,7 +272,7 @@ impl LoadedAccount {
                 let found = error.to_string();
                 let short = match error {
                     ReadError::Stale { segment, .. } | ReadError::Mismatch { segment } => segment,
-                    ReadError::Garbled(garbled) => garbled.segment,
+                    ReadError::Corrupt(corruption) => corruption.segment,
                     ReadError::Foreign { .. } => return Err(OpenError::Newer(found)),
                     ReadError::Fs(failed) if failed.kind == ErrorKind::Stale => mark.name(),
                     ReadError::Fs(failed) => return Err(OpenError::Fs(failed)),
@@ -298,7 +302,7 @@ impl LoadedAccount {
         }
         match read {
             Ok(tail) => Self::from_tail(setup, tail),
-            Err(ReadError::Garbled(garbled)) => Self::read_around_damage(setup, &garbled, expected),
+            Err(ReadError::Corrupt(corruption)) => Self::read_around_damage(setup, &corruption, expected),
             Err(error @ (ReadError::Stale { .. } | ReadError::Mismatch { .. })) => {
                 Err(OpenError::Durability(error.to_string()))
             }
@@ -337,7 +341,7 @@ impl LoadedAccount {
         start.found.records_since_checkpoint = CHECKPOINT_AT_ONCE;
         let wrong = "the newest segment of the journal is missing, truncated or corrupt";
         let done = "the account is read from its checkpoint, which holds every acknowledged change";
-        start.healed.push(Healed::new(DamageKind::JournalGarbled, file.display(), wrong, done));
+        start.healed.push(Healed::new(DamageKind::JournalCorrupt, file.display(), wrong, done));
         Ok(Some(start))
     }
 
@@ -359,19 +363,19 @@ impl LoadedAccount {
     /// Loads the readable records before and after a corrupt part of the journal.
     pub(crate) fn read_around_damage(
         setup: &Setup,
-        garbled: &JournalCorruption,
+        corruption: &JournalCorruption,
         expected: Option<&Mark>,
     ) -> Result<Self, OpenError> {
         let loss = JournalLoss {
-            what: format!("segment {} is corrupt at {}", garbled.segment, garbled.offset),
-            segment: Some(garbled.segment),
-            after: garbled.after.iter().map(|entry| entry.record.clone()).collect(),
-            after_lsns: garbled.after.iter().map(|entry| entry.lsn).collect(),
+            what: format!("segment {} is corrupt at {}", corruption.segment, corruption.offset),
+            segment: Some(corruption.segment),
+            after: corruption.after.iter().map(|entry| entry.record.clone()).collect(),
+            after_lsns: corruption.after.iter().map(|entry| entry.lsn).collect(),
             has_gap: false,
-            lsn: JournalLoss::highest_lsn(garbled.before.iter().chain(&garbled.after), expected),
+            lsn: JournalLoss::highest_lsn(corruption.before.iter().chain(&corruption.after), expected),
             proven_lsn: 0,
         };
-        Self::with_loss(setup, garbled.checkpoint, &garbled.before, loss)
+        Self::with_loss(setup, corruption.checkpoint, &corruption.before, loss)
     }
 
     pub(crate) fn with_loss(
@@ -386,7 +390,7 @@ impl LoadedAccount {
             (Some(image), Some(pin)) => (image, pin.name.lsn),
             (None, Some(_)) | (Some(_), None) | (None, None) => {
                 // On a shared volume, a checkpoint beyond the commit point comes from an aborted start.
-                let is_shared = setup.tenure.volume == Volume::Shared;
+                let is_shared = setup.fencing.volume == Volume::Shared;
                 newest_or_empty(setup, if is_shared { loss.lsn } else { u64::MAX }, checkpoint)?
             }
         };
@@ -396,7 +400,7 @@ impl LoadedAccount {
             !known.chain(loss.after_lsns.iter().copied()).zip(covered + 1..).all(|(is, next)| is == next);
         let mut not_joined = Vec::new();
         for entry in before.iter().filter(|entry| entry.lsn > covered) {
-            image.dues.epoch = entry.segment.epoch;
+            image.writeback.epoch = entry.segment.epoch;
             if image.apply(&entry.record).is_err() {
                 not_joined.push(entry.record.clone());
             }
@@ -416,18 +420,18 @@ impl LoadedAccount {
         mark: Mark,
         newest: Option<journal::SegmentName>,
     ) -> Result<Self, OpenError> {
-        let parting = pin.and_then(|_| clean_close::read(setup, entries, &mark));
-        let is_settled = parting.as_ref().is_some_and(|parting| parting.lsn() == mark.lsn);
+        let clean_close = pin.and_then(|_| clean_close::read(setup, entries, &mark));
+        let is_settled = clean_close.as_ref().is_some_and(|clean_close| clean_close.lsn() == mark.lsn);
         let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
             None => (apply_entries(AccountImage::new(setup.account, setup.site), entries)?, mark.lsn),
             Some(pin) => match load_paged(setup, pin, &mut healed)? {
                 Some(mut image) => {
-                    let paid = parting.as_ref().map_or(0, CleanClose::lsn);
+                    let paid = clean_close.as_ref().map_or(0, CleanClose::lsn);
                     let (paid, owed) = entries.split_at(entries.partition_point(|entry| entry.lsn <= paid));
                     image = apply_entries(image, paid)?;
-                    if let Some(parting) = parting {
-                        parting.apply_to(&mut image);
+                    if let Some(clean_close) = clean_close {
+                        clean_close.apply_to(&mut image);
                     }
                     // If a `.twin` copy had to be read, write a new checkpoint so that there are two copies
                     // again.
@@ -507,7 +511,7 @@ pub(crate) fn image_at(setup: &Setup, pin: CheckpointPin) -> Result<AccountImage
     let mut image = loaded.map_or_else(|| without_checkpoint(setup, pin.name.lsn, pin), Ok)?;
     // Flush pending edits into the pages.
     image.state.take_dirty();
-    image.building.snapshot(&image.state, (setup.tenure.epoch, pin.name.lsn), Default::default());
+    image.view_builder.snapshot(&image.state, (setup.fencing.epoch, pin.name.lsn), Default::default());
     Ok(image)
 }
 
@@ -522,7 +526,7 @@ fn decode(
         },
         Err(CheckpointError::Fs(error)) => return Err(OpenError::Fs(error)),
         Err(error @ CheckpointError::Newer(..)) => return Err(OpenError::Newer(error.to_string())),
-        Err(error @ (CheckpointError::Missing(_) | CheckpointError::Garbled(..))) => error.to_string(),
+        Err(error @ (CheckpointError::Missing(_) | CheckpointError::Corrupt(..))) => error.to_string(),
     };
     tracing::debug!(%account, user, damage, "skipping an unreadable checkpoint");
     Ok(None)
@@ -535,12 +539,12 @@ pub(crate) fn newest_readable(
     home: &Home,
     whose: (AccountId, &str),
     up_to: u64,
-    garbled: Option<CheckpointPin>,
+    corrupt: Option<CheckpointPin>,
 ) -> Result<Option<(AccountImage, u64)>, OpenError> {
     let directory = home.checkpoints();
     let mut newer = None;
     for name in journal::trim::checkpoint_names(fs, &directory)?.into_iter().rev() {
-        if name.lsn > up_to || garbled.is_some_and(|pin| pin.name == name) {
+        if name.lsn > up_to || corrupt.is_some_and(|pin| pin.name == name) {
             continue;
         }
         let payload = checkpoint::read_unpinned(fs, &directory, &name.to_string());
@@ -560,14 +564,14 @@ pub(crate) fn newest_readable(
 fn newest_or_empty(
     setup: &Setup,
     up_to: u64,
-    garbled: Option<CheckpointPin>,
+    corrupt: Option<CheckpointPin>,
 ) -> Result<(AccountImage, u64), OpenError> {
-    let newest = newest_readable(&*setup.fs, &setup.home, (setup.account, &setup.user), up_to, garbled)?;
+    let newest = newest_readable(&*setup.fs, &setup.home, (setup.account, &setup.user), up_to, corrupt)?;
     Ok(newest.unwrap_or_else(|| (AccountImage::new(setup.account, setup.site), 0)))
 }
 
 /// Rebuilds the state up to `last` from an older checkpoint, if there is one, and the records after it.
-fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Result<AccountImage, OpenError> {
+fn without_checkpoint(setup: &Setup, last: u64, corrupt: CheckpointPin) -> Result<AccountImage, OpenError> {
     let lost = |what: &str| OpenError::Durability(format!("the checkpoint cannot be read, and {what}"));
     let journal = setup.home.journal();
     let shown = journal::JournalListing::new(&*setup.fs, &journal, setup.account);
@@ -578,19 +582,19 @@ fn without_checkpoint(setup: &Setup, last: u64, garbled: CheckpointPin) -> Resul
             journal::JournalItem::Record(entry) if entry.lsn <= last => entries.push(entry),
             journal::JournalItem::Record(_)
             | journal::JournalItem::Torn(_)
-            | journal::JournalItem::Garbled { .. }
+            | journal::JournalItem::Corrupt { .. }
             | journal::JournalItem::Orphan(_) => {}
         }
     }
     // A checkpoint that was never pinned may cover uncommitted records. It must be at or below the commit
     // point, and come from an epoch that committed.
-    let (mut image, mut covered) = newest_or_empty(setup, last, Some(garbled))?;
+    let (mut image, mut covered) = newest_or_empty(setup, last, Some(corrupt))?;
     // Version 0.1.0 could write a checkpoint after a failed commit. The next owner reused the sequence numbers of its
     // uncommitted operations, so replay would skip the committed ones as duplicates.
     while covered > 0
         && entries.iter().any(|entry| entry.lsn > covered && image.state.version().covers(entry.record.dot))
     {
-        (image, covered) = newest_or_empty(setup, covered - 1, Some(garbled))?;
+        (image, covered) = newest_or_empty(setup, covered - 1, Some(corrupt))?;
     }
     let joined = replay_after(image, covered, entries, last)?;
     joined.ok_or_else(|| lost("records since the previous checkpoint are missing"))
@@ -610,7 +614,7 @@ pub(crate) fn replay_after(
 
 fn apply_entries(mut image: AccountImage, entries: &[Entry]) -> Result<AccountImage, OpenError> {
     for entry in entries {
-        image.dues.epoch = entry.segment.epoch;
+        image.writeback.epoch = entry.segment.epoch;
         let applied = image.apply(&entry.record);
         applied.map_err(|error| OpenError::Durability(format!("record {}: {error}", entry.lsn)))?;
     }

@@ -155,13 +155,13 @@ pub struct Setup {
     pub user: String,
     pub site: SiteId,
     pub sites: Arc<dyn PeerTopology>,
-    pub past: Arc<RollbackState>,
+    pub rollback: Arc<RollbackState>,
     /// This node's number.
     pub node: u8,
     pub home: Home,
     pub fs: Arc<dyn Fs>,
     pub format: Arc<dyn Format>,
-    pub tenure: Fencing,
+    pub fencing: Fencing,
     pub limits: Limits,
     pub quota: Arc<QuotaLimits>,
     /// The account's message count, for callers that wait for it to open and have no snapshot yet.

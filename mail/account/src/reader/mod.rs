@@ -247,14 +247,12 @@ impl Reader {
     pub fn cached_sort_values(
         &self,
         messages: &[MessageView],
-        arrangement: &SortSpec,
+        sort_spec: &SortSpec,
     ) -> Option<Vec<SortValues>> {
-        if arrangement.fields().is_empty() {
-            return Some(
-                messages.iter().map(|message| arrangement.sort_values(message, None, b"")).collect(),
-            );
+        if sort_spec.fields().is_empty() {
+            return Some(messages.iter().map(|message| sort_spec.sort_values(message, None, b"")).collect());
         }
-        self.sort_cache().get(arrangement, messages)
+        self.sort_cache().get(sort_spec, messages)
     }
 
     /// The sort values of each message, reading headers where necessary.
@@ -263,29 +261,29 @@ impl Reader {
         now: Now,
         mailbox: MailboxId,
         messages: &[MessageView],
-        arrangement: &SortSpec,
+        sort_spec: &SortSpec,
     ) -> Vec<Result<SortValues, ReadError>> {
-        if let Some(known) = self.cached_sort_values(messages, arrangement) {
+        if let Some(known) = self.cached_sort_values(messages, sort_spec) {
             return known.into_iter().map(Ok).collect();
         }
         let (names, references) =
-            (arrangement.fields(), arrangement.needs_references().then_some(&b"references"[..]));
+            (sort_spec.fields(), sort_spec.needs_references().then_some(&b"references"[..]));
         let headers = self.headers(now, mailbox, messages, Fields::named(names.iter().chain(&references)));
         let place = |(header, message): (Result<Bytes, ReadError>, &MessageView)| {
             let header = header?;
             let envelope = Envelope::from_fields(&header, &names, &Limits::default());
             let references = references.map_or_else(Vec::new, |name| first_field(&header, name));
-            Ok(arrangement.sort_values(message, Some(&envelope), &references))
+            Ok(sort_spec.sort_values(message, Some(&envelope), &references))
         };
-        let places: Vec<_> = headers.into_iter().zip(messages).map(place).collect();
-        let found = places
+        let values: Vec<_> = headers.into_iter().zip(messages).map(place).collect();
+        let found = values
             .iter()
             .zip(messages)
             .filter_map(|(place, message)| Some((message.entry, place.as_ref().ok()?)));
         let mut placed = self.sort_cache();
-        found.for_each(|(entry, place)| placed.insert(arrangement, entry, place));
+        found.for_each(|(entry, place)| placed.insert(sort_spec, entry, place));
         drop(placed);
-        places
+        values
     }
 
     fn sort_cache(&self) -> MutexGuard<'_, SortCache> {

@@ -429,8 +429,8 @@ impl Vanished {
                 self.chunks.push(Arc::new(Vec::new()));
             }
             if let Some(last) = self.chunks.last_mut() {
-                let room = VANISHED_CHUNK - last.len();
-                Arc::make_mut(last).extend(expunged.by_ref().take(room));
+                let space = VANISHED_CHUNK - last.len();
+                Arc::make_mut(last).extend(expunged.by_ref().take(space));
             }
         }
         while self.chunks.len() > VANISHED_MAX / VANISHED_CHUNK {
@@ -515,11 +515,11 @@ mod tests {
             let base = format!("{internal_date}.M{micros}P{process}.mx1.example.org,S={size},W={wire_size}");
             MessageView { base: base.into(), message: MessageId::from_bytes([7; 16]), ..message }
         };
-        for (most, message) in [(80, &delivered as &dyn Fn(u32) -> MessageView), (100, &adopted)] {
+        for (limit, message) in [(80, &delivered as &dyn Fn(u32) -> MessageView), (100, &adopted)] {
             let all = MessageList::from_ascending((1..=6400).map(message));
             let octets: usize =
                 chunks(&all).into_iter().map(|columns| size_of::<Chunk>() + columns.weight()).sum();
-            assert!(octets / 6400 < most, "{}", octets / 6400);
+            assert!(octets / 6400 < limit, "{}", octets / 6400);
         }
     }
 

@@ -192,11 +192,11 @@ impl FlagColumns {
     /// Finds the row of `uid`. UIDs are usually contiguous, so the offset from the first UID is tried first.
     /// It is also an upper bound for the search.
     pub(crate) fn find(&self, uid: Uid) -> Result<usize, usize> {
-        let most = uid.get().saturating_sub(self.uids.first().unwrap_or(&uid).get()) as usize;
-        if self.uids.get(most) == Some(&uid) {
-            Ok(most)
+        let limit = uid.get().saturating_sub(self.uids.first().unwrap_or(&uid).get()) as usize;
+        if self.uids.get(limit) == Some(&uid) {
+            Ok(limit)
         } else {
-            self.uids.get(..most).unwrap_or(&self.uids).binary_search(&uid)
+            self.uids.get(..limit).unwrap_or(&self.uids).binary_search(&uid)
         }
     }
 
@@ -365,10 +365,10 @@ impl PackedRows {
 /// Encodes `name` as the lengths of the prefix and suffix that it shares with `other`, followed by the bytes
 /// in between.
 fn pack_name(out: &mut PackedWriter<'_>, name: &[u8], other: &[u8]) {
-    let most = usize::from(u8::MAX);
-    let front = name.iter().zip(other).take(most).take_while(|(a, b)| a == b).count();
+    let limit = usize::from(u8::MAX);
+    let front = name.iter().zip(other).take(limit).take_while(|(a, b)| a == b).count();
     let back =
-        name[front..].iter().rev().zip(other.iter().rev()).take(most).take_while(|(a, b)| a == b).count();
+        name[front..].iter().rev().zip(other.iter().rev()).take(limit).take_while(|(a, b)| a == b).count();
     let between = &name[front..name.len() - back];
     out.number(2 + between.len() as u64);
     out.array(&[front as u8, back as u8]);

@@ -64,7 +64,7 @@ impl MetadataKey {
 pub struct Metadata {
     values: RedBlackTreeMapSync<Option<MailboxId>, Values>,
     /// Internal metadata adopted from a legacy server.
-    pub former: LegacyMetadata,
+    pub legacy: LegacyMetadata,
 }
 
 /// Values by name.
@@ -81,7 +81,7 @@ impl Metadata {
         } else {
             self.values.insert_mut(of, values);
         }
-        self.former.update(state, of);
+        self.legacy.update(state, of);
     }
 
     /// The entries of a mailbox, or of the account if `of` is `None`.

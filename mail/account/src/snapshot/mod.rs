@@ -62,9 +62,9 @@ pub struct Snapshot {
     /// site.
     pub last_own: Option<Dot>,
     /// The number of messages that are hidden until they get a UID.
-    pub unnumbered: usize,
+    pub pending_uids: usize,
     /// The quota usage of those messages, by mailbox.
-    pub unnumbered_room: BTreeMap<MailboxId, QuotaAmount>,
+    pub pending_uid_usage: BTreeMap<MailboxId, QuotaAmount>,
     /// `None` while bodies are pending, because clients then see less than the version vector covers.
     pub shown: Option<VisibleVersion>,
 }
@@ -93,8 +93,8 @@ impl Snapshot {
             messages: 0,
             quota: Arc::default(),
             last_own: None,
-            unnumbered: 0,
-            unnumbered_room: BTreeMap::new(),
+            pending_uids: 0,
+            pending_uid_usage: BTreeMap::new(),
             shown: None,
         })
     }

@@ -36,7 +36,7 @@ pub struct Quota {
 pub enum MailboxAllowance {
     /// The mailbox accepts this much beyond the account's limits.
     More(QuotaAmount),
-    Uncounted,
+    Exempt,
 }
 
 impl Quota {
@@ -47,19 +47,16 @@ impl Quota {
     /// The account's usage, excluding exempt mailboxes.
     pub fn used(&self, snapshot: &Snapshot) -> QuotaAmount {
         let all = QuotaAmount { bytes: snapshot.used_bytes, messages: snapshot.messages };
-        let all = snapshot.unnumbered_room.values().fold(all, |all, room| all.plus(*room));
+        let all = snapshot.pending_uid_usage.values().fold(all, |all, room| all.plus(*room));
         let views = self.exempt_mailboxes().filter_map(|name| snapshot.by_name(name)?.view.as_ref());
         views.fold(all, |all, view| {
-            let room = snapshot.unnumbered_room.get(&view.id).copied().unwrap_or_default();
+            let room = snapshot.pending_uid_usage.get(&view.id).copied().unwrap_or_default();
             all.minus(view.size_bytes, u64::from(view.len())).minus(room.bytes, room.messages)
         })
     }
 
     pub(crate) fn exempt_mailboxes(&self) -> impl Iterator<Item = &MailboxName> {
-        self.mailboxes
-            .iter()
-            .filter(|(_, share)| **share == MailboxAllowance::Uncounted)
-            .map(|(name, _)| name)
+        self.mailboxes.iter().filter(|(_, share)| **share == MailboxAllowance::Exempt).map(|(name, _)| name)
     }
 }
 

@@ -108,7 +108,7 @@ pub enum SaslFailure {
     #[error("the client's proof is wrong")]
     Proof,
     #[error("unexpected response from the client")]
-    OutOfTurn,
+    OutOfOrder,
 }
 
 /// The server's state in one client's SASL exchange.
@@ -154,7 +154,7 @@ impl SaslMachine {
             State::Plain => plain::respond(response),
             State::Login(login) => login.respond(response),
             State::Scram(scram) => scram.respond(response),
-            State::Over => SaslStep::Failed(SaslFailure::OutOfTurn),
+            State::Over => SaslStep::Failed(SaslFailure::OutOfOrder),
         };
         self.end_if_final(step)
     }
@@ -163,7 +163,7 @@ impl SaslMachine {
     pub fn keys(&mut self, keys: ScramKeys) -> SaslStep {
         let step = match &mut self.state {
             State::Scram(scram) => scram.keys(keys),
-            State::Plain | State::Login(_) | State::Over => SaslStep::Failed(SaslFailure::OutOfTurn),
+            State::Plain | State::Login(_) | State::Over => SaslStep::Failed(SaslFailure::OutOfOrder),
         };
         self.end_if_final(step)
     }

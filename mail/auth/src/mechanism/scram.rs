@@ -59,7 +59,7 @@ impl Scram {
             Stage::Proof { first, keys, server_first } => self.proof(response, &first, &keys, &server_first),
             Stage::Acknowledge { user } if response.is_empty() => SaslStep::Done { user },
             Stage::Acknowledge { .. } => SaslStep::Failed(SaslFailure::Malformed),
-            Stage::Keys(_) | Stage::Over => SaslStep::Failed(SaslFailure::OutOfTurn),
+            Stage::Keys(_) | Stage::Over => SaslStep::Failed(SaslFailure::OutOfOrder),
         }
     }
 
@@ -70,7 +70,7 @@ impl Scram {
         match message.channel_binding {
             // "y" means that the client thinks the server offers no channel binding. That is true, so this is
             // not a downgrade (RFC 5802 §6).
-            ChannelBinding::None | ChannelBinding::ServerLacksIt => {}
+            ChannelBinding::None | ChannelBinding::ServerUnsupported => {}
             ChannelBinding::Required => return SaslStep::Failed(SaslFailure::ChannelBinding),
         }
         if message.authzid.as_ref().is_some_and(|authzid| *authzid != message.user) {
@@ -96,7 +96,7 @@ impl Scram {
                 SaslStep::Challenge(challenge)
             }
             Stage::First | Stage::Proof { .. } | Stage::Acknowledge { .. } | Stage::Over => {
-                SaslStep::Failed(SaslFailure::OutOfTurn)
+                SaslStep::Failed(SaslFailure::OutOfOrder)
             }
         }
     }

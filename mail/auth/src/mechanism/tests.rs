@@ -24,7 +24,7 @@ fn plain_works_with_or_without_an_initial_response() {
     let (mut conversation, step) = SaslMachine::start(Mechanism::Plain, None);
     assert_eq!(step, challenge(""));
     assert_eq!(conversation.respond(b"ada\0ada\0pw"), verify("ada", "pw"));
-    assert_eq!(conversation.respond(b"\0ada\0pw"), SaslStep::Failed(SaslFailure::OutOfTurn));
+    assert_eq!(conversation.respond(b"\0ada\0pw"), SaslStep::Failed(SaslFailure::OutOfOrder));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn scram_matches_the_example_in_rfc_7677() {
 fn scram_refuses_a_proof_made_with_another_password() {
     let (mut conversation, step) = rfc_7677("eraser");
     assert_eq!(step, SaslStep::Failed(SaslFailure::Proof));
-    assert_eq!(conversation.respond(b""), SaslStep::Failed(SaslFailure::OutOfTurn));
+    assert_eq!(conversation.respond(b""), SaslStep::Failed(SaslFailure::OutOfOrder));
 }
 
 /// The example is in RFC 5802 §5.

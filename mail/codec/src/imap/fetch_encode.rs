@@ -17,7 +17,7 @@ use super::fetch::{FetchItem, Section, SectionText};
 pub struct FetchWriter {
     items: usize,
     /// Octets of the current literal that remain to be written.
-    owed: u64,
+    remaining: u64,
 }
 
 impl FetchWriter {
@@ -26,14 +26,14 @@ impl FetchWriter {
         out.extend_from_slice(b"* ");
         number(out, sequence.into());
         out.extend_from_slice(b" FETCH (");
-        Self { items: 0, owed: 0 }
+        Self { items: 0, remaining: 0 }
     }
 
     /// Ends the response. Returns `false` if a literal is incomplete. The caller must then close the
     /// connection, or the client would read later responses as literal data.
     pub fn end(self, out: &mut BytesMut) -> bool {
         out.extend_from_slice(b")\r\n");
-        self.owed == 0
+        self.remaining == 0
     }
 
     pub fn uid(&mut self, out: &mut BytesMut, uid: Uid) {
@@ -95,24 +95,24 @@ impl FetchWriter {
     pub fn octets_begin(&mut self, out: &mut BytesMut, item: &FetchItem, length: u64) {
         self.item(out, "");
         put(out, format_args!("{} {{{length}}}\r\n", ResponseName(item)));
-        self.owed = length;
+        self.remaining = length;
     }
 
     /// Writes a chunk of the current literal. Data beyond the announced length is dropped.
     pub fn octets(&mut self, out: &mut BytesMut, chunk: &[u8]) {
-        let count = usize::try_from(self.owed).map_or(chunk.len(), |owed| chunk.len().min(owed));
+        let count = usize::try_from(self.remaining).map_or(chunk.len(), |owed| chunk.len().min(owed));
         octets(out, chunk.get(..count).unwrap_or_default());
-        self.owed = self.owed.saturating_sub(count as u64);
+        self.remaining = self.remaining.saturating_sub(count as u64);
     }
 
     /// Returns how many octets of the current literal remain to be written.
     pub fn remaining_octets(&self) -> u64 {
-        self.owed
+        self.remaining
     }
 
     /// Starts an item: writes a separating space if needed, then `begin`.
     pub(super) fn item(&mut self, out: &mut BytesMut, begin: &str) {
-        debug_assert!(self.owed == 0, "the previous literal is incomplete");
+        debug_assert!(self.remaining == 0, "the previous literal is incomplete");
         if self.items > 0 {
             out.extend_from_slice(b" ");
         }

@@ -308,8 +308,8 @@ impl Framer {
     fn line(&mut self) -> Step {
         let line_feed = self.line_feed();
         // Refuse at the first byte over the limit, so that the result does not depend on chunk boundaries.
-        let room = self.limits.command_bytes_max.saturating_sub(self.command.len());
-        let limit = self.limits.line_bytes_max.min(room);
+        let space = self.limits.command_bytes_max.saturating_sub(self.command.len());
+        let limit = self.limits.line_bytes_max.min(space);
         // Allow one extra byte for the carriage return.
         if line_feed.unwrap_or(self.buffered.len()) > limit + 1 {
             return self.refuse_line(limit);
@@ -369,10 +369,10 @@ impl Framer {
             }
             ParseOutcome::Bad(bad) => self.refuse(bad, literal),
             ParseOutcome::Incomplete => {
-                let room =
+                let space =
                     limits.command_bytes_max.saturating_sub(self.command.len()).min(limits.literal_bytes_max);
                 match usize::try_from(literal.size) {
-                    Ok(left) if left <= room => {
+                    Ok(left) if left <= space => {
                         self.state = State::Literal { left };
                         if literal.non_sync { Step::Again } else { Step::Frame(Frame::NeedContinuation) }
                     }

@@ -41,8 +41,8 @@ impl Reply {
                 out.extend_from_slice(enhanced.as_bytes());
                 out.extend_from_slice(b" ");
             }
-            let room = (LINE_BYTES_MAX - 2).saturating_sub(out.len() - start);
-            out.extend(text.chars().take(room).map(|character| match character {
+            let space = (LINE_BYTES_MAX - 2).saturating_sub(out.len() - start);
+            out.extend(text.chars().take(space).map(|character| match character {
                 _ if character.is_control() => b' ',
                 _ if character.is_ascii() => character as u8,
                 _ => b'?',

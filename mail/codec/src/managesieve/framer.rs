@@ -163,8 +163,8 @@ impl Framer {
 
     fn expect(&mut self, literal: u64) {
         self.literal = literal;
-        let room = self.limits.command_bytes_max.saturating_sub(self.command.len());
-        if self.swallowed.is_none() && literal > room as u64 {
+        let space = self.limits.command_bytes_max.saturating_sub(self.command.len());
+        if self.swallowed.is_none() && literal > space as u64 {
             self.swallow();
         }
         if let Some(swallowed) = &mut self.swallowed {

@@ -11,9 +11,9 @@ use crate::user::{UserName, UserNameError, saslprep};
 /// The identifier of an ACL entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identifier {
-    pub whom: AclSubject,
+    pub subject: AclSubject,
     /// True for negative rights, which override every grant (RFC 4314 §2).
-    pub takes_away: bool,
+    pub is_negative: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -45,33 +45,33 @@ const OWNER: &str = "owner";
 impl Identifier {
     /// Parses an identifier that is already stored in an ACL, without validating it.
     pub fn of_stored(identifier: &str) -> Self {
-        let (takes_away, name) = without_dash(identifier);
-        let whom = match (name, name.strip_prefix('$')) {
+        let (is_negative, name) = without_dash(identifier);
+        let subject = match (name, name.strip_prefix('$')) {
             (ANYONE, _) => AclSubject::Anyone,
             (AUTHENTICATED, _) => AclSubject::Authenticated,
             (_, Some(group)) => AclSubject::Group(group.to_owned()),
             (_, None) => AclSubject::User(name.to_owned()),
         };
-        Self { whom, takes_away }
+        Self { subject, is_negative }
     }
 
     /// Parses an identifier from an IMAP client, such as a user name or `$group`.
     pub fn of_client(text: &str, owner: &str) -> Result<Self, BadIdentifier> {
-        let (takes_away, name) = without_dash(text);
-        let whom = match (name, name.strip_prefix('$')) {
+        let (is_negative, name) = without_dash(text);
+        let subject = match (name, name.strip_prefix('$')) {
             (ANYONE, _) => AclSubject::Anyone,
             (AUTHENTICATED, _) => AclSubject::Authenticated,
             (OWNER, _) => AclSubject::Owner,
             (_, Some(group)) => AclSubject::group(group)?,
             (_, None) => AclSubject::user(name, owner)?,
         };
-        Ok(Self { whom, takes_away })
+        Ok(Self { subject, is_negative })
     }
 
     /// Parses the syntax of Dovecot's ACL files and `doveadm`: `user=bob`, `group=staff`.
     pub fn of_dovecot(text: &str, owner: &str) -> Result<Self, BadIdentifier> {
-        let (takes_away, name) = without_dash(text);
-        let whom = match (name, name.split_once('=')) {
+        let (is_negative, name) = without_dash(text);
+        let subject = match (name, name.split_once('=')) {
             (ANYONE | "anonymous", _) => AclSubject::Anyone,
             (AUTHENTICATED, _) => AclSubject::Authenticated,
             (OWNER, _) => AclSubject::Owner,
@@ -79,7 +79,7 @@ impl Identifier {
             (_, Some(("group", group))) => AclSubject::group(group)?,
             (_, Some(_) | None) => return Err(BadIdentifier::Unknown(name.to_owned())),
         };
-        Ok(Self { whom, takes_away })
+        Ok(Self { subject, is_negative })
     }
 }
 
@@ -115,8 +115,8 @@ impl AclSubject {
 /// The form used in stored ACLs and in IMAP.
 impl fmt::Display for Identifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.takes_away { "-" } else { "" })?;
-        match &self.whom {
+        f.write_str(if self.is_negative { "-" } else { "" })?;
+        match &self.subject {
             AclSubject::Owner => f.write_str(OWNER),
             AclSubject::Anyone => f.write_str(ANYONE),
             AclSubject::Authenticated => f.write_str(AUTHENTICATED),
@@ -147,11 +147,15 @@ mod tests {
         ] {
             let identifier = Identifier::of_client(typed, ADA).unwrap();
             assert_eq!(identifier.to_string(), listed);
-            if identifier.whom != AclSubject::Owner {
+            if identifier.subject != AclSubject::Owner {
                 assert_eq!(Identifier::of_stored(listed), identifier);
             }
-            let dovecot = identifier.whom.dovecot();
-            assert_eq!(Identifier::of_dovecot(&dovecot, ADA).unwrap().whom, identifier.whom, "{dovecot}");
+            let dovecot = identifier.subject.dovecot();
+            assert_eq!(
+                Identifier::of_dovecot(&dovecot, ADA).unwrap().subject,
+                identifier.subject,
+                "{dovecot}"
+            );
         }
     }
 

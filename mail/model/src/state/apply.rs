@@ -131,7 +131,8 @@ impl AccountState {
     ) {
         let mut header = append.header.clone();
         header.delivery = header.delivery.filter(|_| is_delivery);
-        header.base = record.kept.as_ref().map_or(header.base, |kept| std::sync::Arc::clone(&kept.base));
+        header.base =
+            record.kept.as_ref().map_or(header.base, |location| std::sync::Arc::clone(&location.base));
         self.touch(append.entry, effects);
         let entry =
             self.facts.entries.get_or_insert_with(append.entry, || Entry::new(&header, by.stamp, by.dot));

@@ -65,7 +65,7 @@ pub struct InferredRemovals {
     /// Messages that the peer has seen and does not hold.
     pub entries: Vec<EntryId>,
     /// How far the peer's removal counters are ahead of the local ones. That many removals are corroborated.
-    pub counted: u64,
+    pub corroborated: u64,
     /// Mailboxes that the peer has seen, but for which it has neither a live claim nor a deletion.
     pub mailboxes: Vec<MailboxId>,
 }
@@ -137,7 +137,7 @@ impl AccountState {
         InferredRemovals {
             entries: entries.collect(),
             // Saturate, because corrupt counters could overflow.
-            counted: counted.fold(0, u64::saturating_add),
+            corroborated: counted.fold(0, u64::saturating_add),
             mailboxes: mailboxes.map(|(id, _)| *id).collect(),
         }
     }

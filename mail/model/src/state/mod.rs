@@ -270,7 +270,9 @@ impl AccountState {
             .filter_map(|id| Some((id, self.facts.entries.get(id)?)))
             .filter(|(id, other)| order(*id, other) < order(entry, &this))
             .filter(|(_, other)| other.header().is_same_delivery(this.header()))
-            .filter(|(id, other)| self.place(*id, other.tags()).is_some_and(|place| place.mailbox == mailbox))
+            .filter(|(id, other)| {
+                self.place(*id, other.tags()).is_some_and(|placement| placement.mailbox == mailbox)
+            })
             .min_by_key(|(id, other)| order(*id, other))
             .map(|(id, _)| id)
     }
@@ -295,7 +297,7 @@ impl AccountState {
     pub fn is_unmoved(&self, id: EntryId) -> bool {
         let entry = self.facts.entries.get(id);
         entry.is_some_and(|entry| {
-            self.place(id, entry.tags()).is_some_and(|place| place.tag == entry.creation().1)
+            self.place(id, entry.tags()).is_some_and(|placement| placement.tag == entry.creation().1)
         })
     }
 
@@ -307,8 +309,8 @@ impl AccountState {
     /// The entries shown in a mailbox (V1, V2, V7), ordered by id rather than by UID.
     pub fn entries_in(&self, mailbox: MailboxId) -> impl Iterator<Item = (EntryId, EntryPlacement)> {
         self.index.tagged(mailbox).filter_map(move |id| {
-            let place = self.place_of(id).filter(|place| place.mailbox == mailbox)?;
-            self.shown_duplicate(id).is_none().then_some((id, place))
+            let placement = self.place_of(id).filter(|placement| placement.mailbox == mailbox)?;
+            self.shown_duplicate(id).is_none().then_some((id, placement))
         })
     }
 
@@ -327,7 +329,9 @@ impl AccountState {
 
     /// Whether any entry is placed in the mailbox (V4).
     pub fn has_entries(&self, mailbox: MailboxId) -> bool {
-        self.index.tagged(mailbox).any(|id| self.place_of(id).is_some_and(|place| place.mailbox == mailbox))
+        self.index
+            .tagged(mailbox)
+            .any(|id| self.place_of(id).is_some_and(|placement| placement.mailbox == mailbox))
     }
 
     pub fn system_flags(&self, entry: EntryId) -> SystemFlags {
@@ -376,9 +380,9 @@ impl AccountState {
     /// Placed entries whose UID some site cannot expose any more, with their tags (R-U5).
     pub fn late_in(&self, mailbox: MailboxId) -> Vec<(EntryId, Dot)> {
         let unresolved = |entry: EntryId, tag: Dot, least: u32| {
-            let place = self.place_of(entry)?;
-            let here = place.mailbox == mailbox && place.tag == tag;
-            (here && place.uid.is_none_or(|(_, uid)| uid.get() < least)).then_some((entry, tag))
+            let placement = self.place_of(entry)?;
+            let here = placement.mailbox == mailbox && placement.tag == tag;
+            (here && placement.uid.is_none_or(|(_, uid)| uid.get() < least)).then_some((entry, tag))
         };
         self.facts.late.iter().filter_map(|((entry, tag), least)| unresolved(*entry, *tag, *least)).collect()
     }

@@ -51,8 +51,8 @@ impl WantedRanges {
 
 /// An account's local state, its state at the peer, and the result of merging the two.
 pub struct MergePreview {
-    pub here: AccountState,
-    pub there: AccountState,
+    pub local: AccountState,
+    pub remote: AccountState,
     pub merged: AccountState,
 }
 
@@ -74,15 +74,15 @@ impl StateSummary {
         Self { items, seen: state.version().clone() }
     }
 
-    pub fn answer(&self, question: &RangeQuery) -> Result<RangeReply, InvalidRangeMessage> {
+    pub fn answer(&self, query: &RangeQuery) -> Result<RangeReply, InvalidRangeMessage> {
         let mut after = ItemIdRange::ALL.from;
-        for (ItemIdRange { from, to }, _) in &question.0 {
+        for (ItemIdRange { from, to }, _) in &query.0 {
             if *from < after || to.is_some_and(|to| to <= *from) {
                 return Err(InvalidRangeMessage);
             }
             after = to.unwrap_or([u8::MAX; 16]);
         }
-        let differs = question.0.iter().map(|(range, theirs)| fingerprint(self.within(range)) != *theirs);
+        let differs = query.0.iter().map(|(range, theirs)| fingerprint(self.within(range)) != *theirs);
         Ok(RangeReply { differs: differs.collect(), seen: self.seen.clone() })
     }
 
@@ -197,10 +197,10 @@ impl RangeComparison {
         if !shown.matches_request(&self.wanted().0, self.state.account()) {
             return Err(StateMergeError::Unwanted);
         }
-        let there = shown.completed(&self.state)?;
-        let here = self.state;
-        let mut merged = here.clone();
-        merged.merge(shown, here.version(), &mut |_, header| Arc::clone(&header.base))?;
-        Ok(MergePreview { here, there, merged })
+        let remote = shown.completed(&self.state)?;
+        let local = self.state;
+        let mut merged = local.clone();
+        merged.merge(shown, local.version(), &mut |_, header| Arc::clone(&header.base))?;
+        Ok(MergePreview { local, remote, merged })
     }
 }

@@ -107,11 +107,11 @@ impl Tree {
             }
         }
         let mut naming = NameAssigner { nodes: &self.nodes, names: BTreeMap::new(), taken: BTreeSet::new() };
-        let mut astray = naming.descend(top, &children);
-        while let Some(id) = astray.pop() {
+        let mut misplaced = naming.descend(top, &children);
+        while let Some(id) = misplaced.pop() {
             naming.name_at_top(id);
             let below = children.get(&id).cloned().unwrap_or_default();
-            astray.extend(naming.descend(below, &children));
+            misplaced.extend(naming.descend(below, &children));
         }
         let named = |(id, name)| {
             let exists = self.nodes.get(&id).is_some_and(|node| node.exists);
@@ -161,17 +161,17 @@ impl NameAssigner<'_> {
         from: Vec<MailboxId>,
         children: &BTreeMap<MailboxId, Vec<MailboxId>>,
     ) -> Vec<MailboxId> {
-        let mut astray = Vec::new();
+        let mut misplaced = Vec::new();
         let mut depth = from;
         while !depth.is_empty() {
             let lost = self.name_one_depth(&depth);
             let named = depth.iter().filter(|id| !lost.contains(id));
             depth = named.filter_map(|id| children.get(id)).flatten().copied().collect();
-            astray.extend(lost);
+            misplaced.extend(lost);
         }
         // The caller pops from the end, so the oldest claim is named first.
-        astray.sort_by_key(|id| std::cmp::Reverse(self.nodes.get(id).map(|node| node.rank)));
-        astray
+        misplaced.sort_by_key(|id| std::cmp::Reverse(self.nodes.get(id).map(|node| node.rank)));
+        misplaced
     }
 
     fn name_one_depth(&mut self, depth: &[MailboxId]) -> BTreeSet<MailboxId> {

@@ -78,7 +78,7 @@ pub(crate) fn read_runs(from: &mut Reader<'_>) -> Result<Vec<(u32, u32)>, Resume
         let (gap, more) = (from.number_32()?, from.number_32()?);
         let first = next.checked_add(gap).filter(|first| *first > next);
         let run = first.and_then(|first| Some((first, first.checked_add(more)?)));
-        let run = run.ok_or(ResumeError::Garbled("ranges are not ascending"))?;
+        let run = run.ok_or(ResumeError::Corrupt("ranges are not ascending"))?;
         next = run.1;
         Ok(run)
     })
@@ -178,11 +178,11 @@ fn read_message(from: &mut Reader<'_>) -> Result<MessageView, ResumeError> {
 }
 
 pub(crate) fn read_uid(from: &mut Reader<'_>) -> Result<Uid, ResumeError> {
-    Uid::new(from.number_32()?).ok_or(ResumeError::Garbled("invalid UID"))
+    Uid::new(from.number_32()?).ok_or(ResumeError::Corrupt("invalid UID"))
 }
 
 pub(crate) fn read_keyword(from: &mut Reader<'_>) -> Result<Keyword, ResumeError> {
-    Keyword::new(from.text()?).ok_or(ResumeError::Garbled("invalid keyword"))
+    Keyword::new(from.text()?).ok_or(ResumeError::Corrupt("invalid keyword"))
 }
 
 /// A decoded mailbox export, before it is combined with the current view.
@@ -200,7 +200,7 @@ struct DecodedView {
 fn decode(from: &mut Reader<'_>) -> Result<DecodedView, ResumeError> {
     let id = MailboxId::from_bytes(from.array()?);
     let uid_validity = UidValidity::new(from.number_32()?);
-    let uid_validity = uid_validity.ok_or(ResumeError::Garbled("invalid UIDVALIDITY"))?;
+    let uid_validity = uid_validity.ok_or(ResumeError::Corrupt("invalid UIDVALIDITY"))?;
     let (uid_next, highest_modseq) = (read_uid(from)?, ModSeq(from.number()?));
     let uids = read_runs(from)?;
     let words = from.list(read_keyword)?;
@@ -208,14 +208,14 @@ fn decode(from: &mut Reader<'_>) -> Result<DecodedView, ResumeError> {
     sets.extend(from.list(|from| {
         let set = from.list(|from| {
             let word = usize::try_from(from.number()?).ok().and_then(|word| words.get(word));
-            word.cloned().ok_or(ResumeError::Garbled("keyword index out of range"))
+            word.cloned().ok_or(ResumeError::Corrupt("keyword index out of range"))
         });
         Ok(Some(set?.into()))
     })?);
     let flags = from.list(|from| {
         let (count, flags) = (from.number()?, from.byte()?);
         let set = usize::try_from(from.number()?).ok().filter(|set| *set < sets.len());
-        Ok((count, flags, set.ok_or(ResumeError::Garbled("keyword set index out of range"))?))
+        Ok((count, flags, set.ok_or(ResumeError::Corrupt("keyword set index out of range"))?))
     })?;
     let gone = from.list(read_message)?;
     let gone = gone.into_iter().map(|message| (message.uid, message)).collect();
@@ -251,7 +251,7 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
     let (mut gone, mut unknown) = (0, 0);
     for (first, last) in std::mem::take(&mut told.uids) {
         for number in first..=last {
-            let uid = Uid::new(number).ok_or(ResumeError::Garbled("invalid UID"))?;
+            let uid = Uid::new(number).ok_or(ResumeError::Corrupt("invalid UID"))?;
             let (bits, set) = next_flags(&mut flags)?;
             let known = ReportedFlags {
                 flags: SystemFlags::from_bits(bits),
@@ -276,7 +276,7 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
         }
     }
     if flags.next().is_some() {
-        return Err(ResumeError::Garbled("more flag entries than messages"));
+        return Err(ResumeError::Corrupt("more flag entries than messages"));
     }
     same &= messages.len() == latest.len() as usize;
     let view = if same && is_as_far {
@@ -298,7 +298,7 @@ fn next_flags(
     runs: &mut Peekable<impl Iterator<Item = (u64, u8, usize)>>,
 ) -> Result<(u8, usize), ResumeError> {
     while runs.next_if(|(count, _, _)| *count == 0).is_some() {}
-    let (count, flags, set) = runs.peek_mut().ok_or(ResumeError::Garbled("too few flag entries"))?;
+    let (count, flags, set) = runs.peek_mut().ok_or(ResumeError::Corrupt("too few flag entries"))?;
     *count -= 1;
     let next = (*flags, *set);
     runs.next_if(|(count, _, _)| *count == 0);

@@ -46,7 +46,7 @@ pub enum ResumeError {
     )]
     Version(u8),
     #[error("invalid session export: {0}")]
-    Garbled(&'static str),
+    Corrupt(&'static str),
     /// The export is valid, but the account has changed in a way that cannot be hidden from the client.
     #[error("cannot resume the session: {0}")]
     Changed(&'static str),
@@ -61,12 +61,12 @@ impl std::fmt::Debug for SessionExport {
 impl SessionExport {
     /// Wraps bytes received from another node, after checking their length, version and protocol.
     pub fn read(bytes: Bytes) -> Result<Self, ResumeError> {
-        let blob = Self(bytes);
-        if blob.0.len() > EXPORT_BYTES_MAX {
-            return Err(ResumeError::Garbled("too long"));
+        let export = Self(bytes);
+        if export.0.len() > EXPORT_BYTES_MAX {
+            return Err(ResumeError::Corrupt("too long"));
         }
-        blob.open()?;
-        Ok(blob)
+        export.open()?;
+        Ok(export)
     }
 
     pub fn bytes(&self) -> &Bytes {
@@ -80,7 +80,7 @@ impl SessionExport {
     /// Returns a reader for the data after the header. Fails if the protocol is not `wanted`.
     pub(crate) fn reader(&self, wanted: Protocol) -> Result<Reader<'_>, ResumeError> {
         let (protocol, reader) = self.open()?;
-        if protocol == wanted { Ok(reader) } else { Err(ResumeError::Garbled("wrong protocol")) }
+        if protocol == wanted { Ok(reader) } else { Err(ResumeError::Corrupt("wrong protocol")) }
     }
 
     fn open(&self) -> Result<(Protocol, Reader<'_>), ResumeError> {
@@ -93,7 +93,7 @@ impl SessionExport {
             1 => Protocol::Imap,
             2 => Protocol::Pop3,
             3 => Protocol::ManageSieve,
-            _ => return Err(ResumeError::Garbled("an unknown protocol")),
+            _ => return Err(ResumeError::Corrupt("an unknown protocol")),
         };
         Ok((protocol, reader))
     }
@@ -157,7 +157,7 @@ impl Writer {
 /// Decodes a session export, treating it as untrusted input.
 pub(crate) struct Reader<'a>(&'a [u8]);
 
-const TRUNCATED: ResumeError = ResumeError::Garbled("truncated");
+const TRUNCATED: ResumeError = ResumeError::Corrupt("truncated");
 
 impl<'a> Reader<'a> {
     fn take(&mut self, count: usize) -> Result<&'a [u8], ResumeError> {
@@ -185,11 +185,11 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        Err(ResumeError::Garbled("malformed number"))
+        Err(ResumeError::Corrupt("malformed number"))
     }
 
     pub(crate) fn number_32(&mut self) -> Result<u32, ResumeError> {
-        u32::try_from(self.number()?).map_err(|_| ResumeError::Garbled("number too large"))
+        u32::try_from(self.number()?).map_err(|_| ResumeError::Corrupt("number too large"))
     }
 
     pub(crate) fn signed(&mut self) -> Result<i64, ResumeError> {
@@ -200,14 +200,14 @@ impl<'a> Reader<'a> {
         self.take(N)?.try_into().map_err(|_| TRUNCATED)
     }
 
-    pub(crate) fn bytes(&mut self, most: usize) -> Result<&'a [u8], ResumeError> {
+    pub(crate) fn bytes(&mut self, limit: usize) -> Result<&'a [u8], ResumeError> {
         let count = usize::try_from(self.number()?).unwrap_or(usize::MAX);
-        if count > most { Err(ResumeError::Garbled("field too long")) } else { self.take(count) }
+        if count > limit { Err(ResumeError::Corrupt("field too long")) } else { self.take(count) }
     }
 
     pub(crate) fn text(&mut self) -> Result<&'a str, ResumeError> {
         std::str::from_utf8(self.bytes(TEXT_BYTES_MAX)?)
-            .map_err(|_| ResumeError::Garbled("text is not UTF-8"))
+            .map_err(|_| ResumeError::Corrupt("text is not UTF-8"))
     }
 
     /// Reads a list. Each entry takes at least one byte, so the count cannot exceed the remaining bytes.
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
 
     /// Fails if any input remains.
     pub(crate) fn finish(self) -> Result<(), ResumeError> {
-        if self.0.is_empty() { Ok(()) } else { Err(ResumeError::Garbled("trailing data")) }
+        if self.0.is_empty() { Ok(()) } else { Err(ResumeError::Corrupt("trailing data")) }
     }
 }
 
@@ -240,8 +240,8 @@ mod tests {
             let mut writer = Writer::begin(Protocol::Imap);
             writer.count(numbers.len());
             numbers.iter().for_each(|number| writer.number(*number));
-            let blob = writer.finish().unwrap();
-            let mut reader = blob.reader(Protocol::Imap).unwrap();
+            let export = writer.finish().unwrap();
+            let mut reader = export.reader(Protocol::Imap).unwrap();
             prop_assert_eq!(reader.list(Reader::number).unwrap(), numbers);
             prop_assert_eq!(reader.finish(), Ok(()));
         }
@@ -251,7 +251,7 @@ mod tests {
     fn other_versions_and_protocols_are_refused() {
         let refused = |bytes: &'static [u8]| SessionExport::read(Bytes::from_static(bytes)).unwrap_err();
         assert_eq!(refused(b"\x02\x01"), ResumeError::Version(2));
-        assert_eq!(refused(b"\x01\x09"), ResumeError::Garbled("an unknown protocol"));
+        assert_eq!(refused(b"\x01\x09"), ResumeError::Corrupt("an unknown protocol"));
         assert_eq!(refused(b""), TRUNCATED);
         let pop3 = SessionExport::read(Bytes::from_static(b"\x01\x02")).unwrap();
         assert!(pop3.reader(Protocol::Imap).is_err());

@@ -43,7 +43,7 @@ impl Imap {
     }
 
     pub(super) fn list_rights(&mut self, mailbox: &WireMailbox, identifier: String) -> StartResult {
-        let always = match self.identifier(&identifier)?.whom {
+        let always = match self.identifier(&identifier)?.subject {
             AclSubject::Owner => Rights::ALL,
             AclSubject::Anyone | AclSubject::Authenticated | AclSubject::Group(_) | AclSubject::User(_) => {
                 Rights::NONE
@@ -59,8 +59,8 @@ impl Imap {
     fn query_rights(&mut self, mailbox: &WireMailbox, what: AclQueryKind) -> StartResult {
         let name = self.name(mailbox)?;
         // An empty change returns a snapshot that includes the changes of all sessions.
-        let look = Request::Grant { mailbox: name.clone(), grants: Vec::new() };
-        self.request_account(look, OnReply::Rights(Box::new(AclQuery { name, what })))
+        let rescan = Request::Grant { mailbox: name.clone(), grants: Vec::new() };
+        self.request_account(rescan, OnReply::Rights(Box::new(AclQuery { name, what })))
     }
 
     pub(super) fn rights_answered(&mut self, tag: &Tag, wanted: AclQuery) {
@@ -123,7 +123,7 @@ impl Imap {
     ) -> StartResult {
         let (mailbox, identifier) = (self.name(mailbox)?, self.identifier(identifier)?);
         self.permitted(&mailbox, Right::Administer.into())?;
-        if identifier.whom == AclSubject::Owner {
+        if identifier.subject == AclSubject::Owner {
             return Err(no(Code::Cannot, "The owner of a mailbox always has all rights in it"));
         }
         let grants = vec![Grant { identifier: identifier.to_string(), change, rights }];
@@ -135,7 +135,7 @@ impl Imap {
     pub(super) fn granted(&mut self, tag: &Tag, mailbox: MailboxName, to: Identifier, done: &'static str) {
         let view = self.view_of(&mailbox);
         let user = self.user.as_ref().filter(|user| user.guest.is_none());
-        if let (Some(view), Some(user), AclSubject::User(to)) = (view, user, to.whom) {
+        if let (Some(view), Some(user), AclSubject::User(to)) = (view, user, to.subject) {
             let on = user.snapshot.access.is_visible_to(view.id, &to);
             self.out.request(BackendRequest::Announce { mailbox, to, on });
         }

@@ -46,13 +46,13 @@ pub(super) struct AppendTotals {
 impl AppendTotals {
     /// Checks that another message of `size` bytes fits. `most` is the size limit for a single message.
     pub(super) fn check_limits(&self, size: u64, most: u64) -> Result<(), TaggedReply> {
-        let (room, together) = (most.saturating_mul(TOTAL_SIZE_FACTOR), self.octets.saturating_add(size));
+        let (space, together) = (most.saturating_mul(TOTAL_SIZE_FACTOR), self.octets.saturating_add(size));
         if self.messages >= MESSAGES_MAX {
             let text = format!("At most {MESSAGES_MAX} messages in one APPEND, send fewer");
             return Err(no(Code::Limit, text));
         }
-        if together > room {
-            return Err(no(Code::Limit, format!("At most {room} bytes in one APPEND, send fewer messages")));
+        if together > space {
+            return Err(no(Code::Limit, format!("At most {space} bytes in one APPEND, send fewer messages")));
         }
         Ok(())
     }
@@ -303,7 +303,7 @@ impl Imap {
             BackendReply::Spooled(Err(why)) => self.finish(&tag, spool_failed(&why), UpdateMode::Any),
             BackendReply::Sasl(_)
             | BackendReply::LoggedIn(_)
-            | BackendReply::Elsewhere(_)
+            | BackendReply::Remote(_)
             | BackendReply::Delivered(_)
             | BackendReply::LoginFailed(_)
             | BackendReply::Account(_)
@@ -311,8 +311,8 @@ impl Imap {
             | BackendReply::Octets(_)
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
-            | BackendReply::Arranged(_)
-            | BackendReply::Heard(_)
+            | BackendReply::Sorted(_)
+            | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_)
             | BackendReply::Recipient(_) => self.fail("unexpected backend reply to APPEND".to_owned()),

@@ -26,27 +26,27 @@ impl Imap {
             (CommandState::Search(search), BackendReply::Found(found)) => {
                 self.search_answered(tag, name, search, &found)
             }
-            (CommandState::Arrange(arrange), BackendReply::Placed(places)) => {
-                self.on_sort_values(tag, name, arrange, places)
+            (CommandState::Sort(arrange), BackendReply::Placed(values)) => {
+                self.on_sort_values(tag, name, arrange, values)
             }
-            (CommandState::Errand(errand), BackendReply::Heard(heard)) => {
-                self.forward_answered(tag, name, errand, heard)
+            (CommandState::Forwarded(forwarded), BackendReply::SharedOutput(received)) => {
+                self.forward_answered(tag, name, forwarded, received)
             }
             (CommandState::Transfer(transfer), BackendReply::Octets(read)) => {
                 self.transfer_read(tag, name, transfer, read)
             }
-            (CommandState::Transfer(transfer), BackendReply::Heard(heard)) => {
-                self.transfer_answered(tag, name, transfer, heard);
+            (CommandState::Transfer(transfer), BackendReply::SharedOutput(received)) => {
+                self.transfer_answered(tag, name, transfer, received);
             }
-            (CommandState::Arrange(arrange), BackendReply::Arranged(arranged)) => {
+            (CommandState::Sort(arrange), BackendReply::Sorted(arranged)) => {
                 self.on_sorted(&tag, &arrange, arranged)
             }
             (
                 CommandState::HandOver
                 | CommandState::Account(_)
                 | CommandState::Search(_)
-                | CommandState::Arrange(_)
-                | CommandState::Errand(_)
+                | CommandState::Sort(_)
+                | CommandState::Forwarded(_)
                 | CommandState::Transfer(_)
                 | CommandState::Handshake
                 | CommandState::Idle(_),
@@ -75,8 +75,8 @@ impl Imap {
         };
         self.save_translation(then.foreign_modseq(), &reply);
         match then {
-            OnReply::Look => self.finish(&tag, ok(format!("{name} completed")), UpdateMode::Any),
-            OnReply::Translated { told: _, body } => self.run_translated(tag, name, *body),
+            OnReply::SendUpdates => self.finish(&tag, ok(format!("{name} completed")), UpdateMode::Any),
+            OnReply::Translated { reported: _, body } => self.run_translated(tag, name, *body),
             OnReply::Select(selecting) => self.selected_answered(tag, name, selecting),
             OnReply::Status(status) => self.status_answered(&tag, &status),
             OnReply::List(listing) => self.listed(&tag, listing),
@@ -85,7 +85,7 @@ impl Imap {
             OnReply::Quota(wanted) => self.quota_answered(&tag, &wanted),
             OnReply::Create => self.created(&tag, &reply),
             OnReply::Delete(mailbox) => self.deleted(&tag, &mailbox),
-            OnReply::Say(text) => self.finish(&tag, ok(text), UpdateMode::Any),
+            OnReply::RespondOk(text) => self.finish(&tag, ok(text), UpdateMode::Any),
             OnReply::Granted { mailbox, identifier, done } => self.granted(&tag, mailbox, identifier, done),
             OnReply::Store(store) => self.stored(&tag, store, &reply),
             OnReply::Copy { uid } => self.copied(&tag, uid, copy::copy_uid(&reply)),
@@ -116,7 +116,7 @@ impl Imap {
                 (true, UpdateMode::Any)
             }
             OnReply::Store(store) => (false, store.sync_mode()),
-            OnReply::Look
+            OnReply::SendUpdates
             | OnReply::Translated { .. }
             | OnReply::Select(_)
             | OnReply::Status(_)
@@ -126,7 +126,7 @@ impl Imap {
             | OnReply::Quota(_)
             | OnReply::Create
             | OnReply::Delete(_)
-            | OnReply::Say(_)
+            | OnReply::RespondOk(_)
             | OnReply::Expunge { .. }
             | OnReply::Moved { .. }
             | OnReply::Granted { .. }

@@ -44,7 +44,7 @@ impl Imap {
     pub(super) fn encode_export(&self, now: Instant) -> Option<SessionExport> {
         let user = self.user.as_ref().filter(|_| self.is_at_boundary() && self.visitor.is_none())?;
         // A session that has a shared mailbox selected cannot be moved.
-        if user.abroad.is_some() {
+        if user.shared_selection.is_some() {
             return None;
         }
         let running = self.running.as_deref();
@@ -64,7 +64,7 @@ impl Imap {
         );
         out.text(&user.name);
         out.number(self.bad_commands);
-        out.number(millis(now.saturating_duration_since(self.heard)));
+        out.number(millis(now.saturating_duration_since(self.last_activity)));
         if let Some((tag, idle)) = idle {
             out.text(tag.as_str());
             out.number(millis(idle.keepalive_at.saturating_duration_since(now)));
@@ -86,24 +86,24 @@ impl Imap {
         now: Instant,
         now_unix_s: i64,
         logged_in: LoggedIn,
-        blob: &SessionExport,
+        export: &SessionExport,
     ) -> Result<Self, ResumeError> {
-        let mut from = blob.reader(Protocol::Imap)?;
+        let mut from = export.reader(Protocol::Imap)?;
         let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         imap.framer.set_limits(login::limits(&imap.options));
         let flags = from.byte()?;
         if flags & !KNOWN != 0 {
-            return Err(ResumeError::Garbled("unknown session flags"));
+            return Err(ResumeError::Corrupt("unknown session flags"));
         }
         let has = |flag: u8| flags & flag != 0;
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         if from.text()? != name {
-            return Err(ResumeError::Garbled("wrong user"));
+            return Err(ResumeError::Corrupt("wrong user"));
         }
         imap.bad_commands = from.number_32()?;
-        imap.heard = millis_before(now, from.number()?);
+        imap.last_activity = millis_before(now, from.number()?);
         if has(IDLING) {
-            let tag = Tag::new(from.text()?.as_bytes()).ok_or(ResumeError::Garbled("invalid tag"))?;
+            let tag = Tag::new(from.text()?.as_bytes()).ok_or(ResumeError::Corrupt("invalid tag"))?;
             let keepalive_at = now + Duration::from_millis(from.number()?).min(super::KEEPALIVE);
             imap.framer.expect_line();
             imap.tally.begin(IDLE_NAME);
@@ -142,7 +142,7 @@ impl Selected {
 
     fn read(from: &mut Reader<'_>, user: &User, read_only: bool, idling: bool) -> Result<Self, ResumeError> {
         let name = MailboxName::new(from.text()?);
-        let name = name.map_err(|_| ResumeError::Garbled("invalid mailbox name"))?;
+        let name = name.map_err(|_| ResumeError::Corrupt("invalid mailbox name"))?;
         let find = |id| user.snapshot.by_id(id).and_then(|(_, entry)| entry.view.clone());
         let picture = mailbox::read(from, find)?;
         // Only the flags of these expunged messages are known. An idling client learns of the expunges
@@ -151,7 +151,7 @@ impl Selected {
             return Err(ResumeError::Changed("messages were expunged during the move"));
         }
         let recent = Recent::from_runs(mailbox::read_runs(from)?);
-        let recent = recent.ok_or(ResumeError::Garbled("too many ranges of recent messages"))?;
+        let recent = recent.ok_or(ResumeError::Corrupt("too many ranges of recent messages"))?;
         let told = from.list(|from| Ok((mailbox::read_uid(from)?, ModSeq(from.number()?))))?;
         let keywords = from.list(mailbox::read_keyword)?;
         if !read_only {

@@ -52,7 +52,7 @@ pub(super) struct Fetch {
     todo: VecDeque<Range<u32>>,
     /// Messages that are ready to be written.
     batch: VecDeque<Message>,
-    asked: FetchWait,
+    wait: FetchWait,
     line: Option<Box<FetchLine>>,
     /// Buffer reused for each response.
     buffer: BytesMut,
@@ -101,8 +101,8 @@ impl Fetch {
     fn fill(&mut self, latest: &Arc<MailboxView>, selected: &Selected) {
         let held = Arc::clone(&self.held);
         let is_latest = Arc::ptr_eq(latest, &held);
-        let mut room = BATCH_BYTES;
-        while self.batch.len() < BATCH && room > 0 {
+        let mut space = BATCH_BYTES;
+        while self.batch.len() < BATCH && space > 0 {
             let Some(range) = self.todo.front_mut() else { return };
             for known in held.iter_from(range.start).take((range.end - range.start) as usize) {
                 let rank = range.start;
@@ -117,7 +117,7 @@ impl Fetch {
                     self.some_gone |= !self.uid;
                     continue;
                 }
-                room = room.saturating_sub(view.wire_size.min(MESSAGE_BYTES));
+                space = space.saturating_sub(view.wire_size.min(MESSAGE_BYTES));
                 self.batch.push_back(Message {
                     rank,
                     view,
@@ -126,7 +126,7 @@ impl Fetch {
                     seen_now: false,
                     ahead: None,
                 });
-                if self.batch.len() == BATCH || room == 0 {
+                if self.batch.len() == BATCH || space == 0 {
                     break;
                 }
             }
@@ -197,7 +197,7 @@ impl Imap {
             held,
             todo: todo.into(),
             batch: VecDeque::new(),
-            asked: FetchWait::Nothing,
+            wait: FetchWait::Nothing,
             line: None,
             buffer: BytesMut::new(),
             some_gone: false,
@@ -217,7 +217,7 @@ impl Imap {
             } else if fetch.shape.sends_whole()
                 && let Some(messages) = prefetch::next(&fetch.batch)
             {
-                fetch.asked = FetchWait::Ahead(messages.len());
+                fetch.wait = FetchWait::Ahead(messages.len());
                 self.request(BackendRequest::Read(Read::Whole { mailbox: fetch.held.id, messages }));
             } else if let Some(message) = fetch.batch.pop_front() {
                 let recent =
@@ -293,7 +293,7 @@ impl Imap {
         if unseen.is_empty() {
             return self.describe_batch(fetch);
         }
-        fetch.asked = FetchWait::Seen;
+        fetch.wait = FetchWait::Seen;
         self.request(BackendRequest::Account(Request::EditFlags(EditFlags {
             mailbox: (&*fetch.held).into(),
             uids: unseen,
@@ -304,9 +304,9 @@ impl Imap {
     }
 
     fn describe_batch(&mut self, fetch: &mut Fetch) {
-        fetch.asked = FetchWait::Nothing;
+        fetch.wait = FetchWait::Nothing;
         if fetch.shape.fields != Fields::NONE && !fetch.batch.is_empty() {
-            fetch.asked = FetchWait::Descriptions;
+            fetch.wait = FetchWait::Descriptions;
             let messages = fetch.batch.iter().map(|message| message.view.clone()).collect();
             let (mailbox, fields) = (fetch.held.id, fetch.shape.fields);
             self.request(BackendRequest::Read(Read::Describe { mailbox, messages, fields }));
@@ -332,7 +332,7 @@ impl Imap {
                 if line.is_begun() {
                     self.out.append(line.text());
                 }
-                fetch.asked = FetchWait::Octets;
+                fetch.wait = FetchWait::Octets;
                 let message = line.message().view.clone();
                 let length = u32::try_from(length).map_or(CHUNK, |length| length.min(CHUNK));
                 self.request(BackendRequest::Read(Read::Octets {
@@ -366,10 +366,10 @@ impl Imap {
         mut fetch: Box<Fetch>,
         answer: BackendReply,
     ) {
-        let asked = std::mem::replace(&mut fetch.asked, FetchWait::Nothing);
+        let asked = std::mem::replace(&mut fetch.wait, FetchWait::Nothing);
         match (asked, answer) {
-            (FetchWait::Seen, BackendReply::Account(Ok(done))) => {
-                self.update_snapshot(done.snapshot);
+            (FetchWait::Seen, BackendReply::Account(Ok(response))) => {
+                self.update_snapshot(response.snapshot);
                 self.refresh_batch(&mut fetch);
                 self.describe_batch(&mut fetch);
             }

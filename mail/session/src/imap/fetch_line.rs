@@ -25,7 +25,7 @@ pub(super) struct FetchPlan {
 }
 
 struct Item {
-    asked: FetchItem,
+    requested: FetchItem,
     /// The section and byte range, if the item requests message bytes.
     octets: Option<(Section, Option<Partial>)>,
     fields: Fields,
@@ -42,7 +42,11 @@ impl FetchPlan {
             items.push(FetchItem::ModSeq);
         }
         let marks = MarksPlan::new(&items, condstore);
-        let item = |asked: FetchItem| Item { octets: asked.octets(), fields: fields_of(&asked), asked };
+        let item = |requested: FetchItem| Item {
+            octets: requested.octets(),
+            fields: fields_of(&requested),
+            requested,
+        };
         let items: Vec<Item> = items.into_iter().map(item).collect();
         let fields = items.iter().fold(Fields::NONE, |all, item| all | item.fields);
         Self { items, condstore, fields, marks }
@@ -56,11 +60,11 @@ impl FetchPlan {
 
     /// Whether FLAGS or MODSEQ is requested.
     pub(super) fn sends_state(&self) -> bool {
-        self.items.iter().any(|item| matches!(item.asked, FetchItem::Flags | FetchItem::ModSeq))
+        self.items.iter().any(|item| matches!(item.requested, FetchItem::Flags | FetchItem::ModSeq))
     }
 
     pub(super) fn sends_flags(&self, seen_now: bool) -> bool {
-        seen_now || self.items.iter().any(|item| item.asked == FetchItem::Flags)
+        seen_now || self.items.iter().any(|item| item.requested == FetchItem::Flags)
     }
 }
 
@@ -125,12 +129,12 @@ pub(super) struct FetchLine {
     writer: Option<FetchWriter>,
     text: BytesMut,
     /// True once part of the response has been queued for sending.
-    begun: bool,
+    started: bool,
     /// Index of the next item to write.
     next: usize,
     reading: Option<SectionRead>,
-    flags_told: bool,
-    modseq_told: bool,
+    flags_sent: bool,
+    modseq_sent: bool,
 }
 
 /// A byte range that is being read.
@@ -145,7 +149,7 @@ struct SectionRead {
 /// Where the octets of an item come from.
 enum Source {
     Missing,
-    Here(Bytes),
+    Inline(Bytes),
     At(Span),
     /// The header at this span must be read and filtered.
     PickFrom(Span),
@@ -159,11 +163,11 @@ impl FetchLine {
             writer: Some(FetchWriter::begin(&mut text, message.rank + 1)),
             message,
             text,
-            begun: false,
+            started: false,
             next: 0,
             reading: None,
-            flags_told: false,
-            modseq_told: false,
+            flags_sent: false,
+            modseq_sent: false,
         }
     }
 
@@ -172,7 +176,7 @@ impl FetchLine {
     }
 
     pub(super) fn is_begun(&self) -> bool {
-        self.begun
+        self.started
     }
 
     /// Whether a header is being collected for filtering. Its literal has not been announced yet.
@@ -182,7 +186,7 @@ impl FetchLine {
 
     /// Returns the text written so far, which the caller must take and send.
     pub(super) fn text(&mut self) -> &mut BytesMut {
-        self.begun |= !self.text.is_empty();
+        self.started |= !self.text.is_empty();
         &mut self.text
     }
 
@@ -226,11 +230,11 @@ impl FetchLine {
         let Some(mut writer) = self.writer.take() else { return };
         // "The \Seen flag is implicitly set; if this causes the flags to change, they SHOULD be included as part of the
         // FETCH responses" (RFC 3501 §6.4.5).
-        if self.message.seen_now && !self.flags_told {
+        if self.message.seen_now && !self.flags_sent {
             writer.flags(&mut self.text, flag_names(&self.message.view.flag_state()), self.recent);
-            self.flags_told = true;
+            self.flags_sent = true;
         }
-        if shape.condstore && self.flags_told && !self.modseq_told {
+        if shape.condstore && self.flags_sent && !self.modseq_sent {
             writer.modseq(&mut self.text, self.message.view.modseq);
         }
         writer.end(&mut self.text);
@@ -240,18 +244,18 @@ impl FetchLine {
         let Some(writer) = &mut self.writer else { return };
         let (out, view) = (&mut self.text, &self.message.view);
         let description = self.message.description.as_ref();
-        match &item.asked {
+        match &item.requested {
             FetchItem::Uid => writer.uid(out, view.uid),
             FetchItem::Flags => {
                 writer.flags(out, flag_names(&view.flag_state()), self.recent);
-                self.flags_told = true;
+                self.flags_sent = true;
             }
             FetchItem::InternalDate => writer.internal_date(out, DateTime::utc(view.internal_date)),
             FetchItem::SaveDate => writer.save_date(out, DateTime::utc(view.save_date)),
             FetchItem::Rfc822Size => writer.rfc822_size(out, view.wire_size),
             FetchItem::ModSeq => {
                 writer.modseq(out, view.modseq);
-                self.modseq_told = true;
+                self.modseq_sent = true;
             }
             FetchItem::EmailId => writer.email_id(out, view.message),
             FetchItem::ThreadId => writer.thread_id(out, None),
@@ -284,14 +288,14 @@ impl FetchLine {
         match self.source(section, item.fields) {
             Source::Missing => {
                 if let Some(writer) = &mut self.writer {
-                    writer.octets_nil(&mut self.text, &item.asked);
+                    writer.octets_nil(&mut self.text, &item.requested);
                 }
             }
-            Source::Here(octets) => self.write_literal(item, *partial, &octets),
+            Source::Inline(octets) => self.write_literal(item, *partial, &octets),
             Source::At(span) => {
                 let span = clip(span, *partial);
                 if let Some(writer) = &mut self.writer {
-                    writer.octets_begin(&mut self.text, &item.asked, span.len);
+                    writer.octets_begin(&mut self.text, &item.requested, span.len);
                     self.reading = Some(SectionRead { next: span.offset, left: span.len, picking: None });
                 }
             }
@@ -311,7 +315,7 @@ impl FetchLine {
         if is_header(wanted)
             && let Some(header) = description.header(fields)
         {
-            return Source::Here(if is_filtered(wanted) { filter_header(wanted, &header) } else { header });
+            return Source::Inline(if is_filtered(wanted) { filter_header(wanted, &header) } else { header });
         }
         let kind = match wanted.text {
             SectionText::Whole => SectionKind::Whole,
@@ -343,7 +347,7 @@ impl FetchLine {
     fn write_literal(&mut self, item: &Item, partial: Option<Partial>, octets: &[u8]) {
         let span = clip(Span { offset: 0, len: octets.len() as u64 }, partial);
         if let Some(writer) = &mut self.writer {
-            writer.octets_begin(&mut self.text, &item.asked, span.len);
+            writer.octets_begin(&mut self.text, &item.requested, span.len);
             writer.octets(&mut self.text, span.of(octets));
         }
     }

@@ -66,7 +66,7 @@ impl Imap {
     /// The time of the next timeout or keepalive.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         if self.ended {
-            return self.out.is_blocked().then(|| self.heard + self.options.timeouts.before_login);
+            return self.out.is_blocked().then(|| self.last_activity + self.options.timeouts.before_login);
         }
         // The client cannot time out while the session is waiting for the backend.
         if self.waiting.is_some() {
@@ -83,7 +83,11 @@ impl Imap {
     /// has not logged in.
     fn timeout_at(&self) -> Instant {
         let timeouts = self.options.timeouts;
-        if self.user.is_some() { self.heard + timeouts.idle } else { self.started.0 + timeouts.before_login }
+        if self.user.is_some() {
+            self.last_activity + timeouts.idle
+        } else {
+            self.started.0 + timeouts.before_login
+        }
     }
 
     pub(super) fn expired(&mut self) {
@@ -147,7 +151,7 @@ impl Imap {
     pub(super) fn is_mid_response(&self) -> bool {
         match self.running.as_ref().map(|running| &running.what) {
             Some(CommandState::Fetch(fetch)) => fetch.is_mid_response(),
-            Some(CommandState::Errand(errand)) => errand.is_mid_response(),
+            Some(CommandState::Forwarded(forwarded)) => forwarded.is_mid_response(),
             _ => false,
         }
     }

@@ -70,7 +70,7 @@ impl Imap {
         let returns = &listing.returns;
         let unseen = |name: &MailboxName| match self.id_of(name) {
             Some(_) => MissingView::Unreadable,
-            None if self.host_of(name).is_some() => MissingView::OfOthers,
+            None if self.host_of(name).is_some() => MissingView::OtherAccount,
             None => MissingView::Nothing,
         };
         let mut rows = rows(&user.snapshot, &listing, self.options.names, unseen);
@@ -210,7 +210,7 @@ enum MissingView {
     /// A mailbox that this user may not read.
     Unreadable,
     /// The mailbox is in another account, so its state is unknown here.
-    OfOthers,
+    OtherAccount,
 }
 
 fn rows(
@@ -238,8 +238,8 @@ fn rows(
         }
         let view = entry.and_then(|entry| entry.view.clone());
         let mut attributes = Vec::new();
-        let unseen = if view.is_none() { unseen(&name) } else { MissingView::OfOthers };
-        if unseen != MissingView::OfOthers {
+        let unseen = if view.is_none() { unseen(&name) } else { MissingView::OtherAccount };
+        if unseen != MissingView::OtherAccount {
             // `\NonExistent` implies `\Noselect` (RFC 5258 §3.4), but old clients only know the latter.
             if *extended && unseen == MissingView::Nothing {
                 attributes.push(ListAttribute::NonExistent);
@@ -249,7 +249,7 @@ fn rows(
         let is_above_all = names.below_inbox && name.is_inbox() && snapshot.mailboxes.len() > 1;
         let has_children = is_above_all || snapshot.mailboxes.has_children(&name);
         attributes.push(if has_children { ListAttribute::HasChildren } else { ListAttribute::HasNoChildren });
-        let is_marked = view.as_ref().and_then(|view| snapshot.metadata.former.is_marked(view));
+        let is_marked = view.as_ref().and_then(|view| snapshot.metadata.legacy.is_marked(view));
         attributes
             .extend(is_marked.map(|is| if is { ListAttribute::Marked } else { ListAttribute::Unmarked }));
         if tell_subscribed && subscribed {

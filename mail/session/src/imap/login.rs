@@ -58,7 +58,7 @@ const USER_CAPABILITIES: [&str; 31] = [
 /// The state of an AUTHENTICATE exchange.
 pub(super) enum Sasl {
     /// Waiting for the backend.
-    Asked,
+    AwaitingBackend,
     /// Waiting for the client's response to a challenge.
     Challenged,
     /// The final server message was sent as a challenge, because IMAP's OK cannot include it. Waiting for the
@@ -133,7 +133,7 @@ impl Imap {
     pub(super) fn tls_started(&mut self) {
         self.framer.discard_buffered();
         self.tls = true;
-        self.heard = self.now;
+        self.last_activity = self.now;
         self.running = None;
     }
 
@@ -154,13 +154,13 @@ impl Imap {
             return Err(if known { privacy_required() } else { no(Code::Cannot, "No such mechanism") });
         }
         self.request(BackendRequest::SaslStart { mechanism, initial });
-        Ok(CommandState::Sasl(Sasl::Asked))
+        Ok(CommandState::Sasl(Sasl::AwaitingBackend))
     }
 
     pub(super) fn login_answered(&mut self, tag: Tag, name: &'static str, answer: BackendReply) {
         match answer {
             BackendReply::LoggedIn(logged_in) => self.logged_in(&tag, logged_in),
-            BackendReply::Elsewhere(elsewhere) => self.hand_over(tag, name, elsewhere.user),
+            BackendReply::Remote(elsewhere) => self.hand_over(tag, name, elsewhere.user),
             BackendReply::LoginFailed(failed) => self.login_failed(&tag, &failed),
             BackendReply::Sasl(_)
             | BackendReply::Account(_)
@@ -168,8 +168,8 @@ impl Imap {
             | BackendReply::Octets(_)
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
-            | BackendReply::Arranged(_)
-            | BackendReply::Heard(_)
+            | BackendReply::Sorted(_)
+            | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_)
             | BackendReply::Recipient(_)
@@ -182,13 +182,11 @@ impl Imap {
         match answer {
             BackendReply::Sasl(challenge) => self.challenge(tag, name, &challenge, Sasl::Challenged),
             BackendReply::LoggedIn(mut logged_in) => match logged_in.final_data.take() {
-                Some(data) => self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Here(logged_in))),
+                Some(data) => self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Local(logged_in))),
                 None => self.logged_in(&tag, logged_in),
             },
-            BackendReply::Elsewhere(mut elsewhere) => match elsewhere.final_data.take() {
-                Some(data) => {
-                    self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Elsewhere(elsewhere)))
-                }
+            BackendReply::Remote(mut elsewhere) => match elsewhere.final_data.take() {
+                Some(data) => self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Remote(elsewhere))),
                 None => self.hand_over(tag, name, elsewhere.user),
             },
             BackendReply::LoginFailed(failed) => self.login_failed(&tag, &failed),
@@ -197,8 +195,8 @@ impl Imap {
             | BackendReply::Octets(_)
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
-            | BackendReply::Arranged(_)
-            | BackendReply::Heard(_)
+            | BackendReply::Sorted(_)
+            | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_)
             | BackendReply::Recipient(_)
@@ -235,16 +233,16 @@ impl Imap {
             return self.cancel_sasl(&tag, "Response is not base64");
         };
         match sasl {
-            Sasl::Final(AuthSuccess::Here(logged_in)) if response.is_empty() => {
+            Sasl::Final(AuthSuccess::Local(logged_in)) if response.is_empty() => {
                 self.logged_in(&tag, logged_in)
             }
-            Sasl::Final(AuthSuccess::Elsewhere(elsewhere)) if response.is_empty() => {
+            Sasl::Final(AuthSuccess::Remote(elsewhere)) if response.is_empty() => {
                 self.hand_over(tag, name, elsewhere.user);
             }
             Sasl::Final(_) => return self.cancel_sasl(&tag, "Expected an empty response"),
-            Sasl::Asked | Sasl::Challenged => {
+            Sasl::AwaitingBackend | Sasl::Challenged => {
                 self.request(BackendRequest::SaslResponse(response));
-                self.suspend(tag, name, CommandState::Sasl(Sasl::Asked));
+                self.suspend(tag, name, CommandState::Sasl(Sasl::AwaitingBackend));
             }
         }
         true

@@ -24,7 +24,7 @@ impl Imap {
     /// NOOP and CHECK scan the selected mailbox for changes made by other programs.
     pub(super) fn noop(&mut self) -> StartResult {
         match self.selected().map(|selected| selected.held.id) {
-            Some(id) => self.request_account(Request::Observe { mailbox: Some(id) }, OnReply::Look),
+            Some(id) => self.request_account(Request::Observe { mailbox: Some(id) }, OnReply::SendUpdates),
             None => Err(ok("Nothing new")),
         }
     }
@@ -80,13 +80,13 @@ impl Imap {
         if self.is_shared_prefix(&to) {
             return Err(reserved_name());
         }
-        self.request_account(Request::Rename { from, to }, OnReply::Say("Mailbox renamed"))
+        self.request_account(Request::Rename { from, to }, OnReply::RespondOk("Mailbox renamed"))
     }
 
     pub(super) fn subscribe(&mut self, mailbox: &WireMailbox, on: bool) -> StartResult {
         let name = self.name(mailbox)?;
         let text = if on { "Subscribed" } else { "Unsubscribed" };
-        self.request_account(Request::Subscribe { name, on }, OnReply::Say(text))
+        self.request_account(Request::Subscribe { name, on }, OnReply::RespondOk(text))
     }
 
     pub(super) fn status(&mut self, mailbox: &WireMailbox, items: Vec<StatusItem>) -> StartResult {

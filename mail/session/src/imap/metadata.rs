@@ -33,8 +33,8 @@ impl Imap {
     pub(super) fn get_metadata(&mut self, get: GetMetadata) -> StartResult {
         let name = self.name_or_server(&get.mailbox)?;
         // An empty change returns a snapshot that includes the changes of all sessions.
-        let look = Request::Annotate { mailbox: name.clone(), changes: Vec::new() };
-        self.request_account(look, OnReply::Metadata(Box::new(MetadataQuery { name, get })))
+        let rescan = Request::Annotate { mailbox: name.clone(), changes: Vec::new() };
+        self.request_account(rescan, OnReply::Metadata(Box::new(MetadataQuery { name, get })))
     }
 
     pub(super) fn metadata_answered(&mut self, tag: &Tag, wanted: &MetadataQuery) {
@@ -66,7 +66,10 @@ impl Imap {
         let mailbox = self.name_or_server(&set.mailbox)?;
         let change = |(entry, value)| annotation(mailbox.as_ref(), entry, value);
         let changes = set.values.into_iter().map(change).collect::<Result<_, _>>()?;
-        self.request_account(Request::Annotate { mailbox, changes }, OnReply::Say("Setmetadata completed"))
+        self.request_account(
+            Request::Annotate { mailbox, changes },
+            OnReply::RespondOk("Setmetadata completed"),
+        )
     }
 
     /// "An empty mailbox name means the server" (RFC 5464 §4.1).

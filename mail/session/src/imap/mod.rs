@@ -122,7 +122,7 @@ pub struct Imap {
     /// The backend request that the running command is waiting for.
     waiting: Option<Ticket>,
     /// When the client last sent input or read output.
-    heard: Instant,
+    last_activity: Instant,
     bad_commands: u32,
     tally: CommandTally,
     login_failures: u32,
@@ -130,7 +130,7 @@ pub struct Imap {
     hung_up: bool,
     stopping: bool,
     /// True while the session is moving to another node. No new command is started.
-    leaving: bool,
+    is_moving: bool,
     ended: bool,
     /// In a shared-mailbox session, the user whose own session is sending the commands.
     visitor: Option<String>,
@@ -148,7 +148,7 @@ struct User {
     /// Set if the session acts for a guest instead of the account's own user.
     guest: Option<Box<Guest>>,
     /// The mailbox that is selected in another account.
-    abroad: Option<Box<SharedSelection>>,
+    shared_selection: Option<Box<SharedSelection>>,
 }
 
 impl User {
@@ -169,7 +169,7 @@ impl User {
             qresync: false,
             translated: None,
             guest: None,
-            abroad: None,
+            shared_selection: None,
         }
     }
 }
@@ -195,19 +195,19 @@ enum CommandState {
     Idle(idle::Idle),
     Fetch(Box<fetch::Fetch>),
     Search(Box<search::Search>),
-    Arrange(Box<sort::SortState>),
+    Sort(Box<sort::SortState>),
     /// The command was forwarded to a shared-mailbox session.
-    Errand(Box<shared::ForwardedCommand>),
+    Forwarded(Box<shared::ForwardedCommand>),
     Transfer(Box<shared::copy::SharedCopy>),
 }
 
 /// How to continue a command when the account replies.
 enum OnReply {
     /// NOOP or CHECK: send pending updates.
-    Look,
-    /// Run `body`, now that `told`, a mod-sequence from another site, is translated.
+    SendUpdates,
+    /// Run `body`, now that `reported`, a mod-sequence from another site, is translated.
     Translated {
-        told: u64,
+        reported: u64,
         body: Box<Body>,
     },
     Select(select::PendingSelect),
@@ -219,7 +219,7 @@ enum OnReply {
     Create,
     Delete(MailboxName),
     /// Respond OK with this text.
-    Say(&'static str),
+    RespondOk(&'static str),
     Store(store::PendingStore),
     Copy {
         uid: bool,
@@ -288,14 +288,14 @@ impl Imap {
             user: None,
             running: None,
             waiting: None,
-            heard: now,
+            last_activity: now,
             bad_commands: 0,
             tally: CommandTally::default(),
             login_failures: 0,
             commands_before_login: 0,
             hung_up: false,
             stopping: false,
-            leaving: false,
+            is_moving: false,
             ended: false,
             visitor: None,
         }
@@ -349,9 +349,9 @@ impl Imap {
         selected.find(&user.snapshot).map(|(_, view)| Arc::clone(view))
     }
 
-    fn request(&mut self, question: BackendRequest) {
+    fn request(&mut self, request: BackendRequest) {
         debug_assert!(self.waiting.is_none(), "a backend request is already pending");
-        self.waiting = Some(self.out.request(question));
+        self.waiting = Some(self.out.request(request));
     }
 
     fn request_account(&mut self, request: Request, then: OnReply) -> StartResult {
@@ -386,8 +386,8 @@ impl Imap {
             CommandState::Append(append) => self.append_octets(tag, name, append),
             CommandState::Fetch(fetch) => self.fetch_step(tag, name, fetch),
             CommandState::Search(search) => self.search_step(tag, name, search),
-            CommandState::Arrange(arrange) => self.sort_step(tag, name, arrange),
-            CommandState::Errand(errand) => self.forward_step(tag, name, errand),
+            CommandState::Sort(arrange) => self.sort_step(tag, name, arrange),
+            CommandState::Forwarded(forwarded) => self.forward_step(tag, name, forwarded),
             CommandState::Transfer(transfer) => self.transfer_step(tag, name, transfer),
             CommandState::Login
             | CommandState::HandOver
@@ -406,7 +406,7 @@ impl Imap {
 
     /// Whether new commands must wait for the move to another node. Not so if the client has hung up.
     fn is_paused(&self) -> bool {
-        self.leaving && !self.hung_up
+        self.is_moving && !self.hung_up
     }
 
     /// Starts the next command, if one is buffered and may run. Returns whether it made progress.
@@ -510,8 +510,8 @@ impl Imap {
         self.tally.end("bad");
         self.encoder().bad(error);
         self.bad_commands += 1;
-        let most = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
-        if self.bad_commands >= most {
+        let limit = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
+        if self.bad_commands >= limit {
             self.bye(
                 None,
                 "Too many bad commands",
@@ -568,17 +568,17 @@ impl Session for Imap {
         match input {
             Input::Received([]) => self.hung_up = true,
             Input::Received(bytes) => {
-                self.heard = now;
+                self.last_activity = now;
                 self.framer.push(bytes);
             }
             // Sending keepalives during IDLE does not show that the client is alive.
             Input::Drained if self.is_idling() => {}
-            Input::Drained => self.heard = now,
+            Input::Drained => self.last_activity = now,
             Input::TlsStarted => self.tls_started(),
             Input::Answered(ticket, answer) => {
                 if self.waiting == Some(ticket) {
                     self.waiting = None;
-                    self.heard = now;
+                    self.last_activity = now;
                     self.answered(answer);
                 } else {
                     self.unsolicited_reply(ticket, &answer);
@@ -587,8 +587,8 @@ impl Session for Imap {
             Input::Changed(snapshot) => self.changed(snapshot),
             Input::Expired => self.expired(),
             Input::Stopping => self.stopping = true,
-            Input::Leaving => self.leaving = true,
-            Input::Staying => self.leaving = false,
+            Input::HandoverStarted => self.is_moving = true,
+            Input::HandoverCancelled => self.is_moving = false,
             Input::Frozen => self.freeze(),
             Input::Thawed => self.untagged(Status::Ok, None, THAWED),
             Input::Kicked(reason) => self.kicked(reason),
@@ -619,7 +619,7 @@ impl Session for Imap {
             .running
             .as_ref()
             .is_some_and(|running| matches!(running.what, CommandState::Handshake | CommandState::HandOver));
-        let not_ours = not_ours || self.leaving && self.is_at_boundary();
+        let not_ours = not_ours || self.is_moving && self.is_at_boundary();
         // The buffer must exceed the longest line, or that line would be neither completed nor refused.
         let buffered_max = INPUT_HIGH.max(self.options.line_bytes_max.saturating_mul(2));
         !self.ended && !self.hung_up && !not_ours && self.framer.buffered_len() < buffered_max
@@ -643,7 +643,7 @@ impl Session for Imap {
             }),
             command: self.running.as_ref().map_or("waiting", |running| running.name),
             mailbox: user.and_then(|user| {
-                let abroad = || user.abroad.as_ref().map(|abroad| abroad.mailbox.clone());
+                let selection = || user.shared_selection.as_ref().map(|selection| selection.mailbox.clone());
                 let own = |selected: &Selected| match &user.guest {
                     // Show the mailbox's name within this account.
                     Some(guest) => guest
@@ -651,7 +651,7 @@ impl Session for Imap {
                         .map_or_else(|_| String::new(), |name| name.to_string()),
                     None => selected.name.to_string(),
                 };
-                user.selected.as_deref().map(own).or_else(abroad)
+                user.selected.as_deref().map(own).or_else(selection)
             }),
         }
     }

@@ -16,43 +16,43 @@ use super::{Imap, OnReply, StartResult};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientModSeq {
     /// A mod-sequence from this site.
-    Here(ModSeq),
+    Local(ModSeq),
     /// A mod-sequence from another site. Holds the local equivalent, if known.
-    Elsewhere(Option<ModSeq>),
+    Remote(Option<ModSeq>),
 }
 
 impl ClientModSeq {
-    /// Classifies the client's value `told` by the site ID in its low bits. `translated` is the most recent
+    /// Classifies the client's value `reported` by the site ID in its low bits. `translated` is the most recent
     /// translation.
     pub(super) fn of(site: Option<SiteId>, translated: Option<TranslatedModSeq>, told: u64) -> Self {
         if site.is_none_or(|site| Stamp::from_u64(told).site() == site) {
-            return Self::Here(ModSeq(told));
+            return Self::Local(ModSeq(told));
         }
-        let translated = translated.filter(|translated| translated.told == told);
-        Self::Elsewhere(translated.and_then(|translated| translated.known_to))
+        let translated = translated.filter(|translated| translated.reported == told);
+        Self::Remote(translated.and_then(|translated| translated.known_to))
     }
 
     /// The UIDs expunged since this point, unordered. `None` if the exact set is unknown.
     pub(super) fn vanished(self, view: &MailboxView) -> Option<Vec<Uid>> {
         match self {
-            Self::Here(modseq) | Self::Elsewhere(Some(modseq)) => view.vanished_since(modseq),
-            Self::Elsewhere(None) => None,
+            Self::Local(modseq) | Self::Remote(Some(modseq)) => view.vanished_since(modseq),
+            Self::Remote(None) => None,
         }
     }
 
     /// The local mod-sequence after which changes may be new to the client.
     pub(super) fn modseq(self) -> ModSeq {
         match self {
-            Self::Here(modseq) => modseq,
-            Self::Elsewhere(known_to) => known_to.unwrap_or_default(),
+            Self::Local(modseq) => modseq,
+            Self::Remote(known_to) => known_to.unwrap_or_default(),
         }
     }
 }
 
-/// A mod-sequence from another site (`told`) and its local equivalent.
+/// A mod-sequence from another site (`reported`) and its local equivalent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TranslatedModSeq {
-    pub told: u64,
+    pub reported: u64,
     /// The client knows all local changes up to this value. `None` if any change may be new to it.
     pub known_to: Option<ModSeq>,
 }
@@ -77,22 +77,24 @@ impl Imap {
         } else {
             None
         };
-        let is_known = |told: &u64| self.translated().is_some_and(|translated| translated.told == *told);
-        told.filter(|told| matches!(self.client_modseq(*told), ClientModSeq::Elsewhere(_)) && !is_known(told))
+        let is_known = |told: &u64| self.translated().is_some_and(|translated| translated.reported == *told);
+        told.filter(|told| matches!(self.client_modseq(*told), ClientModSeq::Remote(_)) && !is_known(told))
     }
 
     /// Dispatches a command on the selected mailbox, first translating its mod-sequence if necessary.
     pub(super) fn translate(&mut self, body: Body) -> StartResult {
-        let told = self.untranslated(&body);
+        let reported = self.untranslated(&body);
         let selected = self.selected().map(|selected| selected.held.id);
-        let Some((told, mailbox)) = told.zip(selected) else { return self.dispatch_selected(body) };
-        let request = Request::Translate { mailbox, told: ModSeq(told), opens: false };
-        self.request_account(request, OnReply::Translated { told, body: Box::new(body) })
+        let Some((reported, mailbox)) = reported.zip(selected) else { return self.dispatch_selected(body) };
+        let request = Request::Translate { mailbox, reported: ModSeq(reported), opens: false };
+        self.request_account(request, OnReply::Translated { reported, body: Box::new(body) })
     }
 
-    pub(super) fn save_translation(&mut self, told: Option<u64>, reply: &Reply) {
-        if let (Some(told), Reply::Translated { known_to }, Some(user)) = (told, reply, &mut self.user) {
-            user.translated = Some(TranslatedModSeq { told, known_to: *known_to });
+    pub(super) fn save_translation(&mut self, reported: Option<u64>, reply: &Reply) {
+        if let (Some(reported), Reply::Translated { known_to }, Some(user)) =
+            (reported, reply, &mut self.user)
+        {
+            user.translated = Some(TranslatedModSeq { reported, known_to: *known_to });
         }
     }
 
@@ -109,8 +111,8 @@ impl OnReply {
     /// The mod-sequence from another site that the pending request translates, if any.
     pub(super) fn foreign_modseq(&self) -> Option<u64> {
         if let Self::Select(selecting) = self {
-            return selecting.told_elsewhere;
+            return selecting.remote_modseq;
         }
-        if let Self::Translated { told, .. } = self { Some(*told) } else { None }
+        if let Self::Translated { reported, .. } = self { Some(*reported) } else { None }
     }
 }

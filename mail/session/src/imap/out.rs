@@ -33,9 +33,9 @@ enum Piece {
 #[derive(Default)]
 pub(super) struct OutputQueue {
     pieces: VecDeque<Piece>,
-    asks: VecDeque<(Ticket, BackendRequest)>,
+    requests: VecDeque<(Ticket, BackendRequest)>,
     /// Bytes given to the driver since the last `Drained`.
-    under_way: usize,
+    in_flight: usize,
     last_ticket: u64,
     /// True if the output emitted so far may end in the middle of a response.
     amid: bool,
@@ -98,20 +98,20 @@ impl OutputQueue {
     /// Drops all queued output except the close. No more output may follow.
     pub(super) fn discard(&mut self) {
         self.pieces.retain(|piece| matches!(piece, Piece::Close(_)));
-        self.under_way = 0;
+        self.in_flight = 0;
     }
 
     /// Queues a backend request with a new ticket.
-    pub(super) fn request(&mut self, question: BackendRequest) -> Ticket {
+    pub(super) fn request(&mut self, request: BackendRequest) -> Ticket {
         self.last_ticket += 1;
         let ticket = Ticket(self.last_ticket);
-        self.asks.push_back((ticket, question));
+        self.requests.push_back((ticket, request));
         ticket
     }
 
     /// Queues a backend request with an existing ticket.
-    pub(super) fn request_on(&mut self, ticket: Ticket, question: BackendRequest) {
-        self.asks.push_back((ticket, question));
+    pub(super) fn request_on(&mut self, ticket: Ticket, request: BackendRequest) {
+        self.requests.push_back((ticket, request));
     }
 
     /// Call when `poll` returns `None`. If the queue is empty, records whether output ended at a response
@@ -133,22 +133,22 @@ impl OutputQueue {
     }
 
     pub(super) fn drained(&mut self) {
-        self.under_way = 0;
+        self.in_flight = 0;
     }
 
     /// Whether the driver has collected all output and requests.
     pub(super) fn is_empty(&self) -> bool {
         let empty = |piece: &Piece| matches!(piece, Piece::Text(text) if text.is_empty());
-        self.asks.is_empty() && self.pieces.iter().all(empty)
+        self.requests.is_empty() && self.pieces.iter().all(empty)
     }
 
     pub(super) fn is_blocked(&self) -> bool {
-        self.under_way > 0 || !self.pieces.is_empty()
+        self.in_flight > 0 || !self.pieces.is_empty()
     }
 
     /// Whether another `octets` bytes of output may be produced now.
     pub(super) fn has_capacity(&self, octets: usize) -> bool {
-        let mut held = self.under_way;
+        let mut held = self.in_flight;
         for piece in &self.pieces {
             held += match piece {
                 Piece::Text(text) => text.len(),
@@ -161,17 +161,17 @@ impl OutputQueue {
     }
 
     pub(super) fn poll(&mut self) -> Option<Output> {
-        if let Some((ticket, question)) = self.asks.pop_front() {
-            return Some(Output::Ask(ticket, question));
+        if let Some((ticket, request)) = self.requests.pop_front() {
+            return Some(Output::Request(ticket, request));
         }
         loop {
-            let room = OUTPUT_HIGH.saturating_sub(self.under_way);
+            let space = OUTPUT_HIGH.saturating_sub(self.in_flight);
             match self.pieces.pop_front()? {
                 Piece::Text(text) if text.is_empty() => {}
-                Piece::Text(text) => return self.send(text.freeze(), room),
-                Piece::Octets(octets) => return self.send(octets, room),
+                Piece::Text(text) => return self.send(text.freeze(), space),
+                Piece::Octets(octets) => return self.send(octets, space),
                 Piece::Lazy(mut lazy) => {
-                    if room < STEP {
+                    if space < STEP {
                         self.pieces.push_front(Piece::Lazy(lazy));
                         return None;
                     }
@@ -187,16 +187,16 @@ impl OutputQueue {
         }
     }
 
-    fn send(&mut self, mut octets: Bytes, room: usize) -> Option<Output> {
-        if room == 0 {
+    fn send(&mut self, mut octets: Bytes, space: usize) -> Option<Output> {
+        if space == 0 {
             self.pieces.push_front(Piece::Octets(octets));
             return None;
         }
-        let now = octets.split_to(octets.len().min(room));
+        let now = octets.split_to(octets.len().min(space));
         if !octets.is_empty() {
             self.pieces.push_front(Piece::Octets(octets));
         }
-        self.under_way += now.len();
+        self.in_flight += now.len();
         self.amid = true;
         Some(Output::Send(now))
     }

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Progress {
     due: Instant,
     goal: u32,
-    told: u32,
+    reported: u32,
     /// The progress values at the start and end of the current phase.
     part: (u32, u32),
 }
@@ -26,12 +26,12 @@ impl Progress {
     /// Starts tracking at `now`. If `has_more`, a second phase follows and the first covers half of the goal.
     pub(super) fn new(now: Instant, messages: u32, has_more: bool) -> Self {
         let end = if has_more { messages / 2 } else { messages };
-        Self { due: now + INTERVAL, goal: messages, told: 0, part: (0, end) }
+        Self { due: now + INTERVAL, goal: messages, reported: 0, part: (0, end) }
     }
 
     /// Starts the second phase, which covers the rest of the goal.
     pub(super) fn next_phase(self) -> Self {
-        Self { part: (self.told, self.goal), ..self }
+        Self { part: (self.reported, self.goal), ..self }
     }
 }
 
@@ -43,9 +43,9 @@ impl Imap {
         }
         let (from, to) = progress.part;
         let gone = u64::from(to - from) * done as u64 / of.max(done + 1) as u64;
-        progress.told = from + u32::try_from(gone).unwrap_or(0);
+        progress.reported = from + u32::try_from(gone).unwrap_or(0);
         progress.due = self.now + INTERVAL;
-        let Progress { told: done, goal, .. } = *progress;
+        let Progress { reported: done, goal, .. } = *progress;
         let text = format!("Done {}% of the mailbox", u64::from(done) * 100 / u64::from(goal.max(1)));
         self.untagged(Status::Ok, Some(&Code::InProgress { tag: tag.clone(), done, goal }), &text);
     }

@@ -38,8 +38,8 @@ impl Imap {
 
     fn query_quota(&mut self, wanted: QuotaQuery) -> StartResult {
         // An empty change returns a snapshot that includes the changes of all sessions.
-        let look = Request::Annotate { mailbox: None, changes: Vec::new() };
-        self.request_account(look, OnReply::Quota(wanted))
+        let rescan = Request::Annotate { mailbox: None, changes: Vec::new() };
+        self.request_account(rescan, OnReply::Quota(wanted))
     }
 
     pub(super) fn quota_answered(&mut self, tag: &Tag, wanted: &QuotaQuery) {

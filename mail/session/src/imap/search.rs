@@ -35,15 +35,15 @@ pub(super) struct Search {
     uid: bool,
     returns: Option<SearchReturn>,
     /// How to order the matches, for SORT and THREAD.
-    arrangement: Option<Arc<SortSpec>>,
-    tells_modseq: bool,
+    sort_spec: Option<Arc<SortSpec>>,
+    reports_modseq: bool,
     query: Arc<Query>,
     held: Arc<MailboxView>,
     latest: Arc<MailboxView>,
     /// Rank in `latest` of the next message to test.
     next: u32,
     /// The messages in the pending backend request.
-    asked: Vec<Uid>,
+    requested: Vec<Uid>,
     found: Vec<Uid>,
     /// The response code for the tagged NO if some messages could not be searched.
     unreadable: Option<Code>,
@@ -51,12 +51,8 @@ pub(super) struct Search {
 }
 
 impl Imap {
-    /// Starts a search. With an `arrangement`, the matches are then sorted or threaded.
-    pub(super) fn begin_search(
-        &mut self,
-        search: SearchCommand,
-        arrangement: Option<SortSpec>,
-    ) -> StartResult {
+    /// Starts a search. With an `sort_spec`, the matches are then sorted or threaded.
+    pub(super) fn begin_search(&mut self, search: SearchCommand, sort_spec: Option<SortSpec>) -> StartResult {
         let SearchCommand { uid, returns, charset, mut key } = search;
         let is_utf8 =
             |name: &String| name.is_empty() || CHARSETS.iter().any(|known| known.eq_ignore_ascii_case(name));
@@ -67,13 +63,13 @@ impl Imap {
             convert_to_utf8(&mut key, charset.as_bytes());
         }
         let (now_unix_s, site, translated) = (self.unix_s(), self.options.site, self.translated());
-        let tells_modseq = modseq_in(&key).is_some();
+        let reports_modseq = modseq_in(&key).is_some();
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let recent = selected.recent.runs().collect();
         let criteria = Criteria { view: &selected.held, recent, now_unix_s, site, translated };
         let query = criteria.query(&key).map_err(|CriteriaError::Charset| bad_charset())?;
         let held = Arc::clone(&selected.held);
-        if tells_modseq {
+        if reports_modseq {
             self.enable_condstore();
         }
         let latest = self.latest().unwrap_or_else(|| Arc::clone(&held));
@@ -82,14 +78,14 @@ impl Imap {
         Ok(CommandState::Search(Box::new(Search {
             uid,
             returns,
-            progress: Progress::new(self.now, latest.len(), arrangement.is_some()),
-            arrangement: arrangement.map(Arc::new),
-            tells_modseq,
+            progress: Progress::new(self.now, latest.len(), sort_spec.is_some()),
+            sort_spec: sort_spec.map(Arc::new),
+            reports_modseq,
             query: Arc::new(query),
             held,
             latest,
             next,
-            asked: Vec::new(),
+            requested: Vec::new(),
             found: Vec::new(),
             unreadable: None,
         })))
@@ -108,7 +104,7 @@ impl Imap {
                 _ if !is_held && search.held.rank_of(message.uid).is_err() => {}
                 Some(true) => search.found.push(message.uid),
                 None => {
-                    search.asked.push(message.uid);
+                    search.requested.push(message.uid);
                     octets += message.wire_size;
                     messages.push(message);
                 }
@@ -135,7 +131,7 @@ impl Imap {
         mut search: Box<Search>,
         found: &[Result<bool, ReadFailed>],
     ) {
-        let asked = std::mem::take(&mut search.asked);
+        let asked = std::mem::take(&mut search.requested);
         if asked.len() != found.len() {
             return self.fail("wrong number of search results in backend reply".to_owned());
         }
@@ -158,18 +154,18 @@ impl Imap {
     fn search_done(&mut self, tag: Tag, name: &'static str, mut search: Search) {
         search.found.sort_unstable();
         let Search {
-            uid, returns, arrangement, tells_modseq, held, latest, found, unreadable, progress, ..
+            uid, returns, sort_spec, reports_modseq, held, latest, found, unreadable, progress, ..
         } = search;
-        if let Some(arrangement) = arrangement {
-            let told = (tells_modseq, unreadable);
-            let arrange = begin_sort(uid, arrangement, (held, latest), found, told, progress.next_phase());
-            return self.suspend(tag, name, CommandState::Arrange(Box::new(arrange)));
+        if let Some(sort_spec) = sort_spec {
+            let told = (reports_modseq, unreadable);
+            let arrange = begin_sort(uid, sort_spec, (held, latest), found, told, progress.next_phase());
+            return self.suspend(tag, name, CommandState::Sort(Box::new(arrange)));
         }
         let number = |uid_found: &Uid| {
             if uid { Some(uid_found.get()) } else { held.rank_of(*uid_found).ok().map(|rank| rank + 1) }
         };
         let numbers: Vec<u32> = found.iter().filter_map(number).collect();
-        let modseq = if tells_modseq { modseq_of(&latest, &found, returns) } else { None };
+        let modseq = if reports_modseq { modseq_of(&latest, &found, returns) } else { None };
         match returns {
             None => self.send_matches("SEARCH", numbers, modseq),
             Some(returns) => {

@@ -24,9 +24,9 @@ pub(super) struct PendingSelect {
     parameters: SelectParameters,
     read_only: bool,
     /// True if all mailboxes were scanned because the name was unknown.
-    looked_everywhere: bool,
+    scanned_all: bool,
     /// The client's mod-sequence from another site, once its translation has been requested.
-    pub(super) told_elsewhere: Option<u64>,
+    pub(super) remote_modseq: Option<u64>,
 }
 
 impl Imap {
@@ -39,15 +39,14 @@ impl Imap {
         self.deselect();
         let name = self.name(&mailbox)?;
         let id = self.view_of(&name).map(|view| view.id);
-        let looked_everywhere = id.is_none();
-        let selecting =
-            PendingSelect { name, parameters, read_only, looked_everywhere, told_elsewhere: None };
+        let scanned_all = id.is_none();
+        let selecting = PendingSelect { name, parameters, read_only, scanned_all, remote_modseq: None };
         self.request_account(Request::Observe { mailbox: id }, OnReply::Select(selecting))
     }
 
     pub(super) fn selected_answered(&mut self, tag: Tag, name: &'static str, selecting: PendingSelect) {
         let Some(view) = self.view_of(&selecting.name) else {
-            if selecting.looked_everywhere {
+            if selecting.scanned_all {
                 return self.finish(
                     &tag,
                     no(Code::Nonexistent, "Mailbox does not exist"),
@@ -55,14 +54,14 @@ impl Imap {
                 );
             }
             // Another program has just renamed or recreated the mailbox.
-            let again = PendingSelect { looked_everywhere: true, ..selecting };
+            let again = PendingSelect { scanned_all: true, ..selecting };
             self.request(crate::BackendRequest::Account(Request::Observe { mailbox: None }));
             return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         };
         if let Some(told) = self.untranslated_in(&selecting, &view) {
-            let request = Request::Translate { mailbox: view.id, told: ModSeq(told), opens: true };
+            let request = Request::Translate { mailbox: view.id, reported: ModSeq(told), opens: true };
             self.request(crate::BackendRequest::Account(request));
-            let again = PendingSelect { told_elsewhere: Some(told), ..selecting };
+            let again = PendingSelect { remote_modseq: Some(told), ..selecting };
             return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         }
         let PendingSelect { name: mailbox, parameters, read_only, .. } = selecting;
@@ -85,8 +84,8 @@ impl Imap {
     fn untranslated_in(&self, selecting: &PendingSelect, view: &MailboxView) -> Option<u64> {
         let known = selecting.parameters.qresync.as_ref();
         let known = known.filter(|known| known.uid_validity == view.uid_validity)?;
-        let is_from_elsewhere = matches!(self.client_modseq(known.modseq), ClientModSeq::Elsewhere(_));
-        (selecting.told_elsewhere.is_none() && is_from_elsewhere).then_some(known.modseq)
+        let is_from_elsewhere = matches!(self.client_modseq(known.modseq), ClientModSeq::Remote(_));
+        (selecting.remote_modseq.is_none() && is_from_elsewhere).then_some(known.modseq)
     }
 
     fn describe_selected(&mut self, view: &MailboxView) {
@@ -109,8 +108,8 @@ impl Imap {
         let since = self.client_modseq(known.modseq);
         // Another site may have reported UIDs that this site does not know yet and may never show.
         let last = match since {
-            ClientModSeq::Here(_) => view.uid_next.get() - 1,
-            ClientModSeq::Elsewhere(_) => peer_uid_bound(view.uid_next.get() - 1),
+            ClientModSeq::Local(_) => view.uid_next.get() - 1,
+            ClientModSeq::Remote(_) => peer_uid_bound(view.uid_next.get() - 1),
         };
         let runs = match &known.known_uids {
             Some(set) => set.resolve(last).into_iter().map(|range| (*range.start(), *range.end())).collect(),
@@ -119,8 +118,8 @@ impl Imap {
         let vanished = match (since.vanished(view), since) {
             (Some(uids), _) => absent_among(view, uids, &runs),
             // Sequence match data from another site does not apply here.
-            (None, ClientModSeq::Elsewhere(_)) => absent(view, &runs, u32::MAX),
-            (None, ClientModSeq::Here(_)) => {
+            (None, ClientModSeq::Remote(_)) => absent(view, &runs, u32::MAX),
+            (None, ClientModSeq::Local(_)) => {
                 let from = last_matching_uid(view, known);
                 let above = runs.iter().filter(|(_, end)| *end > from);
                 let above: Vec<(u32, u32)> =
@@ -210,7 +209,7 @@ pub(super) fn vanished_among(
     let last = view.uid_next.get() - 1;
     match (since.vanished(view), since) {
         (Some(uids), _) => absent_among(view, uids, runs),
-        (None, ClientModSeq::Here(_)) => absent(view, runs, last),
-        (None, ClientModSeq::Elsewhere(_)) => absent(view, runs, peer_uid_bound(last)),
+        (None, ClientModSeq::Local(_)) => absent(view, runs, last),
+        (None, ClientModSeq::Remote(_)) => absent(view, runs, peer_uid_bound(last)),
     }
 }

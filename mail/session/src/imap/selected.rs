@@ -15,7 +15,7 @@ use codec::imap::SequenceSet;
 use codec::imap::set::Bound;
 use model::{Keyword, MailboxName, ModSeq, Uid};
 
-/// Maximum entries in `Selected::told`. Beyond this, sending some flags twice is cheaper than tracking them.
+/// Maximum entries in `Selected::reported`. Beyond this, sending some flags twice is cheaper than tracking them.
 const REPORTED_MAX: usize = 10_000;
 /// Maximum ranges of `\Recent` messages per session. The oldest range loses the flag first.
 const RECENT_RUNS_MAX: usize = 64;
@@ -27,9 +27,9 @@ pub(super) struct Selected {
     pub(super) recent: Recent,
     /// Messages whose flags STORE or FETCH reported from a view newer than `held`, with the mod-sequence at
     /// that time. Zero means that the flags must still be sent.
-    told: BTreeMap<Uid, ModSeq>,
-    /// Whether `told` reached its limit and has lost entries.
-    told_overflowed: bool,
+    reported: BTreeMap<Uid, ModSeq>,
+    /// Whether `reported` reached its limit and has lost entries.
+    reported_overflowed: bool,
     /// Keywords that FLAGS has announced.
     keywords: BTreeSet<Keyword>,
 }
@@ -40,8 +40,8 @@ impl Selected {
             name,
             read_only,
             recent: Recent::default(),
-            told: BTreeMap::new(),
-            told_overflowed: false,
+            reported: BTreeMap::new(),
+            reported_overflowed: false,
             keywords: BTreeSet::new(),
             held: Arc::clone(&view),
         };
@@ -56,10 +56,10 @@ impl Selected {
         held: Arc<MailboxView>,
         read_only: bool,
         recent: Recent,
-        told: BTreeMap<Uid, ModSeq>,
+        reported: BTreeMap<Uid, ModSeq>,
         keywords: BTreeSet<Keyword>,
     ) -> Self {
-        Self { name, held, read_only, recent, told, told_overflowed: false, keywords }
+        Self { name, held, read_only, recent, reported, reported_overflowed: false, keywords }
     }
 
     /// The mailbox's name and view in `snapshot`. `None` if it was deleted or its UIDVALIDITY changed.
@@ -76,7 +76,7 @@ impl Selected {
 
     /// Records keywords in use. Returns whether any is new to the client.
     pub(super) fn learn_keywords<'a>(&mut self, keywords: impl IntoIterator<Item = &'a Keyword>) -> bool {
-        let mut news = false;
+        let mut update = false;
         let mut last: Option<&Keyword> = None;
         for keyword in keywords {
             if last == Some(keyword) {
@@ -85,10 +85,10 @@ impl Selected {
             last = Some(keyword);
             if !self.keywords.contains(keyword) {
                 self.keywords.insert(keyword.clone());
-                news = true;
+                update = true;
             }
         }
-        news
+        update
     }
 
     pub(super) fn keywords(&self) -> impl Iterator<Item = &Keyword> {
@@ -97,11 +97,11 @@ impl Selected {
 
     /// Records that the client knows the message's flags as of `modseq`.
     pub(super) fn mark_reported(&mut self, uid: Uid, modseq: ModSeq) {
-        if self.told.len() >= REPORTED_MAX {
-            self.told.clear();
-            self.told_overflowed = true;
+        if self.reported.len() >= REPORTED_MAX {
+            self.reported.clear();
+            self.reported_overflowed = true;
         }
-        self.told.insert(uid, modseq);
+        self.reported.insert(uid, modseq);
     }
 
     /// Records that the client knows of a change up to `modseq` but may not know the flags, so they must
@@ -114,23 +114,26 @@ impl Selected {
 
     /// Whether the client may know a later state of the message than its state in `held`.
     pub(super) fn is_ahead(&self, uid: Uid, held_modseq: ModSeq) -> bool {
-        self.told.get(&uid).map_or(self.told_overflowed, |told| *told != held_modseq)
+        self.reported.get(&uid).map_or(self.reported_overflowed, |reported| *reported != held_modseq)
     }
 
     pub(super) fn was_reported(&self, uid: Uid, modseq: ModSeq) -> bool {
-        self.told.get(&uid) == Some(&modseq)
+        self.reported.get(&uid) == Some(&modseq)
     }
 
     /// The messages whose flags were reported at a mod-sequence above `modseq`.
     pub(super) fn reported_since(&self, modseq: ModSeq) -> impl Iterator<Item = (Uid, ModSeq)> + '_ {
-        self.told.iter().filter(move |(_, told)| **told > modseq).map(|(uid, told)| (*uid, *told))
+        self.reported
+            .iter()
+            .filter(move |(_, reported)| **reported > modseq)
+            .map(|(uid, reported)| (*uid, *reported))
     }
 
     /// Makes `view` the held view, once its changes are reported to the client.
     pub(super) fn hold(&mut self, view: Arc<MailboxView>) {
         self.held = view;
-        self.told = BTreeMap::new();
-        self.told_overflowed = false;
+        self.reported = BTreeMap::new();
+        self.reported_overflowed = false;
     }
 }
 

@@ -26,12 +26,12 @@ const BATCH: usize = 2000;
 
 pub(super) struct SortState {
     pub(super) uid: bool,
-    pub(super) arrangement: Arc<SortSpec>,
+    pub(super) sort_spec: Arc<SortSpec>,
     pub(super) held: Arc<MailboxView>,
     pub(super) latest: Arc<MailboxView>,
     /// Matches whose sort values have not been requested yet.
     pub(super) found: std::vec::IntoIter<Uid>,
-    pub(super) places: Vec<SortValues>,
+    pub(super) values: Vec<SortValues>,
     pub(super) modseq: Option<ModSeq>,
     /// The response code for the tagged NO if some messages could not be read.
     pub(super) unreadable: Option<Code>,
@@ -44,40 +44,34 @@ impl Imap {
         let keys = criteria
             .iter()
             .map(|criterion| SortKey { by: sort_field(criterion.by), reverse: criterion.reverse });
-        let arrangement = SortSpec::Sorted(keys.collect());
-        self.begin_search(
-            SearchCommand { uid, returns: None, charset: Some(charset), key },
-            Some(arrangement),
-        )
+        let sort_spec = SortSpec::Sorted(keys.collect());
+        self.begin_search(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(sort_spec))
     }
 
     pub(super) fn thread(&mut self, thread: ThreadCommand) -> StartResult {
         let ThreadCommand { uid, algorithm, charset, key } = thread;
-        let arrangement = match algorithm {
+        let sort_spec = match algorithm {
             ThreadAlgorithm::OrderedSubject => SortSpec::BySubject,
             ThreadAlgorithm::References => SortSpec::ByReferences,
         };
-        self.begin_search(
-            SearchCommand { uid, returns: None, charset: Some(charset), key },
-            Some(arrangement),
-        )
+        self.begin_search(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(sort_spec))
     }
 
     /// Requests the next batch of sort values, or the final order once all are known.
     pub(super) fn sort_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<SortState>) -> bool {
         let (held, latest) = (Arc::clone(&arrange.held), Arc::clone(&arrange.latest));
-        let done = arrange.places.len();
+        let done = arrange.values.len();
         self.send_progress(&tag, &mut arrange.progress, done, done + arrange.found.len());
         let mut find = latest.finder();
         let view = |uid: Uid| find(uid).or_else(|| held.by_uid(uid));
         let messages: Vec<MessageView> = arrange.found.by_ref().filter_map(view).take(BATCH).collect();
-        let arrangement = Arc::clone(&arrange.arrangement);
+        let sort_spec = Arc::clone(&arrange.sort_spec);
         self.request(BackendRequest::Read(if messages.is_empty() {
-            Read::Arrange { places: std::mem::take(&mut arrange.places), arrangement }
+            Read::Sort { values: std::mem::take(&mut arrange.values), sort_spec }
         } else {
-            Read::Place { mailbox: held.id, messages, arrangement }
+            Read::Place { mailbox: held.id, messages, sort_spec }
         }));
-        self.suspend(tag, name, CommandState::Arrange(arrange));
+        self.suspend(tag, name, CommandState::Sort(arrange));
         true
     }
 
@@ -86,11 +80,11 @@ impl Imap {
         tag: Tag,
         name: &'static str,
         mut arrange: Box<SortState>,
-        places: Vec<Result<SortValues, ReadFailed>>,
+        values: Vec<Result<SortValues, ReadFailed>>,
     ) {
-        for place in places {
+        for place in values {
             match place {
-                Ok(place) => arrange.places.push(place),
+                Ok(place) => arrange.values.push(place),
                 Err(ReadFailed::Gone) => {}
                 Err(ReadFailed::Failed(error)) => {
                     tracing::warn!(%error, "cannot read a message for SORT or THREAD; omitting it");
@@ -101,7 +95,7 @@ impl Imap {
                 }
             }
         }
-        self.suspend(tag, name, CommandState::Arrange(arrange));
+        self.suspend(tag, name, CommandState::Sort(arrange));
     }
 
     pub(super) fn on_sorted(
@@ -131,7 +125,7 @@ impl Imap {
                 self.out.lazy(Box::new(move |out| writing.write(out, &told)));
             }
         }
-        let command = if matches!(*arrange.arrangement, SortSpec::Sorted(_)) { "Sort" } else { "Thread" };
+        let command = if matches!(*arrange.sort_spec, SortSpec::Sorted(_)) { "Sort" } else { "Thread" };
         self.finish(
             tag,
             search_reply(command, arrange.unreadable.clone()),
@@ -142,15 +136,15 @@ impl Imap {
 
 pub(super) fn begin_sort(
     uid: bool,
-    arrangement: Arc<SortSpec>,
+    sort_spec: Arc<SortSpec>,
     (held, latest): (Arc<MailboxView>, Arc<MailboxView>),
     found: Vec<Uid>,
     (tells_modseq, unreadable): (bool, Option<Code>),
     progress: Progress,
 ) -> SortState {
     let modseq = if tells_modseq { modseq_of(&latest, &found, None) } else { None };
-    let (found, places) = (found.into_iter(), Vec::new());
-    SortState { uid, arrangement, held, latest, found, places, modseq, unreadable, progress }
+    let (found, values) = (found.into_iter(), Vec::new());
+    SortState { uid, sort_spec, held, latest, found, values, modseq, unreadable, progress }
 }
 
 fn sort_field(by: SortBy) -> SortField {

@@ -25,9 +25,9 @@ pub(super) struct Delivering {
     sender: Arc<str>,
     message_id: Arc<str>,
     recipients: Vec<(Address, RecipientId)>,
-    asked: usize,
+    requested: usize,
     replies: Vec<Option<Reply>>,
-    said: usize,
+    replied: usize,
     /// Pending requests with the index of their recipient. At most [`DELIVERIES_AT_ONCE`].
     open: Vec<(Ticket, usize)>,
 }
@@ -68,9 +68,9 @@ impl Lmtp {
             sender: sender.into(),
             message_id: String::from_utf8_lossy(&message_id).into(),
             recipients: transaction.recipients,
-            asked: 0,
+            requested: 0,
             replies: vec![None; count],
-            said: 0,
+            replied: 0,
             open: Vec::new(),
         }));
     }
@@ -81,26 +81,26 @@ impl Lmtp {
             return;
         };
         while delivering.open.len() < DELIVERIES_AT_ONCE
-            && let Some(question) = delivering.request(delivering.asked)
+            && let Some(request) = delivering.request(delivering.requested)
         {
-            let ticket = self.out.request(question);
-            delivering.open.push((ticket, delivering.asked));
-            delivering.asked += 1;
+            let ticket = self.out.request(request);
+            delivering.open.push((ticket, delivering.requested));
+            delivering.requested += 1;
         }
         while self.out.has_capacity(REPLY_RESERVE)
-            && let Some(Some(reply)) = delivering.replies.get(delivering.said)
+            && let Some(Some(reply)) = delivering.replies.get(delivering.replied)
         {
             reply.encode(&mut self.out.text);
-            delivering.said += 1;
+            delivering.replied += 1;
         }
-        if delivering.said < delivering.recipients.len() {
+        if delivering.replied < delivering.recipients.len() {
             self.mode = Mode::Delivering(delivering);
         }
     }
 
     pub(super) fn delivered(&mut self, ticket: Ticket, outcome: Result<(), LmtpReply>) {
         let Mode::Delivering(delivering) = &mut self.mode else { return };
-        let Some(at) = delivering.open.iter().position(|(asked, _)| *asked == ticket) else { return };
+        let Some(at) = delivering.open.iter().position(|(pending, _)| *pending == ticket) else { return };
         let (_, index) = delivering.open.swap_remove(at);
         let (Some((address, _)), Some(reply)) =
             (delivering.recipients.get(index), delivering.replies.get_mut(index))

@@ -57,7 +57,7 @@ pub struct Lmtp {
     /// The session's start as monotonic time and Unix seconds, for the date in `Received:`.
     started: (Instant, i64),
     transaction: Option<Box<Transaction>>,
-    mistakes: u32,
+    errors: u32,
     tally: CommandTally,
     last_input: Instant,
     stopping: bool,
@@ -89,7 +89,7 @@ struct Transaction {
     header: Vec<u8>,
     size: u64,
     /// True once spooling has started.
-    begun: bool,
+    is_spooling: bool,
     /// The reply for all recipients if the message has failed.
     failed: Option<Reply>,
     /// The ticket on which the spool may report an early failure.
@@ -107,7 +107,7 @@ impl Lmtp {
             client: None,
             started: (now, now_unix_s),
             transaction: None,
-            mistakes: 0,
+            errors: 0,
             tally: CommandTally::default(),
             last_input: now,
             stopping: false,
@@ -194,7 +194,7 @@ impl Lmtp {
         };
         match parsed {
             Ok(command) => {
-                self.mistakes = 0;
+                self.errors = 0;
                 self.command(command);
             }
             Err(syntax) => {
@@ -211,8 +211,8 @@ impl Lmtp {
 
     fn bad_command(&mut self, reply: &Reply) {
         self.reply(reply);
-        self.mistakes += 1;
-        if self.mistakes >= BAD_COMMANDS_MAX {
+        self.errors += 1;
+        if self.errors >= BAD_COMMANDS_MAX {
             self.goodbye("Too many errors", CloseReason::Misbehaved("too many errors".into()));
         }
     }
@@ -278,13 +278,13 @@ impl Lmtp {
         } else if mail.size.is_some_and(|size| size > self.options.message_bytes_max) {
             self.respond(552, "5.3.4", "Message is larger than this server takes");
         } else {
-            self.out.push(Output::Ask(Ticket(0), BackendRequest::BeginTransaction));
+            self.out.push(Output::Request(Ticket(0), BackendRequest::BeginTransaction));
             self.transaction = Some(Box::new(Transaction {
                 mail,
                 recipients: Vec::new(),
                 header: Vec::new(),
                 size: 0,
-                begun: false,
+                is_spooling: false,
                 failed: None,
                 spool: Ticket(0),
             }));
@@ -297,7 +297,7 @@ impl Lmtp {
             self.respond(503, "5.5.1", "MAIL first");
             return;
         };
-        if transaction.begun {
+        if transaction.is_spooling {
             self.respond(503, "5.5.1", "The message has begun");
         } else if transaction.recipients.len() >= self.options.recipients_max {
             self.respond(452, "4.5.3", "Too many recipients, send the rest in another transaction");
@@ -331,7 +331,7 @@ impl Lmtp {
         match self
             .transaction
             .as_ref()
-            .map(|transaction| (transaction.recipients.is_empty(), transaction.begun))
+            .map(|transaction| (transaction.recipients.is_empty(), transaction.is_spooling))
         {
             None => self.respond(503, "5.5.1", "MAIL first"),
             Some((true, _)) => self.respond(503, "5.5.1", "No valid recipients"),
@@ -349,7 +349,7 @@ impl Lmtp {
         let begins = self
             .transaction
             .as_ref()
-            .is_some_and(|transaction| !transaction.recipients.is_empty() && !transaction.begun);
+            .is_some_and(|transaction| !transaction.recipients.is_empty() && !transaction.is_spooling);
         if begins {
             self.begin_spool();
         }
@@ -359,12 +359,12 @@ impl Lmtp {
     fn begin_spool(&mut self) {
         let ticket = self.out.request(BackendRequest::SpoolBegin);
         if let Some(transaction) = &mut self.transaction {
-            transaction.begun = true;
+            transaction.is_spooling = true;
             transaction.spool = ticket;
         }
         let fields = self.trace_fields();
         if !fields.is_empty() {
-            self.out.push(Output::Ask(ticket, BackendRequest::SpoolPrefix(fields.into())));
+            self.out.push(Output::Request(ticket, BackendRequest::SpoolPrefix(fields.into())));
         }
     }
 
@@ -402,7 +402,8 @@ impl Lmtp {
 
     fn spool_octets(&mut self, octets: Bytes) {
         let max = self.options.message_bytes_max;
-        let Some(transaction) = self.transaction.as_mut().filter(|transaction| transaction.begun) else {
+        let Some(transaction) = self.transaction.as_mut().filter(|transaction| transaction.is_spooling)
+        else {
             return;
         };
         transaction.size += octets.len() as u64;
@@ -412,20 +413,22 @@ impl Lmtp {
         if transaction.size > max {
             transaction.failed =
                 Some(Reply::new(552, Some("5.3.4"), "Message is larger than this server takes"));
-            self.out.push(Output::Ask(Ticket(0), BackendRequest::SpoolAbandon));
+            self.out.push(Output::Request(Ticket(0), BackendRequest::SpoolAbandon));
             return;
         }
-        let room = HEADER_BYTES_MAX.saturating_sub(transaction.header.len());
-        transaction.header.extend(octets.iter().take(room));
+        let space = HEADER_BYTES_MAX.saturating_sub(transaction.header.len());
+        transaction.header.extend(octets.iter().take(space));
         let ticket = transaction.spool;
-        self.out.push(Output::Ask(ticket, BackendRequest::SpoolWrite(octets)));
+        self.out.push(Output::Request(ticket, BackendRequest::SpoolWrite(octets)));
     }
 
     fn chunk_ended(&mut self, last: bool) {
         self.mode = Mode::Commands;
         match &self.transaction {
             None => self.respond(503, "5.5.1", "MAIL first"),
-            Some(transaction) if !transaction.begun => self.respond(503, "5.5.1", "No valid recipients"),
+            Some(transaction) if !transaction.is_spooling => {
+                self.respond(503, "5.5.1", "No valid recipients")
+            }
             Some(_) if last => self.message_ended(),
             Some(transaction) => match transaction.failed.clone() {
                 Some(failed) => self.reply(&failed),
@@ -450,8 +453,9 @@ impl Lmtp {
     /// Handles the spool's final reply or an early failure. A failure for a previous message can arrive
     /// during the next transaction, and is ignored.
     fn spooled(&mut self, ticket: Ticket, spooled: Result<Arc<Spooled>, SpoolFailed>) {
-        let finished = matches!(self.mode, Mode::Finishing(asked) if asked == ticket);
-        let Some(transaction) = self.transaction.as_mut().filter(|transaction| transaction.begun) else {
+        let finished = matches!(self.mode, Mode::Finishing(pending) if pending == ticket);
+        let Some(transaction) = self.transaction.as_mut().filter(|transaction| transaction.is_spooling)
+        else {
             return;
         };
         if !finished && transaction.spool != ticket {
@@ -479,16 +483,16 @@ impl Lmtp {
 
     /// Aborts the transaction and discards any spooled data.
     fn abandon(&mut self) {
-        if self.transaction.take().is_some_and(|transaction| transaction.begun) {
-            self.out.push(Output::Ask(Ticket(0), BackendRequest::SpoolAbandon));
+        if self.transaction.take().is_some_and(|transaction| transaction.is_spooling) {
+            self.out.push(Output::Request(Ticket(0), BackendRequest::SpoolAbandon));
         }
     }
 
     fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
         match answer {
             BackendReply::Recipient(found) => {
-                if let Mode::Finding(asked, address) = &self.mode
-                    && *asked == ticket
+                if let Mode::Finding(pending, address) = &self.mode
+                    && *pending == ticket
                 {
                     let address = address.clone();
                     self.on_recipient(address, found);
@@ -499,14 +503,14 @@ impl Lmtp {
             BackendReply::Sasl(_)
             | BackendReply::Account(_)
             | BackendReply::LoggedIn(_)
-            | BackendReply::Elsewhere(_)
+            | BackendReply::Remote(_)
             | BackendReply::LoginFailed(_)
             | BackendReply::Described(_)
             | BackendReply::Octets(_)
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
-            | BackendReply::Arranged(_)
-            | BackendReply::Heard(_)
+            | BackendReply::Sorted(_)
+            | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_) => self.close(CloseReason::Failed("unexpected backend reply".into())),
         }
@@ -573,7 +577,7 @@ impl Session for Lmtp {
             }
             Input::Stopping => self.stopping = true,
             // An LMTP session is not tied to an account. Each delivery locates its own owner.
-            Input::Leaving | Input::Staying | Input::Frozen | Input::Thawed => {}
+            Input::HandoverStarted | Input::HandoverCancelled | Input::Frozen | Input::Thawed => {}
             Input::Kicked(why) => {
                 self.abandon();
                 self.goodbye("Ended by the operator", CloseReason::Kicked(why));

@@ -24,8 +24,8 @@ impl ManageSieve {
         let mut out = Writer::begin(Protocol::ManageSieve);
         out.byte(u8::from(self.hung_up));
         out.text(&user.name);
-        out.number(self.mistakes);
-        let silent = now.saturating_duration_since(self.heard).as_millis();
+        out.number(self.errors);
+        let silent = now.saturating_duration_since(self.last_activity).as_millis();
         out.number(u64::try_from(silent).unwrap_or(u64::MAX));
         out.bytes(self.framer.buffered());
         out.finish()
@@ -37,18 +37,18 @@ impl ManageSieve {
         connection: Connection,
         options: Options,
         logged_in: LoggedIn,
-        blob: &SessionExport,
+        export: &SessionExport,
     ) -> Result<Self, ResumeError> {
-        let mut from = blob.reader(Protocol::ManageSieve)?;
+        let mut from = export.reader(Protocol::ManageSieve)?;
         let mut session = Self::without_greeting(now, connection, options);
         session.hung_up = from.byte()? != 0;
         if from.text()? != logged_in.user {
-            return Err(ResumeError::Garbled("wrong user"));
+            return Err(ResumeError::Corrupt("wrong user"));
         }
         session.user = Some(User { name: logged_in.user, snapshot: logged_in.snapshot });
-        session.mistakes = from.number_32()?;
+        session.errors = from.number_32()?;
         let silent = Duration::from_millis(from.number()?);
-        session.heard = now.checked_sub(silent).unwrap_or(now);
+        session.last_activity = now.checked_sub(silent).unwrap_or(now);
         session.framer.set_limits(Limits::after_login(SCRIPT_BYTES_MAX));
         session.framer.push(from.bytes(UNREAD_BYTES_MAX)?);
         from.finish()?;

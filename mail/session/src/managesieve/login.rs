@@ -86,7 +86,7 @@ impl ManageSieve {
         self.framer.clear();
         self.connection.tls = true;
         self.state = State::Commands;
-        self.heard = self.now;
+        self.last_activity = self.now;
         self.capabilities();
         Status::Ok.encode(None, "TLS negotiation successful", &mut self.out.text);
     }
@@ -172,7 +172,7 @@ impl ManageSieve {
         let LoggedIn { user, snapshot, final_data } = logged_in;
         self.user = Some(User { name: user, snapshot });
         self.framer.set_limits(Limits::after_login(SCRIPT_BYTES_MAX));
-        self.mistakes = 0;
+        self.errors = 0;
         self.state = State::Commands;
         let code = final_data.map(Code::Sasl);
         self.ok_with(code.as_ref(), "Logged in");

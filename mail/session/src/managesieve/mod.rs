@@ -52,18 +52,18 @@ pub struct ManageSieve {
     out: Outbox,
     state: State,
     user: Option<User>,
-    mistakes: u32,
+    errors: u32,
     tally: CommandTally,
     login_failures: u32,
     now: Instant,
     /// When the client last sent a complete command or read output.
-    heard: Instant,
+    last_activity: Instant,
     /// The login deadline. Client activity does not extend it.
     login_by: Instant,
     hung_up: bool,
     stopping: bool,
     /// True while the session is moving to another node. No new command is started.
-    leaving: bool,
+    is_moving: bool,
     /// True while the site has no quorum. Changes are refused and reads may be stale.
     frozen: bool,
     closed: bool,
@@ -90,7 +90,7 @@ enum State {
     /// Waiting for a script to be validated.
     Checking(Ticket, AfterCheck),
     /// Waiting for the reply to an account request.
-    Asked(Ticket, OnScriptReply),
+    AwaitingReply(Ticket, OnScriptReply),
 }
 
 impl ManageSieve {
@@ -119,14 +119,14 @@ impl ManageSieve {
             out: Outbox::default(),
             state: State::Commands,
             user: None,
-            mistakes: 0,
+            errors: 0,
             tally: CommandTally::default(),
             login_failures: 0,
             now,
-            heard: now,
+            last_activity: now,
             hung_up: false,
             stopping: false,
-            leaving: false,
+            is_moving: false,
             frozen: false,
             closed: false,
         }
@@ -157,7 +157,7 @@ impl ManageSieve {
     /// Closes the session with BYE, which is allowed at any time (RFC 5804 §1.3).
     fn bye(&mut self, code: Option<&Code>, text: &str, closing: CloseReason) {
         // A pending change has an unknown outcome, so send nothing that could be read as its result.
-        let is_changing = matches!(&self.state, State::Asked(_, then) if then.is_change());
+        let is_changing = matches!(&self.state, State::AwaitingReply(_, then) if then.is_change());
         if !is_changing && !self.closed {
             Status::Bye.encode(code, text, &mut self.out.text);
         }
@@ -177,7 +177,7 @@ impl ManageSieve {
             | State::HandingOver(_)
             | State::StartingTls
             | State::Checking(..)
-            | State::Asked(..) => false,
+            | State::AwaitingReply(..) => false,
         }
     }
 
@@ -186,7 +186,7 @@ impl ManageSieve {
             self.bye(Some(&Code::TryLater), "Server is stopping, connect again", CloseReason::Stopping);
             return false;
         }
-        let is_held_back = self.leaving && !self.hung_up && self.user.is_some();
+        let is_held_back = self.is_moving && !self.hung_up && self.user.is_some();
         if is_held_back && self.framer.is_between_commands() || !self.out.has_capacity(COMMAND_RESERVE) {
             return false;
         }
@@ -196,7 +196,7 @@ impl ManageSieve {
             }
             return false;
         };
-        self.heard = self.now;
+        self.last_activity = self.now;
         let is_response = matches!(self.state, State::Challenged);
         self.state = State::Commands;
         match frame {
@@ -229,9 +229,9 @@ impl ManageSieve {
 
     fn bad_command(&mut self, text: &str) {
         self.no(None, text);
-        self.mistakes += 1;
-        let most = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
-        if self.mistakes >= most {
+        self.errors += 1;
+        let limit = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
+        if self.errors >= limit {
             let closing = CloseReason::Misbehaved("too many bad commands".to_owned());
             self.bye(None, "Too many bad commands", closing);
         }
@@ -239,20 +239,20 @@ impl ManageSieve {
 
     fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
         let waiting = match &self.state {
-            State::LoggingIn(asked)
-            | State::HandingOver(asked)
-            | State::Checking(asked, _)
-            | State::Asked(asked, _) => Some(*asked),
+            State::LoggingIn(pending)
+            | State::HandingOver(pending)
+            | State::Checking(pending, _)
+            | State::AwaitingReply(pending, _) => Some(*pending),
             State::Commands | State::Challenged | State::StartingTls => None,
         };
         if waiting != Some(ticket) {
             // Ignore the reply to an abandoned request, such as a cancelled AUTHENTICATE.
             return;
         }
-        self.heard = self.now;
+        self.last_activity = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
             (State::LoggingIn(_), BackendReply::Sasl(challenge)) => self.challenge(&challenge),
-            (State::LoggingIn(_), BackendReply::Elsewhere(elsewhere)) => self.hand_over(elsewhere),
+            (State::LoggingIn(_), BackendReply::Remote(elsewhere)) => self.hand_over(elsewhere),
             (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoggedIn(logged_in)) => {
                 self.logged_in(logged_in);
             }
@@ -260,8 +260,10 @@ impl ManageSieve {
                 self.login_failed(&failed);
             }
             (State::Checking(_, then), BackendReply::Checked(Ok(()))) => self.checked(then),
-            (State::Checking(..), BackendReply::Checked(Err(mistakes))) => self.no(None, &mistakes),
-            (State::Asked(_, then), BackendReply::Account(outcome)) => self.account_answered(then, outcome),
+            (State::Checking(..), BackendReply::Checked(Err(errors))) => self.no(None, &errors),
+            (State::AwaitingReply(_, then), BackendReply::Account(outcome)) => {
+                self.account_answered(then, outcome)
+            }
             (_, _) => self.close(CloseReason::Failed("unexpected backend reply".to_owned())),
         }
     }
@@ -288,7 +290,7 @@ impl Session for ManageSieve {
         match input {
             Input::Received([]) => self.hung_up = true,
             Input::Received(bytes) => self.framer.push(bytes),
-            Input::Drained => self.heard = now,
+            Input::Drained => self.last_activity = now,
             Input::TlsStarted => self.tls_started(),
             Input::Answered(ticket, answer) => self.answered(ticket, answer),
             Input::Changed(snapshot) => self.update_snapshot(snapshot),
@@ -298,8 +300,8 @@ impl Session for ManageSieve {
                 }
             }
             Input::Stopping => self.stopping = true,
-            Input::Leaving => self.leaving = true,
-            Input::Staying => self.leaving = false,
+            Input::HandoverStarted => self.is_moving = true,
+            Input::HandoverCancelled => self.is_moving = false,
             Input::Frozen => self.freeze(),
             Input::Thawed => self.frozen = false,
             Input::Kicked(why) => self.bye(Some(&Code::TryLater), why, CloseReason::Kicked(why)),
@@ -312,7 +314,7 @@ impl Session for ManageSieve {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let until = if self.user.is_some() { self.heard + self.options.idle } else { self.login_by };
+        let until = if self.user.is_some() { self.last_activity + self.options.idle } else { self.login_by };
         match self.state {
             State::Commands | State::Challenged if !self.closed => Some(until),
             // No timeout applies while the server is busy. The driver times out a client that stops reading.
@@ -322,14 +324,14 @@ impl Session for ManageSieve {
             | State::HandingOver(_)
             | State::StartingTls
             | State::Checking(..)
-            | State::Asked(..) => None,
+            | State::AwaitingReply(..) => None,
         }
     }
 
     fn wants_input(&self) -> bool {
         // Further input belongs to the TLS handshake or to another node.
         let not_ours = matches!(self.state, State::StartingTls | State::HandingOver(_));
-        let not_ours = not_ours || self.leaving && self.is_at_boundary();
+        let not_ours = not_ours || self.is_moving && self.is_at_boundary();
         !self.closed && !self.hung_up && !not_ours && self.framer.buffered().len() < INPUT_HIGH
     }
 
@@ -346,7 +348,7 @@ impl Session for ManageSieve {
             State::Commands => "waiting",
             State::LoggingIn(_) | State::HandingOver(_) | State::Challenged => "login",
             State::StartingTls => "STARTTLS",
-            State::Checking(..) | State::Asked(..) => self.tally.command,
+            State::Checking(..) | State::AwaitingReply(..) => self.tally.command,
         };
         SessionActivity { user: self.user.as_ref().map(|user| user.name.clone()), command, mailbox: None }
     }

@@ -14,7 +14,7 @@ use crate::{BackendRequest, CloseReason, refused};
 /// How to continue a command when the account replies.
 pub(super) enum OnScriptReply {
     /// Respond OK with this text.
-    Say(&'static str),
+    RespondOk(&'static str),
     List,
     Get(ScriptName),
     HaveSpace {
@@ -28,14 +28,14 @@ pub(super) enum OnScriptReply {
 /// How to continue a command once its script is found valid.
 pub(super) enum AfterCheck {
     /// Respond OK.
-    Say,
+    RespondOk,
     Edit(EditScript, &'static str),
 }
 
 impl OnScriptReply {
     pub(super) fn is_change(&self) -> bool {
         match self {
-            Self::Say(_) => true,
+            Self::RespondOk(_) => true,
             Self::List | Self::Get(_) | Self::HaveSpace { .. } | Self::Activate(_) => false,
         }
     }
@@ -43,7 +43,7 @@ impl OnScriptReply {
 
 impl ManageSieve {
     pub(super) fn after_login(&mut self, command: Command) {
-        self.mistakes = 0;
+        self.errors = 0;
         if let Err(text) = self.begin(command) {
             self.no(None, &text);
         }
@@ -68,7 +68,7 @@ impl ManageSieve {
                 self.refresh(OnScriptReply::HaveSpace { name: name(&script)?, bytes });
             }
             Command::CheckScript(text) => {
-                self.check(text.into(), AfterCheck::Say);
+                self.check(text.into(), AfterCheck::RespondOk);
             }
             Command::PutScript { name: script, text } => {
                 let (name, text): (_, Arc<[u8]>) = (name(&script)?, text.into());
@@ -108,13 +108,13 @@ impl ManageSieve {
 
     pub(super) fn checked(&mut self, then: AfterCheck) {
         match then {
-            AfterCheck::Say => self.ok("Script has no mistake"),
+            AfterCheck::RespondOk => self.ok("Script has no mistake"),
             AfterCheck::Edit(edit, done) => self.edit(edit, done),
         }
     }
 
     fn edit(&mut self, edit: EditScript, done: &'static str) {
-        self.request(Request::Script(edit), OnScriptReply::Say(done));
+        self.request(Request::Script(edit), OnScriptReply::RespondOk(done));
     }
 
     /// Sends an empty change, which returns a snapshot that includes the changes of all sessions.
@@ -125,7 +125,7 @@ impl ManageSieve {
 
     fn request(&mut self, request: Request, then: OnScriptReply) {
         let ticket = self.out.request(BackendRequest::Account(request));
-        self.state = State::Asked(ticket, then);
+        self.state = State::AwaitingReply(ticket, then);
     }
 
     /// Stores the snapshot unless it is older than the current one.
@@ -141,7 +141,7 @@ impl ManageSieve {
         outcome: Result<api::AccountResponse, Refused>,
     ) {
         match outcome {
-            Ok(done) => self.update_snapshot(done.snapshot),
+            Ok(response) => self.update_snapshot(response.snapshot),
             // Without quorum, serve reads from the last snapshot and mark them as possibly stale.
             Err(Refused::NoMajority) if !then.is_change() => {}
             Err(refused) => {
@@ -154,7 +154,7 @@ impl ManageSieve {
         let Some(user) = &self.user else { return };
         let scripts = Arc::clone(&user.snapshot.scripts);
         match then {
-            OnScriptReply::Say(text) => self.ok(text),
+            OnScriptReply::RespondOk(text) => self.ok(text),
             OnScriptReply::List => {
                 scripts
                     .all
@@ -201,9 +201,9 @@ impl ManageSieve {
 
 /// Validates a script, as the backend must for [`BackendRequest::CheckScript`]. The error has one line per problem.
 pub fn check(text: &[u8]) -> Result<(), String> {
-    sieve::check(text).map(drop).map_err(|mistakes| {
+    sieve::check(text).map(drop).map_err(|errors| {
         let lines: Vec<String> =
-            mistakes.iter().map(|mistake| format!("line {}: {}", mistake.line, mistake.text)).collect();
+            errors.iter().map(|error| format!("line {}: {}", error.line, error.text)).collect();
         lines.join("\r\n")
     })
 }

@@ -40,8 +40,8 @@ impl Pop3 {
         );
         out.text(user);
         locked.into_iter().for_each(|epoch| out.number(epoch.get()));
-        out.number(self.mistakes);
-        let silent = now.saturating_duration_since(self.heard).as_millis();
+        out.number(self.errors);
+        let silent = now.saturating_duration_since(self.last_activity).as_millis();
         out.number(u64::try_from(silent).unwrap_or(u64::MAX));
         if let Some(view) = view {
             let latest = self.latest.as_ref().and_then(|snapshot| snapshot.by_id(view.id));
@@ -60,24 +60,24 @@ impl Pop3 {
         connection: Connection,
         options: Options,
         logged_in: LoggedIn,
-        blob: &SessionExport,
+        export: &SessionExport,
     ) -> Result<Self, ResumeError> {
-        let mut from = blob.reader(Protocol::Pop3)?;
+        let mut from = export.reader(Protocol::Pop3)?;
         let mut session = Self::without_greeting(now, connection, options);
         let flags = from.byte()?;
         if flags & !(HUNG_UP | MAILDROP | LOCKED) != 0 {
-            return Err(ResumeError::Garbled("unknown session flags"));
+            return Err(ResumeError::Corrupt("unknown session flags"));
         }
         if from.text()? != logged_in.user {
-            return Err(ResumeError::Garbled("wrong user"));
+            return Err(ResumeError::Corrupt("wrong user"));
         }
         if flags & LOCKED != 0 && logged_in.snapshot.epoch.get() > from.number()?.saturating_add(1) {
             return Err(ResumeError::Changed("the maildrop had another owner during the move"));
         }
         session.user = Some(logged_in.user);
-        session.mistakes = from.number_32()?;
+        session.errors = from.number_32()?;
         let silent = Duration::from_millis(from.number()?);
-        session.heard = now.checked_sub(silent).unwrap_or(now);
+        session.last_activity = now.checked_sub(silent).unwrap_or(now);
         if flags & MAILDROP != 0 {
             let inbox =
                 logged_in.snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
@@ -86,10 +86,10 @@ impl Pop3 {
             if Some(picture.view.id) != known || picture.unknown > 0 {
                 return Err(ResumeError::Changed("the maildrop has changed"));
             }
-            let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.former);
+            let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.legacy);
             for (first, last) in mailbox::read_runs(&mut from)? {
                 for number in first..=last {
-                    maildrop.delete(number).map_err(|_| ResumeError::Garbled("invalid message number"))?;
+                    maildrop.delete(number).map_err(|_| ResumeError::Corrupt("invalid message number"))?;
                 }
             }
             session.maildrop = maildrop;

@@ -95,7 +95,7 @@ impl Pop3 {
         self.forget_plain_text();
         self.connection.tls = true;
         self.state = State::Commands;
-        self.heard = self.now;
+        self.last_activity = self.now;
     }
 
     /// "the server MUST discard any knowledge obtained from the client" (RFC 2595 §4), including pipelined
@@ -110,7 +110,7 @@ impl Pop3 {
         if !self.plaintext_is_allowed() {
             return self.err(None, PLAINTEXT_FORBIDDEN);
         }
-        self.mistakes = 0;
+        self.errors = 0;
         self.named = Some(name);
         self.ok("Send the password");
     }
@@ -186,8 +186,8 @@ impl Pop3 {
     /// include it (RFC 5034 §4).
     pub(super) fn authenticated(&mut self, mut proven: AuthSuccess) {
         let last_word = match &mut proven {
-            AuthSuccess::Here(logged_in) => logged_in.final_data.take(),
-            AuthSuccess::Elsewhere(elsewhere) => elsewhere.final_data.take(),
+            AuthSuccess::Local(logged_in) => logged_in.final_data.take(),
+            AuthSuccess::Remote(elsewhere) => elsewhere.final_data.take(),
         };
         match last_word {
             Some(data) => self.challenge(&data, Some(Box::new(proven))),
@@ -197,16 +197,16 @@ impl Pop3 {
 
     fn complete_login(&mut self, proven: AuthSuccess) {
         match proven {
-            AuthSuccess::Here(logged_in) => self.logged_in(logged_in),
-            AuthSuccess::Elsewhere(elsewhere) => self.hand_over(elsewhere.user),
+            AuthSuccess::Local(logged_in) => self.logged_in(logged_in),
+            AuthSuccess::Remote(elsewhere) => self.hand_over(elsewhere.user),
         }
     }
 
     /// Hands the pending login and any pipelined input to the node that owns the account.
     fn hand_over(&mut self, user: String) {
         let unread = Bytes::copy_from_slice(self.lines.unread());
-        let question = BackendRequest::HandOver(HandOver { user, login: PendingLogin::Pop3, unread });
-        let ticket = self.out.request(question);
+        let request = BackendRequest::HandOver(HandOver { user, login: PendingLogin::Pop3, unread });
+        let ticket = self.out.request(request);
         self.state = State::HandingOver(ticket);
     }
 
@@ -261,7 +261,7 @@ impl Pop3 {
 
     pub(super) fn opened(&mut self, outcome: Result<api::AccountResponse, api::Refused>) {
         let snapshot = match outcome {
-            Ok(done) => done.snapshot,
+            Ok(response) => response.snapshot,
             Err(refused) => {
                 if let Some(words) = refused::pop3(&refused) {
                     self.err(words.code, words.text);
@@ -270,8 +270,8 @@ impl Pop3 {
             }
         };
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
-        self.maildrop = Maildrop::new(inbox, &snapshot.metadata.former);
-        self.mistakes = 0;
+        self.maildrop = Maildrop::new(inbox, &snapshot.metadata.legacy);
+        self.errors = 0;
         let (count, octets) = self.maildrop.remaining();
         self.ok(format!("Maildrop has {count} messages ({octets} octets)"));
     }

@@ -23,9 +23,9 @@ pub(super) struct Maildrop {
 }
 
 impl Maildrop {
-    pub(super) fn new(view: Option<Arc<MailboxView>>, former: &LegacyMetadata) -> Self {
+    pub(super) fn new(view: Option<Arc<MailboxView>>, legacy: &LegacyMetadata) -> Self {
         let octets = view.iter().flat_map(|view| view.iter()).map(|message| message.wire_size).sum();
-        let ranks = view.as_ref().and_then(|view| former.pop3_ranks(view));
+        let ranks = view.as_ref().and_then(|view| legacy.pop3_ranks(view));
         Self { view, ranks, octets, ..Self::default() }
     }
 

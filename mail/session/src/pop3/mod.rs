@@ -67,22 +67,22 @@ pub struct Pop3 {
     /// Canonical user name, after login.
     user: Option<String>,
     maildrop: Maildrop,
-    mistakes: u32,
+    errors: u32,
     tally: CommandTally,
     login_failures: u32,
     now: Instant,
     /// When the client last sent a complete line or read output.
-    heard: Instant,
+    last_activity: Instant,
     /// The login deadline. Client activity does not extend it.
     login_by: Instant,
     hung_up: bool,
     stopping: bool,
     /// True while the session is moving to another node. No new command is started.
-    leaving: bool,
+    is_moving: bool,
     /// True while the site has no quorum. Deletion is refused, and a session on another node may have the
     /// maildrop.
     frozen: bool,
-    /// The latest snapshot, kept only while `leaving` because the export needs it.
+    /// The latest snapshot, kept only while `is_moving` because the export needs it.
     latest: Option<Arc<Snapshot>>,
     closed: bool,
 }
@@ -137,14 +137,14 @@ impl Pop3 {
             named: None,
             user: None,
             maildrop: Maildrop::default(),
-            mistakes: 0,
+            errors: 0,
             tally: CommandTally::default(),
             login_failures: 0,
             now,
-            heard: now,
+            last_activity: now,
             hung_up: false,
             stopping: false,
-            leaving: false,
+            is_moving: false,
             frozen: false,
             latest: None,
             closed: false,
@@ -235,7 +235,7 @@ impl Pop3 {
             self.goodbye("Server is stopping, try again", CloseReason::Stopping);
             return false;
         }
-        if self.leaving && !self.hung_up && self.user.is_some() {
+        if self.is_moving && !self.hung_up && self.user.is_some() {
             return false;
         }
         if !self.out.has_capacity(COMMAND_RESERVE) {
@@ -247,7 +247,7 @@ impl Pop3 {
             }
             return false;
         };
-        self.heard = self.now;
+        self.last_activity = self.now;
         if let State::Challenged(last) = std::mem::replace(&mut self.state, State::Commands) {
             self.response(&line, last);
         } else {
@@ -274,16 +274,16 @@ impl Pop3 {
 
     fn bad_command(&mut self, text: &str) {
         self.err(None, text);
-        self.mistakes += 1;
-        let most = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
-        if self.mistakes >= most {
+        self.errors += 1;
+        let limit = if self.user.is_some() { BAD_AFTER_LOGIN_MAX } else { BAD_BEFORE_LOGIN_MAX };
+        if self.errors >= limit {
             self.close(CloseReason::Misbehaved("too many bad commands".to_owned()));
         }
     }
 
     /// Runs a command in the TRANSACTION state (RFC 1939 §5).
     fn after_login(&mut self, command: Command) {
-        self.mistakes = 0;
+        self.errors = 0;
         match command {
             Command::Stat => {
                 let (count, octets) = self.maildrop.remaining();
@@ -346,11 +346,11 @@ impl Pop3 {
 
     fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
         let waiting = match &self.state {
-            State::LoggingIn(asked)
-            | State::HandingOver(asked)
-            | State::Locking(asked, _)
-            | State::Observing(asked)
-            | State::Updating(asked) => Some(*asked),
+            State::LoggingIn(pending)
+            | State::HandingOver(pending)
+            | State::Locking(pending, _)
+            | State::Observing(pending)
+            | State::Updating(pending) => Some(*pending),
             State::Sending(sending) => sending.pending_ticket(),
             State::Commands | State::Challenged(_) | State::StartingTls | State::Listing(_) => None,
         };
@@ -358,14 +358,14 @@ impl Pop3 {
             // Ignore the reply to an abandoned request, such as a cancelled AUTH.
             return;
         }
-        self.heard = self.now;
+        self.last_activity = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
             (State::LoggingIn(_), BackendReply::Sasl(challenge)) => self.challenge(&challenge, None),
             (State::LoggingIn(_), BackendReply::LoggedIn(logged_in)) => {
-                self.authenticated(AuthSuccess::Here(logged_in))
+                self.authenticated(AuthSuccess::Local(logged_in))
             }
-            (State::LoggingIn(_), BackendReply::Elsewhere(elsewhere)) => {
-                self.authenticated(AuthSuccess::Elsewhere(elsewhere));
+            (State::LoggingIn(_), BackendReply::Remote(elsewhere)) => {
+                self.authenticated(AuthSuccess::Remote(elsewhere));
             }
             (State::HandingOver(_), BackendReply::LoggedIn(logged_in)) => self.logged_in(logged_in),
             (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoginFailed(failed)) => {
@@ -412,12 +412,12 @@ impl Session for Pop3 {
             Input::Received(bytes) => self.lines.feed(bytes),
             Input::Drained => {
                 self.out.drained();
-                self.heard = now;
+                self.last_activity = now;
             }
             Input::TlsStarted => self.tls_started(),
             Input::Answered(ticket, answer) => self.answered(ticket, answer),
             // Message numbers do not change within a session (RFC 1939 §3).
-            Input::Changed(snapshot) => self.latest = self.leaving.then_some(snapshot),
+            Input::Changed(snapshot) => self.latest = self.is_moving.then_some(snapshot),
             Input::Expired => {
                 // "the server should close the TCP connection without removing any messages or sending any response
                 // to the client" (RFC 1939 §3).
@@ -426,8 +426,8 @@ impl Session for Pop3 {
                 }
             }
             Input::Stopping => self.stopping = true,
-            Input::Leaving => self.leaving = true,
-            Input::Staying => (self.leaving, self.latest) = (false, None),
+            Input::HandoverStarted => self.is_moving = true,
+            Input::HandoverCancelled => (self.is_moving, self.latest) = (false, None),
             Input::Frozen => self.freeze(),
             Input::Thawed => self.frozen = false,
             Input::Kicked(why) => self.goodbye("This session was ended", CloseReason::Kicked(why)),
@@ -440,7 +440,7 @@ impl Session for Pop3 {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let until = if self.user.is_some() { self.heard + self.options.idle } else { self.login_by };
+        let until = if self.user.is_some() { self.last_activity + self.options.idle } else { self.login_by };
         match self.state {
             State::Commands | State::Challenged(_) if !self.closed => Some(until),
             // No timeout applies while the server is busy. The driver times out a client that stops reading.
@@ -460,7 +460,7 @@ impl Session for Pop3 {
     fn wants_input(&self) -> bool {
         // Further input belongs to the TLS handshake or to another node.
         let not_ours = matches!(self.state, State::StartingTls | State::HandingOver(_));
-        let not_ours = not_ours || self.leaving && self.is_at_boundary();
+        let not_ours = not_ours || self.is_moving && self.is_at_boundary();
         !self.closed && !self.hung_up && !not_ours && self.lines.buffered() <= COMMAND_BYTES_MAX
     }
 

@@ -37,15 +37,15 @@ pub(super) struct Retrieval {
     /// The message size that LIST reports.
     size: u64,
     /// The pending read's ticket and length.
-    asked: Option<(Ticket, u32)>,
+    pending_read: Option<(Ticket, u32)>,
     top: Option<Top>,
     stuffer: DotStuffer,
-    begun: bool,
+    started: bool,
 }
 
 impl Retrieval {
     pub(super) fn pending_ticket(&self) -> Option<Ticket> {
-        self.asked.map(|(ticket, _)| ticket)
+        self.pending_read.map(|(ticket, _)| ticket)
     }
 
     pub(super) fn command(&self) -> &'static str {
@@ -137,17 +137,17 @@ impl Pop3 {
             number,
             offset: 0,
             size,
-            asked: None,
+            pending_read: None,
             top: lines.map(Top::new),
             stuffer: DotStuffer::new(),
-            begun: false,
+            started: false,
         }));
     }
 
     /// Requests the next chunk, if there is output capacity.
     pub(super) fn retrieve_step(&mut self) -> bool {
         let State::Sending(sending) = &self.state else { return false };
-        if sending.asked.is_some() || !self.out.has_capacity(CHUNK_RESERVE) {
+        if sending.pending_read.is_some() || !self.out.has_capacity(CHUNK_RESERVE) {
             return false;
         }
         let (number, offset, length) = (sending.number, sending.offset, sending.read_len());
@@ -158,7 +158,7 @@ impl Pop3 {
         let ticket =
             self.out.request(BackendRequest::Read(Read::Octets { mailbox, message, offset, length }));
         if let State::Sending(sending) = &mut self.state {
-            sending.asked = Some((ticket, length));
+            sending.pending_read = Some((ticket, length));
         }
         false
     }
@@ -172,14 +172,14 @@ impl Pop3 {
             Ok(octets) => octets,
             Err(failed) => return self.unreadable(&sending, &failed),
         };
-        let asked = sending.asked.take().map_or(0, |(_, length)| u64::from(length));
+        let asked = sending.pending_read.take().map_or(0, |(_, length)| u64::from(length));
         let received = octets.len() as u64;
         sending.offset += received;
         if received == 0 && sending.offset < sending.size {
             let failed = ReadFailed::Failed("the message is shorter than its recorded size".to_owned());
             return self.unreadable(&sending, &failed);
         }
-        if !std::mem::replace(&mut sending.begun, true) {
+        if !std::mem::replace(&mut sending.started, true) {
             match sending.top {
                 Some(_) => self.ok_marked(String::new()),
                 None => self.ok_marked(format!("{} octets", sending.size)),
@@ -203,10 +203,10 @@ impl Pop3 {
     fn unreadable(&mut self, sending: &Retrieval, failed: &ReadFailed) {
         let number = sending.number;
         match failed {
-            ReadFailed::Gone if sending.begun => {
+            ReadFailed::Gone if sending.started => {
                 self.close(CloseReason::Failed(format!("message {number} was removed while being sent")));
             }
-            ReadFailed::Failed(why) | ReadFailed::Unavailable(why) if sending.begun => {
+            ReadFailed::Failed(why) | ReadFailed::Unavailable(why) if sending.started => {
                 self.close(CloseReason::Failed(format!("cannot read the rest of message {number}: {why}")));
             }
             ReadFailed::Gone => self.err(None, "Message was removed meanwhile"),

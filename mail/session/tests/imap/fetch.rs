@@ -11,7 +11,7 @@ fn two() -> World {
 #[test]
 fn items_in_the_snapshot_need_no_reads() {
     let mut world = two();
-    world.questions.clear();
+    world.requests.clear();
     check_in(
         &mut world,
         "
@@ -31,28 +31,28 @@ fn items_in_the_snapshot_need_no_reads() {
         S: e OK Fetch completed
         ",
     );
-    assert!(world.questions.is_empty(), "{:?}", world.questions);
+    assert!(world.requests.is_empty(), "{:?}", world.requests);
 }
 
 #[test]
 fn the_flags_fast_path_matches_the_general_path() {
-    for (more, told) in [("", ""), (" THREADID", " THREADID NIL")] {
+    for (more, output) in [("", ""), (" THREADID", " THREADID NIL")] {
         let mut world = selected("deliver INBOX one\ndeliver INBOX two\ndeliver INBOX three");
         let script = format!(
             "
             C: a STORE 2 +FLAGS.SILENT (\\Flagged)
             S: a OK ...
             C: b UID FETCH 1,2 (FLAGS{more})
-            S: * 1 FETCH (UID 1 FLAGS (\\Recent){told})
-            S: * 2 FETCH (UID 2 FLAGS (\\Flagged \\Recent){told})
+            S: * 1 FETCH (UID 1 FLAGS (\\Recent){output})
+            S: * 2 FETCH (UID 2 FLAGS (\\Flagged \\Recent){output})
             S: b OK Fetch completed
             C: c ENABLE CONDSTORE
             S: ...
             S: ...
             S: c OK ...
             C: d FETCH 1,3 (FLAGS{more})
-            S: * 1 FETCH (FLAGS (\\Recent){told} MODSEQ (...))
-            S: * 3 FETCH (FLAGS (\\Recent){told} MODSEQ (...))
+            S: * 1 FETCH (FLAGS (\\Recent){output} MODSEQ (...))
+            S: * 3 FETCH (FLAGS (\\Recent){output} MODSEQ (...))
             S: d OK Fetch completed
             "
         );
@@ -100,7 +100,7 @@ fn an_uncached_header_is_read_and_filtered() {
         S: d OK Fetch completed
         ",
     );
-    assert!(world.questions.contains(&"octets"));
+    assert!(world.requests.contains(&"octets"));
 }
 
 #[test]
@@ -152,9 +152,9 @@ fn fetching_a_body_sets_seen_and_says_so() {
 #[test]
 fn seen_is_set_once_for_many_messages() {
     let mut world = two();
-    world.questions.clear();
+    world.requests.clear();
     world.send(0, b"a FETCH 1:* BODY[]\r\n");
-    assert_eq!(world.questions.iter().filter(|name| **name == "edit flags").count(), 1);
+    assert_eq!(world.requests.iter().filter(|name| **name == "edit flags").count(), 1);
     let received = String::from_utf8_lossy(&world.clients[0].received).into_owned();
     assert!(
         received.ends_with("Hello two\r\n FLAGS (\\Seen \\Recent))\r\na OK Fetch completed\r\n"),
@@ -181,13 +181,13 @@ fn messages_can_be_fetched_on_a_full_volume() {
 fn short_messages_are_prefetched_and_an_unreadable_one_is_reported() {
     let mut world = selected("deliver INBOX one\ndeliver INBOX two\ndeliver INBOX three");
     check_in(&mut world, "gone 3");
-    world.questions.clear();
+    world.requests.clear();
     world.send(0, b"a FETCH 1:* BODY.PEEK[]\r\n");
     let received = String::from_utf8_lossy(&world.clients[0].received).into_owned();
     let (first, second) = received.split_once("Hello one\r\n)\r\n* 2 FETCH (BODY[] {").unwrap();
     assert!(first.starts_with("* 1 FETCH (BODY[] {"), "{received}");
     assert!(second.contains("Hello two\r\n)\r\na NO [EXPUNGEISSUED] Some"), "{received}");
-    assert_eq!(world.questions, ["other", "octets"]);
+    assert_eq!(world.requests, ["other", "octets"]);
 }
 
 #[test]

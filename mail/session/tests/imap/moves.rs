@@ -22,13 +22,13 @@ fn world() -> World {
 }
 
 fn export(world: &mut World) -> Option<SessionExport> {
-    world.clients[0].session.handle(world.now, Input::Leaving);
+    world.clients[0].session.handle(world.now, Input::HandoverStarted);
     world.clients[0].session.export(world.now)
 }
 
-fn resume(world: &World, blob: &SessionExport) -> Result<Imap, session::export::ResumeError> {
+fn resume(world: &World, export: &SessionExport) -> Result<Imap, session::export::ResumeError> {
     let logged_in = LoggedIn { user: "ada@example.org".into(), snapshot: world.snapshot(), final_data: None };
-    Imap::resumed(connection(), options(), world.now, NOW_UNIX_S, logged_in, blob)
+    Imap::resumed(connection(), options(), world.now, NOW_UNIX_S, logged_in, export)
 }
 
 #[test]
@@ -37,11 +37,11 @@ fn changes_during_a_move_reach_an_idling_client_exactly_once() {
     select(&mut world, "SELECT INBOX");
     world.send(0, b"a IDLE\r\n");
     world.clients[0].received.clear();
-    let blob = export(&mut world).unwrap();
+    let exported = export(&mut world).unwrap();
     world.deliver("INBOX", &mail("four"));
     world.expunge("INBOX", 2);
     world.edit_flags("INBOX", 1, FlagEdit::Add, &["\\Flagged"]);
-    world.clients[0].session = resume(&world, &blob).unwrap();
+    world.clients[0].session = resume(&world, &exported).unwrap();
     world.input(0, Input::Drained);
     check_in(
         &mut world,
@@ -62,9 +62,9 @@ fn changes_during_a_move_are_reported_by_a_later_command() {
     select(&mut world, "SELECT INBOX");
     world.expunge("INBOX", 1);
     world.publish();
-    let blob = export(&mut world).unwrap();
+    let exported = export(&mut world).unwrap();
     world.deliver("INBOX", &mail("four"));
-    world.clients[0].session = resume(&world, &blob).unwrap();
+    world.clients[0].session = resume(&world, &exported).unwrap();
     check_in(
         &mut world,
         "
@@ -84,11 +84,11 @@ fn changes_during_a_move_are_reported_by_a_later_command() {
 fn pipelined_commands_run_on_the_new_owner() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
-    world.clients[0].session.handle(world.now, Input::Leaving);
+    world.clients[0].session.handle(world.now, Input::HandoverStarted);
     world.send(0, b"a NOOP\r\nb UID SEARCH ALL\r\nc NO");
     assert!(world.clients[0].received.is_empty(), "no command is begun");
-    let blob = world.clients[0].session.export(world.now).unwrap();
-    world.clients[0].session = resume(&world, &blob).unwrap();
+    let export = world.clients[0].session.export(world.now).unwrap();
+    world.clients[0].session = resume(&world, &export).unwrap();
     world.send(0, b"OP\r\n");
     check_in(
         &mut world,
@@ -104,10 +104,10 @@ fn pipelined_commands_run_on_the_new_owner() {
 #[test]
 fn buffered_commands_run_when_a_move_is_cancelled() {
     let mut world = world();
-    world.clients[0].session.handle(world.now, Input::Leaving);
+    world.clients[0].session.handle(world.now, Input::HandoverStarted);
     assert!(!world.clients[0].session.wants_input());
     world.send(0, b"a NOOP\r\n");
-    world.input(0, Input::Staying);
+    world.input(0, Input::HandoverCancelled);
     check_in(&mut world, "S: a OK ...");
     assert!(world.clients[0].session.wants_input());
 }
@@ -132,9 +132,9 @@ fn a_mailbox_deleted_during_a_move_ends_the_session() {
     world.create("Other");
     world.publish();
     select(&mut world, "SELECT Other");
-    let blob = export(&mut world).unwrap();
+    let exported = export(&mut world).unwrap();
     check_in(&mut world, "delete Other");
-    world.clients[0].session = resume(&world, &blob).unwrap();
+    world.clients[0].session = resume(&world, &exported).unwrap();
     world.clients[0].received.clear();
     world.input(0, Input::Drained);
     check_in(&mut world, "S: * BYE [UNAVAILABLE] The selected mailbox was deleted or renumbered");
@@ -144,17 +144,17 @@ fn a_mailbox_deleted_during_a_move_ends_the_session() {
 fn an_expunge_during_a_move_prevents_resuming_outside_idle() {
     let mut world = world();
     select(&mut world, "SELECT INBOX");
-    let blob = export(&mut world).unwrap();
+    let exported = export(&mut world).unwrap();
     world.expunge("INBOX", 2);
-    assert!(resume(&world, &blob).is_err());
+    assert!(resume(&world, &exported).is_err());
 }
 
 #[test]
 fn an_export_cannot_be_resumed_as_another_user() {
     let mut world = world();
-    let blob = export(&mut world).unwrap();
+    let exported = export(&mut world).unwrap();
     let logged_in = LoggedIn { user: "eve@example.org".into(), snapshot: world.snapshot(), final_data: None };
-    assert!(Imap::resumed(connection(), options(), world.now, NOW_UNIX_S, logged_in, &blob).is_err());
+    assert!(Imap::resumed(connection(), options(), world.now, NOW_UNIX_S, logged_in, &exported).is_err());
 }
 
 #[test]
@@ -190,7 +190,7 @@ proptest! {
         if cuts {
             bytes.truncate(cut.index(bytes.len()));
         }
-        if let Ok(session) = SessionExport::read(bytes.into()).and_then(|blob| resume(&world, &blob)) {
+        if let Ok(session) = SessionExport::read(bytes.into()).and_then(|exported| resume(&world, &exported)) {
             world.clients[0].session = session;
             world.send(0, b"OP\r\ny NOOP\r\nz FETCH 1:* (FLAGS)\r\n");
         }

@@ -45,8 +45,8 @@ fn an_idling_client_gets_the_alert_and_keeps_idling() {
     world.clients[0].received.clear();
     world.input(0, Input::Frozen);
     world.send(0, b"DONE\r\n");
-    let heard = take_output(&mut world);
-    assert!(heard.starts_with(&format!("* OK [ALERT] {FROZEN}\r\na OK ")), "{heard}");
+    let received = take_output(&mut world);
+    assert!(received.starts_with(&format!("* OK [ALERT] {FROZEN}\r\na OK ")), "{received}");
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn the_alert_precedes_queued_responses() {
     let session = &mut world.clients[0].session;
     session::Session::handle(session, now, Input::Received(b"a NOOP\r\n"));
     world.input(0, Input::Frozen);
-    let heard = take_output(&mut world);
-    assert!(heard.starts_with(&format!("* OK [ALERT] {FROZEN}\r\na OK ")), "{heard}");
+    let received = take_output(&mut world);
+    assert!(received.starts_with(&format!("* OK [ALERT] {FROZEN}\r\na OK ")), "{received}");
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn event(world: &mut World, word: &str, rest: &str) {
             world.refuse = Some(match rest {
                 "unknown" => Refused::Unknown,
                 "quota" => Refused::OverQuota { what: "bytes", used: 1, limit: 1, more: 1 },
-                "deposed" => Refused::Deposed,
+                "deposed" => Refused::NotOwner,
                 "space" => Refused::NoSpace("full".to_owned()),
                 other => panic!("no refusal {other}"),
             });

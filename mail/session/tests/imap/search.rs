@@ -13,7 +13,7 @@ fn three() -> World {
 #[test]
 fn keys_in_the_snapshot_need_no_reads() {
     let mut world = three();
-    world.questions.clear();
+    world.requests.clear();
     check_in(
         &mut world,
         "
@@ -46,7 +46,7 @@ fn keys_in_the_snapshot_need_no_reads() {
         S: i OK Search completed
         ",
     );
-    assert!(world.questions.is_empty(), "{:?}", world.questions);
+    assert!(world.requests.is_empty(), "{:?}", world.requests);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_long_search_reports_progress_every_ten_seconds() {
     }
     world.publish();
     crate::select::select(&mut world, "SELECT INBOX");
-    world.reads_take = std::time::Duration::from_secs(6);
+    world.read_duration = std::time::Duration::from_secs(6);
     check_in(
         &mut world,
         r#"

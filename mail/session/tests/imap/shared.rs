@@ -200,7 +200,7 @@ fn idle_in_a_shared_mailbox_is_disconnected_when_the_account_moves() {
             "C: b EXAMINE shared/bob@example.org/Plans\n{SELECTED}\nS: b OK ...\nC: c IDLE\nS: + idling"
         ),
     );
-    world.input(0, Input::Leaving);
+    world.input(0, Input::HandoverStarted);
     check_in(&mut world, "S: * BYE [UNAVAILABLE] Account moves to another node, please connect again");
 }
 
@@ -228,8 +228,12 @@ fn a_copy_to_another_account_is_exempt_from_the_append_limit() {
     }
     let client = world.login();
     world.send(client, b"a EXAMINE INBOX\r\nb COPY 1:* shared/bob@example.org/Plans\r\n");
-    let said = String::from_utf8_lossy(&world.clients[client].received).into_owned();
-    assert!(said.contains("b OK [COPYUID 42 1:1100 2:1101]"), "{}", &said[said.len().saturating_sub(200)..]);
+    let output = String::from_utf8_lossy(&world.clients[client].received).into_owned();
+    assert!(
+        output.contains("b OK [COPYUID 42 1:1100 2:1101]"),
+        "{}",
+        &output[output.len().saturating_sub(200)..]
+    );
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn a_spool_failure_at_any_step_fails_every_recipient() {
         for step in 0..4 {
             for (failed, code) in [(SpoolFailed::NoSpace, 452), (SpoolFailed::Failed("EIO".into()), 451)] {
                 let mut world = World::new();
-                world.trouble_is_late = late && step < 3;
+                world.fails_at_finish = late && step < 3;
                 world.spool_fails = Some((step, failed));
                 assert_eq!(world.codes(&format!("{MESSAGE}DATA\r\none\r\n")), [250, 250, 250, 354]);
                 let said = world.codes("two\r\n.\r\nNOOP\r\n");
@@ -61,7 +61,7 @@ fn refusals_are_temporary_where_trying_again_can_help() {
         (|| Refused::NoSpace(String::new()), 452),
         (|| Refused::Limit { what: "messages", limit: 1 }, 452),
         (|| Refused::NotStored(String::new()), 451),
-        (|| Refused::Deposed, 451),
+        (|| Refused::NotOwner, 451),
         (|| Refused::Unavailable(String::new()), 451),
         (|| Refused::MailboxGone, 450),
         // An unknown outcome is reported as temporary, so that the MTA retries (L-CM2).

@@ -50,11 +50,11 @@ fn replies_follow_recipient_order_not_completion_order() {
     world.feed(b"DATA\r\nx\r\n.\r\nNOOP\r\n");
     assert_eq!((world.held.len(), world.session.deadline(), world.session.wants_input()), (3, None, false));
     world.reply_to_held(true);
-    let said = world.take_output();
-    assert_eq!(codes(&said), [354, 250, 552, 250, 250]);
+    let output = world.take_output();
+    assert_eq!(codes(&output), [354, 250, 552, 250, 250]);
     assert!(
-        said.contains("<ada> Saved\r\n552 5.2.2 <grace> Quota exceeded\r\n250 2.0.0 <eve> Saved\r\n"),
-        "{said}"
+        output.contains("<ada> Saved\r\n552 5.2.2 <grace> Quota exceeded\r\n250 2.0.0 <eve> Saved\r\n"),
+        "{output}"
     );
 }
 
@@ -88,9 +88,9 @@ fn a_whole_session_may_come_in_one_packet() {
 fn extensions_are_offered() {
     let mut world = World::with(options());
     assert_eq!(world.codes(MAIL), [503]);
-    let said = world.command("LHLO client.example.org");
+    let output = world.command("LHLO client.example.org");
     assert_eq!(
-        said,
+        output,
         "250-mx.example.org\r\n250-8BITMIME\r\n250-CHUNKING\r\n250-ENHANCEDSTATUSCODES\r\n250-PIPELINING\r\n\
          250-SMTPUTF8\r\n250-SIZE 1000\r\n250 STARTTLS\r\n"
     );
@@ -221,12 +221,12 @@ fn concurrent_deliveries_are_limited() {
     world.take_output();
     world.holds = true;
     world.feed(b"DATA\r\nx\r\n.\r\n");
-    let mut most = 0;
+    let mut limit = 0;
     while !world.held.is_empty() {
-        most = most.max(world.held.len());
+        limit = limit.max(world.held.len());
         world.reply_to_held(true);
     }
-    assert_eq!((most, codes(&world.take_output()).len()), (32, 101));
+    assert_eq!((limit, codes(&world.take_output()).len()), (32, 101));
 }
 
 /// A retried delivery is identified by its queue ID and recipient (L-CM2).

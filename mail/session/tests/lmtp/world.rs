@@ -33,7 +33,7 @@ pub(crate) struct World {
     /// The zero-based spool step (start, each write, finish) at which each message fails, and the error.
     pub(crate) spool_fails: Option<(usize, SpoolFailed)>,
     /// If true, a spool failure is reported only at `SpoolFinish`, as with a slow disk.
-    pub(crate) trouble_is_late: bool,
+    pub(crate) fails_at_finish: bool,
     late: Vec<(Ticket, BackendReply)>,
     spool_steps: usize,
     spool: Spool,
@@ -43,7 +43,7 @@ pub(crate) struct World {
     pub(crate) held: Vec<(Ticket, BackendRequest)>,
     pub(crate) stalls: bool,
     pub(crate) abandoned: usize,
-    under_way: usize,
+    in_flight: usize,
 }
 
 pub(crate) fn connection() -> Connection {
@@ -87,7 +87,7 @@ impl World {
             found: Vec::new(),
             refuses: BTreeMap::new(),
             spool_fails: None,
-            trouble_is_late: false,
+            fails_at_finish: false,
             late: Vec::new(),
             spool_steps: 0,
             spool: Spool::open(fs, Path::new("/mail"), 1, 1),
@@ -97,7 +97,7 @@ impl World {
             held: Vec::new(),
             stalls: false,
             abandoned: 0,
-            under_way: 0,
+            in_flight: 0,
         };
         world.pump();
         assert_eq!(world.take_output(), "220 mx.example.org LMTP Roost ready\r\n");
@@ -144,7 +144,7 @@ impl World {
     }
 
     pub(crate) fn drains(&mut self) {
-        self.under_way = 0;
+        self.in_flight = 0;
         self.handle(Input::Drained);
     }
 
@@ -154,8 +154,8 @@ impl World {
         if backwards {
             held.reverse();
         }
-        for (ticket, question) in held {
-            if let Some(answer) = self.answer(ticket, question) {
+        for (ticket, request) in held {
+            if let Some(answer) = self.answer(ticket, request) {
                 self.handle(Input::Answered(ticket, answer));
             }
         }
@@ -166,25 +166,25 @@ impl World {
             match self.session.poll() {
                 Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => {
-                    self.under_way += bytes.len();
-                    assert!(self.under_way <= OUTPUT_HIGH, "too much output under way");
+                    self.in_flight += bytes.len();
+                    assert!(self.in_flight <= OUTPUT_HIGH, "too much output under way");
                     self.received.extend_from_slice(&bytes);
                 }
-                Some(Output::Ask(
+                Some(Output::Request(
                     ticket,
-                    question @ (BackendRequest::FindRecipient { .. } | BackendRequest::Deliver { .. }),
+                    request @ (BackendRequest::FindRecipient { .. } | BackendRequest::Deliver { .. }),
                 )) if self.holds => {
-                    self.held.push((ticket, question));
+                    self.held.push((ticket, request));
                 }
-                Some(Output::Ask(ticket, question)) => {
-                    if let Some(answer) = self.answer(ticket, question) {
+                Some(Output::Request(ticket, request)) => {
+                    if let Some(answer) = self.answer(ticket, request) {
                         self.session.handle(self.now, Input::Answered(ticket, answer));
                     }
                 }
                 Some(Output::StartTls) => self.session.handle(self.now, Input::TlsStarted),
                 Some(Output::Close(closing)) => self.closed = Some(closing),
-                None if self.under_way > 0 && !self.stalls => {
-                    self.under_way = 0;
+                None if self.in_flight > 0 && !self.stalls => {
+                    self.in_flight = 0;
                     self.session.handle(self.now, Input::Drained);
                 }
                 None => return,
@@ -192,8 +192,8 @@ impl World {
         }
     }
 
-    fn answer(&mut self, ticket: Ticket, question: BackendRequest) -> Option<BackendReply> {
-        match question {
+    fn answer(&mut self, ticket: Ticket, request: BackendRequest) -> Option<BackendReply> {
+        match request {
             BackendRequest::BeginTransaction => {
                 self.found.clear();
                 None
@@ -222,15 +222,17 @@ impl World {
                 self.inject_failure(ticket)
             }
             BackendRequest::SpoolFinish { .. } => {
-                let trouble = self.inject_failure(ticket);
+                let error = self.inject_failure(ticket);
                 for (ticket, answer) in std::mem::take(&mut self.late) {
                     self.session.handle(self.now, Input::Answered(ticket, answer));
                 }
-                if trouble.is_some() {
-                    return trouble;
+                if error.is_some() {
+                    return error;
                 }
                 let Some(incoming) = self.incoming.take() else {
-                    return Some(BackendReply::Spooled(Err(SpoolFailed::Failed("no message is being spooled".into()))));
+                    return Some(BackendReply::Spooled(Err(SpoolFailed::Failed(
+                        "no message is being spooled".into(),
+                    ))));
                 };
                 Some(BackendReply::Spooled(Ok(Arc::new(incoming.finish().unwrap()))))
             }
@@ -249,7 +251,7 @@ impl World {
         let (_, failed) = self.spool_fails.clone().filter(|(fails, _)| *fails == step)?;
         self.incoming = None;
         let answer = BackendReply::Spooled(Err(failed));
-        if self.trouble_is_late {
+        if self.fails_at_finish {
             self.late.push((ticket, answer));
             return None;
         }
@@ -290,8 +292,8 @@ impl World {
             access: Arc::default(),
             metadata: Arc::default(),
             scripts: Arc::default(),
-            unnumbered: 0,
-            unnumbered_room: BTreeMap::new(),
+            pending_uids: 0,
+            pending_uid_usage: BTreeMap::new(),
             shown: None,
             last_own: None,
             used_bytes: 0,
@@ -305,7 +307,7 @@ impl World {
 }
 
 /// The code of each reply. A multi-line reply yields one code.
-pub(crate) fn codes(said: &str) -> Vec<u16> {
-    let last_lines = said.lines().filter(|line| line.as_bytes()[3] == b' ');
+pub(crate) fn codes(output: &str) -> Vec<u16> {
+    let last_lines = output.lines().filter(|line| line.as_bytes()[3] == b' ');
     last_lines.map(|line| line[..3].parse().unwrap()).collect()
 }

@@ -22,9 +22,9 @@ fn starttls_resends_capabilities_and_discards_pipelined_input() {
     world.take_output();
     let refused = world.command("AUTHENTICATE \"PLAIN\" \"AGFkYQBzZWNyZXQ=\"");
     assert!(refused.starts_with("NO (ENCRYPT-NEEDED) "), "{refused}");
-    let said = world.command("STARTTLS\r\nLOGOUT");
-    let (answer, after) = said.split_once("\r\n").unwrap();
-    assert!(answer.starts_with("OK "), "{said}");
+    let output = world.command("STARTTLS\r\nLOGOUT");
+    let (answer, after) = output.split_once("\r\n").unwrap();
+    assert!(answer.starts_with("OK "), "{output}");
     assert!(after.contains("\"SASL\" \"SCRAM-SHA-256 PLAIN\"\r\n") && !after.contains("STARTTLS"), "{after}");
     assert!(after.ends_with("OK \"TLS negotiation successful\"\r\n"), "{after}");
     assert_eq!(world.closed, None);
@@ -59,8 +59,8 @@ fn repeated_failed_or_cancelled_logins_close_the_connection() {
     world.command("AUTHENTICATE \"PLAIN\"");
     assert_eq!(world.command("\"*\""), "NO \"Authentication cancelled\"\r\n");
     world.command("AUTHENTICATE \"PLAIN\"");
-    let said = world.command("\"no base64\"");
-    assert!(said.starts_with("NO ") && said.contains("\r\nBYE "), "{said}");
+    let output = world.command("\"no base64\"");
+    assert!(output.starts_with("NO ") && output.contains("\r\nBYE "), "{output}");
     assert!(matches!(world.closed, Some(CloseReason::Misbehaved(_))));
 }
 
@@ -80,14 +80,14 @@ fn an_unauthenticated_client_is_refused_and_times_out() {
 fn a_login_is_answered_by_the_node_that_has_the_account() {
     let mut world = World::new(connection());
     world.take_output();
-    world.elsewhere = true;
+    world.is_remote = true;
     world.command("AUTHENTICATE \"SCRAM-SHA-256\"");
     world.command("\"Y2xpZW50IGZpcnN0\"");
     world.command("\"Y2xpZW50IGZpbmFs\"\r\nLISTSCRIPTS");
     assert!(
-        world.asked[0].contains("ManageSieve") && world.asked[0].contains("LISTSCRIPTS"),
+        world.requests[0].contains("ManageSieve") && world.requests[0].contains("LISTSCRIPTS"),
         "{:?}",
-        world.asked
+        world.requests
     );
     world.admit(Some(b"v=x".to_vec()));
     assert_eq!(world.take_output(), "OK (SASL \"dj14\") \"Logged in\"\r\n");

@@ -18,8 +18,8 @@ fn scripts_are_stored_listed_read_and_deleted() {
     assert_eq!(world.command("SETACTIVE \"\""), "OK \"No script is active\"\r\n");
     assert_eq!(world.command("DELETESCRIPT \"b\""), "OK \"Script deleted\"\r\n");
     for command in ["GETSCRIPT", "SETACTIVE", "DELETESCRIPT"] {
-        let said = world.command(&format!("{command} \"b\""));
-        assert!(said.starts_with("NO (NONEXISTENT) "), "{command}: {said}");
+        let output = world.command(&format!("{command} \"b\""));
+        assert!(output.starts_with("NO (NONEXISTENT) "), "{command}: {output}");
     }
     assert_eq!(world.command("LOGOUT"), "OK \"Logout completed\"\r\n");
     assert_eq!(world.closed, Some(CloseReason::LoggedOut));
@@ -28,11 +28,11 @@ fn scripts_are_stored_listed_read_and_deleted() {
 #[test]
 fn an_invalid_script_is_refused_with_a_line_number() {
     let mut world = World::logged_in();
-    let said = world.put_script("a", "keep;\r\nfrobnicate;\r\n");
-    assert!(said.starts_with("NO ") && said.contains("line 2: "), "{said}");
+    let output = world.put_script("a", "keep;\r\nfrobnicate;\r\n");
+    assert!(output.starts_with("NO ") && output.contains("line 2: "), "{output}");
     assert_eq!(world.scripts.all, []);
-    let said = world.command("CHECKSCRIPT {11+}\r\nfrobnicate;");
-    assert!(said.starts_with("NO ") && said.contains("line 1: "), "{said}");
+    let output = world.command("CHECKSCRIPT {11+}\r\nfrobnicate;");
+    assert!(output.starts_with("NO ") && output.contains("line 1: "), "{output}");
     assert_eq!(world.command("CHECKSCRIPT {5+}\r\nkeep;"), "OK \"Script has no mistake\"\r\n");
 }
 
@@ -50,15 +50,15 @@ fn havespace_and_putscript_refuse_an_oversized_script() {
     let mut world = World::logged_in();
     assert_eq!(world.command("HAVESPACE \"a\" 100"), "OK \"There is room\"\r\n");
     let too_much = SCRIPT_BYTES_MAX + 1;
-    let said = world.command(&format!("HAVESPACE \"a\" {too_much}"));
-    assert!(said.starts_with("NO (QUOTA/MAXSIZE) "), "{said}");
+    let output = world.command(&format!("HAVESPACE \"a\" {too_much}"));
+    assert!(output.starts_with("NO (QUOTA/MAXSIZE) "), "{output}");
     world.feed(format!("PUTSCRIPT \"a\" {{{}+}}\r\n", too_much + 20_000).as_bytes());
     for _ in 0..(too_much + 20_000) / 1000 {
         world.feed(&[b' '; 1000]);
     }
     world.feed(" ".repeat((too_much + 20_000) % 1000).as_bytes());
-    let said = world.command("");
-    assert!(said.starts_with("NO (QUOTA/MAXSIZE) "), "{said}");
+    let output = world.command("");
+    assert!(output.starts_with("NO (QUOTA/MAXSIZE) "), "{output}");
     assert_eq!(world.command("NOOP"), "OK \"Done\"\r\n");
 }
 
@@ -96,8 +96,8 @@ fn a_kick_during_validation_sends_bye_and_stores_nothing() {
     let mut world = World::logged_in();
     world.holds = true;
     assert_eq!(world.put_script("a", "keep;"), "");
-    let (ticket, question) = world.held.remove(0);
-    assert!(matches!(question, BackendRequest::CheckScript(text) if *text == *b"keep;"));
+    let (ticket, request) = world.held.remove(0);
+    assert!(matches!(request, BackendRequest::CheckScript(text) if *text == *b"keep;"));
     world.handle(Input::Kicked("ended by the operator"));
     assert!(world.take_output().starts_with("BYE "));
     world.handle(Input::Answered(ticket, BackendReply::Checked(Ok(()))));

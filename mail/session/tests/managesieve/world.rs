@@ -24,8 +24,8 @@ pub(crate) struct World {
     pub(crate) scripts: Scripts,
     pub(crate) refuse: Option<Refused>,
     /// If true, another node owns the account.
-    pub(crate) elsewhere: bool,
-    pub(crate) asked: Vec<String>,
+    pub(crate) is_remote: bool,
+    pub(crate) requests: Vec<String>,
     /// If true, backend requests are saved in `held` for the test to reply to.
     pub(crate) holds: bool,
     pub(crate) held: Vec<(Ticket, BackendRequest)>,
@@ -63,8 +63,8 @@ impl World {
             closed: None,
             scripts: Scripts::default(),
             refuse: None,
-            elsewhere: false,
-            asked: Vec::new(),
+            is_remote: false,
+            requests: Vec::new(),
             holds: false,
             held: Vec::new(),
         };
@@ -76,18 +76,18 @@ impl World {
         let mut world = Self::new(Connection { tls: true, ..connection() });
         world.take_output();
         // "\0ada\0secret"
-        let said = world.command("AUTHENTICATE \"PLAIN\" \"AGFkYQBzZWNyZXQ=\"");
-        assert_eq!(said, "OK \"Logged in\"\r\n");
+        let output = world.command("AUTHENTICATE \"PLAIN\" \"AGFkYQBzZWNyZXQ=\"");
+        assert_eq!(output, "OK \"Logged in\"\r\n");
         world
     }
 
     /// Exports and resumes the session. Returns `false` if it is not at a command boundary.
     pub(crate) fn relocate(&mut self) -> bool {
-        self.handle(Input::Leaving);
-        let Some(blob) = self.session.export(self.now) else { return false };
-        self.session = ManageSieve::resumed(self.now, connection(), options(), self.user(), &blob).unwrap();
+        self.handle(Input::HandoverStarted);
+        let Some(export) = self.session.export(self.now) else { return false };
+        self.session = ManageSieve::resumed(self.now, connection(), options(), self.user(), &export).unwrap();
         // A resumed session processes its buffered input on the first event.
-        self.handle(Input::Staying);
+        self.handle(Input::HandoverCancelled);
         true
     }
 
@@ -139,9 +139,9 @@ impl World {
             match self.session.poll() {
                 Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => self.received.extend_from_slice(&bytes),
-                Some(Output::Ask(ticket, question)) if self.holds => self.held.push((ticket, question)),
-                Some(Output::Ask(ticket, question)) => {
-                    let answer = self.answer(question);
+                Some(Output::Request(ticket, request)) if self.holds => self.held.push((ticket, request)),
+                Some(Output::Request(ticket, request)) => {
+                    let answer = self.answer(request);
                     self.session.handle(self.now, Input::Answered(ticket, answer));
                 }
                 Some(Output::StartTls) => self.session.handle(self.now, Input::TlsStarted),
@@ -154,8 +154,8 @@ impl World {
         }
     }
 
-    fn answer(&mut self, question: BackendRequest) -> BackendReply {
-        match question {
+    fn answer(&mut self, backend_request: BackendRequest) -> BackendReply {
+        match backend_request {
             BackendRequest::SaslStart { initial: Some(message), .. } => {
                 self.login_reply(message == b"\0ada\0secret")
             }
@@ -174,7 +174,7 @@ impl World {
             BackendRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
             BackendRequest::SaslCancel => BackendReply::LoginFailed(LoginFailed::Credentials),
             BackendRequest::HandOver(hand_over) => {
-                self.asked.push(format!("hand over {hand_over:?}"));
+                self.requests.push(format!("hand over {hand_over:?}"));
                 BackendReply::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
             }
             BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
@@ -186,9 +186,9 @@ impl World {
     fn login_reply(&self, known: bool) -> BackendReply {
         if !known {
             BackendReply::LoginFailed(LoginFailed::Credentials)
-        } else if self.elsewhere {
+        } else if self.is_remote {
             let user = "ada@example.org".to_owned();
-            BackendReply::Elsewhere(RemoteLogin { user, final_data: Some(b"v=x".to_vec()) })
+            BackendReply::Remote(RemoteLogin { user, final_data: Some(b"v=x".to_vec()) })
         } else {
             BackendReply::LoggedIn(self.user())
         }
@@ -245,8 +245,8 @@ impl World {
             access: Arc::default(),
             metadata: Arc::default(),
             scripts: Arc::new(self.scripts.clone()),
-            unnumbered: 0,
-            unnumbered_room: Default::default(),
+            pending_uids: 0,
+            pending_uid_usage: Default::default(),
             shown: None,
             last_own: None,
             used_bytes: 0,

@@ -52,7 +52,7 @@ fn quit_deletes_messages_even_if_the_client_hangs_up() {
 #[test]
 fn messages_that_cannot_be_removed_are_reported() {
     for (refused, code) in [
-        (Refused::Deposed, "SYS/TEMP"),
+        (Refused::NotOwner, "SYS/TEMP"),
         (Refused::NotStored("disk".into()), "SYS/TEMP"),
         (Refused::NoSpace("full".into()), "SYS/TEMP"),
         (Refused::Unavailable("stopping".into()), "SYS/TEMP"),
@@ -61,8 +61,8 @@ fn messages_that_cannot_be_removed_are_reported() {
         let mut world = World::rfc().logged_in();
         world.expunge = Some(refused);
         world.command("DELE 1");
-        let said = world.command("QUIT");
-        assert!(said.starts_with(&format!("-ERR [{code}] ")), "{said}");
+        let output = world.command("QUIT");
+        assert!(output.starts_with(&format!("-ERR [{code}] ")), "{output}");
         assert!(matches!(world.closed, Some(CloseReason::Failed(_))));
         assert_eq!(world.removed, [0; 0]);
     }
@@ -129,9 +129,9 @@ fn a_truncated_message_never_gets_the_terminating_dot() {
             world.messages.insert(1, message_of(size));
             world.readable.insert(1, (readable, end.clone()));
             let mut world = world.logged_in();
-            let said = world.command("RETR 1");
-            assert!(said.starts_with("+OK "), "{said}");
-            assert!(!said.ends_with("\r\n.\r\n"));
+            let output = world.command("RETR 1");
+            assert!(output.starts_with("+OK "), "{output}");
+            assert!(!output.ends_with("\r\n.\r\n"));
             assert!(matches!(world.closed, Some(CloseReason::Failed(_))), "{size} {end:?}");
         }
     }
@@ -144,9 +144,9 @@ fn a_message_longer_than_announced_is_sent_to_its_end() {
         let mail = message_of(size);
         world.messages.insert(1, mail.clone());
         world.sizes.insert(1, announced);
-        let said = world.logged_in().command("RETR 1");
+        let output = world.logged_in().command("RETR 1");
         let expected = format!("+OK {announced} octets\r\n{}.\r\n", String::from_utf8(mail).unwrap());
-        assert!(said == expected, "{size} {announced}");
+        assert!(output == expected, "{size} {announced}");
     }
 }
 

@@ -7,14 +7,14 @@ use crate::world::{World, check};
 #[test]
 fn a_login_is_handed_over_unanswered_with_its_pipelined_input() {
     let mut world = World::rfc();
-    world.elsewhere = true;
+    world.is_remote = true;
     world.command("USER ada");
     world.holds = true;
     world.feed(b"PASS secret\r\nSTAT\r\nLI");
     let (ticket, _) = world.held.remove(0);
     world.handle(session::Input::Answered(
         ticket,
-        BackendReply::Elsewhere(session::RemoteLogin { user: "ada@example.org".into(), final_data: None }),
+        BackendReply::Remote(session::RemoteLogin { user: "ada@example.org".into(), final_data: None }),
     ));
     let [(_, BackendRequest::HandOver(hand_over))] = &world.held[..] else { panic!("{:?}", world.held) };
     assert_eq!((hand_over.user.as_str(), &hand_over.unread[..]), ("ada@example.org", &b"STAT\r\nLI"[..]));
@@ -25,7 +25,7 @@ fn a_login_is_handed_over_unanswered_with_its_pipelined_input() {
 #[test]
 fn a_failed_handover_is_a_temporary_error() {
     let mut world = World::rfc();
-    world.elsewhere = true;
+    world.is_remote = true;
     check(
         &mut world,
         "

@@ -213,7 +213,7 @@ fn plain_comes_with_or_without_initial_response() {
 fn an_empty_initial_response_is_not_a_missing_one() {
     let mut world = World::rfc();
     world.command("AUTH SCRAM-SHA-256 =");
-    assert_eq!(world.asked, ["SCRAM-SHA-256 Some([])"]);
+    assert_eq!(world.requests, ["SCRAM-SHA-256 Some([])"]);
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn sasl_can_be_cancelled_and_tried_again() {
         S: +OK Maildrop ...
         ",
     );
-    assert_eq!(world.asked.iter().filter(|asked| *asked == "cancel").count(), 3);
+    assert_eq!(world.requests.iter().filter(|asked| *asked == "cancel").count(), 3);
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn external_deliveries_are_found_at_login() {
 #[test]
 fn login_fails_if_the_inbox_scan_fails() {
     let mut world = World::rfc();
-    world.observe = Some(Refused::Deposed);
+    world.observe = Some(Refused::NotOwner);
     world.command("USER ada");
     assert!(world.command("PASS secret").starts_with("-ERR [SYS/TEMP] "));
     assert!(matches!(world.closed, Some(CloseReason::Failed(_))));

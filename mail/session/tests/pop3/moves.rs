@@ -8,15 +8,15 @@ use crate::world::{World, check, connection, message_of, options};
 
 fn export(world: &mut World) -> Option<SessionExport> {
     let snapshot = world.snapshot();
-    world.handle(Input::Leaving);
+    world.handle(Input::HandoverStarted);
     world.handle(Input::Changed(snapshot));
     world.session.export(world.now)
 }
 
-fn can_resume(world: &World, blob: &SessionExport) -> bool {
+fn can_resume(world: &World, export: &SessionExport) -> bool {
     let logged_in =
         LoggedIn { user: "ada@example.org".to_owned(), snapshot: world.snapshot(), final_data: None };
-    Pop3::resumed(world.now, connection(), options(), logged_in, blob).is_ok()
+    Pop3::resumed(world.now, connection(), options(), logged_in, export).is_ok()
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_message_expunged_before_a_move_keeps_its_number_and_size() {
 #[test]
 fn pipelined_commands_run_on_the_new_owner() {
     let mut world = World::rfc().logged_in();
-    world.handle(Input::Leaving);
+    world.handle(Input::HandoverStarted);
     world.handle(Input::Received(b"STAT\r\nNO"));
     assert_eq!(world.take_output(), "", "no command is begun");
     assert!(world.relocate());
@@ -100,30 +100,30 @@ fn a_session_is_not_exported_before_login_or_mid_response() {
 #[test]
 fn a_truncated_export_or_a_changed_maildrop_is_refused() {
     let mut world = World::rfc().logged_in();
-    let blob = export(&mut world).unwrap();
-    assert!(can_resume(&world, &blob));
-    for at in 0..blob.bytes().len() {
-        let mut bytes = blob.bytes().to_vec();
+    let exported = export(&mut world).unwrap();
+    assert!(can_resume(&world, &exported));
+    for at in 0..exported.bytes().len() {
+        let mut bytes = exported.bytes().to_vec();
         bytes.truncate(at);
-        assert!(!SessionExport::read(bytes.into()).is_ok_and(|blob| can_resume(&world, &blob)));
+        assert!(!SessionExport::read(bytes.into()).is_ok_and(|exported| can_resume(&world, &exported)));
         for byte in 0..=255 {
-            let mut bytes = blob.bytes().to_vec();
+            let mut bytes = exported.bytes().to_vec();
             bytes[at] = byte;
             // A corrupt export may be accepted or refused, but must not cause a panic.
-            let _ = SessionExport::read(bytes.into()).map(|blob| can_resume(&world, &blob));
+            let _ = SessionExport::read(bytes.into()).map(|exported| can_resume(&world, &exported));
         }
     }
     world.messages.remove(&5);
-    assert!(!can_resume(&world, &blob));
+    assert!(!can_resume(&world, &exported));
 }
 
 /// The intermediate owner may have given the maildrop lock to another session.
 #[test]
 fn a_session_cannot_resume_after_an_intermediate_owner() {
     let mut world = World::rfc().logged_in();
-    let blob = export(&mut world).unwrap();
+    let exported = export(&mut world).unwrap();
     world.grants += 1;
-    assert!(can_resume(&world, &blob));
+    assert!(can_resume(&world, &exported));
     world.grants += 1;
-    assert!(!can_resume(&world, &blob));
+    assert!(!can_resume(&world, &exported));
 }

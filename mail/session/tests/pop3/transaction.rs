@@ -236,14 +236,14 @@ fn a_long_listing_respects_backpressure() {
     world.stalls = true;
     world.feed(b"UIDL\r\nLIST\r\nSTAT\r\n");
     while world.session.activity().command != "waiting" {
-        assert!(world.most_under_way <= OUTPUT_HIGH);
+        assert!(world.max_in_flight <= OUTPUT_HIGH);
         world.drains();
     }
     world.stalls = false;
     world.drains();
-    let said = world.take_output();
-    assert_eq!(said.lines().count(), 2 * 50_002 + 1);
-    assert!(said.ends_with("50000 2\r\n.\r\n+OK 50000 100000\r\n"));
+    let output = world.take_output();
+    assert_eq!(output.lines().count(), 2 * 50_002 + 1);
+    assert!(output.ends_with("50000 2\r\n.\r\n+OK 50000 100000\r\n"));
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(crate) struct World {
     pub(crate) received: Vec<u8>,
     pub(crate) closed: Option<CloseReason>,
     /// Log of SASL and handover requests.
-    pub(crate) asked: Vec<String>,
+    pub(crate) requests: Vec<String>,
     pub(crate) messages: BTreeMap<u32, Vec<u8>>,
     /// External deliveries that the next scan finds.
     pub(crate) unseen: BTreeMap<u32, Vec<u8>>,
@@ -37,7 +37,7 @@ pub(crate) struct World {
     pub(crate) lock: Result<(), LockRefused>,
     pub(crate) login: Option<LoginFailed>,
     /// If true, another node owns the account.
-    pub(crate) elsewhere: bool,
+    pub(crate) is_remote: bool,
     pub(crate) observe: Option<Refused>,
     pub(crate) expunge: Option<Refused>,
     /// By UID, the number of readable bytes and the result of reading past them. `Ok` means end of file.
@@ -49,8 +49,8 @@ pub(crate) struct World {
     pub(crate) held: Vec<(Ticket, BackendRequest)>,
     /// If true, the client reads its output only when the test drains it.
     pub(crate) stalls: bool,
-    under_way: usize,
-    pub(crate) most_under_way: usize,
+    in_flight: usize,
+    pub(crate) max_in_flight: usize,
 }
 
 pub(crate) fn connection() -> Connection {
@@ -88,7 +88,7 @@ impl World {
             now,
             received: Vec::new(),
             closed: None,
-            asked: Vec::new(),
+            requests: Vec::new(),
             messages: BTreeMap::new(),
             unseen: BTreeMap::new(),
             uidls: BTreeMap::new(),
@@ -96,7 +96,7 @@ impl World {
             grants: 1,
             lock: Ok(()),
             login: None,
-            elsewhere: false,
+            is_remote: false,
             observe: None,
             expunge: None,
             readable: BTreeMap::new(),
@@ -104,8 +104,8 @@ impl World {
             holds: false,
             held: Vec::new(),
             stalls: false,
-            under_way: 0,
-            most_under_way: 0,
+            in_flight: 0,
+            max_in_flight: 0,
         };
         world.pump();
         assert_eq!(world.take_output(), "+OK mx.example.org POP3 Roost ready\r\n");
@@ -123,11 +123,11 @@ impl World {
     /// Exports and resumes the session. Returns `false` if it is not at a command boundary.
     pub(crate) fn relocate(&mut self) -> bool {
         let snapshot = self.snapshot();
-        self.handle(Input::Leaving);
+        self.handle(Input::HandoverStarted);
         self.handle(Input::Changed(Arc::clone(&snapshot)));
-        let Some(blob) = self.session.export(self.now) else { return false };
+        let Some(export) = self.session.export(self.now) else { return false };
         let logged_in = LoggedIn { user: "ada@example.org".to_owned(), snapshot, final_data: None };
-        let resumed = Pop3::resumed(self.now, connection(), options(), logged_in, &blob).unwrap();
+        let resumed = Pop3::resumed(self.now, connection(), options(), logged_in, &export).unwrap();
         self.session = resumed;
         self.pump();
         true
@@ -147,8 +147,8 @@ impl World {
 
     pub(crate) fn logged_in(mut self) -> Self {
         self.feed(b"USER ada\r\nPASS secret\r\n");
-        let said = self.take_output();
-        assert!(said.starts_with("+OK") && said.contains("Maildrop has"), "{said}");
+        let output = self.take_output();
+        assert!(output.starts_with("+OK") && output.contains("Maildrop has"), "{output}");
         self
     }
 
@@ -181,13 +181,13 @@ impl World {
     }
 
     pub(crate) fn drains(&mut self) {
-        self.under_way = 0;
+        self.in_flight = 0;
         self.handle(Input::Drained);
     }
 
     pub(crate) fn reply_to_held(&mut self) {
-        for (ticket, question) in std::mem::take(&mut self.held) {
-            let answer = self.answer(question);
+        for (ticket, request) in std::mem::take(&mut self.held) {
+            let answer = self.answer(request);
             self.handle(Input::Answered(ticket, answer));
         }
     }
@@ -197,20 +197,20 @@ impl World {
             match self.session.poll() {
                 Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => {
-                    self.under_way += bytes.len();
-                    self.most_under_way = self.most_under_way.max(self.under_way);
-                    assert!(self.under_way <= OUTPUT_HIGH, "too much output under way");
+                    self.in_flight += bytes.len();
+                    self.max_in_flight = self.max_in_flight.max(self.in_flight);
+                    assert!(self.in_flight <= OUTPUT_HIGH, "too much output under way");
                     self.received.extend_from_slice(&bytes);
                 }
-                Some(Output::Ask(ticket, question)) if self.holds => self.held.push((ticket, question)),
-                Some(Output::Ask(ticket, question)) => {
-                    let answer = self.answer(question);
+                Some(Output::Request(ticket, request)) if self.holds => self.held.push((ticket, request)),
+                Some(Output::Request(ticket, request)) => {
+                    let answer = self.answer(request);
                     self.session.handle(self.now, Input::Answered(ticket, answer));
                 }
                 Some(Output::StartTls) => self.session.handle(self.now, Input::TlsStarted),
                 Some(Output::Close(closing)) => self.closed = Some(closing),
-                None if self.under_way > 0 && !self.stalls => {
-                    self.under_way = 0;
+                None if self.in_flight > 0 && !self.stalls => {
+                    self.in_flight = 0;
                     self.session.handle(self.now, Input::Drained);
                 }
                 None => return,
@@ -218,15 +218,15 @@ impl World {
         }
     }
 
-    fn answer(&mut self, question: BackendRequest) -> BackendReply {
-        match question {
+    fn answer(&mut self, backend_request: BackendRequest) -> BackendReply {
+        match backend_request {
             BackendRequest::Login { user, password } => {
                 let known =
                     user == b"ada" && password.0 == b"secret" || user == b"eve" && password.0 == b" a b ";
                 self.login_reply(known)
             }
             BackendRequest::SaslStart { mechanism, initial } => {
-                self.asked.push(format!("{mechanism} {initial:?}"));
+                self.requests.push(format!("{mechanism} {initial:?}"));
                 match (mechanism.as_str(), initial) {
                     ("PLAIN", Some(message)) => self.login_reply(message == b"\0ada\0secret"),
                     (_, _) => BackendReply::Sasl(Vec::new()),
@@ -235,24 +235,24 @@ impl World {
             BackendRequest::SaslResponse(response) if response == b"client first" => {
                 BackendReply::Sasl(b"server first".to_vec())
             }
-            BackendRequest::SaslResponse(response) if response == b"client final" => match self
-                .login_reply(true)
-            {
-                BackendReply::LoggedIn(logged_in) => {
-                    BackendReply::LoggedIn(LoggedIn { final_data: Some(b"v=yes".to_vec()), ..logged_in })
+            BackendRequest::SaslResponse(response) if response == b"client final" => {
+                match self.login_reply(true) {
+                    BackendReply::LoggedIn(logged_in) => {
+                        BackendReply::LoggedIn(LoggedIn { final_data: Some(b"v=yes".to_vec()), ..logged_in })
+                    }
+                    BackendReply::Remote(elsewhere) => {
+                        BackendReply::Remote(RemoteLogin { final_data: Some(b"v=yes".to_vec()), ..elsewhere })
+                    }
+                    other => other,
                 }
-                BackendReply::Elsewhere(elsewhere) => {
-                    BackendReply::Elsewhere(RemoteLogin { final_data: Some(b"v=yes".to_vec()), ..elsewhere })
-                }
-                other => other,
-            },
+            }
             BackendRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
             BackendRequest::SaslCancel => {
-                self.asked.push("cancel".to_owned());
+                self.requests.push("cancel".to_owned());
                 BackendReply::LoginFailed(LoginFailed::Credentials)
             }
             BackendRequest::HandOver(hand_over) => {
-                self.asked.push(format!("hand over {hand_over:?}"));
+                self.requests.push(format!("hand over {hand_over:?}"));
                 BackendReply::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
             }
             BackendRequest::LockMaildrop => BackendReply::Locked(self.lock),
@@ -264,8 +264,8 @@ impl World {
 
     fn login_reply(&mut self, known: bool) -> BackendReply {
         match self.login.clone() {
-            None if known && self.elsewhere => {
-                BackendReply::Elsewhere(RemoteLogin { user: "ada@example.org".to_owned(), final_data: None })
+            None if known && self.is_remote => {
+                BackendReply::Remote(RemoteLogin { user: "ada@example.org".to_owned(), final_data: None })
             }
             Some(failed) => BackendReply::LoginFailed(failed),
             None if !known => BackendReply::LoginFailed(LoginFailed::Credentials),
@@ -345,8 +345,8 @@ impl World {
             access: Arc::default(),
             metadata: Arc::default(),
             scripts: Arc::default(),
-            unnumbered: 0,
-            unnumbered_room: Default::default(),
+            pending_uids: 0,
+            pending_uid_usage: Default::default(),
             shown: None,
             last_own: None,
             used_bytes: 0,
@@ -368,19 +368,21 @@ pub(crate) fn message_of(octets: usize) -> Vec<u8> {
 /// `...` matches any text, and trailing whitespace is ignored.
 pub(crate) fn check(world: &mut World, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        if let Some(said) = line.strip_prefix("C:") {
+        if let Some(output) = line.strip_prefix("C:") {
             let unheard = world.take_output();
             assert_eq!(unheard, "", "before {line}");
-            world.feed(format!("{}\r\n", said.strip_prefix(' ').unwrap_or(said)).as_bytes());
+            world.feed(format!("{}\r\n", output.strip_prefix(' ').unwrap_or(output)).as_bytes());
         } else if let Some(expected) = line.strip_prefix("S:") {
             let expected = expected.strip_prefix(' ').unwrap_or(expected);
             let end = world.received.windows(2).position(|pair| pair == b"\r\n");
             let end = end.unwrap_or_else(|| panic!("expected {expected:?}, nothing came"));
-            let came: Vec<u8> = world.received.drain(..end + 2).collect();
-            let came = String::from_utf8_lossy(&came[..end]).trim_end().to_owned();
+            let received: Vec<u8> = world.received.drain(..end + 2).collect();
+            let received = String::from_utf8_lossy(&received[..end]).trim_end().to_owned();
             match expected.strip_suffix("...") {
-                Some(start) => assert!(came.starts_with(start), "expected {expected:?}, came {came:?}"),
-                None => assert_eq!(came, expected),
+                Some(start) => {
+                    assert!(received.starts_with(start), "expected {expected:?}, came {received:?}")
+                }
+                None => assert_eq!(received, expected),
             }
         } else {
             panic!("no script line: {line}");

@@ -3,8 +3,8 @@
 use sieve::check;
 
 fn error_lines(script: &str) -> Vec<String> {
-    let mistakes = check(script.as_bytes()).expect_err(script);
-    mistakes.to_string().split("\r\n").map(str::to_owned).collect()
+    let errors = check(script.as_bytes()).expect_err(script);
+    errors.to_string().split("\r\n").map(str::to_owned).collect()
 }
 
 #[test]

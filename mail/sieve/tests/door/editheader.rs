@@ -21,7 +21,7 @@ fn headers(outcome: &Outcome) -> Vec<(String, Option<String>)> {
 /// Runs the script and returns the final header, or `None` if it is unchanged.
 fn header(script: &str, mail: &str) -> Option<String> {
     let outcome = Ada::default().outcome(&format!("require \"editheader\"; {script}"), mail);
-    assert!(outcome.troubles.is_empty(), "{script}: {:?}", outcome.troubles);
+    assert!(outcome.diagnostics.is_empty(), "{script}: {:?}", outcome.diagnostics);
     headers(&outcome).pop().and_then(|(_, header)| header)
 }
 
@@ -117,9 +117,9 @@ fn invalid_field_names_and_values_are_errors() {
         ("deleteheader \"X A\";", "\"X A\" is not a header field name; write it as \"X-Spam\""),
         ("deleteheader :last \"X\";", "':last' needs an ':index' before it"),
     ] {
-        let mistakes = check(format!("require \"editheader\";\n{line}").as_bytes()).unwrap_err().to_string();
+        let errors = check(format!("require \"editheader\";\n{line}").as_bytes()).unwrap_err().to_string();
         let command = line.split(' ').next().unwrap();
-        assert_eq!(mistakes, format!("line 2: '{command}': {expected}"));
+        assert_eq!(errors, format!("line 2: '{command}': {expected}"));
     }
     let long = format!("require \"editheader\"; addheader \"X\" \"{}\";", "a".repeat(2049));
     assert!(check(long.as_bytes()).unwrap_err().to_string().contains("2048 octets"));

@@ -110,8 +110,8 @@ impl Ada {
     fn summary_of_all(&self, scripts: &[&str], mail: &str) -> String {
         let outcome = self.outcome_of(scripts, mail);
         let actions = outcome.actions.iter().map(describe_action);
-        let troubles = outcome.troubles.iter().map(|trouble| format!("! {trouble}"));
-        actions.chain(troubles).collect::<Vec<_>>().join(", ")
+        let problems = outcome.diagnostics.iter().map(|diagnostic| format!("! {diagnostic}"));
+        actions.chain(problems).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -130,7 +130,7 @@ fn describe_action(action: &Action) -> String {
 }
 
 fn read(script: &str) -> Script {
-    check(script.as_bytes()).unwrap_or_else(|mistakes| panic!("{mistakes}\n{script}"))
+    check(script.as_bytes()).unwrap_or_else(|errors| panic!("{errors}\n{script}"))
 }
 
 /// Runs the script for the default account and summarizes the outcome.

@@ -141,8 +141,8 @@ fn misused_mime_commands_are_compile_errors() {
             "'header': only one of :type, :subtype, :contenttype and :param can be used",
         ),
     ] {
-        let mistakes = check(format!("{REQUIRE}{line}").as_bytes()).expect_err(line);
-        assert_eq!(mistakes.to_string(), format!("line 2: {expected}"));
+        let errors = check(format!("{REQUIRE}{line}").as_bytes()).expect_err(line);
+        assert_eq!(errors.to_string(), format!("line 2: {expected}"));
     }
     assert!(check(b"foreverypart { keep; }").unwrap_err().to_string().contains("require \"foreverypart\""));
 }

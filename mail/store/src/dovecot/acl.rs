@@ -59,8 +59,8 @@ enum Rank {
 
 impl Rank {
     /// Returns `None` for the mailbox's owner, whose rights do not depend on the ACL.
-    fn of(whom: &AclSubject) -> Option<Self> {
-        match whom {
+    fn of(subject: &AclSubject) -> Option<Self> {
+        match subject {
             AclSubject::Owner => None,
             AclSubject::Anyone => Some(Self::Anyone),
             AclSubject::Authenticated => Some(Self::Authenticated),
@@ -168,20 +168,20 @@ impl LegacyAcl {
         let mut granted: BTreeMap<(Rank, AclSubject), Rights> = BTreeMap::new();
         let mut taken = granted.clone();
         for entry in &self.entries {
-            let Ok(Identifier { whom, takes_away }) = Identifier::of_dovecot(&entry.name, owner) else {
+            let Ok(Identifier { subject, is_negative }) = Identifier::of_dovecot(&entry.name, owner) else {
                 continue;
             };
-            let Some(rank) = Rank::of(&whom) else { continue };
+            let Some(rank) = Rank::of(&subject) else { continue };
             let rank = if entry.is_override { Rank::Override } else { rank };
-            let rights = if takes_away { &mut taken } else { &mut granted };
-            let known = rights.entry((rank, whom)).or_default();
+            let rights = if is_negative { &mut taken } else { &mut granted };
+            let known = rights.entry((rank, subject)).or_default();
             *known = *known | entry.rights;
         }
         // Every user that Roost serves is authenticated.
         if granted.contains_key(&(Rank::Authenticated, AclSubject::Authenticated)) {
             granted.remove(&(Rank::Anyone, AclSubject::Anyone));
         }
-        for ((rank, whom), rights) in &granted {
+        for ((rank, subject), rights) in &granted {
             let forgotten = match rank {
                 _ if self.adds_up => Rights::NONE,
                 Rank::Override => Rights::ALL,
@@ -189,11 +189,11 @@ impl LegacyAcl {
                     rights_below(&granted, *rank)
                 }
             };
-            let also = taken.entry((*rank, whom.clone())).or_default();
+            let also = taken.entry((*rank, subject.clone())).or_default();
             *also = *also | forgotten.without(*rights);
         }
-        let entries = |rights: BTreeMap<(Rank, AclSubject), Rights>, takes_away| {
-            let identified = move |((_, whom), rights)| (Identifier { whom, takes_away }, rights);
+        let entries = |rights: BTreeMap<(Rank, AclSubject), Rights>, is_negative| {
+            let identified = move |((_, subject), rights)| (Identifier { subject, is_negative }, rights);
             rights.into_iter().map(identified).filter(|(_, rights): &(_, Rights)| !rights.is_empty())
         };
         entries(granted, false).chain(entries(taken, true)).collect()
@@ -210,9 +210,9 @@ fn rights_below(entries: &BTreeMap<(Rank, AclSubject), Rights>, rank: Rank) -> R
 pub(super) fn text(list: &AccessList) -> Option<String> {
     let mut entries: [BTreeMap<(Rank, AclSubject), Rights>; 2] = Default::default();
     for (identifier, rights) in list.iter() {
-        let Identifier { whom, takes_away } = Identifier::of_stored(identifier);
-        if let Some(rank) = Rank::of(&whom) {
-            entries[usize::from(takes_away)].insert((rank, whom), rights);
+        let Identifier { subject, is_negative } = Identifier::of_stored(identifier);
+        if let Some(rank) = Rank::of(&subject) {
+            entries[usize::from(is_negative)].insert((rank, subject), rights);
         }
     }
     if entries.iter().all(BTreeMap::is_empty) {
@@ -221,18 +221,18 @@ pub(super) fn text(list: &AccessList) -> Option<String> {
     // Dovecot before 2.3 applies `anyone` to the owner too.
     let mut text = format!("{} {}\n", AclSubject::Owner.dovecot(), Rights::ALL);
     let [granted, taken] = &entries;
-    for ((rank, whom), rights) in granted {
+    for ((rank, subject), rights) in granted {
         // Group membership is unknown here, so group rights are not added to user entries.
-        line(&mut text, "", whom, *rights | rights_below(granted, (*rank).min(Rank::Group)));
+        line(&mut text, "", subject, *rights | rights_below(granted, (*rank).min(Rank::Group)));
     }
-    for ((rank, whom), rights) in taken {
-        line(&mut text, "-", whom, *rights | rights_below(taken, *rank));
+    for ((rank, subject), rights) in taken {
+        line(&mut text, "-", subject, *rights | rights_below(taken, *rank));
     }
     Some(text)
 }
 
-fn line(text: &mut String, dash: &str, whom: &AclSubject, rights: Rights) {
-    let name = format!("{dash}{}", whom.dovecot());
+fn line(text: &mut String, dash: &str, subject: &AclSubject, rights: Rights) {
+    let name = format!("{dash}{}", subject.dovecot());
     if name.contains([' ', '"', '\\']) {
         let escaped = name.replace('\\', "\\\\").replace('"', "\\\"");
         text.push_str(&format!("\"{escaped}\" {rights}\n"));
@@ -293,10 +293,10 @@ mod tests {
 
     #[test]
     fn a_corrupt_line_discards_the_whole_list() {
-        for garbled in
+        for corrupt in
             [&b"user=eve lq"[..], b"\xff", b"\"user=x lr", b"bob lr", b"user=a/b l", b"-user=eve rq"]
         {
-            let text = [b"anyone lr\n", garbled, b"\nuser=bob l\n"].concat();
+            let text = [b"anyone lr\n", corrupt, b"\nuser=bob l\n"].concat();
             let access = parse(&text, "f");
             assert!(access.entries.is_empty(), "eve could do what anyone may");
             assert!(access.damage.len() == 1 && access.damage[0].starts_with("f:2: "), "{:?}", access.damage);

@@ -65,7 +65,7 @@ pub(super) fn describe_missing(
     index: &Index,
     all: &mut [DamagedMessage],
 ) -> Result<()> {
-    let mut gone: Vec<_> = all.iter_mut().filter_map(|spoilt| spoilt.indexed.as_mut()).collect();
+    let mut gone: Vec<_> = all.iter_mut().filter_map(|damaged| damaged.indexed.as_mut()).collect();
     let uids = gone.iter().map(|message| message.uid).collect::<Vec<_>>();
     for (number, date) in values(fs, directory, index, RECEIVED, &uids)? {
         gone[number].internal_date = date.into();
@@ -241,9 +241,9 @@ mod tests {
         for at in 0..whole.len() {
             exercise(&whole[..at]).unwrap();
             for octet in [0, 4, 0x88, 0xff] {
-                let mut garbled = whole.clone();
-                garbled[at] = octet;
-                exercise(&garbled).unwrap();
+                let mut corrupt = whole.clone();
+                corrupt[at] = octet;
+                exercise(&corrupt).unwrap();
             }
         }
     }

@@ -145,7 +145,7 @@ pub struct LegacyMailbox {
     /// Maildir messages with a pending expunge in the index log, whose files still exist. Sorted by UID.
     pub expunged: Vec<LegacyMessage>,
     /// Messages whose bodies are missing or truncated.
-    pub spoilt: Vec<DamagedMessage>,
+    pub damaged: Vec<DamagedMessage>,
 }
 
 /// A message whose file was missing or truncated before adoption.
@@ -182,7 +182,7 @@ impl LegacyMailbox {
             access: LegacyAcl::default(),
             messages: Vec::new(),
             expunged: Vec::new(),
-            spoilt: Vec::new(),
+            damaged: Vec::new(),
         }
     }
 }

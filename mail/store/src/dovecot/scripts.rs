@@ -26,7 +26,7 @@ const STANDALONE_NAME: &str = "dovecot";
 
 /// Lists the scripts in `home` and identifies the active one.
 pub fn legacy_scripts(fs: &dyn Fs, home: &Path) -> Result<LegacyScripts> {
-    let mut former = LegacyScripts::default();
+    let mut legacy = LegacyScripts::default();
     let (active, directory) = (home.join(ACTIVE), home.join(DIRECTORY));
     let in_home = entries(fs, home)?;
     let kind = |name: &str| in_home.iter().find(|entry| entry.name == name).map(|entry| entry.kind);
@@ -35,7 +35,7 @@ pub fn legacy_scripts(fs: &dyn Fs, home: &Path) -> Result<LegacyScripts> {
     let in_directory = match kind(DIRECTORY) {
         Some(EntryKind::Directory) => entries(fs, &directory)?,
         Some(EntryKind::File | EntryKind::Other) => {
-            former.passed_over.push(directory.clone());
+            legacy.passed_over.push(directory.clone());
             Vec::new()
         }
         None => Vec::new(),
@@ -46,23 +46,23 @@ pub fn legacy_scripts(fs: &dyn Fs, home: &Path) -> Result<LegacyScripts> {
         let path = directory.join(&entry.name);
         let script = if entry.kind == EntryKind::File { target_metadata(fs, &path)? } else { None };
         let Some(script) = script else {
-            former.passed_over.push(path);
+            legacy.passed_over.push(path);
             continue;
         };
         if pointed_at.is_some_and(|active| active.inode == script.inode) {
-            former.active = Some(name.to_owned());
+            legacy.active = Some(name.to_owned());
         }
-        former.scripts.push((name.to_owned(), path));
+        legacy.scripts.push((name.to_owned(), path));
     }
-    if former.active.is_none() {
+    if legacy.active.is_none() {
         match active_kind {
-            Some(EntryKind::File) => former.add_standalone(active),
-            Some(EntryKind::Directory | EntryKind::Other) => former.passed_over.push(active),
+            Some(EntryKind::File) => legacy.add_standalone(active),
+            Some(EntryKind::Directory | EntryKind::Other) => legacy.passed_over.push(active),
             None => {}
         }
     }
-    former.scripts.sort();
-    Ok(former)
+    legacy.scripts.sort();
+    Ok(legacy)
 }
 
 impl LegacyScripts {
@@ -114,14 +114,14 @@ mod tests {
         symlink(&secret, at("sieve/theirs.sieve")).unwrap();
         symlink("gone", at("sieve/gone.sieve")).unwrap();
         symlink("sieve/work.sieve", at(".dovecot.sieve")).unwrap();
-        let mut former = legacy_scripts(&fs, &home).unwrap();
-        former.passed_over.sort();
-        assert_eq!(former.scripts, [("work".to_owned(), at("sieve/work.sieve"))]);
-        assert_eq!(former.active.as_deref(), Some("work"));
-        assert_eq!(former.passed_over, [at("sieve/gone.sieve"), at("sieve/theirs.sieve")]);
+        let mut legacy = legacy_scripts(&fs, &home).unwrap();
+        legacy.passed_over.sort();
+        assert_eq!(legacy.scripts, [("work".to_owned(), at("sieve/work.sieve"))]);
+        assert_eq!(legacy.active.as_deref(), Some("work"));
+        assert_eq!(legacy.passed_over, [at("sieve/gone.sieve"), at("sieve/theirs.sieve")]);
         fs.unlink(&at(".dovecot.sieve")).unwrap();
         symlink(&secret, at(".dovecot.sieve")).unwrap();
-        let former = legacy_scripts(&fs, &home).unwrap();
-        assert_eq!((former.scripts.len(), former.active), (1, None));
+        let legacy = legacy_scripts(&fs, &home).unwrap();
+        assert_eq!((legacy.scripts.len(), legacy.active), (1, None));
     }
 }

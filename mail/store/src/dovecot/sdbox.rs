@@ -57,7 +57,7 @@ fn mailbox(
         let Some(mut message) = message else {
             lost.push(uid.get());
             let file = format!("{}/u.{uid}", directory.below);
-            mailbox.spoilt.push(dbox::missing_message(uid, &file, indexed.zip(marks.as_ref())));
+            mailbox.damaged.push(dbox::missing_message(uid, &file, indexed.zip(marks.as_ref())));
             continue;
         };
         match (indexed, &marks) {
@@ -73,7 +73,7 @@ fn mailbox(
     expunged.raise_modseq(&mut mailbox);
     if let Some(read) = &read {
         apply_save_dates(fs, &path, &read.index, &mut mailbox.messages)?;
-        describe_missing(fs, &path, &read.index, &mut mailbox.spoilt)?;
+        describe_missing(fs, &path, &read.index, &mut mailbox.damaged)?;
     }
     if lost.iter().any(|uid| !files.contains_key(uid)) {
         dbox::check_mounted(fs, at.alternative.as_deref())?;
@@ -144,7 +144,7 @@ fn message(
     let stored = scan(&mut Window::new(&*open)?, &file, damage)?;
     let Some(stored) = stored.first() else { return Ok(None) };
     let mut message = dbox::message(uid, stored, &SourceFile { file, is_alternative });
-    mailbox.spoilt.extend(dbox::truncated_message(&message, stored));
+    mailbox.damaged.extend(dbox::truncated_message(&message, stored));
     let times = open.metadata()?;
     message.save_date = Some(unix_seconds(times.changed));
     if stored.metadata.received.is_none() {

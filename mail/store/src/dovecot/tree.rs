@@ -146,22 +146,22 @@ fn own_name(fs: &dyn Fs, root: &Path, below: &str) -> Result<Vec<String>> {
 /// Assigns unique names to mailboxes.
 #[derive(Default)]
 pub(super) struct NameAllocator {
-    given: HashSet<MailboxName>,
+    assigned: HashSet<MailboxName>,
 }
 
 impl NameAllocator {
     /// Decodes a mailbox name from its on-disk levels, in modified UTF-7 or UTF-8. Returns a substitute if
     /// the name is invalid or taken.
     pub(super) fn assign(&mut self, levels: &[String], below: &str, damage: &mut DamageLog) -> MailboxName {
-        if let Some(name) = name(levels).filter(|name| !self.given.contains(name)) {
-            self.given.insert(name.clone());
+        if let Some(name) = name(levels).filter(|name| !self.assigned.contains(name)) {
+            self.assigned.insert(name.clone());
             return name;
         }
         let hash = ContentId::of(below.as_bytes()).to_string();
         let substitute = MailboxName::new(&format!("Recovered/{}", &hash[..8]));
         let substitute = substitute.unwrap_or_else(|_| unreachable!("letters and digits form a valid name"));
         damage.report(below, format!("the name is invalid or a duplicate; it is now called {substitute}"));
-        self.given.insert(substitute.clone());
+        self.assigned.insert(substitute.clone());
         substitute
     }
 }

@@ -77,8 +77,8 @@ impl Reference {
         let attached = words.next()?.split(',').filter(|word| !word.is_empty());
         let attachments = attached.map(|word| word.parse().ok()).collect::<Option<_>>()?;
         let (is_alternative, file) = (flags.contains('a'), words.next()?.into());
-        let place = BodyExtent { file, is_alternative, offset, stored, plain, attachments };
-        Some(Self { place, is_wire: flags.contains('w') })
+        let extent = BodyExtent { file, is_alternative, offset, stored, plain, attachments };
+        Some(Self { place: extent, is_wire: flags.contains('w') })
     }
 }
 
@@ -103,8 +103,8 @@ impl AdoptedStore {
 
     /// Builds the base of a legacy message whose wire size has been measured.
     pub fn base_of(entry: EntryId, message: &LegacyMessage, wire_size: u64) -> Arc<str> {
-        let place = message.place.clone();
-        Reference { is_wire: wire_size == place.plain, place }.base(entry)
+        let extent = message.place.clone();
+        Reference { is_wire: wire_size == extent.plain, place: extent }.base(entry)
     }
 
     /// Decodes the body position from a base, if it has one.
@@ -170,20 +170,20 @@ impl AdoptedStore {
             .any(|part| maildir::layout::files(&*self.fs, &part).is_ok_and(|inside| !inside.is_empty())))
     }
 
-    fn open_decoded(&self, Reference { place, .. }: &Reference) -> Result<DecodedMessage> {
-        let Some(at) = self.location()?.filter(|_| !place.is_missing()) else {
-            return Err(missing("find message", &self.home.home().join(&*place.file)));
+    fn open_decoded(&self, Reference { place: extent, .. }: &Reference) -> Result<DecodedMessage> {
+        let Some(at) = self.location()?.filter(|_| !extent.is_missing()) else {
+            return Err(missing("find message", &self.home.home().join(&*extent.file)));
         };
         // Roost wrote this file next to the legacy store before the account had a Maildir.
-        if let Some(file) = place.file.strip_prefix(HOME_PREFIX) {
+        if let Some(file) = extent.file.strip_prefix(HOME_PREFIX) {
             let home = Location { root: self.home.home().to_owned(), alternative: None, ..at.clone() };
             return DecodedMessage::open(
                 &*self.fs,
                 &home,
-                &BodyExtent { file: file.into(), ..place.clone() },
+                &BodyExtent { file: file.into(), ..extent.clone() },
             );
         }
-        DecodedMessage::open(&*self.fs, at, place)
+        DecodedMessage::open(&*self.fs, at, extent)
     }
 
     fn body(&self, reference: &Reference) -> Result<Body> {

@@ -203,28 +203,28 @@ impl Hold {
     /// were removed.
     pub(super) fn sweep(&self, before_unix_s: i64, may_go: &dyn Fn(&str) -> bool) -> Result<u64> {
         lock(&self.known).clear();
-        let (mut removed, mut room) = (0, MOVES_MAX);
+        let (mut removed, mut space) = (0, MOVES_MAX);
         for (slot, path) in self.slots()? {
             if (slot + 1).saturating_mul(SLOT_S) <= before_unix_s {
                 let swept = self.remove_tree(&path, may_go)?;
                 removed += swept.removed;
-                if swept.kept > 0 && slot % SLOTS_PER_DAY != 0 && room > 0 {
-                    room -= self.move_some(&path, slot - slot % SLOTS_PER_DAY, room)?;
+                if swept.kept > 0 && slot % SLOTS_PER_DAY != 0 && space > 0 {
+                    space -= self.move_some(&path, slot - slot % SLOTS_PER_DAY, space)?;
                 }
             }
         }
         Ok(removed)
     }
 
-    /// Moves up to `most` entries to slot `to`. Returns how many were moved.
-    fn move_some(&self, from: &Path, to: i64, most: usize) -> Result<usize> {
+    /// Moves up to `limit` entries to slot `to`. Returns how many were moved.
+    fn move_some(&self, from: &Path, to: i64, limit: usize) -> Result<usize> {
         let _moving = self.moving.write().unwrap_or_else(PoisonError::into_inner);
         let to = self.directory.join(format!("{to:012}"));
         if !self.fs.exists(&to)? {
             self.fs.create_dir_all(&to)?;
         }
         let entries = self.fs.read_dir(from)?;
-        for entry in entries.iter().take(most) {
+        for entry in entries.iter().take(limit) {
             let name = entry.name.to_string_lossy();
             let free = match entry.kind {
                 EntryKind::Directory => self.free_name(&to, &name, '-')?,
@@ -234,10 +234,10 @@ impl Hold {
         }
         self.fs.sync_dir(&to)?;
         ignore_missing(self.fs.sync_dir(from))?;
-        if entries.len() <= most {
+        if entries.len() <= limit {
             ignore_missing(self.fs.remove_dir(from))?;
         }
-        Ok(entries.len().min(most))
+        Ok(entries.len().min(limit))
     }
 
     fn remove_tree(&self, directory: &Path, may_go: &dyn Fn(&str) -> bool) -> Result<Swept> {

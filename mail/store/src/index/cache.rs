@@ -56,8 +56,8 @@ pub struct Cache {
     /// `None`: the file cannot be opened.
     inner: OnceLock<Option<Mutex<Inner>>>,
     /// Kept outside the lock, which is held during disk I/O.
-    is_garbled: AtomicBool,
-    is_told: AtomicBool,
+    is_corrupt: AtomicBool,
+    is_logged: AtomicBool,
 }
 
 struct Inner {
@@ -68,7 +68,7 @@ struct Inner {
     /// The end offset of the last record read.
     last: u64,
     ahead: ReadAheadBuffer,
-    is_garbled: bool,
+    is_corrupt: bool,
     /// Consecutive idle checks without a request. `at` is cleared when this reaches [`UNUSED_MAX`].
     unused: u32,
 }
@@ -93,7 +93,7 @@ impl Cache {
     /// value version.
     pub fn new(fs: Arc<dyn Fs>, path: PathBuf, values_version: u8) -> Self {
         let magic = [b'R', b'o', b'o', b's', b't', b'C', LAYOUT_VERSION, values_version];
-        Self { fs, path, magic, inner: OnceLock::new(), is_garbled: false.into(), is_told: false.into() }
+        Self { fs, path, magic, inner: OnceLock::new(), is_corrupt: false.into(), is_logged: false.into() }
     }
 
     /// Looks up each entry. Adjacent values share a buffer of about [`AHEAD_BYTES`], so holding one keeps the
@@ -104,20 +104,20 @@ impl Cache {
         let place = |entry| Some((entry, *inner.as_ref()?.at.get(&entry)?));
         let places: Vec<_> = entries.into_iter().map(place).collect();
         let values = places.into_iter().map(|place| inner.as_mut()?.get(place?)).collect();
-        if inner.is_some_and(|inner| inner.is_garbled) {
-            self.is_garbled.store(true, Ordering::Relaxed);
+        if inner.is_some_and(|inner| inner.is_corrupt) {
+            self.is_corrupt.store(true, Ordering::Relaxed);
         }
         values
     }
 
     /// True if there is unreported corruption.
     pub fn has_damage(&self) -> bool {
-        self.is_garbled.load(Ordering::Relaxed) && !self.is_told.load(Ordering::Relaxed)
+        self.is_corrupt.load(Ordering::Relaxed) && !self.is_logged.load(Ordering::Relaxed)
     }
 
     /// Returns a report, at most once, if a lookup found corruption.
     pub fn take_damage(&self) -> Option<Healed> {
-        let is_news = self.has_damage() && !self.is_told.swap(true, Ordering::Relaxed);
+        let is_news = self.has_damage() && !self.is_logged.swap(true, Ordering::Relaxed);
         let done = "its values are parsed from the messages again on demand";
         is_news
             .then(|| Healed::new(DamageKind::Cache, self.path.display(), "the field cache is corrupt", done))
@@ -226,17 +226,17 @@ impl Records {
 
 impl Inner {
     fn open(fs: &dyn Fs, path: &Path, magic: &[u8; MAGIC_BYTES]) -> Result<Self> {
-        let is_garbled = match fs.open_write(path).map(Self::of) {
+        let is_corrupt = match fs.open_write(path).map(Self::of) {
             Ok(mut inner) => {
                 if inner.load(magic)? {
                     return Ok(inner);
                 }
-                inner.is_garbled
+                inner.is_corrupt
             }
             Err(error) if error.is_not_found() => false,
             Err(error) => return Err(error),
         };
-        Ok(Self { is_garbled, ..Self::begin(fs, path, magic)? })
+        Ok(Self { is_corrupt, ..Self::begin(fs, path, magic)? })
     }
 
     /// Creates an empty file, replacing any existing one.
@@ -258,7 +258,7 @@ impl Inner {
             end: MAGIC_BYTES as u64,
             last: 0,
             ahead: ReadAheadBuffer::default(),
-            is_garbled: false,
+            is_corrupt: false,
             unused: 0,
         }
     }
@@ -274,7 +274,7 @@ impl Inner {
             .filter(|record| has_valid_checksum(record) && record.starts_with(entry.as_bytes()))
         else {
             self.at.remove(&entry);
-            self.is_garbled |= is_read;
+            self.is_corrupt |= is_read;
             return None;
         };
         record.advance(ENTRY_BYTES);
@@ -294,7 +294,7 @@ impl Inner {
     fn load(&mut self, magic: &[u8; MAGIC_BYTES]) -> Result<bool> {
         let length = self.file.metadata()?.length;
         let found = self.read(0, MAGIC_BYTES, BytesMut::new())?;
-        self.is_garbled = found.as_ref().is_some_and(|found| !found.starts_with(&magic[..NAME_BYTES]));
+        self.is_corrupt = found.as_ref().is_some_and(|found| !found.starts_with(&magic[..NAME_BYTES]));
         if found.is_none_or(|found| found != magic[..]) {
             return Ok(false);
         }
@@ -315,7 +315,7 @@ impl Inner {
             let record = (ENTRY_BYTES + value) as u64;
             if value > VALUE_BYTES_MAX {
                 // Discard the file. Otherwise the corruption would be hit again at every open.
-                self.is_garbled = true;
+                self.is_corrupt = true;
                 return Ok(false);
             }
             if self.end + record > length {

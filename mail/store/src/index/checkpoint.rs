@@ -41,7 +41,7 @@ pub enum CheckpointError {
     #[error("checkpoint {} is missing", .0.display())]
     Missing(PathBuf),
     #[error("checkpoint {} is corrupt: {}", .0.display(), .1)]
-    Garbled(PathBuf, &'static str),
+    Corrupt(PathBuf, &'static str),
     #[error("checkpoint {} was written by a newer version ({})", .0.display(), .1)]
     Newer(PathBuf, u32),
     #[error(transparent)]
@@ -64,7 +64,7 @@ pub fn parse_name(text: &str) -> Option<(Epoch, u64)> {
 pub struct NewCheckpoint<'a> {
     pub payload: &'a [u8],
     /// The checkpoints that this one depends on, oldest first. Empty for a full checkpoint.
-    pub rests_on: &'a [CheckpointRef],
+    pub depends_on: &'a [CheckpointRef],
     /// True if incremental checkpoints may later depend on this one, so it needs a mirror.
     pub bears: bool,
 }
@@ -126,8 +126,8 @@ pub fn is_mirrored(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> boo
 /// Reads a checkpoint's dependencies without verifying them. Use the result only to decide which files to
 /// keep.
 pub fn dependencies(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<CheckpointRef>> {
-    let most = HEADER_BYTES + 1 + usize::from(u8::MAX) * REFERENCE_BYTES;
-    let read = |path: PathBuf| fs.read(&path, most as u64);
+    let limit = HEADER_BYTES + 1 + usize::from(u8::MAX) * REFERENCE_BYTES;
+    let read = |path: PathBuf| fs.read(&path, limit as u64);
     let mut bytes = Bytes::from(read(directory.join(name)).or_else(|_| read(mirror_path(directory, name)))?);
     let is_run = bytes.len() >= HEADER_BYTES
         && bytes.split_to(HEADER_BYTES).get(8..12) == Some(&VERSION_INCREMENTAL.to_le_bytes());
@@ -137,8 +137,8 @@ pub fn dependencies(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<Che
 /// Reads and verifies a checkpoint and its dependencies.
 pub fn read(fs: &dyn Fs, directory: &Path, wanted: &CheckpointRef) -> Result<Chain, CheckpointError> {
     let mut chain = Chain::default();
-    let (rests_on, payload) = chain.read(fs, directory, wanted)?;
-    chain.with_dependencies(fs, directory, rests_on, (wanted.clone(), payload))
+    let (depends_on, payload) = chain.read(fs, directory, wanted)?;
+    chain.with_dependencies(fs, directory, depends_on, (wanted.clone(), payload))
 }
 
 /// Reads a checkpoint's own payload, without its dependencies.
@@ -154,15 +154,15 @@ pub fn read_unpinned(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Chain,
         let length =
             header.get(12..20).and_then(|length| length.try_into().ok()).map_or(0, u64::from_le_bytes);
         if fs.metadata(path)?.length != length.saturating_add(HEADER_BYTES as u64) {
-            return Err(CheckpointError::Garbled(path.to_owned(), "its length does not match its header"));
+            return Err(CheckpointError::Corrupt(path.to_owned(), "its length does not match its header"));
         }
         let bytes = read_file(fs, path, BYTES_MAX)?;
         let found = CheckpointRef { name: name.to_owned(), length: bytes.len() as u64, hash: hash(&bytes) };
-        decode(path, bytes).map(|(rests_on, payload)| (rests_on, (found, payload)))
+        decode(path, bytes).map(|(depends_on, payload)| (depends_on, (found, payload)))
     };
     let mut chain = Chain::default();
-    let (rests_on, last) = chain.read_or_mirror(directory, name, read)?;
-    chain.with_dependencies(fs, directory, rests_on, last)
+    let (depends_on, last) = chain.read_or_mirror(directory, name, read)?;
+    chain.with_dependencies(fs, directory, depends_on, last)
 }
 
 /// A checkpoint's dependencies and its own payload.
@@ -173,10 +173,10 @@ impl Chain {
         mut self,
         fs: &dyn Fs,
         directory: &Path,
-        rests_on: Vec<CheckpointRef>,
+        depends_on: Vec<CheckpointRef>,
         last: (CheckpointRef, Bytes),
     ) -> Result<Self, CheckpointError> {
-        for wanted in rests_on {
+        for wanted in depends_on {
             let (_, payload) = self.read(fs, directory, &wanted)?;
             self.links.push((wanted, payload));
         }
@@ -195,7 +195,7 @@ impl Chain {
             // Check the hash before parsing, so that a stale cached page is not mistaken for a different
             // version.
             if bytes.len() as u64 != wanted.length || hash(&bytes) != wanted.hash {
-                return Err(CheckpointError::Garbled(
+                return Err(CheckpointError::Corrupt(
                     path.to_owned(),
                     "it is not the one that the journal names",
                 ));
@@ -218,7 +218,7 @@ impl Chain {
             }
             // An I/O error on the mirror does not prove that the checkpoint is lost, so return that error.
             (
-                CheckpointError::Missing(_) | CheckpointError::Garbled(..),
+                CheckpointError::Missing(_) | CheckpointError::Corrupt(..),
                 Err(error @ CheckpointError::Fs(_)),
             ) => Err(error),
             (_, Err(_)) => Err(damage),
@@ -238,15 +238,15 @@ fn read_file(fs: &dyn Fs, path: &Path, most: u64) -> Result<Vec<u8>, CheckpointE
     }
 }
 
-fn encode(NewCheckpoint { payload, rests_on, .. }: NewCheckpoint<'_>) -> Vec<u8> {
+fn encode(NewCheckpoint { payload, depends_on, .. }: NewCheckpoint<'_>) -> Vec<u8> {
     let mut references = Vec::new();
-    for CheckpointRef { name, length, hash } in rests_on {
+    for CheckpointRef { name, length, hash } in depends_on {
         let (epoch, lsn) = parse_name(name).map_or((0, 0), |(epoch, lsn)| (epoch.get(), lsn));
         [epoch, lsn, *length, *hash].into_iter().for_each(|number| references.put_u64_le(number));
     }
-    if !rests_on.is_empty() {
+    if !depends_on.is_empty() {
         // The count fits in a byte, because each increment is at most half the size of the previous one.
-        references.insert(0, u8::try_from(rests_on.len()).unwrap_or(u8::MAX));
+        references.insert(0, u8::try_from(depends_on.len()).unwrap_or(u8::MAX));
     }
     let mut crc = crc32fast::Hasher::new();
     crc.update(&references);
@@ -254,7 +254,7 @@ fn encode(NewCheckpoint { payload, rests_on, .. }: NewCheckpoint<'_>) -> Vec<u8>
     let length = references.len() + payload.len();
     let mut bytes = Vec::with_capacity(HEADER_BYTES + length);
     bytes.put_slice(MAGIC);
-    bytes.put_u32_le(if rests_on.is_empty() { VERSION_FULL } else { VERSION_INCREMENTAL });
+    bytes.put_u32_le(if depends_on.is_empty() { VERSION_FULL } else { VERSION_INCREMENTAL });
     bytes.put_u64_le(length as u64);
     bytes.put_u32_le(crc.finalize());
     bytes.put_slice(&references);
@@ -263,28 +263,28 @@ fn encode(NewCheckpoint { payload, rests_on, .. }: NewCheckpoint<'_>) -> Vec<u8>
 }
 
 fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
-    let garbled = |what| CheckpointError::Garbled(path.to_owned(), what);
+    let corrupt = |what| CheckpointError::Corrupt(path.to_owned(), what);
     let mut bytes = Bytes::from(bytes);
     if bytes.len() < HEADER_BYTES {
-        return Err(garbled("it is truncated"));
+        return Err(corrupt("it is truncated"));
     }
     if bytes.split_to(MAGIC.len()) != MAGIC[..] {
-        return Err(garbled("its magic number is wrong"));
+        return Err(corrupt("its magic number is wrong"));
     }
     let (version, length, crc) = (bytes.get_u32_le(), bytes.get_u64_le(), bytes.get_u32_le());
     match version {
         VERSION_FULL | VERSION_INCREMENTAL => {}
-        0 => return Err(garbled("it has no version")),
+        0 => return Err(corrupt("it has no version")),
         newer => return Err(CheckpointError::Newer(path.to_owned(), newer)),
     }
     if length != bytes.len() as u64 {
-        return Err(garbled("its length does not match its header"));
+        return Err(corrupt("its length does not match its header"));
     }
     if crc32fast::hash(&bytes) != crc {
-        return Err(garbled("its checksum is wrong"));
+        return Err(corrupt("its checksum is wrong"));
     }
-    let rests_on = if version == VERSION_INCREMENTAL { references(&mut bytes) } else { Some(Vec::new()) };
-    Ok((rests_on.ok_or_else(|| garbled("its dependency list is invalid"))?, bytes))
+    let depends_on = if version == VERSION_INCREMENTAL { references(&mut bytes) } else { Some(Vec::new()) };
+    Ok((depends_on.ok_or_else(|| corrupt("its dependency list is invalid"))?, bytes))
 }
 
 /// Consumes the dependency list at the start of an incremental checkpoint's payload.

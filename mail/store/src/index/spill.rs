@@ -29,7 +29,7 @@ pub enum Root {
     /// The page table.
     Table,
     /// The directory scan state that an owner saved when it closed the account.
-    Glances,
+    DirectoryTimes,
 }
 
 impl Root {

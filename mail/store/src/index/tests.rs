@@ -35,7 +35,7 @@ impl Cache {
 fn every_flipped_byte_of_a_checkpoint_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let fs = DiskFs::new();
-    let whole = |payload| NewCheckpoint { payload, rests_on: &[], bears: false };
+    let whole = |payload| NewCheckpoint { payload, depends_on: &[], bears: false };
     let wanted =
         checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 77, whole(b"state of the account")).unwrap();
     assert_eq!(checkpoint::parse_name(&wanted.name), Some((Epoch::new(1, 2), 77)));
@@ -47,7 +47,7 @@ fn every_flipped_byte_of_a_checkpoint_is_noticed() {
     for at in 0..wanted.length {
         garble(&fs, &path, at);
         let found = checkpoint::read(&fs, dir.path(), &wanted);
-        assert!(matches!(found, Err(CheckpointError::Garbled(..))), "byte {at}: {found:?}");
+        assert!(matches!(found, Err(CheckpointError::Corrupt(..))), "byte {at}: {found:?}");
         garble(&fs, &path, at);
     }
     assert!(
@@ -62,7 +62,7 @@ fn a_checkpoint_chain_is_readable_while_one_copy_of_each_link_is_intact() {
     let (fs, mut chain) = (DiskFs::new(), Vec::new());
     let payloads = ["whole", "first run", "second run"];
     for (payload, lsn) in payloads.into_iter().zip(1..) {
-        let new = NewCheckpoint { payload: payload.as_bytes(), rests_on: &chain, bears: true };
+        let new = NewCheckpoint { payload: payload.as_bytes(), depends_on: &chain, bears: true };
         chain.push(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), lsn, new).unwrap());
     }
     assert_eq!(checkpoint::dependencies(&fs, dir.path(), &chain[2].name).unwrap(), chain[..2]);
@@ -80,13 +80,13 @@ fn a_checkpoint_chain_is_readable_while_one_copy_of_each_link_is_intact() {
         }
     }
     fs.unlink(&dir.path().join(&chain[1].name)).unwrap();
-    let again = NewCheckpoint { payload: b"other", rests_on: &[], bears: true };
+    let again = NewCheckpoint { payload: b"other", depends_on: &[], bears: true };
     assert!(checkpoint::write(&fs, dir.path(), Epoch::new(1, 2), 2, again).is_err());
     assert!(read().iter().all(Result::is_ok), "the name of a twin is taken, and the twin stays");
     assert!(checkpoint::is_mirrored(&fs, dir.path(), &chain[0]));
     checkpoint::remove_mirror(&fs, dir.path(), &chain[0].name).unwrap();
     assert!(!checkpoint::is_mirrored(&fs, dir.path(), &chain[0]));
-    assert!(read().iter().all(|found| matches!(found, Err(CheckpointError::Garbled(..)))));
+    assert!(read().iter().all(|found| matches!(found, Err(CheckpointError::Corrupt(..)))));
 }
 
 #[test]

@@ -113,7 +113,7 @@ impl NfsClient {
     pub fn change_attributes(&self, file: u64, change: &SetAttributes, path: &Path) -> Result<Attributes> {
         let mut host = self.host();
         self.flush(&mut host, file, path)?;
-        let told = self.rpc(&mut host, Operation::SetModified, path, |world| {
+        let attributes = self.rpc(&mut host, Operation::SetModified, path, |world| {
             self.server_attributes(world, file)?;
             change.apply(world, file)?;
             self.server_attributes(world, file)
@@ -121,7 +121,7 @@ impl NfsClient {
         if change.length.is_some() {
             host.pages.remove(&file);
         }
-        Ok(self.cache_attributes(&mut host, file, told).into())
+        Ok(self.cache_attributes(&mut host, file, attributes).into())
     }
 
     /// Opens and revalidates a file (close-to-open). NFS 4 opens by name: if the name now refers to another
@@ -270,7 +270,7 @@ impl NfsClient {
 
 impl From<super::CachedAttributes> for Attributes {
     fn from(cached: super::CachedAttributes) -> Self {
-        Self { metadata: cached.told.metadata, rights: cached.told.rights }
+        Self { metadata: cached.attributes.metadata, rights: cached.attributes.rights }
     }
 }
 

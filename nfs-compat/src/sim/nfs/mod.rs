@@ -61,13 +61,13 @@ struct ServerAttributes {
 
 #[derive(Clone, Copy)]
 struct CachedAttributes {
-    told: ServerAttributes,
+    attributes: ServerAttributes,
     timeout: Duration,
 }
 
 impl CachedAttributes {
     fn is_fresh(&self, now: SystemTime) -> bool {
-        now < self.told.at + self.timeout
+        now < self.attributes.at + self.timeout
     }
 }
 
@@ -190,7 +190,7 @@ impl NfsClient {
     fn getattr(&self, host: &mut Host, number: InodeNumber, path: &Path) -> Result<CachedAttributes> {
         let asked = self.rpc(host, Operation::Metadata, path, |world| self.server_attributes(world, number));
         match asked {
-            Ok(told) => Ok(self.cache_attributes(host, number, told)),
+            Ok(attributes) => Ok(self.cache_attributes(host, number, attributes)),
             Err(error) => {
                 if error.kind == ErrorKind::Stale {
                     host.attributes.remove(&number);
@@ -206,23 +206,25 @@ impl NfsClient {
         &self,
         host: &mut Host,
         number: InodeNumber,
-        told: ServerAttributes,
+        attributes: ServerAttributes,
     ) -> CachedAttributes {
-        let (least, most) = match told.metadata.kind {
+        let (least, most) = match attributes.metadata.kind {
             EntryKind::Directory => self.options.directories,
             EntryKind::File | EntryKind::Other => self.options.files,
         };
         let timeout = match host.attributes.get(&number) {
-            Some(before) if before.told.stamp == told.stamp && !before.is_fresh(told.at) => {
+            Some(before)
+                if before.attributes.stamp == attributes.stamp && !before.is_fresh(attributes.at) =>
+            {
                 (before.timeout * 2).min(most)
             }
-            Some(before) if before.told.stamp == told.stamp => before.timeout,
+            Some(before) if before.attributes.stamp == attributes.stamp => before.timeout,
             None if self.options.has_been_up_for_long => {
                 least + (most - least).mul_f64(self.volume.world().rng.random_range(0.0..=1.0))
             }
             Some(_) | None => least,
         };
-        let cached = CachedAttributes { told, timeout };
+        let cached = CachedAttributes { attributes, timeout };
         host.attributes.insert(number, cached);
         cached
     }
@@ -244,7 +246,7 @@ impl NfsClient {
         name: &OsString,
         path: &Path,
     ) -> Result<Option<InodeNumber>> {
-        let under = self.attributes(host, directory, path)?.told.stamp;
+        let under = self.attributes(host, directory, path)?.attributes.stamp;
         if let Some(dentry) =
             host.names.get(&(directory, name.clone())).filter(|dentry| dentry.under == under)
         {
@@ -267,12 +269,12 @@ impl NfsClient {
         name: &OsString,
         path: &Path,
     ) -> Result<Option<InodeNumber>> {
-        let (inode, told) = self.rpc(host, Operation::Metadata, path, |world| {
+        let (inode, attributes) = self.rpc(host, Operation::Metadata, path, |world| {
             let inode = world.inode_at(&world.slot_in(directory, name)?)?;
             Ok((inode, self.server_attributes(world, directory)?))
         })?;
-        self.cache_attributes(host, directory, told);
-        host.names.insert((directory, name.clone()), Dentry { inode, under: told.stamp });
+        self.cache_attributes(host, directory, attributes);
+        host.names.insert((directory, name.clone()), Dentry { inode, under: attributes.stamp });
         Ok(inode)
     }
 
@@ -306,16 +308,16 @@ impl NfsClient {
                 host.names.remove(*slot);
             }
         })?;
-        for (slot, (before, inode, told)) in slots.iter().zip(learnt) {
+        for (slot, (before, inode, attributes)) in slots.iter().zip(learnt) {
             for ((at, _), dentry) in &mut host.names {
                 if *at == slot.0 && dentry.under == before {
-                    dentry.under = told.stamp;
+                    dentry.under = attributes.stamp;
                 }
             }
             // A local change invalidates the cached listing even if the stamp is unchanged.
             host.listings.remove(&slot.0);
-            self.cache_attributes(host, slot.0, told);
-            host.names.insert((*slot).clone(), Dentry { inode, under: told.stamp });
+            self.cache_attributes(host, slot.0, attributes);
+            host.names.insert((*slot).clone(), Dentry { inode, under: attributes.stamp });
             if let Some(inode) = inode {
                 // A real reply carries the new link count and times. Model that by dropping the cached ones.
                 host.attributes.remove(&inode);
@@ -326,16 +328,16 @@ impl NfsClient {
 
     /// Returns a file's pages. Cached pages are reused if they match the current stamp or are dirty.
     fn pages<'a>(&self, host: &'a mut Host, inode: InodeNumber, path: &Path) -> Result<&'a mut Pages> {
-        let stamp = self.attributes(host, inode, path)?.told.stamp;
+        let stamp = self.attributes(host, inode, path)?.attributes.stamp;
         let are_good =
             host.pages.get(&inode).is_some_and(|pages| pages.under == stamp || !pages.dirty.is_empty());
         if !are_good {
-            let (bytes, told) = self.rpc(host, Operation::Read, path, |world| {
-                let told = self.server_attributes(world, inode)?;
-                Ok((world.file(inode)?.live.clone(), told))
+            let (bytes, attributes) = self.rpc(host, Operation::Read, path, |world| {
+                let attributes = self.server_attributes(world, inode)?;
+                Ok((world.file(inode)?.live.clone(), attributes))
             })?;
-            self.cache_attributes(host, inode, told);
-            host.pages.insert(inode, Pages { under: told.stamp, bytes, dirty: Vec::new() });
+            self.cache_attributes(host, inode, attributes);
+            host.pages.insert(inode, Pages { under: attributes.stamp, bytes, dirty: Vec::new() });
         }
         host.pages.get_mut(&inode).ok_or_else(|| Error::new("read", path, Errno::EIO.into()))
     }
@@ -357,11 +359,11 @@ impl NfsClient {
             Ok((before, self.server_attributes(world, inode)?))
         });
         match flushed {
-            Ok((before, told)) => {
-                self.cache_attributes(host, inode, told);
+            Ok((before, attributes)) => {
+                self.cache_attributes(host, inode, attributes);
                 if before == under {
                     if let Some(pages) = host.pages.get_mut(&inode) {
-                        pages.under = told.stamp;
+                        pages.under = attributes.stamp;
                     }
                 } else {
                     // Another host has written to the file too.
@@ -386,18 +388,18 @@ impl NfsClient {
     ) -> Result<Vec<(InodeNumber, DirEntry)>> {
         let known =
             if anew { self.getattr(host, directory, path)? } else { self.attributes(host, directory, path)? };
-        let stamp = known.told.stamp;
+        let stamp = known.attributes.stamp;
         if let Some((_, entries)) = host.listings.get(&directory).filter(|(under, _)| *under == stamp) {
             return Ok(entries.clone());
         }
-        let (entries, told) = self.rpc(host, Operation::ReadDir, path, |world| {
+        let (entries, attributes) = self.rpc(host, Operation::ReadDir, path, |world| {
             let names = world.listed(directory)?;
             let entry = |(name, inode)| Ok((inode, DirEntry { name, kind: kind(world.inode(inode)?) }));
             let entries = names.into_iter().map(entry).collect::<Result<Vec<_>, Errno>>()?;
             Ok((entries, self.server_attributes(world, directory)?))
         })?;
-        self.cache_attributes(host, directory, told);
-        host.listings.insert(directory, (told.stamp, entries.clone()));
+        self.cache_attributes(host, directory, attributes);
+        host.listings.insert(directory, (attributes.stamp, entries.clone()));
         Ok(entries)
     }
 }

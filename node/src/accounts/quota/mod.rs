@@ -34,9 +34,9 @@ pub struct Quotas {
 /// One account's limits.
 #[derive(Default)]
 pub struct AccountQuota {
-    pub allowance: Arc<QuotaLimits>,
+    pub limits: Arc<QuotaLimits>,
     /// The rule errors that were last logged.
-    told: Mutex<Vec<String>>,
+    logged_errors: Mutex<Vec<String>>,
 }
 
 impl Quotas {
@@ -53,17 +53,17 @@ impl Quotas {
     /// Updates an account's quota from its user database `fields`. Called whenever the account is looked up
     /// for use.
     pub fn apply(&self, account: &Account, user: &str, fields: &BTreeMap<String, String>) {
-        let former = account.snapshot().and_then(|snapshot| snapshot.metadata.former.quota());
-        let (own, (quota, mistakes)) = (&account.quota, self.resolve(fields, former));
-        if *own.allowance.current() != quota {
-            own.allowance.set(quota);
+        let legacy = account.snapshot().and_then(|snapshot| snapshot.metadata.legacy.quota());
+        let (own, (quota, errors)) = (&account.quota, self.resolve(fields, legacy));
+        if *own.limits.current() != quota {
+            own.limits.set(quota);
         }
-        let mut told = own.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if *told != mistakes {
-            for mistake in &mistakes {
-                tracing::warn!(user, "ignoring an invalid quota rule in the user database: {mistake}");
+        let mut told = own.logged_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        if *told != errors {
+            for error in &errors {
+                tracing::warn!(user, "ignoring an invalid quota rule in the user database: {error}");
             }
-            *told = mistakes;
+            *told = errors;
         }
     }
 
@@ -71,11 +71,11 @@ impl Quotas {
     fn resolve(
         &self,
         fields: &BTreeMap<String, String>,
-        former: Option<MaildirQuota>,
+        legacy: Option<MaildirQuota>,
     ) -> (Quota, Vec<String>) {
-        let (mut quota, mut mistakes) = (self.all.clone(), Vec::new());
-        if let Some(former) = former.filter(|_| !quota.is_limited()) {
-            (quota.bytes, quota.messages) = (limit(former.bytes), limit(former.messages));
+        let (mut quota, mut errors) = (self.all.clone(), Vec::new());
+        if let Some(legacy) = legacy.filter(|_| !quota.is_limited()) {
+            (quota.bytes, quota.messages) = (limit(legacy.bytes), limit(legacy.messages));
         }
         let mut shares: BTreeMap<MailboxName, Vec<Limit>> = BTreeMap::new();
         for (key, text) in quota_fields(fields) {
@@ -84,13 +84,13 @@ impl Quotas {
                     shares.entry(mailbox).or_default().extend(limits)
                 }
                 Ok(Rule { mailbox: None, limits }) => limits.iter().for_each(|of| limit_all(&mut quota, of)),
-                Err(why) => mistakes.push(format!("{key}={text}: {why}")),
+                Err(why) => errors.push(format!("{key}={text}: {why}")),
             }
         }
         quota.grace_bytes = quota.bytes.map_or(0, |bytes| percent(bytes, self.grace_percent.into()));
         // Per-mailbox percentages depend on the final account limits.
         quota.mailboxes = shares.into_iter().map(|(name, limits)| share(&quota, name, &limits)).collect();
-        (quota, mistakes)
+        (quota, errors)
     }
 }
 
@@ -132,7 +132,7 @@ fn share(quota: &Quota, name: MailboxName, limits: &[Limit]) -> (MailboxName, Ma
         match limit {
             Limit::Bytes(number) => more.bytes = number.resolve(quota.bytes),
             Limit::Messages(number) => more.messages = number.resolve(quota.messages),
-            Limit::Ignored => return (name, MailboxAllowance::Uncounted),
+            Limit::Ignored => return (name, MailboxAllowance::Exempt),
         }
     }
     (name, MailboxAllowance::More(more))
@@ -162,8 +162,8 @@ mod tests {
     }
 
     fn limits(text: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
-        let (quota, mistakes) = quotas().resolve(&fields(text), None);
-        assert_eq!(mistakes, Vec::<String>::new());
+        let (quota, errors) = quotas().resolve(&fields(text), None);
+        assert_eq!(errors, Vec::<String>::new());
         (quota.bytes, quota.messages)
     }
 
@@ -205,11 +205,11 @@ mod tests {
             ("quota_rule4", "Sent:bytes=+5"),
             ("quota_rule5", "Sent:messages=+2"),
         ];
-        let (quota, mistakes) = quotas().resolve(&fields(&rules), None);
+        let (quota, errors) = quotas().resolve(&fields(&rules), None);
         let share = |name| quota.mailboxes[&MailboxName::new(name).unwrap()];
-        assert_eq!(mistakes, Vec::<String>::new());
+        assert_eq!(errors, Vec::<String>::new());
         assert_eq!(share("Trash"), MailboxAllowance::More(QuotaAmount { bytes: 10 << 20, messages: 0 }));
-        assert_eq!(share("Spam"), MailboxAllowance::Uncounted);
+        assert_eq!(share("Spam"), MailboxAllowance::Exempt);
         assert_eq!(share("Sent"), MailboxAllowance::More(QuotaAmount { bytes: 5, messages: 2 }));
         assert_eq!((quota.bytes, quota.grace_bytes), (Some(100 << 20), 10 << 20));
     }
@@ -232,10 +232,10 @@ mod tests {
             "Trash:storage=-10%",
             "a//b:ignore",
         ] {
-            let (quota, mistakes) = quotas().resolve(&fields(&[("quota_rule", text)]), None);
+            let (quota, errors) = quotas().resolve(&fields(&[("quota_rule", text)]), None);
             assert_eq!((quota.bytes, quota.messages), (Some(1000), None), "{text}");
             assert!(quota.mailboxes.is_empty(), "{text}");
-            assert!(mistakes.len() == 1 && mistakes[0].starts_with("quota_rule="), "{text}: {mistakes:?}");
+            assert!(errors.len() == 1 && errors[0].starts_with("quota_rule="), "{text}: {errors:?}");
         }
     }
 }

@@ -127,8 +127,8 @@ impl AclMailbox {
         let (mailbox, snapshot) = (self.mailbox()?, self.one.snapshot()?);
         let mut entries: BTreeMap<AclSubject, EntryRights> = BTreeMap::new();
         for (identifier, rights) in snapshot.access.get(mailbox).into_iter().flat_map(|list| list.iter()) {
-            let Identifier { whom, takes_away } = Identifier::of_stored(identifier);
-            *entries.entry(whom).or_default().side(takes_away) = rights;
+            let Identifier { subject, is_negative } = Identifier::of_stored(identifier);
+            *entries.entry(subject).or_default().side(is_negative) = rights;
         }
         Ok(entries)
     }
@@ -137,7 +137,7 @@ impl AclMailbox {
     fn identifier(&self, id: &str) -> Result<Identifier, Failure> {
         let identifier = Identifier::of_dovecot(id, self.owner());
         let identifier = identifier.map_err(|error| Failure::usage(error.to_string()))?;
-        if identifier.whom == AclSubject::Owner {
+        if identifier.subject == AclSubject::Owner {
             let message = format!("{} owns the mailbox and always has all rights", self.owner());
             return Err(Failure::new(Exit::Data, message));
         }
@@ -149,19 +149,20 @@ impl AclMailbox {
     async fn change(
         &self,
         context: &Context,
-        whom: &AclSubject,
+        subject: &AclSubject,
         change: RightsUpdate,
         sides: [Option<Rights>; 2],
     ) -> Result<Exit, Failure> {
-        let grant = |(rights, takes_away): (Option<Rights>, bool)| {
-            let identifier = Identifier { whom: whom.clone(), takes_away }.to_string();
+        let grant = |(rights, is_negative): (Option<Rights>, bool)| {
+            let identifier = Identifier { subject: subject.clone(), is_negative }.to_string();
             rights.map(|rights| Grant { identifier, change, rights })
         };
         let grants = sides.into_iter().zip([false, true]).filter_map(grant).collect();
-        let done = self.one.account.request(Request::Grant { mailbox: self.name.clone(), grants }).await?;
-        let view = done.snapshot.by_name(&self.name).and_then(|entry| entry.view.as_ref());
-        if let (AclSubject::User(to), Some(view)) = (whom, view) {
-            let on = done.snapshot.access.is_visible_to(view.id, to);
+        let response =
+            self.one.account.request(Request::Grant { mailbox: self.name.clone(), grants }).await?;
+        let view = response.snapshot.by_name(&self.name).and_then(|entry| entry.view.as_ref());
+        if let (AclSubject::User(to), Some(view)) = (subject, view) {
+            let on = response.snapshot.access.is_visible_to(view.id, to);
             self.one.services.announce_share(
                 self.one.account.user.clone(),
                 self.name.clone(),
@@ -169,35 +170,35 @@ impl AclMailbox {
                 on,
             );
         }
-        let entry = self.entries()?.remove(whom).unwrap_or_default();
+        let entry = self.entries()?.remove(subject).unwrap_or_default();
         let words = entry.names().join(" ");
         let words = if words.is_empty() { "not in the list any more" } else { &words };
-        context.respond(format!("{}: {words}\n", whom.dovecot()), entry.json(whom)).await
+        context.respond(format!("{}: {words}\n", subject.dovecot()), entry.json(subject)).await
     }
 }
 
-/// The granted and the negative (`taken`) rights of one identifier.
+/// The granted and the negative (`denied`) rights of one identifier.
 #[derive(Clone, Copy, Debug, Default)]
 struct EntryRights {
     granted: Rights,
-    taken: Rights,
+    denied: Rights,
 }
 
 impl EntryRights {
     fn side(&mut self, takes_away: bool) -> &mut Rights {
-        if takes_away { &mut self.taken } else { &mut self.granted }
+        if takes_away { &mut self.denied } else { &mut self.granted }
     }
 
     /// The names of the rights, as `doveadm` prints them.
     fn names(&self) -> Vec<String> {
-        let taken = self.taken.iter().map(|right| format!("-{}", right.dovecot()));
+        let taken = self.denied.iter().map(|right| format!("-{}", right.dovecot()));
         right_names(self.granted).map(str::to_owned).chain(taken).collect()
     }
 
-    fn json(&self, whom: &AclSubject) -> Value {
+    fn json(&self, subject: &AclSubject) -> Value {
         let [rights, taken] =
-            [self.granted, self.taken].map(|rights| right_names(rights).collect::<Vec<_>>());
-        json!({ "id": whom.dovecot(), "rights": rights, "taken_away": taken })
+            [self.granted, self.denied].map(|rights| right_names(rights).collect::<Vec<_>>());
+        json!({ "id": subject.dovecot(), "rights": rights, "taken_away": taken })
     }
 }
 
@@ -220,50 +221,50 @@ fn parse_rights(word: &str) -> Result<Rights, Failure> {
 
 async fn get(context: &Context, at: &MailboxArgs) -> Result<Exit, Failure> {
     let place = AclMailbox::find(context, at).await?;
-    let owner = (AclSubject::Owner, EntryRights { granted: Rights::ALL, taken: Rights::NONE });
+    let owner = (AclSubject::Owner, EntryRights { granted: Rights::ALL, denied: Rights::NONE });
     let entries: Vec<(AclSubject, EntryRights)> = std::iter::once(owner).chain(place.entries()?).collect();
     let rows: Vec<_> =
-        entries.iter().map(|(whom, entry)| [whom.dovecot(), entry.names().join(" ")]).collect();
-    let value = entries.iter().map(|(whom, entry)| entry.json(whom)).collect();
+        entries.iter().map(|(subject, entry)| [subject.dovecot(), entry.names().join(" ")]).collect();
+    let value = entries.iter().map(|(subject, entry)| entry.json(subject)).collect();
     context.respond(table(["ID", "RIGHTS"], &rows), value).await
 }
 
 async fn change(context: &Context, args: &ChangeArgs, change: RightsUpdate) -> Result<Exit, Failure> {
     let place = AclMailbox::find(context, &args.at).await?;
-    let Identifier { whom, takes_away } = place.identifier(&args.id)?;
+    let Identifier { subject, is_negative } = place.identifier(&args.id)?;
     let mut entry = EntryRights::default();
     for word in &args.rights {
         let (is_taken, word) = word.strip_prefix('-').map_or((false, word.as_str()), |word| (true, word));
-        if is_taken && takes_away {
+        if is_taken && is_negative {
             return Err(Failure::usage("write `-` before ID or before rights, not before both"));
         }
-        let side = entry.side(is_taken || takes_away);
+        let side = entry.side(is_taken || is_negative);
         *side = *side | parse_rights(word)?;
     }
     // A negative identifier leaves the granted rights unchanged.
-    let granted = (!takes_away).then_some(entry.granted);
-    place.change(context, &whom, change, [granted, Some(entry.taken)]).await
+    let granted = (!is_negative).then_some(entry.granted);
+    place.change(context, &subject, change, [granted, Some(entry.denied)]).await
 }
 
 async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit, Failure> {
     let place = AclMailbox::find(context, &args.at).await?;
-    let Identifier { whom, takes_away } = place.identifier(&args.id)?;
-    let granted = (!takes_away).then_some(Rights::NONE);
-    place.change(context, &whom, RightsUpdate::Replace, [granted, Some(Rights::NONE)]).await
+    let Identifier { subject, is_negative } = place.identifier(&args.id)?;
+    let granted = (!is_negative).then_some(Rights::NONE);
+    place.change(context, &subject, RightsUpdate::Replace, [granted, Some(Rights::NONE)]).await
 }
 
 async fn rights(context: &Context, args: &RightsArgs) -> Result<Exit, Failure> {
     let place = AclMailbox::find(context, &args.at).await?;
     let mailbox = place.mailbox()?;
-    let whom = match args.who.as_deref() {
+    let subject = match args.who.as_deref() {
         None => AclSubject::Owner,
         Some(who) => {
             let who = who.strip_prefix("user=").unwrap_or(who);
             let identifier = Identifier::of_dovecot(&format!("user={who}"), place.owner());
-            identifier.map_err(|error| Failure::usage(format!("{who}: {error}")))?.whom
+            identifier.map_err(|error| Failure::usage(format!("{who}: {error}")))?.subject
         }
     };
-    let rights = match whom {
+    let rights = match subject {
         AclSubject::User(user) => {
             let who = place.one.services.acl_identity(user).await;
             let mut who = who.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;

@@ -113,7 +113,7 @@ fn describe(
     dry_run: bool,
     is_served: bool,
 ) -> (String, serde_json::Value) {
-    let said = if is_served {
+    let output = if is_served {
         "The account is served already: nothing is taken over from here any more.\n"
     } else if dry_run {
         "This would be kept:\n"
@@ -125,7 +125,7 @@ fn describe(
     });
     let mut value = json(format, store, dry_run, is_served);
     value["quota"] = json!(quota.map(|quota| json!({ "storage": quota.bytes, "messages": quota.messages })));
-    (format!("{said}{}{limits}", text(store)), value)
+    (format!("{output}{}{limits}", text(store)), value)
 }
 
 /// Opens the account, which adopts the store, and reports progress.
@@ -145,8 +145,8 @@ async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -
 /// Copies an mbox into the account, because mbox cannot be served in place.
 async fn mbox(context: &Context, args: &AdoptArgs, store: &LegacyStore) -> Result<Exit, Failure> {
     if args.dry_run {
-        let said = format!("This mbox would be copied into the account:\n{}", text(store));
-        return context.respond(said, json("mbox", store, true, false)).await;
+        let output = format!("This mbox would be copied into the account:\n{}", text(store));
+        return context.respond(output, json("mbox", store, true, false)).await;
     }
     dsync::run(context, &DsyncCommand::for_store(&args.user, &args.path)?).await
 }

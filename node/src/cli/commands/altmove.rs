@@ -46,7 +46,7 @@ impl AltmoveArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
         CommandTarget::Chosen {
-            whom: &self.whom,
+            selector: &self.whom,
             words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,
@@ -67,8 +67,8 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
     let turn = |record: UserRecord| {
         async move {
             let user = record.user.as_str().to_owned();
-            let way = move_direction(context, &record, before).await?;
-            match move_files(context, record, way, many).await? {
+            let direction = move_direction(context, &record, before).await?;
+            match move_files(context, record, direction, many).await? {
                 Some(moved) => Ok(Some(summarize(&user, &moved, args.reverse))),
                 None if many => Ok(None),
                 None => {
@@ -108,7 +108,7 @@ async fn move_direction(
 async fn move_files(
     context: &Context,
     record: UserRecord,
-    way: AltMoveDirection,
+    direction: AltMoveDirection,
     many: bool,
 ) -> Result<Option<AltMoveProgress>, Failure> {
     let threads = &context.running.services.threads;
@@ -118,7 +118,7 @@ async fn move_files(
     // Take the snapshot before the reader, because the account may be reopened in between.
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;
-    let plan = move || altmove::plan(&snapshot, &reader, &way, Now { unix_us: time::unix_us() });
+    let plan = move || altmove::plan(&snapshot, &reader, &direction, Now { unix_us: time::unix_us() });
     let Some(mut moving) = threads.run_command(plan).await?.map_err(failed)? else { return Ok(None) };
     let total = moving.remaining();
     while moving.remaining() > 0 {

@@ -60,9 +60,9 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Fai
     let home = services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let user = record.user.as_str();
     let owner = match services.router.owner(account_id(&record.account)) {
-        OwnerNode::Here => Some(context.running.config.node.id),
+        OwnerNode::Local => Some(context.running.config.node.id),
         OwnerNode::Node(node) => Some(node),
-        OwnerNode::Nobody => None,
+        OwnerNode::Unowned => None,
     };
     let lives = owner.map_or_else(
         || "no node owns the account now".to_owned(),

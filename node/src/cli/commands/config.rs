@@ -48,19 +48,19 @@ pub(crate) struct ShowArgs {
 
 pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure> {
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
-    let PreflightReport { mistakes, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
+    let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
         Ok(_) if args.syntax_only => PreflightReport::default(),
         Ok(config) => preflight::examine(&config),
-        Err(mistakes) => PreflightReport { mistakes, ..PreflightReport::default() },
+        Err(errors) => PreflightReport { errors, ..PreflightReport::default() },
     };
-    let ok = mistakes.is_empty();
+    let ok = errors.is_empty();
     if globals.json {
         let value = json!({
-            "ok": ok, "mistakes": mistakes, "warnings": warnings, "users": users, "locked_out": locked_out, "weak_hashes": weak_hashes,
+            "ok": ok, "mistakes": errors, "warnings": warnings, "users": users, "locked_out": locked_out, "weak_hashes": weak_hashes,
         });
         print_line(format_args!("{value:#}"));
     } else {
-        mistakes.iter().for_each(eprint_line);
+        errors.iter().for_each(eprint_line);
         warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
         if ok {
             print_line(format_args!("{}: ok", file.display()));
@@ -72,7 +72,7 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure>
 pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> {
     let (json, file) = (globals.json, args.file.clone().unwrap_or_else(|| globals.config_file()));
     let config = if args.defaults { Ok(Config::default()) } else { load_config(&file) };
-    let config = config.map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?;
+    let config = config.map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
     let text = config::show(&config, args.defaults);
     if json {
         let table: Value = toml::from_str(&text).map_err(|error| {
@@ -87,8 +87,8 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> 
 
 pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {
     let reloaded = reload::apply(&context.running);
-    let reloaded = reloaded.map_err(|mistakes| {
-        Failure::new(Exit::Config, format!("{}\nthe configuration stays as it was", mistakes.join("\n")))
+    let reloaded = reloaded.map_err(|errors| {
+        Failure::new(Exit::Config, format!("{}\nthe configuration stays as it was", errors.join("\n")))
     })?;
     let mut text = String::new();
     for key in &reloaded.applied {

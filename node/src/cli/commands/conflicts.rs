@@ -27,23 +27,23 @@ pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit,
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let mut all: Vec<ConflictRecord> = lists.values().flat_map(|list| decode(list)).collect();
-    all.sort_by_key(|noted| noted.unix_ms);
+    all.sort_by_key(|conflict| conflict.unix_ms);
     let site = |site| context.running.sites.site_name(site);
-    let line = |noted: &ConflictRecord| {
-        let moment = format::text(i64::try_from(noted.unix_ms / 1000).unwrap_or(i64::MAX));
-        format!("{moment} {}\n", noted.line(&site))
+    let line = |conflict: &ConflictRecord| {
+        let moment = format::text(i64::try_from(conflict.unix_ms / 1000).unwrap_or(i64::MAX));
+        format!("{moment} {}\n", conflict.line(&site))
     };
     let text = if all.is_empty() {
         format!("no two sites have changed the same thing of {} at once\n", one.name())
     } else {
         all.iter().map(line).collect()
     };
-    let values: Vec<_> = all.iter().map(|noted| value(noted, &site)).collect();
+    let values: Vec<_> = all.iter().map(|conflict| value(conflict, &site)).collect();
     context.respond(text, json!({ "user": one.name(), "conflicts": values })).await
 }
 
-fn value(noted: &ConflictRecord, site: &dyn Fn(SiteId) -> String) -> Value {
-    let ConflictRecord { unix_ms, row, mailbox, message, times, ours, theirs, became } = noted;
+fn value(conflict: &ConflictRecord, site: &dyn Fn(SiteId) -> String) -> Value {
+    let ConflictRecord { unix_ms, row, mailbox, message, times, ours, theirs, became } = conflict;
     let deeds = [ours, theirs].map(|deed| json!({ "site": site(deed.site), "did": deed.what }));
     json!({
         "unix_ms": unix_ms, "row": row, "mailbox": mailbox, "uid": message.and_then(|message| message.uid),

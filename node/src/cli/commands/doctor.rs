@@ -95,7 +95,7 @@ fn compare(
     loop {
         match party.step(fs, clock(), report)? {
             ProbeStep::Done(late) => return Ok(late),
-            ProbeStep::Again(wait) => std::thread::sleep(wait),
+            ProbeStep::RetryAfter(wait) => std::thread::sleep(wait),
         }
         if was_alone && !party.is_alone() {
             was_alone = false;

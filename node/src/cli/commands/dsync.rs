@@ -131,9 +131,9 @@ impl DsyncCommand {
     }
 
     pub(crate) fn target(&self) -> CommandTarget<'_> {
-        let SourceArgs { whom, user, .. } = self.source();
+        let SourceArgs { whom: selector, user, .. } = self.source();
         CommandTarget::Chosen {
-            whom,
+            selector,
             words: user.as_slice(),
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,
@@ -210,25 +210,27 @@ async fn with_site(
     command: &DsyncCommand,
     site: &str,
 ) -> Result<UserOutput, Failure> {
-    let sites = &context.running.sites;
+    let replicator = &context.running.sites;
     let unreachable = |why: String| Failure::try_again(format!("site {site}: {why}"));
-    let (mut level, mut cost) = sites.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
+    let (mut level, mut cost) =
+        replicator.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
     let may_remove_many = match command {
         DsyncCommand::Plan(_) => None,
         DsyncCommand::Sync(args) | DsyncCommand::Mirror(args) => Some(args.yes),
     };
-    let mut doubted =
-        sites.guarded_removals(&one.account.replica(), site, false).await.map_err(unreachable)?;
+    let mut blocked =
+        replicator.guarded_removals(&one.account.replica(), site, false).await.map_err(unreachable)?;
     if let Some(yes) = may_remove_many {
-        sites.retry(&one.account.replica());
+        replicator.retry(&one.account.replica());
         let (total, mut moved) = (level.missing(), time::now());
         while level.missing() > 0 {
-            doubted = sites.guarded_removals(&one.account.replica(), site, yes).await.map_err(unreachable)?;
-            if !yes && !doubted.is_empty() {
+            blocked =
+                replicator.guarded_removals(&one.account.replica(), site, yes).await.map_err(unreachable)?;
+            if !yes && !blocked.is_empty() {
                 let what = format!(
                     "{}check what site {site} has lost; if the removal is intended, repeat the \
                      command with --yes",
-                    describe_removals(site, &doubted)
+                    describe_removals(site, &blocked)
                 );
                 return Err(Failure::new(Exit::NotPermitted, what));
             }
@@ -240,7 +242,7 @@ async fn with_site(
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             let before = level;
-            (level, cost) = sites.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
+            (level, cost) = replicator.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
             if level != before {
                 moved = time::now();
             }
@@ -249,7 +251,7 @@ async fn with_site(
     let is_plan = matches!(command, DsyncCommand::Plan(_)) && level.missing() > 0;
     let plan = if is_plan { Some(plan(context, one, site).await?) } else { None };
     let text = if level.missing() == 0 {
-        doubted.clear();
+        blocked.clear();
         format!("{}: the same here and at site {site}\n", one.name())
     } else {
         let SyncBacklog { to_send, to_receive, awaited_there, awaited_here, seen_there: _ } = &level;
@@ -260,13 +262,13 @@ async fn with_site(
         );
         counts
             + &plan.as_ref().map_or_else(String::new, |plan| describe_plan(site, plan, &level))
-            + &describe_removals(site, &doubted)
+            + &describe_removals(site, &blocked)
     };
     let mut value =
         serde_json::to_value(&level).map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
     value["site"] = site.into();
     value["cost"] = serde_json::json!(cost);
-    value["would_remove"] = serde_json::json!(doubted);
+    value["would_remove"] = serde_json::json!(blocked);
     value["same"] = (level.missing() == 0).into();
     match plan {
         Some(Ok([here, there])) => value["plan"] = serde_json::json!({ "here": here, "there": there }),
@@ -294,16 +296,16 @@ fn describe_plan(site: &str, plan: &PeerSyncPlan, level: &SyncBacklog) -> String
         Ok(sides) => sides,
         Err(why) => return format!("what users would see of that is not known: site {site}: {why}\n"),
     };
-    let side = |title: String, SitePlan { refused, report }: &SitePlan, awaited: usize| {
+    let side = |title: String, SitePlan { refused, report }: &SitePlan, pending: usize| {
         let mut lines = String::new();
         if let Some(why) = refused {
             lines = format!("nothing of this is taken in now: {why}\n");
         }
-        if awaited > 0 {
-            lines += &format!("{awaited} messages get their text\n");
+        if pending > 0 {
+            lines += &format!("{pending} messages get their text\n");
         }
         match report.is_empty() {
-            true if awaited == 0 => lines += "nothing that users see\n",
+            true if pending == 0 => lines += "nothing that users see\n",
             true => {}
             false => lines += &report.text(),
         }
@@ -314,14 +316,14 @@ fn describe_plan(site: &str, plan: &PeerSyncPlan, level: &SyncBacklog) -> String
 }
 
 /// Describes the local removals that the peer's state would cause, one line per mailbox.
-fn describe_removals(site: &str, doubted: &[BlockedRemoval]) -> String {
+fn describe_removals(site: &str, blocked: &[BlockedRemoval]) -> String {
     let line = |BlockedRemoval { mailbox, messages, of, whole }: &BlockedRemoval| {
         let whole = if *whole { ", and the mailbox" } else { "" };
         format!(
             "site {site} would remove {messages} of {of} messages in {mailbox}{whole}, and does not know who did\n"
         )
     };
-    doubted.iter().map(line).collect()
+    blocked.iter().map(line).collect()
 }
 
 async fn sync(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Result<Report, Failure> {
@@ -350,7 +352,7 @@ async fn sync(context: &Context, one: &SelectedAccount, command: &DsyncCommand) 
             () = context.out.hung_up() => return Err(rpc::admin::HungUp.into()),
         }
     };
-    report.map_err(|trouble| failure(&job, trouble))
+    report.map_err(|error| failure(&job, error))
 }
 
 fn format_report(one: &SelectedAccount, report: &Report) -> Result<UserOutput, Failure> {
@@ -411,21 +413,21 @@ fn invalid_source(context: &Context, error: &AddressError) -> Failure {
     }
 }
 
-fn failure(job: &SyncJob, trouble: SyncError) -> Failure {
+fn failure(job: &SyncJob, problem: SyncError) -> Failure {
     let there = match &job.origin {
-        SourceSpec::Server(way) => format!("{} at {}", way.credentials.user, way.server.host),
+        SourceSpec::Server(endpoint) => format!("{} at {}", endpoint.credentials.user, endpoint.server.host),
         SourceSpec::Store { path, .. } => path.display().to_string(),
     };
-    match trouble {
+    match problem {
         SyncError::Lost(why) | SyncError::Throttled(_, why) => Failure::try_again(format!(
             "{there}: {why}; mail copied so far is kept, repeat the command to resume"
         )),
         SyncError::Refused(why) => Failure::new(Exit::NotPermitted, format!("{there}: {why}")),
         // A mailbox error normally goes into that mailbox's report and does not stop the run.
         SyncError::Mailbox(why) => Failure::new(Exit::Data, format!("{there}: {why}")),
-        SyncError::MassRemoval { .. } => Failure::new(Exit::NotPermitted, trouble.to_string()),
-        SyncError::Busy => Failure::try_again(trouble.to_string()),
-        SyncError::Account(refused @ Refused::Deposed) => {
+        SyncError::MassRemoval { .. } => Failure::new(Exit::NotPermitted, problem.to_string()),
+        SyncError::Busy => Failure::try_again(problem.to_string()),
+        SyncError::Account(refused @ Refused::NotOwner) => {
             Failure::try_again(format!("{refused}: mail copied so far is kept, repeat the command to resume"))
         }
         SyncError::Account(refused) => refused.into(),

@@ -24,7 +24,12 @@ pub(crate) struct DumpArgs {
 impl DumpArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        CommandTarget::Chosen { whom: &self.whom, words, place: UserPosition::First, shape: OutputShape::Map }
+        CommandTarget::Chosen {
+            selector: &self.whom,
+            words,
+            place: UserPosition::First,
+            shape: OutputShape::Map,
+        }
     }
 }
 

@@ -13,12 +13,12 @@ use crate::time::format;
 pub(crate) async fn run(context: &Context, user: &str, message: &str) -> Result<Exit, Failure> {
     let wanted = parse(message)?;
     let one = open(context, find_user(context, user).await?, false).await?;
-    let done = one.account.request(Request::Explain(wanted.clone())).await?;
-    let Reply::Explained(found) = done.reply else {
+    let response = one.account.request(Request::Explain(wanted.clone())).await?;
+    let Reply::Explained(found) = response.reply else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     if found.is_empty() {
-        return Err(Failure::new(Exit::NotFound, not_found_reason(&wanted, &done.snapshot)));
+        return Err(Failure::new(Exit::NotFound, not_found_reason(&wanted, &response.snapshot)));
     }
     let site = |site| context.running.sites.site_name(site);
     let text: Vec<_> = found.iter().map(|found| text(found, &site)).collect();
@@ -108,14 +108,16 @@ fn visibility(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
             format!("not visible: it was removed{by}")
         }
         MessageVisibility::MailboxDeleted => "not visible: its mailbox was deleted".into(),
-        MessageVisibility::Twin(twin) => {
+        MessageVisibility::Duplicate(twin) => {
             format!("not visible: the same delivery came twice, and {twin} is shown")
         }
-        MessageVisibility::Hollow => "not visible: its bytes have not come from the other site yet".into(),
+        MessageVisibility::BodyPending => {
+            "not visible: its bytes have not come from the other site yet".into()
+        }
         MessageVisibility::Early => {
             "not visible: it waits for the bytes of messages with lower UIDs, which are on their way".into()
         }
-        MessageVisibility::Unnumbered => {
+        MessageVisibility::UidPending => {
             "not visible: the site that numbers this mailbox has not given it a UID yet".into()
         }
     }
@@ -139,10 +141,10 @@ fn value(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> Value {
         }
         MessageVisibility::Removed
         | MessageVisibility::MailboxDeleted
-        | MessageVisibility::Twin(_)
-        | MessageVisibility::Hollow
+        | MessageVisibility::Duplicate(_)
+        | MessageVisibility::BodyPending
         | MessageVisibility::Early
-        | MessageVisibility::Unnumbered => (None, None, None),
+        | MessageVisibility::UidPending => (None, None, None),
     };
     let places = state.tags.iter().map(|tag| {
         json!({

@@ -45,9 +45,9 @@ async fn expunge(one: &SelectedAccount, typed: &ParsedQuery) -> Result<UserOutpu
     for found in search_account(one, typed).await? {
         for uids in found.uids().chunks(CHANGE_BATCH) {
             let which = Expunge::Exactly(uids.to_vec());
-            let done =
+            let response =
                 one.account.request(Request::Expunge { mailbox: (&*found.view).into(), which }).await?;
-            if let Reply::Expunged { uids } = done.reply {
+            if let Reply::Expunged { uids } = response.reply {
                 expunged += uids.len();
             }
         }

@@ -51,7 +51,7 @@ enum Layout {
 impl FetchArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let shape = if self.format == Layout::Json { OutputShape::List } else { OutputShape::ListIfJson };
-        CommandTarget::Chosen { whom: &self.whom, words: &self.words, place: UserPosition::First, shape }
+        CommandTarget::Chosen { selector: &self.whom, words: &self.words, place: UserPosition::First, shape }
     }
 }
 

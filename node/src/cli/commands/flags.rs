@@ -43,7 +43,7 @@ impl FlagsCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let (Self::Add(args) | Self::Remove(args) | Self::Replace(args)) = self;
         CommandTarget::Chosen {
-            whom: &args.whom,
+            selector: &args.whom,
             words: &args.words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,

@@ -30,7 +30,7 @@ impl IndexCommand {
         let Self::Rebuild(args) = self;
         let words = args.user.as_slice();
         CommandTarget::Chosen {
-            whom: &args.whom,
+            selector: &args.whom,
             words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,
@@ -43,15 +43,15 @@ pub(crate) async fn rebuild(context: &Context, args: &RebuildArgs) -> Result<Exi
     let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
     for_each_account(context, chosen, |one| {
         async move {
-            let done = one.account.request(Request::RebuildIndex).await?;
-            let messages = done.snapshot.messages;
+            let response = one.account.request(Request::RebuildIndex).await?;
+            let messages = response.snapshot.messages;
             let text = one.line(&format!(
                 "rebuilt: {messages} messages in {} mailboxes",
-                done.snapshot.mailboxes.len()
+                response.snapshot.mailboxes.len()
             ));
             Ok(UserOutput {
                 text,
-                value: json!({ "messages": messages, "mailboxes": done.snapshot.mailboxes.len() }),
+                value: json!({ "messages": messages, "mailboxes": response.snapshot.mailboxes.len() }),
             })
         }
         .boxed()

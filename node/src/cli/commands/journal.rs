@@ -110,7 +110,7 @@ fn print(
         let position = match &shown {
             JournalItem::Record(entry) => Some((entry.segment.epoch, entry.lsn)),
             JournalItem::Torn(_) | JournalItem::Orphan(_) => None,
-            JournalItem::Garbled { .. } => {
+            JournalItem::Corrupt { .. } => {
                 exit = Exit::Data;
                 None
             }
@@ -150,7 +150,7 @@ fn line(shown: &JournalItem) -> String {
                 torn.segment, torn.offset, torn.bytes
             )
         }
-        JournalItem::Garbled { segment, offset } => {
+        JournalItem::Corrupt { segment, offset } => {
             format!("-- {segment} at {offset}: synced bytes that cannot be read\n")
         }
         JournalItem::Orphan(orphan) => {
@@ -178,7 +178,7 @@ fn value(shown: &JournalItem) -> Value {
         JournalItem::Torn(torn) => {
             json!({ "torn": torn.segment.to_string(), "offset": torn.offset, "bytes": torn.bytes })
         }
-        JournalItem::Garbled { segment, offset } => {
+        JournalItem::Corrupt { segment, offset } => {
             json!({ "garbled": segment.to_string(), "offset": offset })
         }
         JournalItem::Orphan(orphan) => {

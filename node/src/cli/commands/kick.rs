@@ -24,14 +24,14 @@ pub(crate) struct KickArgs {
 
 pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Failure> {
     let mut ended = kick_local(context, args).await;
-    if context.carried.is_some() {
+    if context.forwarded.is_some() {
         return context.respond("", json!({ "ended": ended })).await;
     }
     let mut untold = Vec::new();
-    for NodeReply { node, said } in
+    for NodeReply { node, result } in
         forward::query_other_nodes(context, &["kick", "--json", "--", &args.user]).await
     {
-        match said {
+        match result {
             Ok(value) => {
                 let theirs = value["ended"].as_array().into_iter().flatten().filter_map(Value::as_str);
                 ended.extend(theirs.map(str::to_owned));

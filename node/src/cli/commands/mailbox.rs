@@ -98,7 +98,7 @@ pub(crate) struct CreateArgs {
 
 impl MailboxCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
-        let UserAndOperands { whom, words } = match self {
+        let UserAndOperands { whom: selector, words } = match self {
             Self::List(args) => &args.words,
             Self::Create(args) => &args.words,
             Self::Status(args)
@@ -108,7 +108,12 @@ impl MailboxCommand {
             | Self::Subscribe(args)
             | Self::Unsubscribe(args) => args,
         };
-        CommandTarget::Chosen { whom, words, place: UserPosition::FirstOrLast, shape: OutputShape::MapIfJson }
+        CommandTarget::Chosen {
+            selector,
+            words,
+            place: UserPosition::FirstOrLast,
+            shape: OutputShape::MapIfJson,
+        }
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct MoveArgs {
 impl MoveArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         CommandTarget::Chosen {
-            whom: &self.whom,
+            selector: &self.whom,
             words: &self.words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,

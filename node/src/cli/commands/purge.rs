@@ -32,7 +32,7 @@ impl PurgeArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
         CommandTarget::Chosen {
-            whom: &self.whom,
+            selector: &self.whom,
             words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,

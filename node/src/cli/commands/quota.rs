@@ -34,7 +34,7 @@ impl QuotaCommand {
         let (Self::Get(args) | Self::Recalc(args)) = self;
         let words = args.user.as_slice();
         CommandTarget::Chosen {
-            whom: &args.whom,
+            selector: &args.whom,
             words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,

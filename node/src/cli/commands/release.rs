@@ -86,9 +86,9 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     }
     let one = open(context, record.clone(), false).await?;
     let (snapshot, reader) = (one.snapshot()?, one.reader()?);
-    if snapshot.unnumbered > 0 {
+    if snapshot.pending_uids > 0 {
         let message =
-            format!("{} messages are still waiting for their UIDs from another site", snapshot.unnumbered);
+            format!("{} messages are still waiting for their UIDs from another site", snapshot.pending_uids);
         return Err(Failure::try_again(message));
     }
     let (fs, root, to) = (Arc::clone(&context.running.fs), args.dir.clone(), args.to.into());
@@ -242,7 +242,7 @@ fn write_contents(
     let (mut left_out, mut done, mut used) = (SkippedMessages::default(), 0, (0, 0));
     let snapshot = &all.snapshot;
     for (name, view) in views(snapshot) {
-        let orders = snapshot.metadata.former.pop3_orders(view);
+        let orders = snapshot.metadata.legacy.pop3_orders(view);
         let mut mailbox = release.mailbox(&export_mailbox(snapshot, name, view, !orders.is_empty()))?;
         for message in view.iter() {
             match all.open(view.id, &message) {
@@ -312,7 +312,7 @@ fn export_mailbox(
     let keywords: BTreeSet<_> = view.flags_from(0).flat_map(|marks| marks.keywords().to_vec()).collect();
     Mailbox {
         name: name.clone(),
-        guid: snapshot.metadata.former.guid(view),
+        guid: snapshot.metadata.legacy.guid(view),
         uid_validity: view.uid_validity,
         uid_next: view.uid_next,
         highest_modseq: view.highest_modseq.0,

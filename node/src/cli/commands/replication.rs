@@ -66,7 +66,7 @@ pub(crate) async fn status(context: &Context, args: &StatusArgs) -> Result<Exit,
         None => None,
     };
     let running = &context.running;
-    if context.carried.is_some() {
+    if context.forwarded.is_some() {
         return context.respond("", json!(running.sites.status(user.as_deref()))).await;
     }
     let (nodes, is_complete) = collect_status(context, user.as_deref()).await?;
@@ -89,8 +89,8 @@ async fn collect_status(context: &Context, user: Option<&str>) -> Result<(Vec<(u
         words.extend(["--", user]);
     }
     let (mut nodes, mut is_complete) = (vec![(running.config.node.id, here)], true);
-    for NodeReply { node, said } in forward::query_other_nodes(context, &words).await {
-        match said {
+    for NodeReply { node, result } in forward::query_other_nodes(context, &words).await {
+        match result {
             Ok(theirs) => nodes.push((node, theirs)),
             Err(why) => {
                 is_complete = false;
@@ -146,24 +146,24 @@ fn status_text(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> 
             ]
         }));
     }
-    let mut said = table(["SITE", "FROM NODE", "LAG", "ACCOUNTS BEHIND", "STATE"], &sites);
-    said.push('\n');
+    let mut output = table(["SITE", "FROM NODE", "LAG", "ACCOUNTS BEHIND", "STATE"], &sites);
+    output.push('\n');
     if !levels.is_empty() {
-        said.push_str(&table(["SITE", "FROM NODE", "LEVEL", "ACCOUNTS", "CHANGES", "LAG"], &levels));
-        said.push('\n');
+        output.push_str(&table(["SITE", "FROM NODE", "LEVEL", "ACCOUNTS", "CHANGES", "LAG"], &levels));
+        output.push('\n');
     }
     if !accounts.is_empty() {
         let heading = ["USER", "SITE", "LAG", "CHANGES", "LEVEL", "STATE", "WHY"];
-        said.push_str(&table(heading, &accounts));
-        said.push('\n');
+        output.push_str(&table(heading, &accounts));
+        output.push('\n');
     }
-    said.push_str(&verdict(nodes, user, is_complete, accounts.is_empty()));
-    said
+    output.push_str(&verdict(nodes, user, is_complete, accounts.is_empty()));
+    output
 }
 
 /// Returns the summary: that no account is behind, or why that is not yet known.
 fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobody_behind: bool) -> String {
-    let mut said = String::new();
+    let mut output = String::new();
     for (node, sites) in nodes {
         let Some(site) = sites.as_array().and_then(|sites| sites.first()) else { continue };
         if has_checked_all(site) {
@@ -171,21 +171,21 @@ fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobo
         }
         let looked = &site["looked"];
         let [at, of] = ["at", "of"].map(|key| looked[key].as_u64().unwrap_or(0));
-        said.push_str(&format!("node {node} has looked at {at} of its {of} accounts since it owns them"));
-        if let Some(trouble) = looked["trouble"].as_str() {
-            said.push_str(&format!(" ({trouble})"));
+        output.push_str(&format!("node {node} has looked at {at} of its {of} accounts since it owns them"));
+        if let Some(error) = looked["trouble"].as_str() {
+            output.push_str(&format!(" ({error})"));
         }
-        said.push('\n');
+        output.push('\n');
     }
-    if is_complete && said.is_empty() {
+    if is_complete && output.is_empty() {
         return match user {
             _ if !is_nobody_behind => String::new(),
             Some(user) => format!("{user} is not behind\n"),
             None => "no account is behind\n".to_owned(),
         };
     }
-    said.push_str("whether other accounts are behind is not known yet\n");
-    said
+    output.push_str("whether other accounts are behind is not known yet\n");
+    output
 }
 
 /// Whether the node has checked all its accounts. Nodes of the previous release do not report this.
@@ -209,7 +209,7 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
     }
     let word = if promote { "promote" } else { "demote" };
     // Promotion follows the loss of another site, so it does not wait for the status of the other nodes.
-    let (nodes, is_complete) = if promote || context.carried.is_some() {
+    let (nodes, is_complete) = if promote || context.forwarded.is_some() {
         (vec![(running.config.node.id, json!(running.sites.status(None)))], true)
     } else {
         collect_status(context, None).await?
@@ -224,11 +224,11 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
     if !args.dry_run {
         let done = running.services.threads.run_command(move || standby.promote(promote)).await?;
         done.map_err(|error| Failure::try_again(error.to_string()))?;
-        if context.carried.is_none() {
-            for NodeReply { node, said } in
+        if context.forwarded.is_none() {
+            for NodeReply { node, result } in
                 forward::query_other_nodes(context, &["replication", word, "--json", "--", own]).await
             {
-                if let Err(why) = said {
+                if let Err(why) = result {
                     let what = format!(
                         "cannot notify node {node}; if it is up, it applies the change within \
                      seconds: {why}"
@@ -312,18 +312,18 @@ impl PeerSiteSummary {
 
 /// Pauses or resumes replication with a peer on all nodes of this site.
 pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Result<Exit, Failure> {
-    let (sites, site) = (Arc::clone(&context.running.sites), args.site.clone());
-    let known = context.running.services.threads.run_command(move || sites.pause(&site, pause)).await?;
+    let (replicator, site) = (Arc::clone(&context.running.sites), args.site.clone());
+    let known = context.running.services.threads.run_command(move || replicator.pause(&site, pause)).await?;
     if !known.map_err(|error| Failure::try_again(error.to_string()))? {
         let message = format!("there is no site {} among [[replication.site]]", args.site);
         return Err(Failure::usage(message));
     }
-    if context.carried.is_none() {
+    if context.forwarded.is_none() {
         let word = if pause { "pause" } else { "resume" };
-        for NodeReply { node, said } in
+        for NodeReply { node, result } in
             forward::query_other_nodes(context, &["replication", word, "--json", "--", &args.site]).await
         {
-            if let Err(why) = said {
+            if let Err(why) = result {
                 context
                     .out
                     .warn(&Failure::try_again(format!("node {node} did not confirm the change: {why}")))
@@ -368,11 +368,11 @@ mod tests {
             let said = said(&nodes, None, is_complete);
             assert!(said.ends_with(unknown) && !said.contains("no account"), "{said}");
         }
-        let told = said(&[&part], None, true);
-        assert!(told.contains("0 so far"), "{told}");
+        let output = said(&[&part], None, true);
+        assert!(output.contains("0 so far"), "{output}");
         assert!(
-            told.contains("node 1 has looked at 1 of its 40 accounts since it owns them (eve: no)\n"),
-            "{told}"
+            output.contains("node 1 has looked at 1 of its 40 accounts since it owns them (eve: no)\n"),
+            "{output}"
         );
     }
 
@@ -400,12 +400,12 @@ mod tests {
         let mut site = site(&json!({ "all": true }), &json!([ada, eve]));
         site[0]["levels"] =
             json!([{ "level": "incremental", "accounts": 1, "changes": 7, "lag_seconds": 61.5 }]);
-        let said = status_text(&[(1, site)], None, true);
-        let rows: Vec<Vec<_>> = said.lines().map(|line| line.split_whitespace().collect()).collect();
+        let output = status_text(&[(1, site)], None, true);
+        let rows: Vec<Vec<_>> = output.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[4], ["b", "1", "incremental", "1", "7", "61.5", "s"]);
         let rows = &rows[3..];
         assert_eq!(rows[4], ["ada", "b", "61.5", "s", "7", "incremental", "on", "its", "way"]);
         assert_eq!(rows[5], ["eve", "b", "1.0", "s", "?", "-", "parked", "it", "is", "full"]);
-        assert!(!said.contains("no account"), "{said}");
+        assert!(!output.contains("no account"), "{output}");
     }
 }

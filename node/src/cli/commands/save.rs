@@ -37,8 +37,8 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
     let body = Arc::new(receive(context).await?);
     let message = NewMessage { body, flags: Vec::new(), internal_date: None };
     let append = Append { mailbox: mailbox.clone(), create: false, messages: vec![message], delivery: None };
-    let done = one.account.request(Request::Append(append)).await?;
-    let Reply::Appended { uid_validity, uids, .. } = done.reply else {
+    let response = one.account.request(Request::Append(append)).await?;
+    let Reply::Appended { uid_validity, uids, .. } = response.reply else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let uid = uids.first().map_or(0, |uid| uid.get());

@@ -24,7 +24,7 @@ pub(crate) struct ServeArgs {
 
 pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> {
     let file = globals.config_file();
-    let config = load_config(&file).map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?;
+    let config = load_config(&file).map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
     logging::start(config.log.level, config.log.format);
     if args.until_stdin_ends {
         std::thread::Builder::new().name("parent".into()).spawn(stop_with_parent)?;

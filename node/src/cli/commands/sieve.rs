@@ -63,8 +63,8 @@ pub(crate) struct ActivateArgs {
 impl SieveCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         match self {
-            Self::List(ListArgs { whom, words }) => CommandTarget::Chosen {
-                whom,
+            Self::List(ListArgs { whom: selector, words }) => CommandTarget::Chosen {
+                selector,
                 words,
                 place: UserPosition::First,
                 shape: OutputShape::MapIfJson,
@@ -185,9 +185,9 @@ async fn receive(context: &mut Context) -> Result<Vec<u8>, Failure> {
 }
 
 fn check(text: &[u8]) -> Result<(), Failure> {
-    sieve::check(text).map(drop).map_err(|mistakes| {
+    sieve::check(text).map(drop).map_err(|errors| {
         let lines: Vec<String> =
-            mistakes.iter().map(|mistake| format!("line {}: {}", mistake.line, mistake.text)).collect();
+            errors.iter().map(|error| format!("line {}: {}", error.line, error.text)).collect();
         Failure::new(Exit::Data, lines.join("\n"))
     })
 }

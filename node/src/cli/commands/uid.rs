@@ -86,8 +86,8 @@ async fn home(
     if context.running.config.replication.site.is_empty() {
         return Ok(None);
     }
-    let done = one.account.request(Request::Exchange(SyncRequest::State)).await?;
-    let Reply::Exchanged(SyncReply::State(state)) = done.reply else {
+    let response = one.account.request(Request::Exchange(SyncRequest::State)).await?;
+    let Reply::Exchanged(SyncReply::State(state)) = response.reply else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let home = state.mailbox(view.id).and_then(|mailbox| mailbox.home(view.uid_validity));

@@ -26,7 +26,7 @@ pub(crate) struct HomeArgs {
 impl HomeArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         CommandTarget::Chosen {
-            whom: &self.whom,
+            selector: &self.whom,
             words: &self.words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,
@@ -39,20 +39,20 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Fail
     let [name] = &chosen.rest[..] else {
         return Err(Failure::usage("specify the SITE that should assign UIDs to new messages"));
     };
-    let sites = &context.running.sites;
+    let replicator = &context.running.sites;
     let name = name.clone();
-    let Some(to) = sites.slot_of(&name) else {
+    let Some(to) = replicator.slot_of(&name) else {
         return Err(Failure::usage(format!("site {name} is not among [[replication.site]] here")));
     };
-    if !sites.may_be_home(to) {
+    if !replicator.may_be_home(to) {
         let why = format!("site {name} may not be home here (replication.site.may)");
         return Err(Failure::usage(why));
     }
     for_each_account(context, chosen, |one| {
         let name = name.clone();
         async move {
-            let done = one.account.request(Request::MoveHomes { to }).await?;
-            let Reply::HomesMoved { moved, staying } = done.reply else {
+            let response = one.account.request(Request::MoveHomes { to }).await?;
+            let Reply::HomesMoved { moved, staying } = response.reply else {
                 return Err(Failure::new(
                     Exit::Software,
                     "internal error: unexpected reply from the account",

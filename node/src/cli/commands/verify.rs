@@ -62,7 +62,7 @@ impl VerifyArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
         CommandTarget::Chosen {
-            whom: &self.whom,
+            selector: &self.whom,
             words,
             place: UserPosition::First,
             shape: OutputShape::MapIfJson,

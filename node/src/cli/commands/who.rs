@@ -22,7 +22,7 @@ pub(crate) struct WhoArgs {
 
 pub(crate) async fn run(context: &Context, args: &WhoArgs) -> Result<Exit, Failure> {
     let here = local_sessions(context, args);
-    if context.carried.is_some() {
+    if context.forwarded.is_some() {
         return context.respond("", json!(here)).await;
     }
     let mut words = vec!["who", "--json"];
@@ -30,8 +30,8 @@ pub(crate) async fn run(context: &Context, args: &WhoArgs) -> Result<Exit, Failu
         words.extend(["--", pattern]);
     }
     let mut sessions = here;
-    for NodeReply { node, said } in forward::query_other_nodes(context, &words).await {
-        match said {
+    for NodeReply { node, result } in forward::query_other_nodes(context, &words).await {
+        match result {
             Ok(Value::Array(theirs)) => sessions.extend(theirs),
             Ok(_) => context.out.warn(&node_warning(node, "the reply is not a list")).await?,
             Err(why) => context.out.warn(&node_warning(node, &why)).await?,

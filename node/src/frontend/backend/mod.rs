@@ -45,7 +45,7 @@ pub struct SessionAccount {
     pub user: String,
     /// The last known state, which outlives the open account. It serves reads while the site has no quorum.
     known: LastKnownState,
-    counted: SessionGuard,
+    guard: SessionGuard,
 }
 
 /// An account's last snapshot and reader. Both reflect only committed changes (L-CM1).
@@ -57,12 +57,12 @@ struct LastKnownState {
 impl SessionAccount {
     fn new(account: Arc<Account>, user: String) -> Self {
         let known = LastKnownState { snapshot: account.snapshot(), reader: account.reader() };
-        Self { known, counted: account.watched.join(), account, user }
+        Self { known, guard: account.watched.join(), account, user }
     }
 
     /// Records which mailbox the session has selected.
     pub fn set_selected(&mut self, mailbox: Option<&str>) {
-        self.counted.select(mailbox.and_then(|name| MailboxName::new(name).ok()));
+        self.guard.select(mailbox.and_then(|name| MailboxName::new(name).ok()));
     }
 
     /// The current snapshot, or the last known one if the account is no longer open here.
@@ -124,13 +124,13 @@ pub struct ProxyUpstream {
 pub enum BackendOutcome {
     Answer(BackendReply),
     /// The session continues on another node, so no local reply is needed.
-    Carried(Box<ProxyUpstream>),
+    Proxied(Box<ProxyUpstream>),
 }
 
 /// Where an authenticated user's account is. Both variants carry the user name.
 pub enum LocatedAccount {
-    Here(Arc<Account>, String),
-    Elsewhere(String),
+    Local(Arc<Account>, String),
+    Remote(String),
 }
 
 /// The result of one asynchronous step of a backend request.
@@ -142,7 +142,7 @@ pub enum BackendStep {
     Sasl(Option<Box<(SaslExchange, SaslProgress)>>),
     Login(LoginVerdict),
     Opened(Result<LocatedAccount, LoginFailed>),
-    Carried(Box<ProxyUpstream>),
+    Proxied(Box<ProxyUpstream>),
     Octets(Result<Bytes, ReadFailed>, Option<OpenBody>),
     Recipient(Result<UserRecord, RecipientRefused>),
 }
@@ -163,9 +163,9 @@ impl Backend {
         user: String,
         session: String,
     ) -> Self {
-        let mut asking = Self::new(services, service, remote, tls, session);
-        asking.joined = Some(SessionAccount::new(account, user));
-        asking
+        let mut backend = Self::new(services, service, remote, tls, session);
+        backend.joined = Some(SessionAccount::new(account, user));
+        backend
     }
 
     pub fn new(
@@ -220,7 +220,7 @@ impl Backend {
         }
         match self.services.router.lease_state() {
             LeaseState::Frozen => OutputPermission::Marked,
-            LeaseState::Asking | LeaseState::Returning => OutputPermission::Later,
+            LeaseState::Probing | LeaseState::Returning => OutputPermission::Later,
             LeaseState::Held | LeaseState::Over => OutputPermission::No,
         }
     }
@@ -242,8 +242,8 @@ impl Backend {
 
     /// Starts a backend request. If it needs a reply, returns a future whose result must be passed to
     /// [`complete`](Self::complete).
-    pub async fn submit(&mut self, ticket: Ticket, question: BackendRequest) -> Option<BackendFuture> {
-        match question {
+    pub async fn submit(&mut self, ticket: Ticket, backend_request: BackendRequest) -> Option<BackendFuture> {
+        match backend_request {
             BackendRequest::SaslStart { mechanism, initial } => {
                 Some(self.sasl_start(ticket, mechanism, initial))
             }
@@ -299,8 +299,8 @@ impl Backend {
         ticket: Ticket,
         settled: BackendStep,
     ) -> Result<BackendOutcome, BackendFuture> {
-        if let BackendStep::Carried(handed_over) = settled {
-            return Ok(BackendOutcome::Carried(handed_over));
+        if let BackendStep::Proxied(handed_over) = settled {
+            return Ok(BackendOutcome::Proxied(handed_over));
         }
         self.answer(ticket, settled).map(BackendOutcome::Answer)
     }
@@ -324,7 +324,7 @@ impl Backend {
             }
             BackendStep::Login(checked) => self.finish_login(ticket, checked),
             BackendStep::Opened(opened) => Ok(self.logged_in(opened)),
-            BackendStep::Carried(_) => {
+            BackendStep::Proxied(_) => {
                 Ok(BackendReply::LoginFailed(LoginFailed::Unavailable("carried".into())))
             }
             BackendStep::Octets(octets, body) => {
@@ -411,9 +411,9 @@ impl Backend {
 
     fn logged_in(&mut self, opened: Result<LocatedAccount, LoginFailed>) -> BackendReply {
         let (account, user) = match opened {
-            Ok(LocatedAccount::Here(account, user)) => (account, user),
-            Ok(LocatedAccount::Elsewhere(user)) => {
-                return BackendReply::Elsewhere(RemoteLogin { user, final_data: None });
+            Ok(LocatedAccount::Local(account, user)) => (account, user),
+            Ok(LocatedAccount::Remote(user)) => {
+                return BackendReply::Remote(RemoteLogin { user, final_data: None });
             }
             Err(failed) => return BackendReply::LoginFailed(failed),
         };
@@ -469,7 +469,7 @@ impl Backend {
             return ready(ticket, BackendReply::Delivered(Err(session::refused::lmtp(&why))));
         };
         let account = account_id(&record.account);
-        if services.router.owner(account) == OwnerNode::Here
+        if services.router.owner(account) == OwnerNode::Local
             && !services.departures.is_leaving(account.bucket())
         {
             let session = self.session.clone();
@@ -535,10 +535,10 @@ impl Services {
             self.departures.wait_for_handover(id.bucket()).await;
             match self.router.wait_for_owner(id, until).await.map_err(login_error)? {
                 AccountRoute::Node(_) => {
-                    return Ok(LocatedAccount::Elsewhere(record.user.as_str().to_owned()));
+                    return Ok(LocatedAccount::Remote(record.user.as_str().to_owned()));
                 }
-                AccountRoute::Here => match self.open_here(record).await {
-                    Ok((account, user)) => return Ok(LocatedAccount::Here(account, user)),
+                AccountRoute::Local => match self.open_here(record).await {
+                    Ok((account, user)) => return Ok(LocatedAccount::Local(account, user)),
                     // A handover has just started, so retry.
                     Err(_) if self.is_moving_or_remote(id) && time::now() < until => {}
                     Err(failed) => return Err(failed),
@@ -561,14 +561,14 @@ impl Services {
             match self.router.proxy(account, &open).await {
                 Ok(Proxied::To(node, pipe)) => {
                     let user = open.user.clone();
-                    return BackendStep::Carried(Box::new(ProxyUpstream { account, user, node, pipe }));
+                    return BackendStep::Proxied(Box::new(ProxyUpstream { account, user, node, pipe }));
                 }
-                Ok(Proxied::Here) => match self.open_for(&record, &open.login).await {
+                Ok(Proxied::Local) => match self.open_for(&record, &open.login).await {
                     // A handover has just started, so retry.
                     Err(_) if self.is_moving_or_remote(account) && time::now() < until => {}
                     opened => {
                         return BackendStep::Opened(
-                            opened.map(|(account, user)| LocatedAccount::Here(account, user)),
+                            opened.map(|(account, user)| LocatedAccount::Local(account, user)),
                         );
                     }
                 },

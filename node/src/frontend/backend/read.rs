@@ -39,23 +39,22 @@ impl Backend {
                     BackendStep::Answer(BackendReply::Found(read_each(&services, messages, search).await)),
                 )
             }),
-            Read::Place { mailbox, messages, arrangement } => Box::pin(async move {
-                if let Some(known) = reader.cached_sort_values(&messages, &arrangement) {
+            Read::Place { mailbox, messages, sort_spec } => Box::pin(async move {
+                if let Some(known) = reader.cached_sort_values(&messages, &sort_spec) {
                     let placed = known.into_iter().map(Ok).collect();
                     return (ticket, BackendStep::Answer(BackendReply::Placed(placed)));
                 }
-                let place =
-                    move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &arrangement);
+                let place = move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
                 (
                     ticket,
                     BackendStep::Answer(BackendReply::Placed(read_each(&services, messages, place).await)),
                 )
             }),
-            Read::Arrange { places, arrangement } => Box::pin(async move {
+            Read::Sort { values, sort_spec } => Box::pin(async move {
                 // CPU-bound, with no volume I/O.
-                let arranged = tokio::task::spawn_blocking(move || arrangement.sort(places)).await;
+                let arranged = tokio::task::spawn_blocking(move || sort_spec.sort(values)).await;
                 let arranged = arranged.map_err(|error| ReadFailed::Failed(error.to_string()));
-                (ticket, BackendStep::Answer(BackendReply::Arranged(arranged)))
+                (ticket, BackendStep::Answer(BackendReply::Sorted(arranged)))
             }),
             Read::Whole { mailbox, messages } => Box::pin(async move {
                 let whole = services.threads.run(move || reader.read_concatenated(mailbox, &messages)).await;
@@ -129,7 +128,7 @@ fn read_without_account(read: &Read) -> BackendReply {
         Read::Describe { messages, .. } => BackendReply::Described(vec![Err(failed); messages.len()]),
         Read::Search { messages, .. } => BackendReply::Found(vec![Err(failed); messages.len()]),
         Read::Place { messages, .. } => BackendReply::Placed(vec![Err(failed); messages.len()]),
-        Read::Arrange { .. } => BackendReply::Arranged(Err(failed)),
+        Read::Sort { .. } => BackendReply::Sorted(Err(failed)),
         Read::Octets { .. } | Read::Whole { .. } => BackendReply::Octets(Err(failed)),
     }
 }

@@ -43,28 +43,28 @@ struct ResyncPoint {
 
 pub(super) struct Client {
     pub(super) knows: Account,
-    told: BTreeMap<String, ResyncPoint>,
+    resync_points: BTreeMap<String, ResyncPoint>,
     /// True if the client sends QRESYNC's optional list of known UIDs. The server then reports no other UIDs,
     /// so the client fetches new messages starting at the last UIDNEXT it received. That value differs
     /// between partitioned sites.
-    says_uids: bool,
+    sends_uids: bool,
 }
 
 impl Client {
     /// Creates a client with an empty cache.
-    pub(super) fn new(says_uids: bool) -> Self {
-        Self { knows: Account::default(), told: BTreeMap::new(), says_uids }
+    pub(super) fn new(sends_uids: bool) -> Self {
+        Self { knows: Account::default(), resync_points: BTreeMap::new(), sends_uids }
     }
 
     /// Updates the cache from one site, without fetching cached messages again. Fails if a mailbox disappears
     /// meanwhile.
     pub(super) fn resync(
         &mut self,
-        place: &ImapAddr,
+        address: &ImapAddr,
         user: &str,
         sightings: &mut ObservedUids,
     ) -> Result<(), String> {
-        let mut session = Session::login_as(place, user);
+        let mut session = Session::login_as(address, user);
         session.request("ENABLE QRESYNC");
         let listed = names(&session.request("LIST \"\" \"*\""));
         let subscribed = names(&session.request("LSUB \"\" \"*\""));
@@ -84,37 +84,37 @@ impl Client {
         sightings: &mut ObservedUids,
     ) -> Result<Mailbox, String> {
         let mut known = self.knows.mailboxes.get(name).cloned().flatten().unwrap_or_default();
-        let before = self.told.get(name).copied().filter(|_| known.uid_validity > 0);
+        let before = self.resync_points.get(name).copied().filter(|_| known.uid_validity > 0);
         let resync = before.map_or("CONDSTORE".to_owned(), |ResyncPoint { modseq, .. }| {
             let uids: Vec<_> = known.messages.keys().map(u32::to_string).collect();
-            let uids = if self.says_uids && !uids.is_empty() {
+            let uids = if self.sends_uids && !uids.is_empty() {
                 " ".to_owned() + &uids.join(",")
             } else {
                 String::new()
             };
             format!("QRESYNC ({} {modseq}{uids})", known.uid_validity)
         });
-        let said = session.try_request(&format!("SELECT \"{name}\" ({resync})"))?;
-        let uid_validity = number_after(&said, "[UIDVALIDITY ");
+        let output = session.try_request(&format!("SELECT \"{name}\" ({resync})"))?;
+        let uid_validity = number_after(&output, "[UIDVALIDITY ");
         let before = before.filter(|_| uid_validity == known.uid_validity);
         if before.is_none() {
             known = Mailbox { uid_validity, ..Mailbox::default() };
         }
-        known.id = between(&said, "[MAILBOXID (", ")").to_owned();
-        let mut news = known.apply_updates(&said);
-        let next = before.map_or(1, |told| told.uid_next);
-        if before.is_none() || self.says_uids {
-            news.push(format!("{next}:*"));
+        known.id = between(&output, "[MAILBOXID (", ")").to_owned();
+        let mut update = known.apply_updates(&output);
+        let next = before.map_or(1, |point| point.uid_next);
+        if before.is_none() || self.sends_uids {
+            update.push(format!("{next}:*"));
         }
-        if !news.is_empty() {
+        if !update.is_empty() {
             let wanted = "(UID FLAGS INTERNALDATE EMAILID BODY.PEEK[HEADER.FIELDS (SUBJECT)])";
-            known.apply_fetch(&session.try_request(&format!("UID FETCH {} {wanted}", news.join(",")))?);
+            known.apply_fetch(&session.try_request(&format!("UID FETCH {} {wanted}", update.join(",")))?);
         }
-        let told = ResyncPoint {
-            uid_next: number_after(&said, "[UIDNEXT "),
-            modseq: between(&said, "[HIGHESTMODSEQ ", "]").parse().unwrap(),
+        let point = ResyncPoint {
+            uid_next: number_after(&output, "[UIDNEXT "),
+            modseq: between(&output, "[HIGHESTMODSEQ ", "]").parse().unwrap(),
         };
-        self.told.insert(name.to_owned(), told);
+        self.resync_points.insert(name.to_owned(), point);
         for (uid, message) in &known.messages {
             sightings.record((name.to_owned(), uid_validity, *uid), message);
         }
@@ -137,8 +137,8 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn begin(place: &ImapAddr, user: &str) -> Self {
-        let mut watcher = Self { session: Session::login_as(place, user), uids: Vec::new() };
+    pub(super) fn begin(address: &ImapAddr, user: &str) -> Self {
+        let mut watcher = Self { session: Session::login_as(address, user), uids: Vec::new() };
         assert!(watcher.run("SELECT INBOX") && watcher.poll());
         watcher
     }
@@ -159,28 +159,28 @@ impl Watcher {
     }
 
     fn run(&mut self, command: &str) -> bool {
-        let said = match self.session.try_request(command) {
-            Ok(said) => said,
+        let output = match self.session.try_request(command) {
+            Ok(output) => output,
             Err(why) => {
                 assert!(why.contains("renumbered"), "{why}");
                 return false;
             }
         };
-        for line in said.lines().filter_map(|line| line.strip_prefix("* ")) {
-            let Some((Ok(number), told)) =
-                line.split_once(' ').map(|(word, told)| (word.parse::<usize>(), told))
+        for line in output.lines().filter_map(|line| line.strip_prefix("* ")) {
+            let Some((Ok(number), reply)) =
+                line.split_once(' ').map(|(word, reply)| (word.parse::<usize>(), reply))
             else {
                 continue;
             };
-            if told.starts_with("EXISTS") {
-                assert!(number >= self.uids.len(), "{said}");
+            if reply.starts_with("EXISTS") {
+                assert!(number >= self.uids.len(), "{output}");
                 self.uids.resize(number, None);
-            } else if told.starts_with("EXPUNGE") {
+            } else if reply.starts_with("EXPUNGE") {
                 self.uids.remove(number - 1);
-            } else if told.starts_with("FETCH") && told.contains("UID ") {
-                let uid = number_after(told, "UID ");
+            } else if reply.starts_with("FETCH") && reply.contains("UID ") {
+                let uid = number_after(reply, "UID ");
                 let known = self.uids[number - 1].replace(uid);
-                assert!(known.is_none_or(|known| known == uid), "{known:?} is another message now: {said}");
+                assert!(known.is_none_or(|known| known == uid), "{known:?} is another message now: {output}");
             }
         }
         true
@@ -189,9 +189,9 @@ impl Watcher {
 
 impl Mailbox {
     /// Applies VANISHED and FETCH responses, and returns the UIDs that are not cached yet.
-    fn apply_updates(&mut self, told: &str) -> Vec<String> {
-        let mut news = Vec::new();
-        for line in told.lines() {
+    fn apply_updates(&mut self, output: &str) -> Vec<String> {
+        let mut update = Vec::new();
+        for line in output.lines() {
             if let Some(vanished) = line.strip_prefix("* VANISHED (EARLIER) ") {
                 for range in vanished.trim().split(',') {
                     let (first, last) = range.split_once(':').unwrap_or((range, range));
@@ -202,16 +202,16 @@ impl Mailbox {
                 let uid = number_after(line, "UID ");
                 match self.messages.get_mut(&uid) {
                     Some(message) => message.flags = flags_in(line),
-                    None => news.push(uid.to_string()),
+                    None => update.push(uid.to_string()),
                 }
             }
         }
-        news
+        update
     }
 
-    fn apply_fetch(&mut self, told: &str) {
+    fn apply_fetch(&mut self, output: &str) {
         let mut line = "";
-        for next in told.lines() {
+        for next in output.lines() {
             if next.contains(" FETCH (") {
                 line = next;
             } else if let Some(subject) = next.strip_prefix("Subject: ") {

@@ -110,8 +110,8 @@ fn row_32_one_different_message_at_the_same_uid_with_equal_counts_is_found_and_n
     let subjects: BTreeSet<&str> = shown.iter().map(|(_, subject)| subject.as_str()).collect();
     assert_eq!(subjects, BTreeSet::from(["same", "only-a", "only-b"]));
     for site in [&a, &b] {
-        let told = session(site).request("STATUS INBOX (UIDVALIDITY)");
-        assert_eq!(number_after(&told, "UIDVALIDITY "), UID_VALIDITY);
+        let output = session(site).request("STATUS INBOX (UIDVALIDITY)");
+        assert_eq!(number_after(&output, "UIDVALIDITY "), UID_VALIDITY);
     }
 }
 
@@ -138,8 +138,8 @@ fn row_35_mail_accepted_at_both_sites_is_kept_even_if_the_total_exceeds_the_quot
     catch_up(&mut clients, &[&a, &b], &shown, &mut sightings);
     for site in [&a, &b] {
         // The only effect that clients see is that the account is over quota.
-        let told = session(site).request("GETQUOTAROOT INBOX");
-        assert!(number_after(&told, "(STORAGE ") > 1024, "{told}");
+        let output = session(site).request("GETQUOTAROOT INBOX");
+        assert!(number_after(&output, "(STORAGE ") > 1024, "{output}");
         let refused = session(site).try_request("APPEND INBOX {16+}\r\nSubject: more\r\n\r\n").unwrap_err();
         assert!(refused.contains("[OVERQUOTA]"), "{refused}");
         let mut session = session(site);

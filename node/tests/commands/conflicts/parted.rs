@@ -19,8 +19,8 @@ static FAILURES: LazyLock<BTreeMap<&str, Vec<String>>> = LazyLock::new(|| {
 });
 
 pub(super) fn check(row: &str) {
-    let trouble = &FAILURES[row];
-    assert!(trouble.is_empty(), "{}", trouble.join("\n"));
+    let error = &FAILURES[row];
+    assert!(error.is_empty(), "{}", error.join("\n"));
 }
 
 fn run_rows(rows: &[&'static Row]) -> BTreeMap<&'static str, Vec<String>> {
@@ -34,16 +34,16 @@ fn run_rows(rows: &[&'static Row]) -> BTreeMap<&'static str, Vec<String>> {
         std::fs::write(site.path("users"), &users).unwrap();
         site.wait_for_peers(true);
     }
-    let mut trouble: BTreeMap<_, _> = rows.iter().map(|row| (row.name, Vec::new())).collect();
+    let mut error: BTreeMap<_, _> = rows.iter().map(|row| (row.name, Vec::new())).collect();
     let mut each = |act| {
-        plays = run_phase(std::mem::take(&mut plays), sites, act, &mut trouble);
+        plays = run_phase(std::mem::take(&mut plays), sites, act, &mut error);
     };
     each(ConflictScenario::prepare);
     partition(sites);
     each(ConflictScenario::diverge);
     both.b.roost(&["replication", "resume", "a"]).ok();
     each(ConflictScenario::check_merge);
-    trouble
+    error
 }
 
 /// Runs one phase of all scenarios concurrently. Records the failures and returns the scenarios that passed.
@@ -51,7 +51,7 @@ fn run_phase(
     plays: Vec<ConflictScenario>,
     sites: [&Node; 2],
     act: fn(&mut ConflictScenario, [&Node; 2]),
-    trouble: &mut BTreeMap<&str, Vec<String>>,
+    error: &mut BTreeMap<&str, Vec<String>>,
 ) -> Vec<ConflictScenario> {
     std::thread::scope(|scope| {
         let begun: Vec<_> = plays
@@ -69,7 +69,7 @@ fn run_phase(
             Ok(play) => Some(play),
             Err(panic) => {
                 let text = panic.downcast_ref::<String>().map_or("it panicked", String::as_str);
-                trouble.entry(row).or_default().push(format!("{user}: {text}"));
+                error.entry(row).or_default().push(format!("{user}: {text}"));
                 None
             }
         });

@@ -131,12 +131,13 @@ impl ConflictScenario {
         let wanted: Vec<u64> =
             self.row.line("conflict").map(|row| row.parse().unwrap()).into_iter().collect();
         for site in sites {
-            let told = eventually("what one site noticed is known at both", || {
-                let told = site.roost(&["replication", "conflicts", "--json", &self.user]).json();
-                (told["conflicts"].as_array().unwrap().len() >= wanted.len()).then_some(told)
+            let output = eventually("what one site noticed is known at both", || {
+                let output = site.roost(&["replication", "conflicts", "--json", &self.user]).json();
+                (output["conflicts"].as_array().unwrap().len() >= wanted.len()).then_some(output)
             });
-            let rows = told["conflicts"].as_array().unwrap().iter().map(|conflict| conflict["row"].as_u64());
-            assert!(rows.eq(wanted.iter().copied().map(Some)), "wanted {wanted:?}: {told:#}");
+            let rows =
+                output["conflicts"].as_array().unwrap().iter().map(|conflict| conflict["row"].as_u64());
+            assert!(rows.eq(wanted.iter().copied().map(Some)), "wanted {wanted:?}: {output:#}");
         }
     }
 

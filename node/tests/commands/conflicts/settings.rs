@@ -31,10 +31,10 @@ fn scripts(site: &Node) -> Client {
 }
 
 /// Waits until the callback returns `wanted` for both sites.
-fn both_show<T: PartialEq + std::fmt::Debug>(pair: &Pair, wanted: T, look: impl Fn(&Node) -> T) {
+fn both_show<T: PartialEq + std::fmt::Debug>(pair: &Pair, wanted: T, inspect: impl Fn(&Node) -> T) {
     let mut last = None;
     eventually(&format!("both sites show {wanted:?}"), || {
-        let shown = [&pair.a, &pair.b].map(&look);
+        let shown = [&pair.a, &pair.b].map(&inspect);
         let is_so = shown.iter().all(|shown| *shown == wanted);
         if !is_so && last.as_ref() != Some(&shown) {
             eprintln!("shown so far: {shown:?}");
@@ -58,8 +58,8 @@ fn row_33_concurrent_acl_changes_leave_the_intersection_of_the_rights() {
     let pair = connected_pair();
     // The ACL without the owner's entry, which is listed first.
     let others = |site: &Node| {
-        let told = imap(site).request("GETACL INBOX");
-        let line = told.lines().find(|line| line.starts_with("* ACL")).unwrap().to_owned();
+        let output = imap(site).request("GETACL INBOX");
+        let line = output.lines().find(|line| line.starts_with("* ACL")).unwrap().to_owned();
         line.trim_start_matches("* ACL \"INBOX\" ada@example.org lrswipkxteacd").trim().to_owned()
     };
     let set = |site: &Node, change: &str| drop(imap(site).request(&format!("SETACL INBOX {change}")));
@@ -77,9 +77,9 @@ fn row_33_concurrent_acl_changes_leave_the_intersection_of_the_rights() {
     reconnect(&pair);
     both_show(&pair, "grace@example.org lr".to_owned(), others);
     both_report(&pair, &[33, 33]);
-    let told = pair.a.roost(&["replication", "conflicts", ADA]).ok();
+    let output = pair.a.roost(&["replication", "conflicts", ADA]).ok();
     let line = "site a set the rights of grace@example.org to lrswi; they are lr until somebody sets them anew (row 33)";
-    assert!(told.contains(line), "{told}");
+    assert!(output.contains(line), "{output}");
     // A change made after the merge can grant rights again. The owner's rights are unaffected.
     set(&pair.b, "grace +s");
     both_show(&pair, "grace@example.org lrs".to_owned(), others);
@@ -105,9 +105,9 @@ fn row_34_the_later_metadata_value_wins() {
     reconnect(&pair);
     both_show(&pair, "(/private/comment \"of b\" /private/color NIL)".to_owned(), comment);
     both_report(&pair, &[34, 34]);
-    let told = pair.a.roost(&["replication", "conflicts", ADA]).ok();
+    let output = pair.a.roost(&["replication", "conflicts", ADA]).ok();
     let line = "site b set /private/comment, site a set /private/comment; the later value stays (row 34)";
-    assert!(told.contains(line), "{told}");
+    assert!(output.contains(line), "{output}");
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn row_38_the_later_activation_wins_and_a_missing_active_script_is_reported() {
     both_show(&pair, vec!["t".to_owned()], |site| scripts(site).list());
     // The activation may reach site b only after both sites list the same scripts.
     eventually("the missing script is reported", || {
-        let told = pair.b.roost(&["sieve", "list", ADA]).ok();
-        (told == "t\ns is active and missing: all mail comes into INBOX\n").then_some(())
+        let output = pair.b.roost(&["sieve", "list", ADA]).ok();
+        (output == "t\ns is active and missing: all mail comes into INBOX\n").then_some(())
     });
     let missing = "Sieve script s: site b deleted it, site a activated it; it is active and missing";
     eventually("it is listed among the conflicts", || {

@@ -23,10 +23,10 @@ impl Owner {
 
     /// The visible entry with this UID, or else the hidden entries that have it.
     fn entries_with_uid(&mut self, mailbox: &MailboxName, uid: Uid) -> Vec<EntryId> {
-        let Some(id) = self.image.building.named(&self.image.state, mailbox).map(|named| named.id) else {
+        let Some(id) = self.image.view_builder.named(&self.image.state, mailbox).map(|named| named.id) else {
             return Vec::new();
         };
-        match self.image.building.message(id, uid) {
+        match self.image.view_builder.message(id, uid) {
             Some(message) => vec![message.entry],
             None => self.image.state.entries_with_uid(id, uid),
         }
@@ -37,9 +37,9 @@ impl Owner {
         let mailboxes: Vec<_> = state.tags.iter().map(|tag| tag.mailbox).collect();
         let mut names = Vec::new();
         for id in mailboxes {
-            names.extend(self.image.building.name_of(&self.image.state, id).map(|name| (id, name)));
+            names.extend(self.image.view_builder.name_of(&self.image.state, id).map(|name| (id, name)));
         }
-        let has_bytes = self.image.building.awaited.has_body(entry);
+        let has_bytes = self.image.view_builder.pending.has_body(entry);
         let shown = match self.image.visible(entry) {
             Some((mailbox, message)) => {
                 MessageVisibility::Yes { mailbox, uid: message.uid, modseq: message.modseq }
@@ -47,10 +47,10 @@ impl Owner {
             None if state.tags.is_empty() => MessageVisibility::Removed,
             None if state.tags.iter().all(|tag| tag.hidden) => MessageVisibility::MailboxDeleted,
             None => match self.image.state.shown_duplicate(entry) {
-                Some(twin) => MessageVisibility::Twin(twin),
-                None if !has_bytes => MessageVisibility::Hollow,
-                None if self.image.building.awaited.early.contains(&entry) => MessageVisibility::Early,
-                None => MessageVisibility::Unnumbered,
+                Some(twin) => MessageVisibility::Duplicate(twin),
+                None if !has_bytes => MessageVisibility::BodyPending,
+                None if self.image.view_builder.pending.early.contains(&entry) => MessageVisibility::Early,
+                None => MessageVisibility::UidPending,
             },
         };
         Some(Explanation { entry, state, names, has_bytes, shown })

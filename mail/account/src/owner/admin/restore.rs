@@ -10,7 +10,7 @@ impl Owner {
         Ok(Reply::Restored(match wanted {
             Restore::Lost => Restored::Lost(self.count_missing_bodies()),
             Restore::GiveUpLost => Restored::Lost(self.expunge_missing_bodies(now)),
-            Restore::Spoilt { accept } => Restored::Lost(self.review_legacy_damage(now, accept)),
+            Restore::LegacyDamage { accept } => Restored::Lost(self.review_legacy_damage(now, accept)),
             Restore::Fetch(messages) => {
                 self.repair_bodies(now, &messages);
                 Restored::Lost(self.count_missing_bodies())

@@ -69,7 +69,7 @@ pub struct BodyVerifier {
     verified: Verified,
     format: Arc<dyn Format>,
     /// Entries whose bodies are known to be pending or missing.
-    hollow: HashSet<EntryId>,
+    without_body: HashSet<EntryId>,
     mailboxes: Vec<(MailboxName, Arc<MailboxView>)>,
     /// The body problems found so far.
     found: Vec<(EntryId, Problem)>,
@@ -111,7 +111,7 @@ impl BodyVerifier {
                     return true;
                 }
                 self.next.1 += 1;
-                let is_hollow = self.hollow.contains(&message.entry);
+                let is_hollow = self.without_body.contains(&message.entry);
                 if !is_hollow && self.bookmark.covers(view, message.uid) {
                     self.verified.read_before += 1;
                     continue;
@@ -216,11 +216,11 @@ impl Owner {
         verified
             .problems
             .extend(journal_problem(&self.setup, &snapshot).map(|what| Problem::Journal { what }));
-        let awaited = &self.image.building.awaited;
+        let pending = &self.image.view_builder.pending;
         BodyVerifier {
             verified,
             format: Arc::clone(&self.setup.format),
-            hollow: awaited.hollow.iter().chain(&awaited.lost).copied().collect(),
+            without_body: pending.without_body.iter().chain(&pending.lost).copied().collect(),
             total: mailboxes.iter().map(|(_, view)| u64::from(view.len())).sum(),
             mailboxes,
             found: Vec::new(),
@@ -233,17 +233,18 @@ impl Owner {
     /// The messages in `before` that are gone, and whose files did not appear in another mailbox.
     fn removed_since(&self, before: &Snapshot) -> Vec<Problem> {
         let after = self.snapshot();
-        let mut came: HashSet<ContentId> = HashSet::new();
+        let mut received: HashSet<ContentId> = HashSet::new();
         for view in after.mailboxes.values().filter_map(|entry| entry.view.as_ref()) {
             let old = before.by_id(view.id).and_then(|(_, entry)| entry.view.as_ref());
             let new =
                 view.iter().rev().take_while(|message| old.is_none_or(|old| message.uid >= old.uid_next));
-            came.extend(new.map(|message| message.content.id()));
+            received.extend(new.map(|message| message.content.id()));
         }
         let mut removed = Vec::new();
         for (name, entry) in &before.mailboxes {
             for message in entry.view.iter().flat_map(|view| view.iter()) {
-                if self.image.state.place_of(message.entry).is_none() && !came.contains(&message.content.id())
+                if self.image.state.place_of(message.entry).is_none()
+                    && !received.contains(&message.content.id())
                 {
                     let (mailbox, base) = (name.as_str().to_owned(), message.base.to_string());
                     removed.push(Problem::Removed { mailbox, uid: message.uid.get(), base });
@@ -260,11 +261,11 @@ impl Owner {
             return Ok(());
         }
         let lists = self.setup.format.legacy_lists(name)?;
-        let is_gone = lists.uid_validity.is_none() && !self.image.dues.lists.contains(&view.id);
+        let is_gone = lists.uid_validity.is_none() && !self.image.writeback.lists.contains(&view.id);
         let damage =
             lists.damage.first().map(|line| line.rsplit_once(": ").map_or(&**line, |(_, what)| what));
         let Some(wrong) = damage.or(is_gone.then_some("it is gone")) else { return Ok(()) };
-        self.image.dues.lists.insert(view.id);
+        self.image.writeback.lists.insert(view.id);
         self.write_lists()?;
         let file = self.maildir_of(view.id).join("dovecot-uidlist");
         self.report_damage(Healed::new(
@@ -280,7 +281,7 @@ impl Owner {
 fn missing(name: &MailboxName, message: &MessageView) -> Problem {
     let (mailbox, uid, base) = (name.as_str().to_owned(), message.uid.get(), message.base.to_string());
     match AdoptedStore::extent_of(&base).filter(BodyExtent::is_missing) {
-        Some(place) => Problem::NeverHere { mailbox, uid, file: place.file.to_string() },
+        Some(extent) => Problem::NeverHere { mailbox, uid, file: extent.file.to_string() },
         None => Problem::Missing { mailbox, uid, base },
     }
 }
@@ -322,8 +323,8 @@ fn orphans(format: &dyn Format, name: &MailboxName, view: &MailboxView) -> Vec<P
 
 /// Replays the journal as opening would, and compares the result with the snapshot.
 fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
-    let witness = match setup.tenure.witness.read(setup.account) {
-        Ok(None) if setup.tenure.volume == Volume::Shared => return None,
+    let witness = match setup.fencing.witness.read(setup.account) {
+        Ok(None) if setup.fencing.volume == Volume::Shared => return None,
         Ok(witness) => witness,
         Err(error) => return Some(error.to_string()),
     };
@@ -340,7 +341,7 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         ));
     }
     let lsn = start.found.mark.map_or(0, |mark| mark.lsn);
-    let read = start.image.building.snapshot(
+    let read = start.image.view_builder.snapshot(
         &start.image.state,
         (model::Epoch::from_u64(0), lsn),
         ModSeq::default(),

@@ -19,12 +19,12 @@ pub struct VerifyProgress {
     /// When the verification first started.
     pub began_unix_s: i64,
     /// For each mailbox, its UIDVALIDITY and the UID up to which it is verified.
-    sound: BTreeMap<MailboxId, (u32, u32)>,
+    verified: BTreeMap<MailboxId, (u32, u32)>,
 }
 
 impl VerifyProgress {
     pub(crate) fn new(began_unix_s: i64) -> Self {
-        Self { began_unix_s, sound: BTreeMap::new() }
+        Self { began_unix_s, verified: BTreeMap::new() }
     }
 
     /// Returns `None` if the text is malformed.
@@ -35,11 +35,11 @@ impl VerifyProgress {
             let [id, uid_validity, uid] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
             Some((MailboxId::parse_hex(id)?, (uid_validity.parse().ok()?, uid.parse().ok()?)))
         };
-        Some(Self { began_unix_s, sound: lines.map(mailbox).collect::<Option<_>>()? })
+        Some(Self { began_unix_s, verified: lines.map(mailbox).collect::<Option<_>>()? })
     }
 
     pub(crate) fn covers(&self, view: &MailboxView, uid: Uid) -> bool {
-        let read = self.sound.get(&view.id);
+        let read = self.verified.get(&view.id);
         read.is_some_and(|(uid_validity, last)| {
             *uid_validity == view.uid_validity.get() && uid.get() <= *last
         })
@@ -47,13 +47,15 @@ impl VerifyProgress {
 
     /// Records that all messages of the mailbox up to `uid` are intact.
     pub(crate) fn advance(&mut self, view: &MailboxView, uid: Uid) {
-        self.sound.insert(view.id, (view.uid_validity.get(), uid.get()));
+        self.verified.insert(view.id, (view.uid_validity.get(), uid.get()));
     }
 }
 
 impl fmt::Display for VerifyProgress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "{}", self.began_unix_s)?;
-        self.sound.iter().try_for_each(|(id, (uid_validity, uid))| writeln!(out, "{id} {uid_validity} {uid}"))
+        self.verified
+            .iter()
+            .try_for_each(|(id, (uid_validity, uid))| writeln!(out, "{id} {uid_validity} {uid}"))
     }
 }

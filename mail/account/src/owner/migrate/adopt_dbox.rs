@@ -64,7 +64,7 @@ impl Owner {
         let Some(store) = store else { return Ok(()) };
         self.report_legacy_damage(&store.root, &store.damage);
         for mailbox in &store.mailboxes {
-            let gone = mailbox.spoilt.iter().filter(|spoilt| !spoilt.is_cut).count();
+            let gone = mailbox.damaged.iter().filter(|damaged| !damaged.is_cut).count();
             let is_last = mailbox.is_whole && mailbox.has_last_modseqs;
             let messages = is_last.then_some(mailbox.messages.len() + gone);
             let status = Some(LegacyStatus { highest_modseq: mailbox.highest_modseq, messages });
@@ -152,31 +152,31 @@ impl Owner {
         &mut self,
         now: Now,
         root: &std::path::Path,
-        former: &LegacyMailbox,
+        legacy: &LegacyMailbox,
     ) -> Result<(), Refused> {
-        let found = FoundMailbox { name: former.name.clone(), id: None };
+        let found = FoundMailbox { name: legacy.name.clone(), id: None };
         // Messages missing from the index get UIDs by their order in the files, which a purge changes.
-        let may_differ = self.recovery.lost_state && !former.is_whole && self.may_be_purged()?;
-        let uid_validity = former.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
+        let may_differ = self.recovery.lost_state && !legacy.is_whole && self.may_be_purged()?;
+        let uid_validity = legacy.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
         let id = self.claim_found(now, &found, uid_validity)?;
         self.commit_now(now)?;
         if !self.is_adopting(id) {
             return Ok(());
         }
-        self.adopt_access(now, id, &former.access);
-        self.record_guid(now, id, former.guid)?;
-        if former.was_marked {
+        self.adopt_access(now, id, &legacy.access);
+        self.record_guid(now, id, legacy.guid)?;
+        if legacy.was_marked {
             self.record_marked(now, id)?;
         }
-        let orders = former.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
+        let orders = legacy.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
         self.record_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
-        let spoilt = self.adopt_dbox_messages(now, id, former)?;
-        self.record_legacy_damage(now, id, root, &spoilt)?;
-        self.raise_uid_next(now, id, former.uid_next);
-        if former.may_have_higher_uids() {
-            self.skip_legacy_uids(now, id, former)?;
+        let damaged = self.adopt_dbox_messages(now, id, legacy)?;
+        self.record_legacy_damage(now, id, root, &damaged)?;
+        self.raise_uid_next(now, id, legacy.uid_next);
+        if legacy.may_have_higher_uids() {
+            self.skip_legacy_uids(now, id, legacy)?;
         }
-        self.clear_recent_up_to(id, former.first_recent.saturating_sub(1));
+        self.clear_recent_up_to(id, legacy.first_recent.saturating_sub(1));
         self.finish_adoption(now, id);
         self.commit_now(now)
     }
@@ -191,15 +191,15 @@ impl Owner {
 
     /// Assigns new UIDs above any that the legacy server may have used, while UIDNEXT stays as clients know
     /// it.
-    fn skip_legacy_uids(&mut self, now: Now, id: MailboxId, former: &LegacyMailbox) -> Result<(), Refused> {
-        let numbers = SourceUids { uid_validity: self.uid_validity(id)?, uid_next: former.uid_next };
+    fn skip_legacy_uids(&mut self, now: Now, id: MailboxId, legacy: &LegacyMailbox) -> Result<(), Refused> {
+        let numbers = SourceUids { uid_validity: self.uid_validity(id)?, uid_next: legacy.uid_next };
         self.reserve_source_uids(now, id, numbers);
         // The start of that range was already used before the journal was lost.
         if self.recovery.lost_state {
-            self.raise_uid_next(now, id, former.uid_next.saturating_add(SOURCE_UID_GAP));
+            self.raise_uid_next(now, id, legacy.uid_next.saturating_add(SOURCE_UID_GAP));
             self.skip_uids(now, id);
         }
-        self.report_unknown_uid_next(&former.name);
+        self.report_unknown_uid_next(&legacy.name);
         Ok(())
     }
 
@@ -208,32 +208,33 @@ impl Owner {
         &mut self,
         now: Now,
         id: MailboxId,
-        former: &LegacyMailbox,
+        legacy: &LegacyMailbox,
     ) -> Result<Vec<DamagedMessage>, Refused> {
         // An outdated index lists messages that were removed since. So does any index after Roost has purged.
-        let is_sure = former.is_whole && !(self.recovery.lost_state && self.may_be_purged()?);
+        let is_sure = legacy.is_whole && !(self.recovery.lost_state && self.may_be_purged()?);
         // Without its GUID, the message would get a different entry than it has at a peer site under the same
         // UID.
         let is_one = |message: &LegacyMessage| message.guid.is_some() || self.setup.sites.count() == 0;
-        let stays = |spoilt: &DamagedMessage| is_sure && spoilt.indexed.as_ref().is_some_and(is_one);
-        let (gone, mut spoilt): (Vec<_>, Vec<_>) = former.spoilt.iter().cloned().partition(stays);
-        let cut: HashSet<_> = spoilt.iter().filter(|spoilt| spoilt.is_cut).map(|spoilt| spoilt.uid).collect();
+        let stays = |damaged: &DamagedMessage| is_sure && damaged.indexed.as_ref().is_some_and(is_one);
+        let (gone, mut damaged): (Vec<_>, Vec<_>) = legacy.damaged.iter().cloned().partition(stays);
+        let cut: HashSet<_> =
+            damaged.iter().filter(|damaged| damaged.is_cut).map(|damaged| damaged.uid).collect();
         let text = |message: &LegacyMessage| {
             if cut.contains(&message.uid) { LegacyBodyState::Cut } else { LegacyBodyState::Whole }
         };
-        let mut all: Vec<_> = former.messages.iter().map(|message| (message, text(message))).collect();
+        let mut all: Vec<_> = legacy.messages.iter().map(|message| (message, text(message))).collect();
         all.extend(gone.iter().filter_map(|gone| Some((gone.indexed.as_ref()?, LegacyBodyState::Gone))));
         all.sort_by_key(|(message, _)| message.uid);
         for messages in all.chunks(BATCH_MESSAGES) {
             let mut guids = Vec::new();
             for (message, text) in messages {
-                let taken = self.adopt_dbox_message(now, id, (message, *text), &mut spoilt)?;
+                let taken = self.adopt_dbox_message(now, id, (message, *text), &mut damaged)?;
                 guids.extend(taken.zip(message.guid.as_deref()));
             }
             self.save_guids(guids)?;
             self.commit_now(now)?;
         }
-        Ok(spoilt)
+        Ok(damaged)
     }
 
     /// Adopts one message. Returns its id, or `None` if it is already adopted or is skipped.
@@ -242,7 +243,7 @@ impl Owner {
         now: Now,
         id: MailboxId,
         (message, text): (&LegacyMessage, LegacyBodyState),
-        spoilt: &mut Vec<DamagedMessage>,
+        damaged: &mut Vec<DamagedMessage>,
     ) -> Result<Option<MessageId>, Refused> {
         let uid_validity = self.uid_validity(id)?;
         let guid = message.guid.as_deref().unwrap_or_default();
@@ -265,7 +266,7 @@ impl Owner {
                     &lost,
                 );
                 let file = Arc::clone(&message.place.file);
-                spoilt.push(DamagedMessage { uid: message.uid, file, is_cut: false, indexed: None });
+                damaged.push(DamagedMessage { uid: message.uid, file, is_cut: false, indexed: None });
                 return Ok(None);
             }
             Err(error) => return Err(refused_by_disk(&error)),
@@ -295,7 +296,7 @@ impl Owner {
             self.record_missing_bodies(now, vec![(entry, base)]);
         }
         // The body stays in the legacy file.
-        self.image.dues.place.remove(&entry);
+        self.image.writeback.place.remove(&entry);
         Ok(Some(message_id))
     }
 }

@@ -64,13 +64,13 @@ impl Owner {
 
     fn adopt_directory(&mut self, now: Now, found: &FoundMailbox) -> Result<(), Refused> {
         let format = Arc::clone(&self.setup.format);
-        let mut former = format.legacy_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
+        let mut legacy = format.legacy_lists(&found.name).map_err(|error| refused_by_disk(&error))?;
         // The index may still have a UIDVALIDITY that the UID list has lost.
-        if former.uid_validity.is_none() && !self.recovery.lost_state {
+        if legacy.uid_validity.is_none() && !self.recovery.lost_state {
             let known = format.legacy_metadata(&found.name).map_err(|error| refused_by_disk(&error))?;
-            (former.uid_validity, former.uid_next) = (known.uid_validity, known.uid_next);
+            (legacy.uid_validity, legacy.uid_next) = (known.uid_validity, known.uid_next);
         }
-        let id = self.claim_found(now, found, former.uid_validity.and_then(UidValidity::new))?;
+        let id = self.claim_found(now, found, legacy.uid_validity.and_then(UidValidity::new))?;
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
         format.adopt(&found.name, id).map_err(|error| refused_by_disk(&error))?;
@@ -79,12 +79,12 @@ impl Owner {
         if self.is_adopting(id) && !self.recovery.lost_state {
             let access = format.legacy_acl(&found.name).map_err(|error| refused_by_disk(&error))?;
             self.adopt_access(now, id, &access);
-            self.record_guid(now, id, former.guid)?;
+            self.record_guid(now, id, legacy.guid)?;
         }
         self.rescan_mailbox(now, id, true)?;
-        let same = self.uid_validity(id).ok().map(UidValidity::get) == former.uid_validity;
+        let same = self.uid_validity(id).ok().map(UidValidity::get) == legacy.uid_validity;
         if same {
-            self.raise_uid_next(now, id, former.uid_next.unwrap_or(0));
+            self.raise_uid_next(now, id, legacy.uid_next.unwrap_or(0));
         }
         if self.recovery.lost_state {
             self.skip_uids(now, id);
@@ -114,12 +114,13 @@ impl Owner {
 
     /// Adopts the legacy server's subscription list, unless the account already has subscriptions of its own.
     pub(crate) fn try_adopt_subscriptions(&mut self, now: Now) {
-        let is_former = self.image.state.subscriptions().next().is_none() && !self.image.dues.subscriptions;
-        let trouble = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
-        if let Some(trouble) = trouble.as_ref().filter(|_| !self.adoption.subscriptions_unreadable) {
-            self.log_failure("cannot adopt the subscription list; will retry", &trouble.to_string());
+        let is_former =
+            self.image.state.subscriptions().next().is_none() && !self.image.writeback.subscriptions;
+        let error = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
+        if let Some(error) = error.as_ref().filter(|_| !self.adoption.subscriptions_unreadable) {
+            self.log_failure("cannot adopt the subscription list; will retry", &error.to_string());
         }
-        self.adoption.subscriptions_unreadable = trouble.is_some();
+        self.adoption.subscriptions_unreadable = error.is_some();
     }
 
     /// Reports directories that are skipped because their names are not valid mailbox names.
@@ -158,7 +159,7 @@ impl Owner {
             None if self.recovery.lost_state => self.recovered_uid_validity(now)?,
             None => {
                 // A peer site may have found the same directory.
-                self.setup.past.require_agreement();
+                self.setup.rollback.require_agreement();
                 self.new_uid_validity(now.unix_s())?
             }
         };

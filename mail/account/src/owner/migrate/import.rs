@@ -112,7 +112,7 @@ impl Owner {
             let stamp = self.stamp(now);
             self.declare_home(stamp, mailbox);
         }
-        Ok(ImportOutcome::Mailbox { mailbox, counted: numbers.is_some() })
+        Ok(ImportOutcome::Mailbox { mailbox, has_source_uids: numbers.is_some() })
     }
 
     /// Whether peers may know UIDs that this site assigned before losing the account.
@@ -191,14 +191,14 @@ impl Owner {
         mailbox: MailboxId,
         messages: Vec<ImportedMessage>,
     ) -> Result<ImportOutcome, Refused> {
-        let name = self.image.building.name_of(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
+        let name = self.image.view_builder.name_of(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
         self.writable_mailbox(&name)?;
         let mut new = Vec::with_capacity(messages.len());
         for (message, ahead) in messages.into_iter().zip(0..) {
             let known = self.image.state.has_entry(message.entry);
             if !known {
                 new.push((message.entry, message));
-            } else if message.again && self.image.state.place_of(message.entry).is_none() {
+            } else if message.even_if_removed && self.image.state.place_of(message.entry).is_none() {
                 new.push((self.new_entry(ahead)?, message));
             }
         }
@@ -230,7 +230,7 @@ impl Owner {
             self.note_staged(mailbox, base);
             self.issue(stamp, Op::Append(op::Append { entry, mailbox, header, flags: message.flags, uid }));
         }
-        Ok(ImportOutcome::Taken { new: count, renumbered })
+        Ok(ImportOutcome::Imported { new: count, renumbered })
     }
 
     /// Stages all the bodies, or none.

@@ -90,8 +90,8 @@ impl Owner {
         view: &MailboxView,
         guids: &mut Option<Guids>,
     ) -> nfs_compat::Result<MailboxLists> {
-        let former = &self.snapshot.metadata.former;
-        let (orders, mut lines) = (former.pop3_orders(view), Vec::new());
+        let legacy = &self.snapshot.metadata.legacy;
+        let (orders, mut lines) = (legacy.pop3_orders(view), Vec::new());
         for message in view.iter().filter(|message| self.setup.format.is_listed(&message.base)) {
             // If a line has no GUID, the base name is the GUID.
             let has_guid = message.entry.is_imported()
@@ -111,7 +111,7 @@ impl Owner {
             });
         }
         let (uid_validity, uid_next) = (view.uid_validity.get(), view.uid_next.get());
-        Ok(MailboxLists { uid_validity, uid_next, guid: former.guid(view), lines })
+        Ok(MailboxLists { uid_validity, uid_next, guid: legacy.guid(view), lines })
     }
 
     /// Journals a value with stamp zero, so that two sites that adopt it get the same result (R-ID2).

@@ -76,7 +76,7 @@ impl Owner {
     /// Stops preserving HIGHESTMODSEQ if the message count differs from the legacy one. Call it after all
     /// messages are adopted.
     pub(crate) fn check_adopted_count(&mut self, id: MailboxId) {
-        let shown = self.image.building.view(&self.image.state, id).map(|view| view.len() as usize);
+        let shown = self.image.view_builder.view(&self.image.state, id).map(|view| view.len() as usize);
         self.adoption.legacy_modseqs.take_if(|mailbox| Some(mailbox.messages) != shown);
     }
 
@@ -91,7 +91,7 @@ impl Owner {
             format!("mod-sequences of {name} went up to {highest}, which is too far ahead of the clock");
         let done = "they continue from this node's clock; check the clock, and have clients \
              resynchronize the mailbox";
-        let healed = Healed::new(DamageKind::FormerStore, self.setup.home.home().display(), wrong, done);
+        let healed = Healed::new(DamageKind::LegacyStore, self.setup.home.home().display(), wrong, done);
         self.report_damage(healed.with_loss("the record of which changes those clients have not seen"));
         false
     }

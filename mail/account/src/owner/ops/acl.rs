@@ -59,7 +59,7 @@ impl Owner {
         let mut parents = std::iter::successors(name.parent(), MailboxName::parent);
         // A `\NonExistent` parent has no ACL.
         let parent = parents.find_map(|parent| {
-            self.image.building.named(&self.image.state, &parent).filter(|named| named.exists)
+            self.image.view_builder.named(&self.image.state, &parent).filter(|named| named.exists)
         });
         let Some(parent) = parent else { return };
         for (identifier, rights) in self.granted(parent.id) {

@@ -73,7 +73,7 @@ impl Owner {
 
     /// Looks up a mailbox that exists and is fully adopted, so that messages may be added to it.
     pub(crate) fn writable_mailbox(&mut self, name: &MailboxName) -> Result<MailboxId, Refused> {
-        let named = self.image.building.named(&self.image.state, name).filter(|named| named.exists);
+        let named = self.image.view_builder.named(&self.image.state, name).filter(|named| named.exists);
         let id = named.map(|named| named.id).ok_or_else(|| Refused::NoMailbox(name.clone()))?;
         if self.is_adopting(id) {
             return Err(Refused::Unavailable(format!(
@@ -100,10 +100,10 @@ impl Owner {
             let forms = [(key.bound_to(received), content), (key, received), (key, content)];
             let entry =
                 forms.into_iter().find_map(|(key, content)| self.image.state.delivered(key, content))?;
-            if let Some(place) = self.image.state.place_of(entry) {
+            if let Some(placement) = self.image.state.place_of(entry) {
                 entries.push(entry);
-                holder = place.mailbox;
-                found.extend(place.uid);
+                holder = placement.mailbox;
+                found.extend(placement.uid);
             }
         }
         let uid_validity = self.uid_validity(holder).ok()?;
@@ -135,7 +135,7 @@ impl Owner {
 
     /// The values from which the store derives the base name of a new body.
     pub(crate) fn new_body(&self, now: Now, entry: EntryId, size: u64, wire_size: u64) -> NewBody {
-        NewBody { entry, epoch: self.setup.tenure.epoch, unix_us: now.unix_us, size, wire_size }
+        NewBody { entry, epoch: self.setup.fencing.epoch, unix_us: now.unix_us, size, wire_size }
     }
 
     /// Stages all the bodies, or none.

@@ -31,7 +31,7 @@ impl Owner {
             self.create_inbox(now)?;
         }
         for ConfiguredMailbox { name, create, .. } in self.setup.configured.clone() {
-            let named = self.image.building.named(&self.image.state, &name);
+            let named = self.image.view_builder.named(&self.image.state, &name);
             if !create || named.is_some_and(|named| named.exists) || self.existed_before(&name) {
                 continue;
             }
@@ -76,7 +76,7 @@ impl Owner {
     /// Mailboxes that never had a special use get the one that is configured for their name.
     pub(crate) fn assign_special_uses(&mut self, now: Now) {
         for ConfiguredMailbox { name, special_use, .. } in self.setup.configured.clone() {
-            let named = self.image.building.named(&self.image.state, &name).filter(|named| named.exists);
+            let named = self.image.view_builder.named(&self.image.state, &name).filter(|named| named.exists);
             let (Some(named), Some(purpose)) = (named, special_use) else { continue };
             let has_had = self.image.state.mailbox(named.id).is_some_and(|known| known.has_had_special_use());
             if !has_had && !self.is_assigned_elsewhere(purpose) {
@@ -96,7 +96,7 @@ impl Owner {
         let is_configured = |name: &MailboxName| {
             configured.iter().any(|one| one.name == *name && one.special_use == Some(purpose))
         };
-        let mut names = self.image.building.names(&self.image.state).iter();
+        let mut names = self.image.view_builder.names(&self.image.state).iter();
         names.any(|(name, named)| named.exists && named.special_use == Some(purpose) && !is_configured(name))
     }
 

@@ -117,7 +117,7 @@ impl Owner {
         }
         let mut seen = HashSet::with_capacity(uids.len());
         let wanted = uids.iter().filter(|uid| seen.insert(**uid));
-        Ok(wanted.filter_map(|uid| self.image.building.message(mailbox, *uid)).collect())
+        Ok(wanted.filter_map(|uid| self.image.view_builder.message(mailbox, *uid)).collect())
     }
 
     /// The base names of `sources` that the destination already uses.
@@ -132,7 +132,7 @@ impl Owner {
         if wanted.is_empty() || from == to {
             return HashSet::new();
         }
-        let Some(view) = self.image.building.view(&self.image.state, to) else { return HashSet::new() };
+        let Some(view) = self.image.view_builder.view(&self.image.state, to) else { return HashSet::new() };
         view.iter().filter(|there| wanted.contains(&*there.base)).map(|there| there.base.shared()).collect()
     }
 

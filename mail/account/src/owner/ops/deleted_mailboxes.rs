@@ -121,7 +121,7 @@ impl Owner {
             return Err(Refused::MailboxGone);
         }
         let messages = self.retained_in(id);
-        if self.image.building.name_of(&self.image.state, id).is_none() {
+        if self.image.view_builder.name_of(&self.image.state, id).is_none() {
             self.check_new_name(name)?;
             self.check_mailboxes(1)?;
             self.check_space()?;
@@ -136,9 +136,9 @@ impl Owner {
         let uids = self.restored_uids(id, &messages)?;
         let count = messages.len() as u64;
         // The originals include duplicate deliveries.
-        let awaited = &self.image.building.awaited;
+        let pending = &self.image.view_builder.pending;
         let old: Vec<_> = self.image.state.hidden_in(id).map(|(entry, ..)| entry).collect();
-        let mut old: Vec<_> = old.into_iter().filter(|entry| awaited.has_body(*entry)).collect();
+        let mut old: Vec<_> = old.into_iter().filter(|entry| pending.has_body(*entry)).collect();
         let (stamp, missing) = self.restore_copies(now, id, messages, uids, &[])?;
         old.retain(|entry| !missing.contains(entry));
         self.issue_expunge_exact(stamp, &old);
@@ -180,8 +180,8 @@ impl Owner {
 
     /// The retained messages of a mailbox in UID order, without duplicate deliveries.
     fn retained_in(&self, id: MailboxId) -> Vec<RetainedMessage> {
-        let awaited = &self.image.building.awaited;
-        let hidden = self.image.state.hidden_in(id).filter(|(entry, ..)| awaited.has_body(*entry));
+        let pending = &self.image.view_builder.pending;
+        let hidden = self.image.state.hidden_in(id).filter(|(entry, ..)| pending.has_body(*entry));
         let mut messages: Vec<_> = hidden
             .map(|(entry, known, uid)| RetainedMessage { entry, header: known.header().clone(), uid })
             .collect();

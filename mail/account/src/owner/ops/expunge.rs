@@ -21,7 +21,7 @@ impl Owner {
         let by_mail_program = matches!(which, Expunge::Deleted | Expunge::DeletedAmong(_));
         let mut gone: Vec<(Option<Uid>, EntryId)> = match which {
             Expunge::Deleted => {
-                let view = self.image.building.view(&self.image.state, numbered.mailbox);
+                let view = self.image.view_builder.view(&self.image.state, numbered.mailbox);
                 let view = view.ok_or(Refused::MailboxGone)?;
                 of(view.deleted().filter_map(|uid| view.by_uid(uid)).collect())
             }
@@ -31,8 +31,9 @@ impl Owner {
             Expunge::Exactly(uids) => of(self.messages(numbered, &uids)?),
             Expunge::These(entries) => {
                 let here = |entry| {
-                    let place = self.image.state.place_of(entry)?;
-                    (place.mailbox == numbered.mailbox).then_some((place.uid.map(|(_, uid)| uid), entry))
+                    let placement = self.image.state.place_of(entry)?;
+                    (placement.mailbox == numbered.mailbox)
+                        .then_some((placement.uid.map(|(_, uid)| uid), entry))
                 };
                 entries.into_iter().filter_map(here).collect()
             }

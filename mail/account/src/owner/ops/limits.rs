@@ -24,29 +24,29 @@ impl Owner {
         if !quota.is_limited() {
             return Ok(());
         }
-        let (building, state) = (&mut self.image.building, &self.image.state);
-        let mut used = building.used();
+        let (builder, state) = (&mut self.image.view_builder, &self.image.state);
+        let mut used = builder.used();
         for name in quota.exempt_mailboxes() {
-            if let Some(id) = building.named(state, name).map(|named| named.id) {
-                let QuotaAmount { bytes, messages } = building.used_in(state, id);
+            if let Some(id) = builder.named(state, name).map(|named| named.id) {
+                let QuotaAmount { bytes, messages } = builder.used_in(state, id);
                 used = used.minus(bytes, messages);
             }
         }
-        let name = if quota.mailboxes.is_empty() { None } else { building.name_of(state, to) };
+        let name = if quota.mailboxes.is_empty() { None } else { builder.name_of(state, to) };
         quota.check(name.as_ref(), used, more, is_delivered)
     }
 
     pub(crate) fn is_quota_exempt(&mut self, mailbox: MailboxId) -> bool {
         let quota = self.setup.quota.current();
-        let (building, state) = (&mut self.image.building, &self.image.state);
+        let (builder, state) = (&mut self.image.view_builder, &self.image.state);
         quota
             .exempt_mailboxes()
-            .any(|name| building.named(state, name).is_some_and(|named| named.id == mailbox))
+            .any(|name| builder.named(state, name).is_some_and(|named| named.id == mailbox))
     }
 
     /// Checks that the volume has space for new mail. A reserve is kept so that users can still delete.
     pub(crate) fn check_space(&self) -> Result<(), Refused> {
-        let space = self.setup.tenure.watched.space();
+        let space = self.setup.fencing.watched.space();
         let full = space.and_then(|space| self.setup.limits.full(space));
         full.map_or(Ok(()), |why| Err(Refused::NoSpace(why)))
     }
@@ -54,7 +54,7 @@ impl Owner {
     /// Checks that the mailbox may hold `more` additional messages.
     pub(crate) fn check_message_limit(&mut self, mailbox: MailboxId, more: usize) -> Result<(), Refused> {
         let limit = self.setup.limits.mailbox_messages;
-        let have = self.image.building.used_in(&self.image.state, mailbox).messages;
+        let have = self.image.view_builder.used_in(&self.image.state, mailbox).messages;
         if have + more as u64 > u64::from(limit) {
             return Err(Refused::Limit { what: "messages in a mailbox", limit: u64::from(limit) });
         }
@@ -82,7 +82,7 @@ impl Owner {
             return Ok(());
         }
         let mut used: HashSet<_> =
-            self.image.building.views().flat_map(|(_, view)| view.keywords.iter()).collect();
+            self.image.view_builder.views().flat_map(|(_, view)| view.keywords.iter()).collect();
         let before = used.len();
         used.extend(keywords(flags));
         if used.len() > before && used.len() as u64 > limit {
@@ -102,7 +102,7 @@ impl Quota {
         is_delivered: bool,
     ) -> Result<(), Refused> {
         let extra = match to.and_then(|to| self.mailboxes.get(to)) {
-            Some(MailboxAllowance::Uncounted) => return Ok(()),
+            Some(MailboxAllowance::Exempt) => return Ok(()),
             Some(MailboxAllowance::More(extra)) => *extra,
             None => QuotaAmount::default(),
         };

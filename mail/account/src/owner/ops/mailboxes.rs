@@ -48,7 +48,7 @@ impl Owner {
         if name.is_inbox() {
             return Err(Refused::CannotDo { name: name.clone(), why: "INBOX cannot be deleted" });
         }
-        let named = self.image.building.named(&self.image.state, name);
+        let named = self.image.view_builder.named(&self.image.state, name);
         let named = named.ok_or_else(|| Refused::NoMailbox(name.clone()))?;
         if !named.exists {
             let why = "it holds other mailboxes and is none itself";
@@ -71,9 +71,9 @@ impl Owner {
         if to.is_below(from) {
             return Err(Refused::CannotDo { name: to.clone(), why: "it would lie below itself" });
         }
-        let named = self.image.building.named(&self.image.state, from);
+        let named = self.image.view_builder.named(&self.image.state, from);
         let named = named.ok_or_else(|| Refused::NoMailbox(from.clone()))?;
-        if self.image.building.named(&self.image.state, to).is_some_and(|named| !named.exists) {
+        if self.image.view_builder.named(&self.image.state, to).is_some_and(|named| !named.exists) {
             let why = "it holds other mailboxes";
             return Err(Refused::CannotDo { name: to.clone(), why });
         }
@@ -114,7 +114,7 @@ impl Owner {
         let stamp = self.stamp(now);
         let target = self.claim_new(stamp, stamp.into(), to, uid_validity, None)?;
         self.declare_home(stamp, target);
-        let view = self.image.building.view(&self.image.state, inbox);
+        let view = self.image.view_builder.view(&self.image.state, inbox);
         let sources = view.map_or_else(Vec::new, |view| view.iter().collect());
         self.move_all(now, inbox, sources, target)?;
         Ok(Reply::Done)
@@ -125,14 +125,14 @@ impl Owner {
         let name = if on {
             self.spelling(name)
         } else {
-            let subscribed = self.image.building.subscriptions(&self.image.state);
+            let subscribed = self.image.view_builder.subscriptions(&self.image.state);
             name.spelling_in(&|name| subscribed.contains(name), &|| subscribed.iter())
         };
         let state = &self.image.state;
         if state.is_subscribed(name.as_str()) == on {
             return Ok(Reply::Done);
         }
-        if on && self.image.building.subscriptions(state).len() as u64 >= SUBSCRIPTIONS_MAX {
+        if on && self.image.view_builder.subscriptions(state).len() as u64 >= SUBSCRIPTIONS_MAX {
             return Err(Refused::Limit { what: "subscriptions", limit: SUBSCRIPTIONS_MAX });
         }
         let stamp = self.stamp(now);
@@ -143,13 +143,13 @@ impl Owner {
     /// The account's existing spelling of a name, so that clients cannot create two mailboxes that look the
     /// same.
     fn spelling(&mut self, name: &MailboxName) -> MailboxName {
-        self.image.building.names(&self.image.state).spelling(name)
+        self.image.view_builder.names(&self.image.state).spelling(name)
     }
 
     /// Looks a name up by its exact spelling. Another server can have two mailboxes that differ only in
     /// Unicode spelling, and both are adopted.
     pub(crate) fn named_exactly(&mut self, name: &MailboxName) -> Option<NamedMailbox> {
-        self.image.building.names(&self.image.state).get(name)
+        self.image.view_builder.names(&self.image.state).get(name)
     }
 
     pub(crate) fn check_new_name(&mut self, name: &MailboxName) -> Result<(), Refused> {
@@ -163,7 +163,7 @@ impl Owner {
 
     /// Checks that every descendant has a valid name after the rename.
     fn check_names_below(&mut self, from: &MailboxName, to: &MailboxName) -> Result<(), Refused> {
-        let names = self.image.building.names(&self.image.state);
+        let names = self.image.view_builder.names(&self.image.state);
         let below: Vec<_> = names.below(from).cloned().collect();
         for name in below {
             let rest = name.as_str().get(from.as_str().len()..).unwrap_or_default();
@@ -175,7 +175,7 @@ impl Owner {
 
     pub(crate) fn check_mailboxes(&mut self, more: u32) -> Result<(), Refused> {
         let limit = self.setup.limits.mailboxes;
-        let have = self.image.building.names(&self.image.state).existing();
+        let have = self.image.view_builder.names(&self.image.state).existing();
         if have as u64 + u64::from(more) > u64::from(limit) {
             return Err(Refused::Limit { what: "mailboxes", limit: u64::from(limit) });
         }

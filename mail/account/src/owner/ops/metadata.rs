@@ -25,7 +25,7 @@ impl Owner {
         if changes.is_empty() {
             return Ok(Reply::Done);
         }
-        let metadata = self.image.building.metadata(&self.image.state);
+        let metadata = self.image.view_builder.metadata(&self.image.state);
         check_limits(&metadata, of, &changes).map_err(Refused::Annotation)?;
         if changes.iter().any(|change| matches!(change, Annotation::Value { value: Some(_), .. })) {
             self.check_space()?;

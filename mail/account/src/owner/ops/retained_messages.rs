@@ -46,7 +46,7 @@ pub(crate) struct RemovalBurst {
     removed: u64,
     /// The account's highest message count during the window.
     of: u64,
-    is_told: bool,
+    is_logged: bool,
 }
 
 impl Owner {
@@ -77,7 +77,7 @@ impl Owner {
     }
 
     pub(crate) fn has_free_space(&self) -> bool {
-        let space = self.setup.tenure.watched.space();
+        let space = self.setup.fencing.watched.space();
         space.is_none_or(|space| self.setup.limits.full(space).is_none())
     }
 
@@ -107,11 +107,11 @@ impl Owner {
 
     /// Lists the restorable messages, except those that still have a visible copy.
     pub(crate) fn list_expunged(&self, now: Now) -> ExpungedMail {
-        let building = &self.image.building;
+        let builder = &self.image.view_builder;
         let shown: HashSet<MessageId> =
-            building.views().flat_map(|(_, view)| view.iter().map(|message| message.message)).collect();
+            builder.views().flat_map(|(_, view)| view.iter().map(|message| message.message)).collect();
         let mut last: BTreeMap<MessageId, (EntryId, &ExpungedEntry, EntryHeader)> = BTreeMap::new();
-        let held = self.retained_expunged(now).filter(|(entry, ..)| building.awaited.has_body(*entry));
+        let held = self.retained_expunged(now).filter(|(entry, ..)| builder.pending.has_body(*entry));
         for held in held.filter(|(.., header)| !shown.contains(&header.message)) {
             if last.get(&held.2.message).is_none_or(|last| last.1.stamp < held.1.stamp) {
                 last.insert(held.2.message, held);
@@ -203,8 +203,8 @@ impl Owner {
         }
         burst.removed += removed;
         burst.of = burst.of.max(self.snapshot.messages).max(burst.removed);
-        if !burst.is_told && is_burst(burst.removed, burst.of) {
-            burst.is_told = true;
+        if !burst.is_logged && is_burst(burst.removed, burst.of) {
+            burst.is_logged = true;
             let is_kept = !self.setup.limits.hold_expunged.is_zero();
             let advice = if is_kept {
                 "`roost undelete` restores them"

@@ -94,22 +94,22 @@ impl Owner {
     /// repeated for an existing account. Two sites that find the same scripts get the same result (R-ID2).
     pub(crate) fn adopt_scripts(&mut self, now: Now) -> Result<(), Refused> {
         let (fs, home) = (Arc::clone(&self.setup.fs), self.setup.home.home().to_owned());
-        let former = match legacy_scripts(&*fs, &home) {
+        let legacy = match legacy_scripts(&*fs, &home) {
             // The files belong to another system user.
             Err(error) if error.kind == ErrorKind::NotPermitted => {
                 self.report_skipped(&error.path, &error.source, "the scripts of the former server");
                 return Ok(());
             }
-            former => former.map_err(|error| refused_by_disk(&error))?,
+            legacy => legacy.map_err(|error| refused_by_disk(&error))?,
         };
-        for path in &former.passed_over {
+        for path in &legacy.passed_over {
             self.report_skipped(path, "it is a link or not a regular file", "a script of the former server");
         }
-        if former.scripts.is_empty() {
+        if legacy.scripts.is_empty() {
             return Ok(());
         }
         let modseq = self.stamp(now).into();
-        for (name, path) in former.scripts {
+        for (name, path) in legacy.scripts {
             let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
                 // The file belongs to another system user, or was just deleted.
                 Err(error) if error.kind == ErrorKind::NotPermitted || error.is_not_found() => {
@@ -126,7 +126,7 @@ impl Owner {
             }
             self.issue_at(Stamp::ZERO, modseq, Op::ScriptPut { name, text, observed: None });
         }
-        let active = former.active.filter(|name| Scripts::of(&self.image.state).get(name).is_some());
+        let active = legacy.active.filter(|name| Scripts::of(&self.image.state).get(name).is_some());
         if active.is_some() {
             self.issue_at(Stamp::ZERO, modseq, Op::ScriptActivate { name: active });
         }

@@ -82,7 +82,7 @@ impl Owner {
         // A site that receives no changes from this one cannot assign UIDs for it.
         let is_ours = |site| site == self.setup.site || !sites.sends_to(site);
         match home {
-            _ if self.setup.past.withholds_uids() => UidAuthority::Home,
+            _ if self.setup.rollback.withholds_uids() => UidAuthority::Home,
             Some((site, limit)) if site == self.setup.site => UidAuthority::Ours(limit),
             Some((site, _)) if is_ours(self.successor_of(site)) => UidAuthority::Heir(horizon),
             Some((site, _)) if !sites.is_responsive(self.successor_of(site), self.setup.account) => {
@@ -135,10 +135,12 @@ impl Owner {
     fn awaits_bodies(&self, mailbox: MailboxId) -> bool {
         let state = &self.image.state;
         let is_here = |entry: &EntryId| {
-            state.place_of(*entry).is_some_and(|place| place.mailbox == mailbox && place.uid.is_some())
+            state
+                .place_of(*entry)
+                .is_some_and(|placement| placement.mailbox == mailbox && placement.uid.is_some())
         };
         state.clock().last().unix_ms() < self.replication.bodies_deadline_ms
-            && self.image.building.awaited.hollow.iter().any(is_here)
+            && self.image.view_builder.pending.without_body.iter().any(is_here)
     }
 
     /// Extends the wait for pending bodies, because some have arrived or are about to.
@@ -149,7 +151,7 @@ impl Owner {
     /// Makes messages visible that wait for lower UIDs, once bodies have stopped arriving. A body that
     /// arrives later gets a new UID (R-U4, R-U5). One record releases all waiting messages.
     pub(crate) fn release_waiting(&mut self, now: Now) {
-        let early = &self.image.building.awaited.early;
+        let early = &self.image.view_builder.pending.early;
         if early.is_empty() || self.are_bodies_arriving(now) {
             return;
         }
@@ -174,8 +176,8 @@ impl Owner {
 
     /// The number of messages whose bodies are pending or missing.
     pub fn absent_bodies(&self) -> usize {
-        let awaited = &self.image.building.awaited;
-        awaited.hollow.len() + awaited.lost.len()
+        let pending = &self.image.view_builder.pending;
+        pending.without_body.len() + pending.lost.len()
     }
 
     /// Whether the account is replicated to no other site.
@@ -196,10 +198,10 @@ impl Owner {
 
     /// The tag stamp, entry, mailbox and tag of each message without a UID.
     fn pending_uids(&self) -> impl Iterator<Item = (Stamp, EntryId, MailboxId, Dot)> {
-        let entries = self.image.building.awaited.unnumbered.iter();
+        let entries = self.image.view_builder.pending.without_uid.iter();
         entries.filter_map(|entry| {
-            let place = self.image.state.place_of(*entry)?;
-            Some((place.stamp, *entry, place.mailbox, place.tag))
+            let placement = self.image.state.place_of(*entry)?;
+            Some((placement.stamp, *entry, placement.mailbox, placement.tag))
         })
     }
 
@@ -236,20 +238,20 @@ impl Owner {
     /// Journals the messages that arrived with UIDs below those already visible, so that they get new ones
     /// (R-U5). Then assigns pending UIDs.
     pub(crate) fn resolve_uids(&mut self, now: Now) -> Result<(), Refused> {
-        let late = std::mem::take(&mut self.image.building.awaited.late);
+        let late = std::mem::take(&mut self.image.view_builder.pending.late);
         let mut by_mailbox: BTreeMap<MailboxId, Vec<(EntryId, Dot)>> = BTreeMap::new();
         for LateUid { entry, mailbox, uid } in late {
             // Look up the current tag, because two sites may have put the message here under the same UID.
-            let is_still = |place: &EntryPlacement| {
-                place.mailbox == mailbox && place.uid.is_some_and(|(_, is)| is == uid)
+            let is_still = |placement: &EntryPlacement| {
+                placement.mailbox == mailbox && placement.uid.is_some_and(|(_, is)| is == uid)
             };
-            if let Some(place) = self.image.state.place_of(entry).filter(is_still) {
-                by_mailbox.entry(mailbox).or_default().push((entry, place.tag));
+            if let Some(placement) = self.image.state.place_of(entry).filter(is_still) {
+                by_mailbox.entry(mailbox).or_default().push((entry, placement.tag));
             }
         }
         for (mailbox, tags) in by_mailbox {
             self.replication.renumbered.late += tags.len() as u64;
-            let exposed_next = self.image.building.exposed_next(mailbox);
+            let exposed_next = self.image.view_builder.exposed_next(mailbox);
             let stamp = self.stamp(now);
             for tags in tags.chunks(OP_ENTRIES_MAX) {
                 self.issue(stamp, Op::UidLate { mailbox, tags: tags.to_vec(), exposed_next });

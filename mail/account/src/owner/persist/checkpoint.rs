@@ -56,7 +56,7 @@ type ReadCoveredIds<'a> = &'a dyn Fn(&CheckpointRef) -> Option<BTreeSet<EntryId>
 /// A checkpoint that is not written yet.
 pub(crate) struct EncodedCheckpoint {
     payload: Vec<u8>,
-    rests_on: Vec<CheckpointLink>,
+    depends_on: Vec<CheckpointLink>,
     entries: usize,
 }
 
@@ -88,14 +88,14 @@ impl Owner {
         encoded: EncodedCheckpoint,
         next: &[Record],
     ) -> Result<(), CheckpointFailure> {
-        let EncodedCheckpoint { payload, mut rests_on, entries } = encoded;
-        let files: Vec<_> = rests_on.iter().map(|link| link.file.clone()).collect();
+        let EncodedCheckpoint { payload, mut depends_on, entries } = encoded;
+        let files: Vec<_> = depends_on.iter().map(|link| link.file.clone()).collect();
         let bears = !files.is_empty() || payload.len() as u64 > self.setup.limits.whole_checkpoint_bytes;
         let written =
-            self.log.checkpoint(NewCheckpoint { payload: &payload, rests_on: &files, bears }, next)?;
+            self.log.checkpoint(NewCheckpoint { payload: &payload, depends_on: &files, bears }, next)?;
         if let Some(file) = written.filter(|_| bears) {
-            rests_on.push(CheckpointLink { file, entries });
-            self.image.links = rests_on;
+            depends_on.push(CheckpointLink { file, entries });
+            self.image.links = depends_on;
         }
         if let (Some(spilled), Some(pin)) = (&self.image.spilled, self.log.pinned()) {
             spilled.set_checkpoint(pin);
@@ -114,12 +114,12 @@ impl Owner {
 
 impl AccountImage {
     fn encode_next(&mut self, told_of: ReadCoveredIds<'_>) -> Result<EncodedCheckpoint, String> {
-        let Some((rests_on, entries)) = self.next_increment(told_of) else {
-            return Ok(EncodedCheckpoint { payload: self.encode()?, rests_on: Vec::new(), entries: 0 });
+        let Some((depends_on, entries)) = self.next_increment(told_of) else {
+            return Ok(EncodedCheckpoint { payload: self.encode()?, depends_on: Vec::new(), entries: 0 });
         };
-        let (layer, views) = (self.state.layer(&entries), self.building.save_entries(&entries));
+        let (layer, views) = (self.state.layer(&entries), self.view_builder.save_entries(&entries));
         let payload = self.write(append_encoded(Vec::new(), &entries)?, &layer, &views)?;
-        Ok(EncodedCheckpoint { payload, rests_on, entries: entries.len() })
+        Ok(EncodedCheckpoint { payload, depends_on, entries: entries.len() })
     }
 
     /// The base chain and the covered messages of the next increment. Returns `None` if a full checkpoint is
@@ -129,24 +129,24 @@ impl AccountImage {
         told_of: ReadCoveredIds<'_>,
     ) -> Option<(Vec<CheckpointLink>, BTreeSet<EntryId>)> {
         let [entries, shown] =
-            [self.state.take_dirty(), self.building.take_touched()].map(DirtyEntries::into_tracked);
-        let (mut rests_on, mut entries) = (std::mem::take(&mut self.links), entries?);
+            [self.state.take_dirty(), self.view_builder.take_touched()].map(DirtyEntries::into_tracked);
+        let (mut depends_on, mut entries) = (std::mem::take(&mut self.links), entries?);
         entries.extend(shown?);
-        while rests_on.len() > 1
-            && let Some(last) = rests_on.pop_if(|last| last.entries <= 2 * entries.len() + 1)
+        while depends_on.len() > 1
+            && let Some(last) = depends_on.pop_if(|last| last.entries <= 2 * entries.len() + 1)
         {
             entries.extend(told_of(&last.file)?);
         }
-        let in_runs = entries.len() + rests_on.iter().map(|link| link.entries).sum::<usize>();
-        (!rests_on.is_empty() && in_runs <= self.state.entry_count() / DirtyEntries::SHARE)
-            .then_some((rests_on, entries))
+        let in_runs = entries.len() + depends_on.iter().map(|link| link.entries).sum::<usize>();
+        (!depends_on.is_empty() && in_runs <= self.state.entry_count() / DirtyEntries::SHARE)
+            .then_some((depends_on, entries))
     }
 
     /// Encodes everything that is not stored in pages ([`crate::owner::state::paging`]).
     pub(crate) fn encode_unpaged(&mut self) -> Result<Vec<u8>, String> {
         let none = BTreeSet::new();
         let layer = self.state.layer(&none);
-        self.write(Vec::new(), &layer, &self.building.save_entries(&none))
+        self.write(Vec::new(), &layer, &self.view_builder.save_entries(&none))
     }
 
     /// Restores an image from the output of `encode_unpaged` and the pages in a spill file.
@@ -157,30 +157,32 @@ impl AccountImage {
         shown: view_builder::SpilledViews,
     ) -> Result<Self, String> {
         let CheckpointPayload { state, views, rest } = CheckpointPayload::read(rest)?;
-        let building = |state: &AccountState, hollow, _: Option<&AnnouncedUidNext>| {
-            ViewBuilder::from_spill(spill, state, views, hollow, shown)
+        let building = |state: &AccountState, without_body, _: Option<&AnnouncedUidNext>| {
+            ViewBuilder::from_spill(spill, state, views, without_body, shown)
         };
         Self::from_payload(AccountState::from_spill(spill, state, pages), rest, building)
     }
 
     /// Encodes a full checkpoint.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
-        self.write(Vec::new(), &self.state, &self.building.save())
+        self.write(Vec::new(), &self.state, &self.view_builder.save())
     }
 
     fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, String> {
-        let (awaited, roaming) = (&self.building.awaited, &self.roaming);
-        let bytes =
-            append_encoded(bytes, &(PAYLOAD_VERSION, state, views, self.dues.save(), &awaited.hollow))?;
+        let (pending, modseq_map) = (&self.view_builder.pending, &self.modseq_map);
+        let bytes = append_encoded(
+            bytes,
+            &(PAYLOAD_VERSION, state, views, self.writeback.save(), &pending.without_body),
+        )?;
         // These fields are optional. Checkpoints from earlier builds lack some, and earlier builds ignore
         // those that they do not know.
         append_encoded(
             bytes,
             &(
-                self.building.announced_uid_next(),
-                roaming.to_old_format(),
-                roaming,
-                &awaited.lost,
+                self.view_builder.announced_uid_next(),
+                modseq_map.to_old_format(),
+                modseq_map,
+                &pending.lost,
                 &self.deleted,
                 &self.expunged,
             ),
@@ -232,8 +234,8 @@ impl<'a> CheckpointPayload<'a> {
     }
 
     fn into_image(self) -> Result<AccountImage, String> {
-        let building = |state: &AccountState, hollow, told: Option<&AnnouncedUidNext>| {
-            ViewBuilder::load(state, self.views, hollow, told)
+        let building = |state: &AccountState, without_body, reported: Option<&AnnouncedUidNext>| {
+            ViewBuilder::load(state, self.views, without_body, reported)
         };
         AccountImage::from_payload(self.state.into(), self.rest, building)
     }
@@ -244,32 +246,41 @@ impl AccountImage {
     fn from_payload(
         state: AccountState,
         mut bytes: &[u8],
-        building: impl FnOnce(&AccountState, BTreeSet<EntryId>, Option<&AnnouncedUidNext>) -> ViewBuilder,
+        view_builder: impl FnOnce(&AccountState, BTreeSet<EntryId>, Option<&AnnouncedUidNext>) -> ViewBuilder,
     ) -> Result<Self, String> {
-        let (dues, hollow): (SavedWriteback, _) = decode_next(&mut bytes)?;
-        let told = if bytes.is_empty() { None } else { Some(decode_next(&mut bytes)?) };
+        let (writeback, without_body): (SavedWriteback, _) = decode_next(&mut bytes)?;
+        let reported = if bytes.is_empty() { None } else { Some(decode_next(&mut bytes)?) };
         if !bytes.is_empty() {
             let _: modseq_map::OldModSeqMap = decode_next(&mut bytes)?;
         }
         // Earlier builds did not give a new modseq to everything that an operation touched, so their history
         // cannot be translated.
         let unknown = || ModSeqMap::starting_at(state.clock().last().into());
-        let roaming = if bytes.is_empty() { unknown() } else { decode_next(&mut bytes)? };
-        let mut building = building(&state, hollow, told.as_ref());
+        let modseq_map = if bytes.is_empty() { unknown() } else { decode_next(&mut bytes)? };
+        let mut view_builder = view_builder(&state, without_body, reported.as_ref());
         if !bytes.is_empty() {
-            building.awaited.lost = decode_next(&mut bytes)?;
+            view_builder.pending.lost = decode_next(&mut bytes)?;
         }
         let deleted = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
         let expunged = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
-        let mut dues = WritebackQueue::load(dues);
-        let lies = |(entry, mailbox): (EntryId, MailboxId)| {
+        let mut writeback = WritebackQueue::load(writeback);
+        let location = |(entry, mailbox): (EntryId, MailboxId)| {
             Some((entry, FileInMailbox { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
         };
         let twins = state.duplicate_candidates().filter(|entry| state.shown_duplicate(*entry).is_some());
         let twins = twins.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
-        let waiting = std::mem::take(&mut building.awaited.hidden);
-        dues.hide(waiting.into_iter().chain(twins).filter_map(lies));
-        Ok(Self { building, state, dues, roaming, deleted, expunged, links: Vec::new(), spilled: None })
+        let waiting = std::mem::take(&mut view_builder.pending.hidden);
+        writeback.hide(waiting.into_iter().chain(twins).filter_map(location));
+        Ok(Self {
+            view_builder,
+            state,
+            writeback,
+            modseq_map,
+            deleted,
+            expunged,
+            links: Vec::new(),
+            spilled: None,
+        })
     }
 }
 

@@ -59,12 +59,12 @@ pub(crate) fn read(setup: &Setup, records: &[Entry], end: &Mark) -> Option<Clean
     let journal = setup.home.journal();
     let bytes = setup.fs.read(&journal.with_file_name(FILE), BYTES_MAX).ok()?;
     let parts = bytes.split_first_chunk::<HASH_BYTES>().filter(|(hash, text)| **hash == hash_of(text));
-    let parting = decode(parts?.1)?;
-    let (epoch, segment, length, hash, lsn) = parting.mark;
+    let clean_close = decode(parts?.1)?;
+    let (epoch, segment, length, hash, lsn) = clean_close.mark;
     let mark = Mark { epoch: Epoch::from_u64(epoch), segment, length, hash, lsn };
     let is_in = (first..=end.lsn).contains(&lsn);
     let holds = || verify_mark(&*setup.fs, &journal, setup.account, &mark).is_ok();
-    (is_in && (mark == *end || (end.lsn > lsn && holds()))).then_some(parting)
+    (is_in && (mark == *end || (end.lsn > lsn && holds()))).then_some(clean_close)
 }
 
 /// Decodes the bytes that follow the hash.
@@ -81,9 +81,9 @@ impl CleanClose {
     /// Restores the saved queue and `\Recent` marks. The image must be replayed exactly up to this file's
     /// LSN.
     pub(crate) fn apply_to(self, image: &mut AccountImage) {
-        image.dues.reset_to(self.dues);
+        image.writeback.reset_to(self.dues);
         for (mailbox, uid) in self.recent {
-            image.building.raise_recent(mailbox, uid);
+            image.view_builder.raise_recent(mailbox, uid);
         }
     }
 }
@@ -92,14 +92,14 @@ impl Owner {
     /// Syncs all renames and writes the file, including any deferred write-back. Does nothing while file
     /// moves are pending.
     pub(crate) fn write_clean_close(&mut self, now: Now) {
-        let Some(mark) = self.log.mark().filter(|_| self.image.dues.is_placed()) else { return };
+        let Some(mark) = self.log.mark().filter(|_| self.image.writeback.is_placed()) else { return };
         if let Err(error) = self.sync_placed(now) {
             tracing::debug!(account = %self.setup.account, %error, "cannot sync renames; the next owner will repeat the write-back");
             return;
         }
-        let (dues, recent) = (self.image.dues.save(), self.image.building.recents());
-        let parting = CleanClose { version: VERSION, mark: stored_mark(&mark), dues, recent };
-        let written = options().serialize(&parting).map_err(|error| error.to_string()).and_then(|text| {
+        let (writeback, recent) = (self.image.writeback.save(), self.image.view_builder.recents());
+        let clean_close = CleanClose { version: VERSION, mark: stored_mark(&mark), dues: writeback, recent };
+        let written = options().serialize(&clean_close).map_err(|error| error.to_string()).and_then(|text| {
             let bytes = [&hash_of(&text)[..], &text].concat();
             let directory = self.setup.home.journal();
             let directory = directory.parent().unwrap_or(&directory);

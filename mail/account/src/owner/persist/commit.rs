@@ -50,7 +50,7 @@ pub(crate) enum CommitFailure {
     Unknown(String),
     /// The batch was written, and this owner's epoch has ended. It may have been committed before that
     /// (L-CM2).
-    Deposed,
+    Fenced,
 }
 
 impl CommitFailure {
@@ -58,7 +58,7 @@ impl CommitFailure {
         match self {
             Self::NotStored { full: true, what } => Refused::NoSpace(what.clone()),
             Self::NotStored { full: false, what } => Refused::NotStored(what.clone()),
-            Self::Unknown(_) | Self::Deposed => Refused::Unknown,
+            Self::Unknown(_) | Self::Fenced => Refused::Unknown,
         }
     }
 
@@ -72,7 +72,7 @@ impl std::fmt::Display for CommitFailure {
         match self {
             Self::NotStored { what, .. } => write!(f, "not stored: {what}"),
             Self::Unknown(what) => write!(f, "the outcome of the commit is unknown: {what}"),
-            Self::Deposed => f.write_str("another node owns the account"),
+            Self::Fenced => f.write_str("another node owns the account"),
         }
     }
 }
@@ -83,15 +83,15 @@ pub(crate) struct CommitLog {
     checkpoints: PathBuf,
     account: AccountId,
     node: u8,
-    tenure: Fencing,
+    fencing: Fencing,
     writer: Option<Writer>,
     /// The commit point.
     mark: Option<Mark>,
     /// Covers all submitted records and everything before them.
-    heights: HighWaterMarks,
+    high_water: HighWaterMarks,
     checkpoint: Option<CheckpointPin>,
     /// The earlier files of the current checkpoint chain, once this owner has written a checkpoint.
-    rests_on: Vec<CheckpointRef>,
+    depends_on: Vec<CheckpointRef>,
     /// The last checkpoint written, whether or not it was committed.
     named: Option<CheckpointName>,
     /// The highest segment name known to be in use.
@@ -122,9 +122,9 @@ impl CommitLog {
         home: &store::paths::Home,
         account: AccountId,
         node: u8,
-        tenure: Fencing,
+        fencing: Fencing,
         found: JournalAtOpen,
-        (heights, stalls): (HighWaterMarks, u64),
+        (high_water, stalls): (HighWaterMarks, u64),
     ) -> Self {
         Self {
             fs,
@@ -132,12 +132,12 @@ impl CommitLog {
             checkpoints: home.checkpoints(),
             account,
             node,
-            tenure,
+            fencing,
             writer: None,
             mark: found.mark,
-            heights,
+            high_water,
             checkpoint: found.checkpoint,
-            rests_on: Vec::new(),
+            depends_on: Vec::new(),
             named: found.checkpoint.map(|pin| pin.name),
             newest: found.newest,
             records_since_checkpoint: found.records_since_checkpoint,
@@ -155,7 +155,7 @@ impl CommitLog {
     /// After a stall, rereads the journal's end and checks it against the commit point and against `newest`,
     /// which is about to be committed. Lost writes are thus detected now rather than by the next owner.
     pub(crate) fn check_after_stall(&mut self, newest: Option<&Mark>) -> Result<(), CommitFailure> {
-        let stalls = self.tenure.watched.stalls();
+        let stalls = self.fencing.watched.stalls();
         if stalls == self.stalls {
             return Ok(());
         }
@@ -178,13 +178,13 @@ impl CommitLog {
     }
 
     /// Raises the high-water marks to cover numbers that another site assigned.
-    pub(crate) fn raise_high_water(&mut self, heights: &HighWaterMarks) {
-        self.heights.join(heights);
+    pub(crate) fn raise_high_water(&mut self, high_water: &HighWaterMarks) {
+        self.high_water.join(high_water);
     }
 
     /// The highest committed mod-sequence.
     pub(crate) fn modseq(&self) -> ModSeq {
-        ModSeq(self.heights.modseq)
+        ModSeq(self.high_water.modseq)
     }
 
     /// Closes the open segment. The next commit begins a new one.
@@ -213,7 +213,7 @@ impl CommitLog {
 
     /// Whether a checkpoint was already written for the current epoch and LSN.
     pub(crate) fn is_checkpoint_name_taken(&self) -> bool {
-        self.named == Some(CheckpointName { epoch: self.tenure.epoch, lsn: self.lsn() })
+        self.named == Some(CheckpointName { epoch: self.fencing.epoch, lsn: self.lsn() })
     }
 
     /// Whether the records since the last checkpoint justify one of about `length` bytes, or are too many to
@@ -241,7 +241,7 @@ impl CommitLog {
         let segment =
             match journal::read_exact(&*self.fs, &self.journal, self.account, self.mark.as_ref()?).err()? {
                 ReadError::Stale { segment, .. } | ReadError::Mismatch { segment } => segment,
-                ReadError::Garbled(garbled) => garbled.segment,
+                ReadError::Corrupt(corruption) => corruption.segment,
                 ReadError::Foreign { .. } | ReadError::Fs(_) => return None,
             };
         Some(self.journal.join(segment.to_string()))
@@ -253,7 +253,7 @@ impl CommitLog {
         let wanted = CheckpointRef { name: name.to_string(), length, hash };
         match checkpoint::read(&*self.fs, &self.checkpoints, &wanted) {
             Ok(chain) => chain.twinned.into_iter().next(),
-            Err(CheckpointError::Missing(file) | CheckpointError::Garbled(file, _)) => Some(file),
+            Err(CheckpointError::Missing(file) | CheckpointError::Corrupt(file, _)) => Some(file),
             Err(CheckpointError::Newer(..) | CheckpointError::Fs(_)) => None,
         }
     }
@@ -263,7 +263,7 @@ impl CommitLog {
         if self.writer.as_ref().is_some_and(|writer| writer.len() > SEGMENT_BYTES_HIGH || writer.is_dead()) {
             self.writer = None;
         }
-        records.iter().for_each(|record| self.heights.include(record));
+        records.iter().for_each(|record| self.high_water.include(record));
         let mark = self.append(records)?;
         self.witness(mark)?;
         self.mark = Some(mark);
@@ -276,7 +276,7 @@ impl CommitLog {
         let appended = self.append_parts(records);
         // No part of an unwitnessed batch is committed, however many segments it reached. The next segment
         // must not pin it.
-        if appended.is_err() && self.tenure.volume == Volume::Shared {
+        if appended.is_err() && self.fencing.volume == Volume::Shared {
             self.mark = counted;
         }
         appended
@@ -305,7 +305,7 @@ impl CommitLog {
 
     /// Starts a new segment in the middle of a batch, and appends its first record.
     fn continue_batch(&mut self, record: &Record) -> Result<(), CommitFailure> {
-        let shared = self.tenure.volume == Volume::Shared;
+        let shared = self.fencing.volume == Volume::Shared;
         let begun = match self.ensure_writer() {
             // The next owner of a private volume will find the part that was synced.
             Err(CommitFailure::NotStored { what, .. }) if !shared => Err(CommitFailure::Unknown(what)),
@@ -319,7 +319,7 @@ impl CommitLog {
         match synced {
             Ok(mark) => {
                 // On a private volume, synced records are committed (L-CM4).
-                if self.tenure.volume == Volume::Private {
+                if self.fencing.volume == Volume::Private {
                     self.mark = Some(mark);
                 }
                 Ok(mark)
@@ -338,7 +338,7 @@ impl CommitLog {
             WriteError::Record(_) | WriteError::Full(_) | WriteError::Dead(_) => false,
         };
         let what = error.to_string();
-        let sealed = match self.tenure.volume {
+        let sealed = match self.fencing.volume {
             Volume::Shared => Ok(()),
             Volume::Private if synced_part => Err("part of the batch was synced".to_owned()),
             Volume::Private if unwritten => Ok(()),
@@ -376,15 +376,15 @@ impl CommitLog {
     }
 
     fn create_segment(&mut self) -> Result<Writer, WriteError> {
-        let first = SegmentName::first(self.tenure.epoch);
-        let mut name = match self.newest.filter(|newest| newest.epoch == self.tenure.epoch) {
+        let first = SegmentName::first(self.fencing.epoch);
+        let mut name = match self.newest.filter(|newest| newest.epoch == self.fencing.epoch) {
             Some(newest) => newest.next().ok_or(WriteError::Full(newest))?,
             None => first,
         };
         for _ in 0..NAMES_MAX {
             let header = match &self.mark {
                 Some(mark) => Header::after(self.account, name, self.node, mark, self.checkpoint),
-                None => Header { name, ..Header::first(self.account, self.tenure.epoch, self.node) },
+                None => Header { name, ..Header::first(self.account, self.fencing.epoch, self.node) },
             };
             self.newest = Some(name);
             self.segments_since_checkpoint += 1;
@@ -400,21 +400,21 @@ impl CommitLog {
 
     fn witness(&mut self, mark: Mark) -> Result<(), CommitFailure> {
         // On a private volume the sync has already committed the records, and no file server can fail over.
-        if self.tenure.volume == Volume::Shared {
+        if self.fencing.volume == Volume::Shared {
             self.check_after_stall(Some(&mark))?;
         }
-        let witnessed = Witnessed::at(mark, self.heights);
-        let tenure = &self.tenure;
-        match tenure.volume {
+        let witnessed = Witnessed::at(mark, self.high_water);
+        let fencing = &self.fencing;
+        match fencing.volume {
             Volume::Private => {
-                tenure.witness.note(self.account, tenure.epoch, witnessed);
+                fencing.witness.note(self.account, fencing.epoch, witnessed);
                 Ok(())
             }
             Volume::Shared => {
                 for _ in 0..WITNESS_ATTEMPTS {
-                    match tenure.witness.accept(self.account, tenure.epoch, witnessed) {
+                    match fencing.witness.accept(self.account, fencing.epoch, witnessed) {
                         Ok(()) => return Ok(()),
-                        Err(WitnessError::StaleEpoch) => return Err(CommitFailure::Deposed),
+                        Err(WitnessError::StaleEpoch) => return Err(CommitFailure::Fenced),
                         Err(WitnessError::Unknown) => {}
                     }
                 }
@@ -434,15 +434,15 @@ impl CommitLog {
         next: &[Record],
     ) -> Result<Option<CheckpointRef>, CheckpointFailure> {
         let Some(mark) = self.mark else { return Ok(None) };
-        let epoch = self.tenure.epoch;
+        let epoch = self.fencing.epoch;
         let written = checkpoint::write(&*self.fs, &self.checkpoints, epoch, mark.lsn, new);
-        let written = written.map_err(|error| CheckpointFailure::Kept(error.to_string()))?;
+        let written = written.map_err(|error| CheckpointFailure::PreviousKept(error.to_string()))?;
         let name = CheckpointName { epoch, lsn: mark.lsn };
         self.named = Some(name);
         let before =
             self.checkpoint.replace(CheckpointPin { name, length: written.length, hash: written.hash });
         self.writer = None;
-        next.iter().for_each(|record| self.heights.include(record));
+        next.iter().for_each(|record| self.high_water.include(record));
         let begun = self.ensure_writer().map(|writer| {
             next.iter().try_for_each(|record| writer.append(record).map(drop))?;
             writer.sync()
@@ -454,7 +454,7 @@ impl CommitLog {
         };
         self.witness(mark).map_err(CheckpointFailure::Broken)?;
         self.mark = Some(mark);
-        self.rests_on = new.rests_on.to_vec();
+        self.depends_on = new.depends_on.to_vec();
         self.records_since_checkpoint = next.len() as u64;
         self.bytes_since_checkpoint = 0;
         self.segments_since_checkpoint = 1;
@@ -469,7 +469,7 @@ impl CommitLog {
     fn revert_checkpoint(&mut self, before: Option<CheckpointPin>, what: String) -> CheckpointFailure {
         self.checkpoint = before;
         self.writer = None;
-        CheckpointFailure::Kept(what)
+        CheckpointFailure::PreviousKept(what)
     }
 
     /// Removes obsolete segments and checkpoints. Call it after writing a checkpoint.
@@ -522,7 +522,7 @@ impl CommitLog {
         if going.is_empty() {
             return Ok(());
         }
-        let mut bearing = self.rests_on.clone();
+        let mut bearing = self.depends_on.clone();
         for name in staying.filter(|name| self.checkpoint.is_none_or(|newest| newest.name != **name)) {
             bearing.extend(checkpoint::dependencies(&*self.fs, &self.checkpoints, &name.to_string())?);
         }
@@ -537,7 +537,7 @@ impl CommitLog {
 #[derive(Debug)]
 pub(crate) enum CheckpointFailure {
     /// The previous checkpoint is still valid.
-    Kept(String),
+    PreviousKept(String),
     /// The owner cannot continue.
     Broken(CommitFailure),
 }
@@ -588,7 +588,7 @@ mod tests {
     fn log(sim: &SimFs, volume: Volume) -> (CommitLog, AccountId) {
         let home = store::paths::Home::recognise(sim, Path::new("/mail/ada")).unwrap();
         let account = AccountId::from_bytes([3; AccountId::BYTES]);
-        let tenure = Fencing {
+        let fencing = Fencing {
             epoch: Epoch::new(1, 1),
             volume,
             watched: Arc::new(AcceptingWitness),
@@ -596,7 +596,15 @@ mod tests {
         };
         let start = (HighWaterMarks::default(), 0);
         (
-            CommitLog::new(Arc::new(sim.clone()), &home, account, 1, tenure, JournalAtOpen::default(), start),
+            CommitLog::new(
+                Arc::new(sim.clone()),
+                &home,
+                account,
+                1,
+                fencing,
+                JournalAtOpen::default(),
+                start,
+            ),
             account,
         )
     }

@@ -80,12 +80,12 @@ struct ExternalUidList {
 impl Owner {
     pub(crate) fn rescan(&mut self, now: Now, mailbox: Option<MailboxId>) -> Result<Reply, Refused> {
         match mailbox {
-            Some(id) if self.image.building.name_of(&self.image.state, id).is_none() => {
+            Some(id) if self.image.view_builder.name_of(&self.image.state, id).is_none() => {
                 return Err(Refused::MailboxGone);
             }
             Some(id) => {
                 self.rescan_mailbox(now, id, false)?;
-                if std::mem::take(&mut self.scan.others_removed) {
+                if std::mem::take(&mut self.scan.removed_externally) {
                     // Find where another program moved the files now, before a power failure can make their
                     // removal look like Roost's own.
                     self.rescan_all(now, false)?;
@@ -96,26 +96,31 @@ impl Owner {
                 self.rescan_all(now, false)?;
             }
         }
-        self.scan.others_removed = false;
+        self.scan.removed_externally = false;
         Ok(Reply::Done)
     }
 
     /// Scans for mailboxes that other programs created.
     pub(crate) fn scan_for_mailboxes(&mut self, now: Now) -> Result<Reply, Refused> {
         // Files that a power failure restored are found only by scanning all mailboxes.
-        if !self.image.dues.departed.is_empty() {
+        if !self.image.writeback.departed.is_empty() {
             return self.rescan(now, None);
         }
         let listing = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
-        if self.image.building.checked_listing.as_ref().is_some_and(|checked| Arc::ptr_eq(checked, &listing))
+        if self
+            .image
+            .view_builder
+            .checked_listing
+            .as_ref()
+            .is_some_and(|checked| Arc::ptr_eq(checked, &listing))
         {
             return Ok(Reply::Done);
         }
         // Directories are not repaired while changes are uncommitted.
         let is_committed = !self.has_pending();
         self.repair_directories(now)?;
-        if self.discover(now)? && is_committed && !self.image.dues.arrange {
-            self.image.building.checked_listing = Some(listing);
+        if self.discover(now)? && is_committed && !self.image.writeback.reconcile_all {
+            self.image.view_builder.checked_listing = Some(listing);
         }
         Ok(Reply::Done)
     }
@@ -147,7 +152,7 @@ impl Owner {
             // The directory is unchanged, possibly since the previous owner closed it.
             if format.maildir().is_some()
                 && !self.scan.unmatched.contains(&id)
-                && self.image.dues.looked.insert(id)
+                && self.image.writeback.scanned.insert(id)
             {
                 self.forget_retired(now);
             }
@@ -155,7 +160,7 @@ impl Owner {
         };
         self.scan.unmatched.insert(id);
         observed.healed.into_iter().for_each(|healed| self.report_damage(healed));
-        let Some(view) = self.image.building.view(&self.image.state, id) else { return Ok(()) };
+        let Some(view) = self.image.view_builder.view(&self.image.state, id) else { return Ok(()) };
         let FileMatch { files, unknown, mut missing } = FileMatch::of(&view, &observed.files);
         let known = || files.iter().zip(view.iter()).filter_map(|(file, message)| Some(((*file)?, message)));
         self.ingest_flags(now, id, known());
@@ -164,7 +169,7 @@ impl Owner {
         if !unknown.is_empty() {
             self.ingest_unknown(now, id, unknown).inspect_err(|_| format.observe_again(id))?;
         }
-        self.image.dues.looked.insert(id);
+        self.image.writeback.scanned.insert(id);
         self.forget_retired(now);
         if missing.is_empty() {
             self.scan.missed.retain(|_, (mailbox, _)| *mailbox != id);
@@ -180,21 +185,22 @@ impl Owner {
     /// Forgets retired files once every mailbox has been scanned and the renames are durable. No crash can
     /// restore them after that.
     fn forget_retired(&mut self, now: Now) {
-        if self.image.dues.departed.is_empty() {
+        if self.image.writeback.departed.is_empty() {
             return;
         }
-        let since = now.unix_us.saturating_sub(self.image.dues.departed_unix_us);
+        let since = now.unix_us.saturating_sub(self.image.writeback.departed_unix_us);
         if self.is_shared() && since < STALE_WRITE_US {
             return;
         }
-        let (names, looked) = (self.image.building.names(&self.image.state), &self.image.dues.looked);
+        let (names, looked) =
+            (self.image.view_builder.names(&self.image.state), &self.image.writeback.scanned);
         if looked.len() < names.existing()
             || names.iter().any(|(_, named)| named.exists && !looked.contains(&named.id))
         {
             return;
         }
         match self.sync_placed(now) {
-            Ok(()) => self.image.dues.departed.clear(),
+            Ok(()) => self.image.writeback.departed.clear(),
             Err(error) => {
                 tracing::warn!(account = %self.setup.account, %error, "cannot sync mailbox directories; renames are not durable yet");
             }
@@ -233,12 +239,12 @@ impl Owner {
 
     /// Whether the message's file should be in its mailbox directory now.
     pub(crate) fn expects_file(&self, message: &MessageView) -> bool {
-        !self.image.dues.place.contains_key(&message.entry) && self.has_file(message)
+        !self.image.writeback.place.contains_key(&message.entry) && self.has_file(message)
     }
 
     /// Whether the message has a file of its own, placed or not.
     pub(crate) fn has_file(&self, message: &MessageView) -> bool {
-        self.image.building.awaited.has_body(message.entry) && self.setup.format.is_listed(&message.base)
+        self.image.view_builder.pending.has_body(message.entry) && self.setup.format.is_listed(&message.base)
     }
 }
 
@@ -282,7 +288,7 @@ impl Owner {
             let seen = FlagState { system: file.flags, keywords: file.keywords.clone() };
             let have = FlagState::of(&message);
             let told = file.changed_from.clone().map(|(system, keywords)| FlagState { system, keywords });
-            let guessed = || self.image.dues.changed_from(message.entry, &seen, &have);
+            let guessed = || self.image.writeback.changed_from(message.entry, &seen, &have);
             let (set, clear) = match &told {
                 Some(before) => external_flag_changes(&have, &seen, before, true),
                 None => external_flag_changes(&have, &seen, guessed().as_ref().unwrap_or(&have), false),
@@ -290,8 +296,8 @@ impl Owner {
             if set.is_empty() && clear.is_empty() {
                 continue;
             }
-            if self.image.dues.had_flags(message.entry, &seen) {
-                self.image.dues.queue_rename(message.entry);
+            if self.image.writeback.had_flags(message.entry, &seen) {
+                self.image.writeback.queue_rename(message.entry);
             } else if self.check_keywords(&set).is_ok() {
                 changes.entry((set, clear)).or_default().push(message.entry);
             }
@@ -402,7 +408,7 @@ impl Owner {
 
     /// Marks messages up to `uid` as not recent, because they were outside `new` or the legacy index says so.
     pub(crate) fn clear_recent_up_to(&mut self, id: MailboxId, uid: u32) {
-        if self.image.building.raise_recent(id, uid) {
+        if self.image.view_builder.raise_recent(id, uid) {
             self.timers.shown_to.insert(id, uid);
         }
     }
@@ -434,31 +440,31 @@ impl Owner {
         own: Option<EntryId>,
     ) -> bool {
         let departed = FileInMailbox { mailbox: id, base: Arc::clone(&file.base) };
-        if self.image.dues.was_retired(id, &file.base, own.is_some(), self.is_shared()) {
+        if self.image.writeback.was_retired(id, &file.base, own.is_some(), self.is_shared()) {
             self.retire_again(now, departed);
             return true;
         }
-        let is_hidden = own.and_then(|entry| self.image.state.place_of(entry)).is_some_and(|place| {
+        let is_hidden = own.and_then(|entry| self.image.state.place_of(entry)).is_some_and(|placement| {
             // The message is in this mailbox but hidden, for example as a duplicate delivery (V7).
-            place.mailbox == id
+            placement.mailbox == id
         });
-        is_hidden || self.image.dues.retire.contains(&departed)
+        is_hidden || self.image.writeback.retire.contains(&departed)
     }
 
     /// Base names whose files may be in this mailbox because a move is still pending.
     fn bases_in_transit(&self, id: MailboxId) -> HashSet<Arc<str>> {
         let image = &self.image;
         // A moved message's file stays where it was until the message is visible at its destination.
-        let moving = image.building.awaited.withheld().filter_map(|entry| image.state.entry(entry));
+        let moving = image.view_builder.pending.withheld().filter_map(|entry| image.state.entry(entry));
         let moving = moving.map(|known| Arc::clone(&known.header().base));
-        let placing = image.dues.place.values();
+        let placing = image.writeback.place.values();
         let placing = placing.filter(|placing| placing.mailbox == id || placing.from.contains(&id));
         moving.chain(placing.map(|placing| Arc::clone(&placing.base))).collect()
     }
 
     /// Reads the mailbox's UID list. It is ignored unless its UIDVALIDITY matches.
     fn read_external_uids(&mut self, id: MailboxId) -> Result<ExternalUidList, Refused> {
-        let Some(name) = self.image.building.name_of(&self.image.state, id) else {
+        let Some(name) = self.image.view_builder.name_of(&self.image.state, id) else {
             return Ok(ExternalUidList::default());
         };
         let format = &self.setup.format;
@@ -546,7 +552,7 @@ impl Owner {
             // The file is already in place. If the index has newer flags than its name, placing renames it.
             // The next scan would otherwise treat the name as an external change.
             if system == arrival.file.flags && *keywords == arrival.file.keywords {
-                self.image.dues.place.remove(&entry);
+                self.image.writeback.place.remove(&entry);
             }
             if marks.is_some_and(|marks| marks.is_expunged) {
                 self.issue_expunge(stamp, &[entry]);
@@ -626,13 +632,16 @@ impl Owner {
         }
         self.report_removed_files(id, &missing);
         // A power failure can also undo another program's removal.
-        self.image.dues.unsynced.insert(id);
+        self.image.writeback.unsynced.insert(id);
         let stamp: Stamp = self.stamp(now);
         let entries: Vec<_> = missing.iter().map(|message| message.entry).collect();
         self.issue_expunge(stamp, &entries);
-        self.scan.others_removed = true;
+        self.scan.removed_externally = true;
         // The files are gone, so there is nothing to retire.
-        self.image.dues.retire.retain(|departed| departed.mailbox != id || seen.contains(&*departed.base));
+        self.image
+            .writeback
+            .retire
+            .retain(|departed| departed.mailbox != id || seen.contains(&*departed.base));
         Ok(())
     }
 
@@ -689,7 +698,7 @@ impl Owner {
         for message in own.into_iter().filter(|message| held.contains(&*message.base)) {
             let base = message.base.shared();
             let placing = PendingPlacement { mailbox: id, base, from: Vec::new(), attempts: 0 };
-            self.image.dues.place.insert(message.entry, placing);
+            self.image.writeback.place.insert(message.entry, placing);
         }
         Ok(held)
     }

@@ -65,7 +65,7 @@ impl Owner {
     pub(crate) fn recheck_missing(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
         let is_here = |(_, (mailbox, _)): &(&EntryId, &(MailboxId, u64))| *mailbox == id;
         let here: HashSet<_> = self.scan.missed.iter().filter(is_here).map(|(entry, _)| *entry).collect();
-        let view = self.image.building.view(&self.image.state, id).filter(|_| !here.is_empty());
+        let view = self.image.view_builder.view(&self.image.state, id).filter(|_| !here.is_empty());
         let Some(view) = view else { return Ok(()) };
         let missing = view.iter().filter(|message| here.contains(&message.entry)).collect();
         self.handle_missing_files(now, id, missing)
@@ -74,14 +74,14 @@ impl Owner {
 
 impl Owner {
     pub(crate) fn is_shared(&self) -> bool {
-        self.setup.tenure.volume == Volume::Shared
+        self.setup.fencing.volume == Volume::Shared
     }
 
     /// Schedules a directory repair after a not-found error, because a stale owner may have moved the
     /// directory.
     pub(crate) fn note_io_error(&mut self, error: &nfs_compat::Error) {
         if self.is_shared() && error.is_not_found() {
-            self.image.dues.arrange = true;
+            self.image.writeback.reconcile_all = true;
         }
     }
 
@@ -101,7 +101,7 @@ impl Owner {
         }
         let found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
         let (state, root) = (&self.image.state, self.setup.home.maildir());
-        let names = self.image.building.names(state);
+        let names = self.image.view_builder.names(state);
         let mut in_place = HashSet::new();
         let is_right = |found: &FoundMailbox| match found.id.map(|id| (id, names.name_of(id))) {
             // A name that Maildir++ cannot represent is stored under a different directory name.
@@ -113,7 +113,7 @@ impl Owner {
             None => true,
         };
         if !found.iter().all(is_right) || in_place.len() < names.existing() {
-            self.image.dues.arrange = true;
+            self.image.writeback.reconcile_all = true;
             self.apply_writeback(now);
         }
         Ok(())
@@ -145,7 +145,7 @@ impl Owner {
             return Ok(!has);
         }
         // A file from a later epoch is unknown to this owner, which must then be the stale one.
-        let is_known = base_epoch(base).is_none_or(|epoch| epoch <= self.setup.tenure.epoch);
+        let is_known = base_epoch(base).is_none_or(|epoch| epoch <= self.setup.fencing.epoch);
         let is_removed = |entry: EntryId| {
             let state = &self.image.state;
             is_known && state.place_of(entry).is_none() && state.version().covers(entry.creation())
@@ -180,7 +180,7 @@ impl Owner {
         if !self.is_shared() || foreign.is_empty() || is_new {
             return EntriesByBase::new();
         }
-        let others = self.image.building.views().filter(|(id, _)| *id != not);
+        let others = self.image.view_builder.views().filter(|(id, _)| *id != not);
         let messages = others.flat_map(|(id, view)| view.iter().map(move |message| (id, message)));
         let known = messages.filter(|(_, message)| foreign.contains(&*message.base));
         known.map(|(id, message)| (message.base.shared(), (message.entry, id))).collect()
@@ -189,15 +189,15 @@ impl Owner {
     fn queue_move_back(&mut self, entry: EntryId, mailbox: MailboxId, base: &Arc<str>, from: Vec<MailboxId>) {
         tracing::info!(account = %self.setup.account, %base, "message file is in the wrong mailbox; moving it back");
         let base = Arc::clone(base);
-        self.image.dues.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
+        self.image.writeback.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
     }
 
     /// Retires the file of a removed message that has reappeared.
     pub(crate) fn retire_again(&mut self, now: Now, departed: FileInMailbox) {
-        self.image.dues.unsynced.insert(departed.mailbox);
+        self.image.writeback.unsynced.insert(departed.mailbox);
         if let Err(error) = self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
             tracing::warn!(account = %self.setup.account, %error, "cannot retire the reappeared file of a removed message; will retry");
-            self.image.dues.retire.push(departed);
+            self.image.writeback.retire.push(departed);
         }
     }
 
@@ -224,7 +224,7 @@ impl Owner {
                 missing.iter().filter(|message| there.contains(&*message.base)).cloned().collect();
             for message in found {
                 // The file may belong to a message of that mailbox with the same base name.
-                let theirs = self.image.building.view(&self.image.state, other);
+                let theirs = self.image.view_builder.view(&self.image.state, other);
                 if theirs.is_some_and(|view| view.iter().any(|their| their.base == message.base)) {
                     continue;
                 }

@@ -51,7 +51,7 @@ pub(crate) struct Timers {
     pub(crate) let_go_unix_us: u64,
     /// When to start fetching pages from other nodes' packs.
     pub(crate) fetch_unix_us: Option<u64>,
-    pub(crate) has_asked_for_pack: bool,
+    pub(crate) pack_requested: bool,
     /// Background UID assignment is deferred until this time.
     pub(crate) number_unix_us: Option<u64>,
     /// For each mailbox, the UID up to which messages were moved out of `new` because a client saw them.
@@ -117,13 +117,13 @@ impl Owner {
         if !self.is_healthy() {
             return None;
         }
-        let dues = &self.image.dues;
-        let name = dues.oldest_rename().map(|changed| changed.saturating_add(RENAME_DELAY_US));
-        let is_done = dues.is_placed() && !self.scan.vanished.has_recreated();
+        let writeback = &self.image.writeback;
+        let name = writeback.oldest_rename().map(|changed| changed.saturating_add(RENAME_DELAY_US));
+        let is_done = writeback.is_placed() && !self.scan.vanished.has_recreated();
         let retry = if is_done { None } else { Some(self.timers.retry_unix_us.unwrap_or(0)) };
         let sweep = self.timers.swept_unix_us.map_or(0, |swept| swept.saturating_add(SWEEP_EVERY_US));
         // Keep ticking until the bodies that these messages wait for arrive or time out.
-        let early = (!self.image.building.awaited.early.is_empty()).then_some(0);
+        let early = (!self.image.view_builder.pending.early.is_empty()).then_some(0);
         let wants_checkpoint = self.wants_checkpoint() && self.is_worth_a_checkpoint();
         [
             wants_checkpoint.then_some(self.timers.checkpoint_unix_us),
@@ -218,9 +218,9 @@ impl Owner {
     pub(crate) fn rebuild_index(&mut self, now: Now) -> Result<Reply, Refused> {
         self.repair_journal_and_checkpoint(now);
         self.rescan_all(now, true)?;
-        let shown: Vec<_> = self.image.building.views().map(|(id, _)| id).collect();
-        self.image.dues.lists.extend(shown);
-        self.image.dues.subscriptions = true;
+        let shown: Vec<_> = self.image.view_builder.views().map(|(id, _)| id).collect();
+        self.image.writeback.lists.extend(shown);
+        self.image.writeback.subscriptions = true;
         self.image.links.clear();
         self.flush(now)
     }
@@ -230,7 +230,7 @@ impl Owner {
 impl Owner {
     /// Moves directories and bodies to where the journal says they are.
     pub(crate) fn apply_writeback(&mut self, now: Now) {
-        if self.image.dues.is_placed() {
+        if self.image.writeback.is_placed() {
             return;
         }
         self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
@@ -244,14 +244,14 @@ impl Owner {
 
     /// Updates the directories of the mailboxes that records have changed, or of all if the store may have changed otherwise.
     fn update_directories(&mut self, now: Now) -> nfs_compat::Result<()> {
-        let rearrange = std::mem::take(&mut self.image.dues.rearrange);
-        if !rearrange && !self.image.dues.arrange {
+        let rearrange = std::mem::take(&mut self.image.writeback.rearrange);
+        if !rearrange && !self.image.writeback.reconcile_all {
             return Ok(());
         }
-        let moved = self.image.building.take_moved(&self.image.state);
+        let moved = self.image.view_builder.take_moved(&self.image.state);
         let mut made = Vec::new();
         // After a failure, all directories are checked.
-        let is_done = !std::mem::replace(&mut self.image.dues.arrange, true)
+        let is_done = !std::mem::replace(&mut self.image.writeback.reconcile_all, true)
             && self.setup.format.reconcile_changed(
                 &moved,
                 &|id| self.is_mailbox_deleted(id),
@@ -267,37 +267,37 @@ impl Owner {
             )?);
         }
         self.note_recreated(&made);
-        self.image.dues.arrange = false;
+        self.image.writeback.reconcile_all = false;
         Ok(())
     }
 
     /// Whether the mailbox exists, and so needs a directory.
     pub(crate) fn mailbox_exists(&mut self, id: MailboxId) -> bool {
-        self.image.building.names(&self.image.state).name_of(id).is_some()
+        self.image.view_builder.names(&self.image.state).name_of(id).is_some()
     }
 
     /// The mailboxes that exist, and so need a directory.
     pub(crate) fn existing_mailboxes(&mut self) -> Vec<(MailboxId, MailboxName)> {
-        let names = self.image.building.names(&self.image.state);
+        let names = self.image.view_builder.names(&self.image.state);
         names.iter().filter(|(_, named)| named.exists).map(|(name, named)| (named.id, name.clone())).collect()
     }
 
     fn place_bodies(&mut self, now: Now) {
-        for (entry, mut placing) in std::mem::take(&mut self.image.dues.place) {
+        for (entry, mut placing) in std::mem::take(&mut self.image.writeback.place) {
             // A deleted mailbox's directory moves to the hold. Files that had not reached it yet are retired
             // too.
             if !self.mailbox_exists(placing.mailbox) {
-                self.image.dues.retire.extend(placing.source_files());
+                self.image.writeback.retire.extend(placing.source_files());
                 continue;
             }
             let Err(error) = self.place_one(now, entry, &placing) else {
-                self.image.dues.unsynced.extend(placing.from.iter().chain([&placing.mailbox]));
+                self.image.writeback.unsynced.extend(placing.from.iter().chain([&placing.mailbox]));
                 continue;
             };
             placing.attempts = placing.attempts.saturating_add(1);
             self.note_io_error(&error);
             // The body will be placed when it arrives.
-            if error.is_not_found() && !self.image.building.awaited.has_body(entry) {
+            if error.is_not_found() && !self.image.view_builder.pending.has_body(entry) {
                 continue;
             }
             if error.is_not_found() && placing.attempts >= PLACE_ATTEMPTS_MAX {
@@ -308,7 +308,7 @@ impl Owner {
                 continue;
             }
             tracing::warn!(account = %self.setup.account, %error, "cannot move a message file into its mailbox; will retry");
-            self.image.dues.place.insert(entry, placing);
+            self.image.writeback.place.insert(entry, placing);
         }
     }
 
@@ -337,11 +337,11 @@ impl Owner {
     }
 
     fn recent(&self, mailbox: MailboxId) -> u32 {
-        self.image.building.recent(mailbox)
+        self.image.view_builder.recent(mailbox)
     }
 
     fn retire_bodies(&mut self, now: Now) {
-        for departed in self.image.dues.take_retiring() {
+        for departed in self.image.writeback.take_retiring() {
             // A deleted mailbox's directory is retired as a whole.
             let is_listed = self.setup.format.is_listed(&departed.base);
             if is_listed && !self.mailbox_exists(departed.mailbox) {
@@ -354,12 +354,12 @@ impl Owner {
             match self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
                 Err(error) if !error.is_not_found() => {
                     tracing::warn!(account = %self.setup.account, %error, "cannot retire the file of a removed message; will retry");
-                    self.image.dues.retire.push(departed);
+                    self.image.writeback.retire.push(departed);
                 }
                 Ok(()) | Err(_) => {
-                    self.image.dues.unsynced.insert(departed.mailbox);
+                    self.image.writeback.unsynced.insert(departed.mailbox);
                     if self.is_shared() && entry_in(&departed.base).is_none() {
-                        self.image.dues.note_retired(departed, now.unix_us);
+                        self.image.writeback.note_retired(departed, now.unix_us);
                     }
                 }
             }
@@ -372,7 +372,7 @@ impl Owner {
             return;
         }
         let mut seen = Vec::new();
-        for (id, view) in self.image.building.views() {
+        for (id, view) in self.image.view_builder.views() {
             let recent = view.recent.load(Ordering::Acquire);
             let before = self.timers.shown_to.get(&id).copied().unwrap_or(0);
             if recent <= before {
@@ -385,7 +385,7 @@ impl Owner {
         }
         for (id, recent, entries) in seen {
             self.timers.shown_to.insert(id, recent);
-            entries.into_iter().for_each(|entry| self.image.dues.queue_rename(entry));
+            entries.into_iter().for_each(|entry| self.image.writeback.queue_rename(entry));
         }
     }
 
@@ -394,25 +394,25 @@ impl Owner {
         let shown = |(id, view): (MailboxId, &Arc<crate::snapshot::MailboxView>)| {
             (id, view.recent.load(Ordering::Acquire))
         };
-        self.timers.shown_to = self.image.building.views().map(shown).collect();
+        self.timers.shown_to = self.image.view_builder.views().map(shown).collect();
     }
 
     /// Renames the files of messages that changed up to `until_unix_us`. External flag changes since the last
     /// scan are committed first, so that the names show both.
-    fn rename_files(&mut self, now: Now, most: usize, until_unix_us: u64) {
-        let changed = self.rename_due_files(now, most, until_unix_us);
+    fn rename_files(&mut self, now: Now, limit: usize, until_unix_us: u64) {
+        let changed = self.rename_due_files(now, limit, until_unix_us);
         if !changed.is_empty() && self.commit_external_flags(now, changed) {
             // A file that has changed yet again is renamed next time.
-            self.rename_due_files(now, most, until_unix_us);
+            self.rename_due_files(now, limit, until_unix_us);
         }
     }
 
     /// Runs the renames that are due. Returns the mailboxes where other programs have changed flags.
-    fn rename_due_files(&mut self, now: Now, most: usize, until_unix_us: u64) -> BTreeSet<MailboxId> {
+    fn rename_due_files(&mut self, now: Now, limit: usize, until_unix_us: u64) -> BTreeSet<MailboxId> {
         // Placing a file also sets its flags.
-        let is_placed = |entry: &EntryId| !self.image.dues.place.contains_key(entry);
-        let due = self.image.dues.renames_due(until_unix_us).filter(is_placed);
-        let due: Vec<EntryId> = due.take(most).collect();
+        let is_placed = |entry: &EntryId| !self.image.writeback.place.contains_key(entry);
+        let due = self.image.writeback.renames_due(until_unix_us).filter(is_placed);
+        let due: Vec<EntryId> = due.take(limit).collect();
         let mut changed = BTreeSet::new();
         for entry in due {
             match self.rename_file(now, entry, &mut changed) {
@@ -441,7 +441,7 @@ impl Owner {
         let (base, have) = (message.base.shared(), FlagState::of(&message));
         let is_ours = |system, keywords| {
             let seen = FlagState { system, keywords };
-            seen.may_show(&have) || self.image.dues.had_flags(entry, &seen)
+            seen.may_show(&have) || self.image.writeback.had_flags(entry, &seen)
         };
         let is_written = self.with_flags(entry, |owner, flags| {
             owner.setup.format.write_flags(mailbox, &base, flags, &is_ours, now.unix_s())
@@ -467,40 +467,40 @@ impl Owner {
     /// failure can undo it.
     fn note_renamed(&mut self, entry: EntryId) {
         if let Some((mailbox, _)) = self.image.visible(entry) {
-            self.image.dues.unsynced.insert(mailbox);
+            self.image.writeback.unsynced.insert(mailbox);
         }
-        self.image.dues.rename_done(entry);
+        self.image.writeback.rename_done(entry);
     }
 
     /// Makes all renames durable. An owner that starts from a checkpoint does not look for renames that a
     /// crash undid.
     pub(crate) fn sync_placed(&mut self, now: Now) -> nfs_compat::Result<()> {
-        let mut unsynced: Vec<_> = self.image.dues.unsynced.iter().copied().collect();
+        let mut unsynced: Vec<_> = self.image.writeback.unsynced.iter().copied().collect();
         unsynced.retain(|id| self.mailbox_exists(*id));
         self.setup.format.sync_placed(&unsynced).inspect_err(|error| self.note_io_error(error))?;
-        self.image.dues.unsynced.clear();
+        self.image.writeback.unsynced.clear();
         let late = now.unix_us.saturating_sub(STALE_WRITE_US);
-        self.image.dues.names_are_durable(self.is_shared().then_some(late));
+        self.image.writeback.names_are_durable(self.is_shared().then_some(late));
         Ok(())
     }
 
     pub(crate) fn write_lists(&mut self) -> nfs_compat::Result<()> {
-        let stale: Vec<_> = self.image.dues.lists.iter().copied().collect();
+        let stale: Vec<_> = self.image.writeback.lists.iter().copied().collect();
         let mut guids = None;
         for id in stale {
             if self.mailbox_exists(id)
                 && self.setup.format.maildir().is_some()
-                && let Some(view) = self.image.building.view(&self.image.state, id)
+                && let Some(view) = self.image.view_builder.view(&self.image.state, id)
             {
                 let lists = self.build_uidlist(&view, &mut guids)?;
                 self.setup.format.write_lists(id, &lists)?;
             }
-            self.image.dues.lists.remove(&id);
+            self.image.writeback.lists.remove(&id);
         }
-        if self.image.dues.subscriptions {
+        if self.image.writeback.subscriptions {
             let names: Vec<_> = self.snapshot.subscriptions.iter().cloned().collect();
             self.setup.format.write_subscriptions(&names)?;
-            self.image.dues.subscriptions = false;
+            self.image.writeback.subscriptions = false;
         }
         Ok(())
     }
@@ -531,7 +531,7 @@ impl Owner {
             Some(entry) => state.place_of(entry).is_some() || held.contains_key(&entry),
             None => foreign.contains(base),
         };
-        if let Err(error) = self.setup.format.sweep(hold_cutoff(now), self.setup.tenure.epoch, &is_live) {
+        if let Err(error) = self.setup.format.sweep(hold_cutoff(now), self.setup.fencing.epoch, &is_live) {
             tracing::warn!(account = %self.setup.account, %error, "cannot sweep old files; will retry");
         }
     }
@@ -568,7 +568,7 @@ impl Owner {
     }
 
     pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), String> {
-        if !self.image.dues.is_placed() || self.has_pending() {
+        if !self.image.writeback.is_placed() || self.has_pending() {
             return Err("file moves or uncommitted changes are still pending".to_owned());
         }
         // A checkpoint is named after its epoch and last record, so replacing a damaged or uncommitted one
@@ -587,21 +587,21 @@ impl Owner {
         let expunged = &self.image.expunged;
         self.image.state.forget_removed_except(&stable, &held, &|entry| expunged.contains_key(&entry));
         let state = &self.image.state;
-        let awaited = &mut self.image.building.awaited;
-        awaited.hollow.retain(|entry| state.has_entry(*entry));
-        awaited.lost.retain(|entry| state.has_entry(*entry));
+        let pending = &mut self.image.view_builder.pending;
+        pending.without_body.retain(|entry| state.has_entry(*entry));
+        pending.lost.retain(|entry| state.has_entry(*entry));
         let encoded = self.encode_checkpoint()?;
         match self.write_checkpoint(encoded, &[]) {
             Ok(()) => {
-                let has_room = self.has_free_space();
+                let has_space = self.has_free_space();
                 if let Some(pin) = self.log.pinned() {
-                    self.image.spill(&self.setup, pin, CheckpointAuthor::Ours { has_room });
+                    self.image.spill(&self.setup, pin, CheckpointAuthor::Ours { has_space });
                 }
                 let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now.unix_us);
-                self.log.trim(now, self.has_lagging_peer() && has_room);
+                self.log.trim(now, self.has_lagging_peer() && has_space);
                 Ok(())
             }
-            Err(CheckpointFailure::Kept(what)) => Err(what),
+            Err(CheckpointFailure::PreviousKept(what)) => Err(what),
             Err(CheckpointFailure::Broken(failure)) => {
                 self.mark_failed(&failure);
                 Err(failure.to_string())

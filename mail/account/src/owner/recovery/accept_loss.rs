@@ -47,7 +47,7 @@ pub struct LossReport {
 impl LossReport {
     /// Examines an account that is not open. Returns `None` if it is intact.
     pub fn assess(setup: &Setup) -> Result<Option<Self>, OpenError> {
-        let witness = setup.tenure.witness.read(setup.account)?;
+        let witness = setup.fencing.witness.read(setup.account)?;
         let found = match LoadedAccount::read_committed(&setup.without_paging(), witness.as_ref()) {
             Ok(_) => return Ok(None),
             Err(OpenError::Durability(found)) => found,
@@ -61,9 +61,9 @@ impl LossReport {
         };
         let mut left = LoadedAccount::read_remaining(&setup.without_paging(), witness.as_ref())?;
         let proven_lsn = left.loss.as_ref().map_or(0, |loss| loss.proven_lsn);
-        let snapshot = left.image.building.snapshot(
+        let snapshot = left.image.view_builder.snapshot(
             &left.image.state,
-            (setup.tenure.epoch, proven_lsn),
+            (setup.fencing.epoch, proven_lsn),
             ModSeq::default(),
         );
         let mut missing = Self {
@@ -132,12 +132,12 @@ impl LossReport {
 /// clients have seen later changes. UIDs that may have been assigned since are skipped, and clients
 /// resynchronize all flags and removals.
 pub fn open_after_restore(setup: Setup, now: Now) -> Result<Owner, OpenError> {
-    let witness = setup.tenure.witness.read(setup.account)?;
+    let witness = setup.fencing.witness.read(setup.account)?;
     open_with_loss(setup, witness.as_ref(), now)
 }
 
 fn open_with_loss(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result<Owner, OpenError> {
-    let stalls = setup.tenure.watched.stalls();
+    let stalls = setup.fencing.watched.stalls();
     let mut start = LoadedAccount::read_remaining(&setup, witness)?;
     // The lost segments may be from the current epoch, and their names must not be reused.
     let named = witness.map(|witness| witness.mark().name());
@@ -149,7 +149,7 @@ impl LoadedAccount {
     /// Reads the part of the journal that is still provably committed.
     fn read_remaining(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
         let (journal, mark) = (setup.home.journal(), witness.map(Witnessed::mark));
-        let read = match (setup.tenure.volume, &mark) {
+        let read = match (setup.fencing.volume, &mark) {
             (Volume::Shared, Some(mark)) => read_remaining(&*setup.fs, &journal, setup.account, mark),
             // Everything that was synced is treated as committed.
             (Volume::Shared, None) | (Volume::Private, _) => {
@@ -158,8 +158,8 @@ impl LoadedAccount {
         };
         let (checkpoint, entries) = match read {
             Ok(tail) => (tail.checkpoint, tail.entries),
-            Err(ReadError::Garbled(garbled)) => {
-                return Self::read_around_damage(setup, &garbled, mark.as_ref());
+            Err(ReadError::Corrupt(corruption)) => {
+                return Self::read_around_damage(setup, &corruption, mark.as_ref());
             }
             Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) => (None, Vec::new()),
             Err(error @ ReadError::Foreign { .. }) => return Err(OpenError::Newer(error.to_string())),

@@ -45,7 +45,7 @@ impl Owner {
             let (kind, lost) = if is_list {
                 (DamageKind::Uidlist, "no message; any whose UID is not recorded elsewhere gets a new one")
             } else {
-                (DamageKind::FormerStore, "what cannot be recovered from the store's other files")
+                (DamageKind::LegacyStore, "what cannot be recovered from the store's other files")
             };
             let done = "the readable data is adopted";
             self.report_damage(Healed::new(kind, root.join(file).display(), wrong, done).with_loss(lost));
@@ -60,7 +60,7 @@ impl Owner {
         );
         let done = "the UIDs of new messages are raised by one million";
         self.report_damage(Healed::new(
-            DamageKind::FormerStore,
+            DamageKind::LegacyStore,
             self.setup.home.home().display(),
             wrong,
             done,
@@ -131,7 +131,7 @@ impl Owner {
     pub(crate) fn report_journal_loss(&mut self, loss: &JournalLoss) {
         let journal = self.setup.home.journal();
         let (kind, file) = match loss.segment {
-            Some(segment) => (DamageKind::JournalGarbled, journal.join(segment.to_string())),
+            Some(segment) => (DamageKind::JournalCorrupt, journal.join(segment.to_string())),
             None => (DamageKind::Backup, journal),
         };
         let done = format!(
@@ -159,7 +159,7 @@ impl Owner {
 
     /// The mailbox's directory in the Maildir.
     pub(crate) fn maildir_of(&mut self, id: MailboxId) -> PathBuf {
-        let name = self.image.building.name_of(&self.image.state, id);
+        let name = self.image.view_builder.name_of(&self.image.state, id);
         let root = self.setup.home.maildir();
         name.map_or_else(|| root.to_owned(), |name| directory_of(root, &name))
     }

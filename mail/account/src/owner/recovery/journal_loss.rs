@@ -95,8 +95,8 @@ impl Owner {
         self.sync_placed(now)?;
         // Flag changes and removals may be lost too, so clients must resynchronize completely.
         let modseq = self.stamp(now).into();
-        self.image.roaming = ModSeqMap::starting_at(modseq);
-        self.image.building = self.image.building.with_history_reset(&self.image.state, modseq);
+        self.image.modseq_map = ModSeqMap::starting_at(modseq);
+        self.image.view_builder = self.image.view_builder.with_history_reset(&self.image.state, modseq);
         let mailboxes: Vec<_> = self.image.state.mailboxes().map(|(id, _)| id).collect();
         for id in mailboxes {
             self.skip_uids(now, id);
@@ -110,7 +110,7 @@ impl Owner {
         let records = self.take_records().map_err(OpenError::NotStored)?;
         match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
-            Err(CheckpointFailure::Kept(what)) => return Err(OpenError::NotStored(what)),
+            Err(CheckpointFailure::PreviousKept(what)) => return Err(OpenError::NotStored(what)),
             Err(CheckpointFailure::Broken(failure)) => {
                 self.stop(&failure);
                 return Err(OpenError::NotStored(failure.to_string()));
@@ -129,11 +129,11 @@ impl Owner {
     fn spare_existing_bodies(&self, mut record: Record) -> Record {
         if let Op::Expunge { entries } = &mut record.op {
             entries.retain(|(entry, _)| {
-                let (place, known) = (self.image.state.place_of(*entry), self.image.state.entry(*entry));
-                let lies = place
+                let (placement, known) = (self.image.state.place_of(*entry), self.image.state.entry(*entry));
+                let location = placement
                     .zip(known)
-                    .map(|(place, known)| self.setup.format.has(place.mailbox, &known.header().base));
-                !matches!(lies, Some(Ok(true)))
+                    .map(|(placement, known)| self.setup.format.has(placement.mailbox, &known.header().base));
+                !matches!(location, Some(Ok(true)))
             });
         }
         record
@@ -153,7 +153,7 @@ impl Owner {
                 staged.into_iter().filter(|base| is_unrecorded(&self.image.state, base)).collect();
             for base in lost {
                 format.expose_staged(id, &base, now.unix_s())?;
-                self.image.dues.unsynced.insert(id);
+                self.image.writeback.unsynced.insert(id);
             }
         }
         Ok(())
@@ -209,7 +209,7 @@ impl Owner {
         );
         self.recovery.lost_state = true;
         // The store must know the mailboxes first.
-        self.image.dues.arrange = true;
+        self.image.writeback.reconcile_all = true;
         self.apply_writeback(now);
         self.recover_staged(now)
     }

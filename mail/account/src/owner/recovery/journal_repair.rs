@@ -33,7 +33,7 @@ impl Owner {
         let wrong = "a segment of the journal is corrupt, truncated or missing";
         self.log
             .damaged_segment()
-            .map(|file| Healed::new(DamageKind::JournalGarbled, file.display(), wrong, REPAIR_ACTION))
+            .map(|file| Healed::new(DamageKind::JournalCorrupt, file.display(), wrong, REPAIR_ACTION))
     }
 
     fn repair_by_checkpoint(&mut self, now: Now, damage: Vec<Healed>) {
@@ -53,10 +53,10 @@ impl Owner {
 
     /// Whether the store has every body that is not already known to be missing.
     fn has_all_bodies(&self) -> bool {
-        let (format, building) = (&self.setup.format, &self.image.building);
+        let (format, builder) = (&self.setup.format, &self.image.view_builder);
         format.close_read_files();
-        building.views().all(|(id, view)| {
-            let mut expected = view.iter().filter(|message| building.awaited.has_body(message.entry));
+        builder.views().all(|(id, view)| {
+            let mut expected = view.iter().filter(|message| builder.pending.has_body(message.entry));
             expected.all(|message| matches!(format.has(id, &message.base), Ok(true)))
         })
     }

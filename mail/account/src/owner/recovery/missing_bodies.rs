@@ -73,7 +73,7 @@ impl Owner {
             return Err(Refused::NotStored("the account is missing from the mail volume".to_owned()));
         }
         let (lately, messages) =
-            (self.scan.vanished.recent_removals(now), self.image.building.used().messages);
+            (self.scan.vanished.recent_removals(now), self.image.view_builder.used().messages);
         let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
         let is_emptied = self.scan.vanished.emptied.contains(&id);
         if !is_emptied && !is_mass(missing.len()) {
@@ -105,7 +105,7 @@ impl Owner {
         missing: &[MessageView],
         seen: &HashSet<&str>,
     ) -> bool {
-        let Some(view) = self.image.building.view(&self.image.state, id) else { return false };
+        let Some(view) = self.image.view_builder.view(&self.image.state, id) else { return false };
         let more = view
             .iter()
             .filter(|message| !seen.contains(&*message.base) && self.expects_file(message))
@@ -169,7 +169,7 @@ impl Owner {
     pub(crate) fn discard_damaged(&mut self, bodies: &[(EntryId, Arc<Spooled>)]) -> Result<(), Refused> {
         let mut lost: BTreeMap<MailboxId, Vec<Arc<str>>> = BTreeMap::new();
         for (entry, body) in
-            bodies.iter().filter(|(entry, _)| self.image.building.awaited.lost.contains(entry))
+            bodies.iter().filter(|(entry, _)| self.image.view_builder.pending.lost.contains(entry))
         {
             if let Some((mailbox, message)) = self.image.visible(*entry)
                 && (body.content, body.size) == (message.content.id(), message.size)
@@ -197,7 +197,7 @@ impl Owner {
         id: MailboxId,
         there: impl Iterator<Item = MessageView>,
     ) {
-        let lost = &self.image.building.awaited.lost;
+        let lost = &self.image.view_builder.pending.lost;
         if lost.is_empty() {
             return;
         }
@@ -210,7 +210,7 @@ impl Owner {
     pub(crate) fn recheck_missing_bodies(&mut self, now: Now) {
         let mut lost: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (id, message) in
-            self.image.building.awaited.lost.iter().filter_map(|entry| self.image.visible(*entry))
+            self.image.view_builder.pending.lost.iter().filter_map(|entry| self.image.visible(*entry))
         {
             lost.entry(id).or_default().push(message.clone());
         }
@@ -249,7 +249,7 @@ impl Owner {
     /// still to be placed. After opening, that can be all of them, whether or not their files exist.
     pub(crate) fn note_recreated(&mut self, made: &[MailboxId]) {
         for id in made {
-            let view = self.image.building.view(&self.image.state, *id);
+            let view = self.image.view_builder.view(&self.image.state, *id);
             if view.is_some_and(|view| view.iter().any(|message| self.has_file(&message))) {
                 self.scan.vanished.emptied.insert(*id);
             }
@@ -258,7 +258,7 @@ impl Owner {
 
     /// Marks a recreated directory as checked, unless files are still to be placed in it.
     pub(crate) fn finish_recreated(&mut self, id: MailboxId) {
-        if !self.image.dues.place.values().any(|placing| placing.mailbox == id) {
+        if !self.image.writeback.place.values().any(|placing| placing.mailbox == id) {
             self.scan.vanished.mark_checked(id);
         }
     }
@@ -271,12 +271,12 @@ impl Owner {
         }
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
-        self.image.dues.arrange = true;
+        self.image.writeback.reconcile_all = true;
         self.apply_writeback(now);
         if self.setup.format.list(id).is_ok() {
             return Ok(true);
         }
-        let Some(name) = self.image.building.name_of(&self.image.state, id) else { return Ok(false) };
+        let Some(name) = self.image.view_builder.name_of(&self.image.state, id) else { return Ok(false) };
         self.setup.format.adopt(&name, id).map_err(|error| refused_by_disk(&error))?;
         self.note_recreated(&[id]);
         Ok(true)
@@ -285,7 +285,7 @@ impl Owner {
     /// Scans recreated directories for missing bodies, before those can be mistaken for removals.
     pub(crate) fn scan_recreated(&mut self, now: Now) {
         for id in self.scan.vanished.emptied.clone() {
-            if self.image.building.name_of(&self.image.state, id).is_none() {
+            if self.image.view_builder.name_of(&self.image.state, id).is_none() {
                 self.scan.vanished.mark_checked(id);
             } else if let Err(refused) = self.rescan_mailbox(now, id, true) {
                 tracing::warn!(account = %self.setup.account, mailbox = %id, %refused, "cannot scan a recreated mailbox directory for missing files; will retry");
@@ -300,14 +300,14 @@ impl Owner {
     /// The number of messages with missing bodies in each mailbox.
     pub(crate) fn count_missing_bodies(&mut self) -> BTreeMap<MailboxName, u64> {
         let mut by_mailbox: BTreeMap<MailboxId, u64> = BTreeMap::new();
-        for entry in &self.image.building.awaited.lost {
+        for entry in &self.image.view_builder.pending.lost {
             if let Some((mailbox, _)) = self.image.visible(*entry) {
                 *by_mailbox.entry(mailbox).or_default() += 1;
             }
         }
         let image = &mut self.image;
         let named = by_mailbox.into_iter().filter_map(|(id, count)| {
-            let name = image.building.name_of(&image.state, id)?;
+            let name = image.view_builder.name_of(&image.state, id)?;
             Some((name, count))
         });
         named.collect()
@@ -316,7 +316,7 @@ impl Owner {
     pub(crate) fn expunge_missing_bodies(&mut self, now: Now) -> BTreeMap<MailboxName, u64> {
         let lost = self.count_missing_bodies();
         let shown = |entry: &&EntryId| self.image.visible(**entry).is_some();
-        let entries: Vec<_> = self.image.building.awaited.lost.iter().filter(shown).copied().collect();
+        let entries: Vec<_> = self.image.view_builder.pending.lost.iter().filter(shown).copied().collect();
         if !entries.is_empty() {
             let stamp = self.stamp(now);
             self.issue_expunge(stamp, &entries);
@@ -329,8 +329,8 @@ impl Owner {
     pub(crate) fn repair_bodies(&mut self, now: Now, messages: &[(MailboxName, Uid)]) {
         let mut damaged: BTreeMap<MailboxId, Vec<MessageView>> = BTreeMap::new();
         for (name, uid) in messages {
-            let Some(named) = self.image.building.named(&self.image.state, name) else { continue };
-            let Some(message) = self.image.building.message(named.id, *uid) else { continue };
+            let Some(named) = self.image.view_builder.named(&self.image.state, name) else { continue };
+            let Some(message) = self.image.view_builder.message(named.id, *uid) else { continue };
             // An unreachable volume does not mean that the body is lost.
             if !self.setup.format.has(named.id, &message.base).is_err_and(|error| is_unmounted(&error)) {
                 damaged.entry(named.id).or_default().push(message.clone());

@@ -96,7 +96,8 @@ impl Owner {
     /// Returns the damage to a visible message's body, unless it is already known.
     fn damage_of(&self, entry: EntryId) -> Option<(MailboxId, MessageView, Error)> {
         let (id, message) = self.image.visible(entry)?;
-        if !self.image.building.awaited.has_body(entry) || self.image.dues.place.contains_key(&entry) {
+        if !self.image.view_builder.pending.has_body(entry) || self.image.writeback.place.contains_key(&entry)
+        {
             return None;
         }
         let error = open_checked(&*self.setup.format, id, &message).err()?;

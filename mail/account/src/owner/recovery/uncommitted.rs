@@ -42,12 +42,12 @@ impl UncommittedTail {
         setup: &Setup,
         start: &LoadedAccount,
         replica: ReplicaId,
-        heights: &mut HighWaterMarks,
+        high_water: &mut HighWaterMarks,
     ) -> Self {
         // On a private volume every synced record is committed. Loss recovery already skips all numbers that
         // may have been used.
         let matters =
-            setup.sites.count() > 0 && setup.tenure.volume == Volume::Shared && start.loss.is_none();
+            setup.sites.count() > 0 && setup.fencing.volume == Volume::Shared && start.loss.is_none();
         let Some(mark) = start.found.mark.filter(|_| matters) else { return Self::default() };
         let beyond = match journal::read_beyond(&*setup.fs, &setup.home.journal(), setup.account, &mark) {
             Ok(beyond) => beyond,
@@ -63,7 +63,7 @@ impl UncommittedTail {
             if record.dot.rid().site() != setup.site {
                 continue;
             }
-            heights.include(record);
+            high_water.include(record);
             uncounted.spent = Some(replica);
             for (mailbox, (uid_validity, uid)) in numbered {
                 let greatest = uncounted.uids.entry((mailbox, uid_validity)).or_default();

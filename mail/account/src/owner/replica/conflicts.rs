@@ -58,7 +58,7 @@ pub struct ConflictAction {
 pub(crate) struct Conflicts {
     finder: ConflictFinder,
     found: Vec<(SiteId, Conflict)>,
-    news: Vec<ConflictRecord>,
+    unreported: Vec<ConflictRecord>,
 }
 
 impl ConflictRecord {
@@ -76,7 +76,7 @@ impl ConflictRecord {
     }
 
     fn is_like(&self, other: &Self) -> bool {
-        let same = |noted: &Self| Self { message: None, times: 0, ..noted.clone() };
+        let same = |conflict: &Self| Self { message: None, times: 0, ..conflict.clone() };
         self.message.is_some() && other.message.is_some() && same(self) == same(other)
     }
 }
@@ -100,9 +100,9 @@ fn is_user_conflict(conflict: &Conflict) -> bool {
 impl Owner {
     /// Returns the conflicts detected since the last call.
     pub fn take_conflicts(&mut self) -> Vec<ConflictRecord> {
-        let news = std::mem::take(&mut self.replication.conflicts.news);
+        let update = std::mem::take(&mut self.replication.conflicts.unreported);
         // After a failure, the next owner applies the same operations and detects the conflicts again.
-        if self.is_healthy() { news } else { Vec::new() }
+        if self.is_healthy() { update } else { Vec::new() }
     }
 
     /// Checks a peer's operation for conflicts. Call it before applying the operation.
@@ -121,26 +121,26 @@ impl Owner {
 
     /// Journals the detected conflicts. Call it after all received operations are applied.
     pub(crate) fn record_conflicts(&mut self, now: Now) {
-        let mut news: Vec<ConflictRecord> = Vec::new();
+        let mut update: Vec<ConflictRecord> = Vec::new();
         for (site, conflict) in std::mem::take(&mut self.replication.conflicts.found) {
             if self.is_moot(&conflict) {
                 continue;
             }
             let noted = self.conflict_record(now, site, conflict);
-            match news.iter_mut().find(|known| known.is_like(&noted) || **known == noted) {
+            match update.iter_mut().find(|known| known.is_like(&noted) || **known == noted) {
                 Some(known) if known.message.is_some() => known.times = known.times.saturating_add(1),
                 // Several losing edits of the same item are reported once.
                 Some(_) => {}
-                None => news.push(noted),
+                None => update.push(noted),
             }
         }
-        if news.is_empty() {
+        if update.is_empty() {
             return;
         }
         let key = format!("{CONFLICTS_PREFIX}{}", self.setup.site);
         let known = self.image.state.metadata().find(|(known, _)| *known == key);
         let mut kept = known.map_or_else(Vec::new, |(_, list)| decode(list));
-        kept.extend(news.iter().cloned());
+        kept.extend(update.iter().cloned());
         kept.drain(..kept.len().saturating_sub(CONFLICTS_MAX));
         let mut value = vec![VERSION];
         match options().serialize_into(&mut value, &kept) {
@@ -153,7 +153,7 @@ impl Owner {
                 &error.to_string(),
             ),
         }
-        self.replication.conflicts.news.extend(news);
+        self.replication.conflicts.unreported.extend(update);
     }
 
     /// Whether the conflict is about the ACL or metadata of a deleted mailbox, and so no longer matters.
@@ -181,9 +181,10 @@ impl Owner {
             | Conflict::Subscribed { .. }
             | Conflict::Written(_) => None,
         };
-        let place = entry.and_then(|entry| self.image.state.place_of(entry));
-        let uid = place.and_then(|place| place.uid).map(|(_, uid)| uid.get());
-        let here = place.map_or_else(|| "a mailbox".to_owned(), |place| self.display_name(place.mailbox));
+        let placement = entry.and_then(|entry| self.image.state.place_of(entry));
+        let uid = placement.and_then(|placement| placement.uid).map(|(_, uid)| uid.get());
+        let here = placement
+            .map_or_else(|| "a mailbox".to_owned(), |placement| self.display_name(placement.mailbox));
         let (mailbox, [ours, theirs, became]) = self.describe_conflict(conflict, here);
         ConflictRecord {
             unix_ms: now.unix_ms(),
@@ -316,7 +317,7 @@ impl Owner {
 
     /// The mailbox's name. For a deleted mailbox, the last level of its name, or else its id.
     pub(crate) fn display_name(&mut self, mailbox: MailboxId) -> String {
-        match self.image.building.name_of(&self.image.state, mailbox) {
+        match self.image.view_builder.name_of(&self.image.state, mailbox) {
             Some(name) => name.as_str().to_owned(),
             None => {
                 let name = self.image.state.mailbox(mailbox).and_then(|known| known.name());

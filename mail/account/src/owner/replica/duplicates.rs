@@ -44,46 +44,50 @@ impl Owner {
 
     /// The candidate for an entry of a merged state. It is considered new if its body is pending.
     pub(crate) fn merged_candidate(&self, entry: EntryId) -> DuplicateCandidate {
-        DuplicateCandidate { entry, is_new: self.image.building.awaited.hollow.contains(&entry) }
+        DuplicateCandidate { entry, is_new: self.image.view_builder.pending.without_body.contains(&entry) }
     }
 
     /// Carries removals, moves and flags between entries from a peer and their local duplicates, in both
     /// directions.
-    pub(crate) fn reconcile_duplicates(&mut self, now: Now, came: &[DuplicateCandidate]) {
-        for came in came {
-            let twins = self.image.state.duplicates_of(came.entry);
-            if twins.is_empty() {
+    pub(crate) fn reconcile_duplicates(&mut self, now: Now, received: &[DuplicateCandidate]) {
+        for received in received {
+            let duplicates = self.image.state.duplicates_of(received.entry);
+            if duplicates.is_empty() {
                 continue;
             }
             let stamp = self.stamp(now);
-            if self.was_duplicate_removed(came.entry, &twins) {
-                self.issue_expunge_exact(stamp, &[came.entry]);
+            if self.was_duplicate_removed(received.entry, &duplicates) {
+                self.issue_expunge_exact(stamp, &[received.entry]);
                 continue;
             }
-            let elsewhere = self.last_moved_duplicate(came.entry, &twins);
+            let elsewhere = self.last_moved_duplicate(received.entry, &duplicates);
             if let Some((shown, others)) = elsewhere {
                 self.merge_flags_into(stamp, shown, &others);
                 self.issue_expunge_exact(stamp, &others);
-            } else if came.is_new {
-                self.merge_flags_into(stamp, came.entry, &self.hidden_duplicates(&[came.entry]));
+            } else if received.is_new {
+                self.merge_flags_into(stamp, received.entry, &self.hidden_duplicates(&[received.entry]));
             }
         }
     }
 
     /// Whether a user removed a duplicate without having seen this entry.
-    fn was_duplicate_removed(&self, entry: EntryId, twins: &[EntryId]) -> bool {
+    fn was_duplicate_removed(&self, entry: EntryId, duplicates: &[EntryId]) -> bool {
         let state = &self.image.state;
-        state.is_unmoved(entry) && twins.iter().any(|twin| state.is_removed_on_request(*twin))
+        state.is_unmoved(entry) && duplicates.iter().any(|twin| state.is_removed_on_request(*twin))
     }
 
     /// If any duplicate was moved, returns the one moved last and those in other mailboxes.
-    fn last_moved_duplicate(&self, entry: EntryId, twins: &[EntryId]) -> Option<(EntryId, Vec<EntryId>)> {
+    fn last_moved_duplicate(
+        &self,
+        entry: EntryId,
+        duplicates: &[EntryId],
+    ) -> Option<(EntryId, Vec<EntryId>)> {
         let state = &self.image.state;
         let placed = |entry: EntryId| {
-            let place = state.place_of(entry)?;
-            Some(((!state.is_unmoved(entry), place.stamp, place.tag), place.mailbox, entry))
+            let placement = state.place_of(entry)?;
+            Some(((!state.is_unmoved(entry), placement.stamp, placement.tag), placement.mailbox, entry))
         };
-        let all: Vec<_> = twins.iter().copied().chain([entry]).filter_map(placed).collect();
+        let all: Vec<_> = duplicates.iter().copied().chain([entry]).filter_map(placed).collect();
         let ((is_moved, ..), at, last) = *all.iter().max()?;
         let others: Vec<_> =
             all.iter().filter(|(_, mailbox, _)| *mailbox != at).map(|(.., entry)| *entry).collect();

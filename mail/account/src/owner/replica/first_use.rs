@@ -74,7 +74,7 @@ impl Owner {
     pub(crate) fn defer_creation(&mut self) -> bool {
         let CreationTiming::Deferred { is_pending } = &mut self.replication.creation else { return false };
         *is_pending = true;
-        self.setup.past.require_agreement();
+        self.setup.rollback.require_agreement();
         true
     }
 
@@ -100,7 +100,7 @@ impl Owner {
         let has_no_files = |part| fs.read_dir(&directory.join(part)).is_ok_and(|files| files.is_empty());
         found.id.is_none()
             && ["new", "cur"].into_iter().all(has_no_files)
-            && format.legacy_lists(&found.name).is_ok_and(|former| former.uid_validity.is_none())
-            && format.legacy_metadata(&found.name).is_ok_and(|former| former.uid_validity.is_none())
+            && format.legacy_lists(&found.name).is_ok_and(|legacy| legacy.uid_validity.is_none())
+            && format.legacy_metadata(&found.name).is_ok_and(|legacy| legacy.uid_validity.is_none())
     }
 }

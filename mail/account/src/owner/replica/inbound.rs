@@ -116,7 +116,7 @@ impl Owner {
     /// Restores the bodies of removed messages that a concurrent move at a peer has revived. A message whose
     /// body is already gone is hidden until the peer sends it.
     pub(crate) fn restore_revived(&mut self, now: Now) {
-        let returned = std::mem::take(&mut self.image.building.awaited.returned);
+        let returned = std::mem::take(&mut self.image.view_builder.pending.returned);
         let mut gone = Vec::new();
         for entry in returned {
             let Some(held) = self.body_ref(entry) else { continue };
@@ -136,14 +136,14 @@ impl Owner {
 
     /// This site's version vector, and the bodies that it lacks.
     pub(crate) fn sync_status(&self) -> SyncReply {
-        let awaited = &self.image.building.awaited;
-        let hollow = awaited.hollow.iter().chain(&awaited.lost).copied();
+        let pending_bodies = &self.image.view_builder.pending;
+        let without_body = pending_bodies.without_body.iter().chain(&pending_bodies.lost).copied();
         let inbox = self.image.state.inbox();
         let place = |entry| {
             let place = self.image.state.place_of(entry)?;
             Some((place.mailbox != inbox, place.mailbox, place.uid, entry))
         };
-        let mut placed: Vec<_> = hollow.filter_map(place).collect();
+        let mut placed: Vec<_> = without_body.filter_map(place).collect();
         // Request INBOX first, and ascending UIDs within a mailbox. Newest first would not help: once a
         // client has seen a UID, no lower one may appear (R-U4).
         if placed.len() > PENDING_BODIES_MAX {
@@ -151,8 +151,8 @@ impl Owner {
             placed.truncate(PENDING_BODIES_MAX);
         }
         placed.sort_unstable();
-        let awaited = placed.into_iter().map(|(.., entry)| entry).collect();
-        SyncReply::Joined { version: self.image.state.version().clone(), awaited }
+        let pending_bodies = placed.into_iter().map(|(.., entry)| entry).collect();
+        SyncReply::Joined { version: self.image.state.version().clone(), pending_bodies }
     }
 
     fn apply_peer_record(
@@ -166,7 +166,7 @@ impl Owner {
             self.handle_rollback(now, record.dot.rid());
         }
         self.receive_stamp(now, from, record.stamp)?;
-        let (mut staged_in, mut kept) = (None, None);
+        let (mut staged_in, mut location) = (None, None);
         let entry = record.op.added().map(|append| append.entry);
         if let Some(append) = record.op.added() {
             let has_body = body.is_some();
@@ -174,13 +174,13 @@ impl Owner {
                 Err(Refused::NoSpace(_)) if has_body => self.stage_added(now, &record.op, append, None)?,
                 staged => staged?,
             };
-            (staged_in, kept) = (stage, Some(bytes));
+            (staged_in, location) = (stage, Some(bytes));
         }
         if let Some(claim) = record.op.claim() {
             self.note_created(claim.mailbox);
         }
         self.detect_conflicts(&record);
-        self.apply_record(Record { kept, ..record });
+        self.apply_record(Record { kept: location, ..record });
         if let (Some(entry), Some(stage)) = (entry, staged_in) {
             self.note_staged_in(entry, stage);
         }
@@ -203,7 +203,7 @@ impl Owner {
             // Both sites imported the message from one server. It already has a base name here, and needs the
             // body only if it was removed.
             let base = Arc::clone(&known.header().base);
-            let is_hollow = self.image.building.awaited.hollow.contains(entry);
+            let is_hollow = self.image.view_builder.pending.without_body.contains(entry);
             let is_there = self.image.state.place_of(*entry).is_some();
             let stage = match body.filter(|_| !is_hollow && !is_there) {
                 Some(body) => Some(self.stage_body(append.mailbox, &base, header, &body)?),
@@ -246,7 +246,7 @@ impl Owner {
 
     /// The mailbox in which to stage a body: its own, or INBOX if its own has no directory yet.
     fn staging_mailbox(&mut self, mailbox: MailboxId) -> MailboxId {
-        let has_name = self.image.building.name_of(&self.image.state, mailbox).is_some();
+        let has_name = self.image.view_builder.name_of(&self.image.state, mailbox).is_some();
         if has_name && !self.is_created(mailbox) { mailbox } else { self.image.state.inbox() }
     }
 
@@ -313,11 +313,11 @@ impl Owner {
         new: NewBody,
     ) -> Result<Option<Staged>, Refused> {
         let Some(known) = self.image.state.entry(source) else { return Ok(None) };
-        if !self.image.building.awaited.has_body(source) {
+        if !self.image.view_builder.pending.has_body(source) {
             return Ok(None);
         }
         let from = Arc::clone(&known.header().base);
-        let mailbox = self.image.state.place_of(source).map_or(append.mailbox, |place| place.mailbox);
+        let mailbox = self.image.state.place_of(source).map_or(append.mailbox, |placement| placement.mailbox);
         let stage = self.staging_mailbox(append.mailbox);
         let bytes = Source::Message { mailbox, base: &from };
         match self.setup.format.stage_new(stage, new, bytes) {
@@ -341,13 +341,13 @@ impl Owner {
         let mut filled = Vec::new();
         self.discard_damaged(&bodies)?;
         for (entry, body) in bodies {
-            let Some(place) = self.image.state.place_of(entry) else { continue };
+            let Some(placement) = self.image.state.place_of(entry) else { continue };
             let Some(header) = self.image.state.entry(entry).map(|known| known.header().clone()) else {
                 continue;
             };
-            let awaited = !self.image.building.awaited.has_body(entry);
-            if awaited && (body.content, body.size) == (header.content, header.size) {
-                filled.push((entry, self.stage_pending(now, (entry, place.mailbox), &header, &body)?));
+            let pending = !self.image.view_builder.pending.has_body(entry);
+            if pending && (body.content, body.size) == (header.content, header.size) {
+                filled.push((entry, self.stage_pending(now, (entry, placement.mailbox), &header, &body)?));
             }
         }
         if !filled.is_empty() {
@@ -384,7 +384,7 @@ impl Owner {
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
-        let (format, epoch) = (Arc::clone(&self.setup.format), self.setup.tenure.epoch);
+        let (format, epoch) = (Arc::clone(&self.setup.format), self.setup.fencing.epoch);
         let base = |entry: EntryId, header: &EntryHeader| {
             let (size, wire_size) = (header.size, header.wire_size);
             format.base(NewBody { entry, epoch, unix_us: now.unix_us, size, wire_size })
@@ -414,15 +414,15 @@ impl Owner {
         self.sync_placed(now).map_err(|error| failed(error.to_string()))?;
         let encoded = self.encode_checkpoint().map_err(failed)?;
         self.log.raise_high_water(&HighWaterMarks::from_state(&self.image.state));
-        let came: Vec<_> =
+        let received: Vec<_> =
             self.image.state.duplicate_candidates().map(|entry| self.merged_candidate(entry)).collect();
-        self.reconcile_duplicates(now, &came);
+        self.reconcile_duplicates(now, &received);
         self.record_conflicts(now);
         self.resolve_uids(now)?;
         let records = self.take_records().map_err(failed)?;
         match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
-            Err(CheckpointFailure::Kept(what)) => return Err(failed(what)),
+            Err(CheckpointFailure::PreviousKept(what)) => return Err(failed(what)),
             Err(CheckpointFailure::Broken(failure)) => return Err(failure.refused()),
         }
         self.publish();

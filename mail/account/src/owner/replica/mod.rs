@@ -18,8 +18,8 @@ use crate::owner::Owner;
 use crate::snapshot::VisibleVersion;
 
 impl Owner {
-    pub(crate) fn handle_sync(&mut self, now: Now, ask: SyncRequest) -> Result<Reply, Refused> {
-        let told = match ask {
+    pub(crate) fn handle_sync(&mut self, now: Now, request: SyncRequest) -> Result<Reply, Refused> {
+        let reported = match request {
             SyncRequest::Join { from, received, shown } => {
                 shown.into_iter().for_each(|shown| self.receive_visible_version(now, from, shown));
                 self.apply_received(now, from, received)?
@@ -31,17 +31,17 @@ impl Owner {
                 self.first_use(now, has_heard_peers)?;
                 self.sync_status()
             }
-            SyncRequest::Missing { site, seen, told, had, under_way } => {
-                let shown = told.map(|modseq| VisibleVersion { modseq, seen: seen.clone() });
+            SyncRequest::Missing { site, seen, reported, had, in_flight } => {
+                let shown = reported.map(|modseq| VisibleVersion { modseq, seen: seen.clone() });
                 shown.into_iter().for_each(|shown| self.receive_visible_version(now, site, shown));
-                SyncReply::Missing(self.backlog_for(now, site, seen, had.as_ref(), &under_way)?)
+                SyncReply::Missing(self.backlog_for(now, site, seen, had.as_ref(), &in_flight)?)
             }
             SyncRequest::State => SyncReply::State(Box::new(self.image.state.clone())),
             SyncRequest::Locate(entries) => SyncReply::Located(self.locate(&entries)),
-            SyncRequest::Doubted { site, believe } => {
-                SyncReply::Doubted(self.blocked_removals(site, believe))
+            SyncRequest::BlockedRemovals { site, believe } => {
+                SyncReply::BlockedRemovals(self.blocked_removals(site, believe))
             }
         };
-        Ok(Reply::Exchanged(told))
+        Ok(Reply::Exchanged(reported))
     }
 }

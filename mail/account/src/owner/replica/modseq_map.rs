@@ -25,7 +25,7 @@
 //! The two views therefore differ only in messages touched by operations that arrived here after K. For this
 //! reason **every message that an operation touches gets a new mod-sequence, even if it looks unchanged**.
 //! Every UID that the message has or loses, and is not visible under, is also recorded as vanished
-//! (`PendingMessages::tells`, [`withdrawn_uids`], [`superseded_uids`]). A client that asks for changes since K receives all of these.
+//! (`PendingMessages::force_modseq`, [`withdrawn_uids`], [`superseded_uids`]). A client that asks for changes since K receives all of these.
 //!
 //! Unchanged messages matter with three sites. Suppose a message is flagged here. Site A sees that and clears
 //! the flag. Site C has seen neither change and sets the flag a moment later. C's operation arrives here
@@ -138,9 +138,9 @@ impl ModSeqMap {
         if known.pairs.last().is_some_and(|(_, before)| *before >= known_to) {
             return;
         }
-        let told = known.last.modseq;
-        known.pairs.pop_if(|(before, _)| *before == told);
-        known.pairs.push((told, known_to));
+        let reported = known.last.modseq;
+        known.pairs.pop_if(|(before, _)| *before == reported);
+        known.pairs.push((reported, known_to));
         if known.pairs.len() > PAIRS_MAX {
             let mut number = 0;
             known.pairs.retain(|_| {
@@ -152,17 +152,17 @@ impl ModSeqMap {
 
     /// The local mod-sequence up to which a client with this peer mod-sequence knows all changes. `None`
     /// requires a full resynchronization.
-    fn known_to(&self, told: ModSeq, here: &VersionVector) -> Option<ModSeq> {
-        let known = self.sites.get(&site_of(told)?).filter(|known| told <= known.level(here))?;
-        let after = known.pairs.partition_point(|(at, _)| *at <= told);
+    fn known_to(&self, reported: ModSeq, here: &VersionVector) -> Option<ModSeq> {
+        let known = self.sites.get(&site_of(reported)?).filter(|known| reported <= known.level(here))?;
+        let after = known.pairs.partition_point(|(at, _)| *at <= reported);
         after.checked_sub(1).and_then(|at| known.pairs.get(at)).map(|(_, known_to)| *known_to)
     }
 
     /// Whether a client's mod-sequence is plausible enough to advance the clock.
-    fn is_credible(&self, told: ModSeq, now: Now) -> bool {
-        let is_known = self.sites.values().any(|known| told <= known.last.modseq);
-        let ahead_ms = Stamp::from_u64(told.0).unix_ms().saturating_sub(now.unix_ms());
-        site_of(told).is_some() && (is_known || ahead_ms <= AHEAD_MS_MAX)
+    fn is_credible(&self, reported: ModSeq, now: Now) -> bool {
+        let is_known = self.sites.values().any(|known| reported <= known.last.modseq);
+        let ahead_ms = Stamp::from_u64(reported.0).unix_ms().saturating_sub(now.unix_ms());
+        site_of(reported).is_some() && (is_known || ahead_ms <= AHEAD_MS_MAX)
     }
 }
 
@@ -175,9 +175,9 @@ impl PeerModSeqs {
 }
 
 /// The site that issued a mod-sequence, or `None` if it is not a valid stamp.
-fn site_of(told: ModSeq) -> Option<SiteId> {
-    let stamp = Stamp::from_u64(told.0);
-    (stamp.get() == told.0).then(|| stamp.site())
+fn site_of(reported: ModSeq) -> Option<SiteId> {
+    let stamp = Stamp::from_u64(reported.0);
+    (stamp.get() == reported.0).then(|| stamp.site())
 }
 
 impl Owner {
@@ -197,11 +197,11 @@ impl Owner {
     pub(crate) fn update_modseq_map(&mut self) {
         let Some((site, shown)) = self.replication.peer_visible.take() else { return };
         let known_to = self.replication.outbound.known_to(&shown.seen, self.log.modseq());
-        let AccountImage { state, building, roaming, .. } = &mut self.image;
-        if roaming.record_report(site, shown, state.version())
-            && let Some(known_to) = known_to.filter(|_| building.awaited.is_complete(state))
+        let AccountImage { state, view_builder, modseq_map, .. } = &mut self.image;
+        if modseq_map.record_report(site, shown, state.version())
+            && let Some(known_to) = known_to.filter(|_| view_builder.pending.is_complete(state))
         {
-            roaming.add_pair(site, known_to);
+            modseq_map.add_pair(site, known_to);
         }
     }
 
@@ -211,21 +211,21 @@ impl Owner {
         &mut self,
         now: Now,
         mailbox: MailboxId,
-        told: ModSeq,
+        reported: ModSeq,
         opens: bool,
     ) -> Result<Reply, Refused> {
-        let known_to = self.image.roaming.known_to(told, self.image.state.version());
+        let known_to = self.image.modseq_map.known_to(reported, self.image.state.version());
         let count = if known_to.is_some() {
             &mut self.replication.translations.translated
         } else {
             &mut self.replication.translations.full
         };
         *count += 1;
-        let view = self.image.building.view(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
+        let view = self.image.view_builder.view(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
         // A full resynchronization also gets a new mod-sequence, so that the next site can translate it.
-        let rises = opens && (known_to.is_none() || told >= view.highest_modseq);
-        if rises && self.image.roaming.is_credible(told, now) {
-            self.image.state.clock_mut().observe(Stamp::from_u64(told.0));
+        let rises = opens && (known_to.is_none() || reported >= view.highest_modseq);
+        if rises && self.image.modseq_map.is_credible(reported, now) {
+            self.image.state.clock_mut().observe(Stamp::from_u64(reported.0));
             let stamp = self.stamp(now);
             // This empty operation only raises the mailbox's local mod-sequence.
             self.issue(stamp, Op::UidLate { mailbox, tags: Vec::new(), exposed_next: 0 });

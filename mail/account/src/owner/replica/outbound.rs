@@ -34,14 +34,14 @@ pub(crate) struct OutboundBuffer {
     begins: BTreeMap<ReplicaId, u64>,
     records: VecDeque<Record>,
     /// The capacity, which is raised while a peer catches up.
-    most: usize,
+    capacity: usize,
 }
 
 impl OutboundBuffer {
     /// An empty buffer that starts after `version`.
     pub(crate) fn after(version: &VersionVector) -> Self {
         let begins = version.iter().map(|(replica, head)| (replica, head.seq)).collect();
-        Self { begins, most: RECENT_RECORDS_MAX, ..Self::default() }
+        Self { begins, capacity: RECENT_RECORDS_MAX, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, record: &Record) {
@@ -50,7 +50,7 @@ impl OutboundBuffer {
     }
 
     fn trim(&mut self) {
-        while self.records.len() > self.most
+        while self.records.len() > self.capacity
             && let Some(old) = self.records.pop_front()
         {
             self.begins.insert(old.dot.rid(), old.dot.seq());
@@ -84,8 +84,8 @@ impl OutboundBuffer {
             }
         }
         records.retain(|Record { dot, .. }| begins.get(&dot.rid()).is_some_and(|begin| dot.seq() > *begin));
-        let most = records.len() + RECENT_RECORDS_MAX;
-        Self { begins, records, most }
+        let capacity = records.len() + RECENT_RECORDS_MAX;
+        Self { begins, records, capacity }
     }
 }
 
@@ -97,7 +97,7 @@ impl Owner {
         site: SiteId,
         mut seen: VersionVector,
         had: Option<&VersionVector>,
-        under_way: &SentPositions,
+        in_flight: &SentPositions,
     ) -> Result<PeerBacklog, Refused> {
         let version = self.image.state.version().clone();
         if let Some(known) = self.replication.peer_versions.get(&site).filter(|_| had.is_none()) {
@@ -118,7 +118,7 @@ impl Owner {
             return Ok(PeerBacklog::State(Box::new(self.image.state.clone())));
         }
         if seen.covers_all(&version) {
-            self.replication.outbound.most = RECENT_RECORDS_MAX;
+            self.replication.outbound.capacity = RECENT_RECORDS_MAX;
             self.replication.outbound.trim();
             return Ok(PeerBacklog::Records(Vec::new()));
         }
@@ -134,12 +134,12 @@ impl Owner {
         if has_lost || !self.replication.outbound.reaches(seen) {
             return Ok(PeerBacklog::State(Box::new(self.image.state.clone())));
         }
-        let most = if had.is_some() { FIRST_RECORDS } else { RECORDS_MAX };
+        let limit = if had.is_some() { FIRST_RECORDS } else { RECORDS_MAX };
         let mut outgoing = Vec::<OutgoingRecord>::new();
         let mut octets = 0;
-        let lacks = |record: &&Record| !seen.covers(record.dot) && !under_way.covers(record.dot);
+        let lacks = |record: &&Record| !seen.covers(record.dot) && !in_flight.covers(record.dot);
         for record in self.replication.outbound.records.iter().filter(lacks) {
-            let is_full = outgoing.len() >= most || octets >= OCTETS_MAX;
+            let is_full = outgoing.len() >= limit || octets >= OCTETS_MAX;
             if is_full && outgoing.last().is_some_and(|last| may_split_between(&last.record, record)) {
                 break;
             }
@@ -160,7 +160,7 @@ impl Owner {
                 journal::JournalItem::Record(_)
                 | journal::JournalItem::Torn(_)
                 | journal::JournalItem::Orphan(_) => {}
-                journal::JournalItem::Garbled { .. } => records.clear(),
+                journal::JournalItem::Corrupt { .. } => records.clear(),
             }
         }
         Some(OutboundBuffer::from_journal(self.image.state.version(), records))
@@ -173,14 +173,14 @@ impl Owner {
 
     /// The location of a message's body, if this site has it.
     pub(crate) fn body_ref(&self, entry: EntryId) -> Option<BodyRef> {
-        if !self.image.building.awaited.has_body(entry) {
+        if !self.image.view_builder.pending.has_body(entry) {
             return None;
         }
         let known = self.image.state.entry(entry)?;
         let header = known.header();
         // A removed message is read from the hold for as long as it is there.
         let mailbox =
-            self.image.state.place_of(entry).map_or(self.image.state.inbox(), |place| place.mailbox);
+            self.image.state.place_of(entry).map_or(self.image.state.inbox(), |placement| placement.mailbox);
         Some(BodyRef { entry, mailbox, base: Arc::clone(&header.base), size: header.size })
     }
 

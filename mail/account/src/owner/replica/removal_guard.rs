@@ -36,7 +36,7 @@ impl Owner {
         let RemovalGuard { by_site, believed, believed_mailboxes } = &mut self.replication.removal_guard;
         let unproven = removals.entries.iter().filter(|entry| !believed.contains(entry)).count() as u64;
         let forgotten = removals.mailboxes.iter().filter(|id| !believed_mailboxes.contains(id)).count();
-        if forgotten == 0 && (!is_mass_removal(unproven, messages) || unproven <= removals.counted) {
+        if forgotten == 0 && (!is_mass_removal(unproven, messages) || unproven <= removals.corroborated) {
             return Ok(());
         }
         let whole = match removals.mailboxes.len() {
@@ -50,7 +50,7 @@ impl Owner {
              with `roost dsync plan USER --with SITE` and confirm with `roost dsync sync USER \
              --with SITE --yes`. Otherwise check what the sending site has lost",
             removals.entries.len(),
-            removals.counted
+            removals.corroborated
         );
         // The peer retries every minute, so log only when the removals change.
         if by_site.get(&theirs.site()) != Some(&removals) {
@@ -78,11 +78,11 @@ impl Owner {
             self.replication.removal_guard.believed_mailboxes.extend(&removals.mailboxes);
         }
         let mut going: BTreeMap<MailboxId, u64> = removals.mailboxes.iter().map(|id| (*id, 0)).collect();
-        for place in removals.entries.iter().filter_map(|entry| self.image.state.place_of(*entry)) {
-            *going.entry(place.mailbox).or_default() += 1;
+        for placement in removals.entries.iter().filter_map(|entry| self.image.state.place_of(*entry)) {
+            *going.entry(placement.mailbox).or_default() += 1;
         }
         let told = going.into_iter().filter_map(|(id, messages)| {
-            let name = self.image.building.name_of(&self.image.state, id)?;
+            let name = self.image.view_builder.name_of(&self.image.state, id)?;
             let of = self.image.state.entries_in(id).count() as u64;
             Some(BlockedRemoval {
                 mailbox: name.as_str().to_owned(),

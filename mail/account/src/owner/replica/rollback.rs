@@ -152,7 +152,7 @@ impl Owner {
 
     /// Starts a new incarnation if the next dot may have been used before. Call it before allocating a dot.
     pub(crate) fn ensure_safe_incarnation(&mut self) {
-        if !self.replication.suspects_rollback || self.setup.past.has_safe_dots() {
+        if !self.replication.suspects_rollback || self.setup.rollback.has_safe_dots() {
             if self.recovery.uncommitted.has_spent(self.replica) {
                 self.begin_incarnation(self.began);
             }
@@ -166,7 +166,7 @@ impl Owner {
 
     /// Marks new dots as safe once a record of the current incarnation is committed.
     pub(crate) fn note_incarnation_committed(&self, records: &[model::Record]) {
-        let past = &self.setup.past;
+        let past = &self.setup.rollback;
         if !past.has_safe_dots() && records.iter().any(|record| record.dot.rid() == self.replica) {
             past.has_names.store(true, Ordering::Release);
         }
@@ -179,7 +179,7 @@ impl Owner {
         numbering: UidAuthority,
         last: u32,
     ) -> u32 {
-        let mut floors = self.setup.past.floors();
+        let mut floors = self.setup.rollback.floors();
         // Never jump in the upper half of the UID range, so that restarts during a partition cannot exhaust
         // it.
         let Some(floors) = floors.as_mut().filter(|_| !self.has_no_peers() && last < UID_HIGH) else {
@@ -198,7 +198,7 @@ impl Owner {
     pub(crate) fn confirmation_deadline(&self, now: Now) -> Option<u64> {
         let until = self.began.unix_us.saturating_add(PEER_REPORT_WAIT_US);
         let is_unheard =
-            (self.began.unix_us..until).contains(&now.unix_us) && self.setup.past.floors().is_some();
+            (self.began.unix_us..until).contains(&now.unix_us) && self.setup.rollback.floors().is_some();
         let answers =
             |site| site != self.setup.site && self.setup.sites.is_responsive(site, self.setup.account);
         (is_unheard && (0..SITES_MAX).filter_map(SiteId::new).any(answers)).then_some(until)
@@ -206,7 +206,7 @@ impl Owner {
 
     /// Exempts a new UIDVALIDITY from the jump, because no UID under it can have been lost.
     pub(crate) fn exempt_from_uid_jump(&self, mailbox: (MailboxId, UidValidity)) {
-        if let Some(floors) = self.setup.past.floors().as_mut() {
+        if let Some(floors) = self.setup.rollback.floors().as_mut() {
             floors.insert(mailbox, 0);
         }
     }

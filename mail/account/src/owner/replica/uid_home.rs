@@ -27,11 +27,11 @@ const DOMINANT_PERCENT: u64 = 80;
 /// Counts recent client changes by site.
 #[derive(Default)]
 pub(crate) struct SiteActivity {
-    begun_ms: u64,
+    started_ms: u64,
     by_site: BTreeMap<SiteId, u64>,
     stays_until_ms: u64,
     /// The number of mailboxes handed over, for each pair of sites.
-    given: BTreeMap<HomeTransfer, u32>,
+    transferred: BTreeMap<HomeTransfer, u32>,
     /// True if this is a standby site that has handed over all its mailboxes and received none since.
     is_rid: bool,
 }
@@ -49,11 +49,11 @@ impl SiteActivity {
         if let Op::Horizon { lineage: (1.., to), .. } = record.op {
             self.stays_until_ms = at_ms + COOLDOWN_MS;
             self.is_rid = false;
-            *self.given.entry(HomeTransfer { by: record.dot.rid().site(), to }).or_default() += 1;
+            *self.transferred.entry(HomeTransfer { by: record.dot.rid().site(), to }).or_default() += 1;
         }
         if is_by_client(&record.op) {
             if self.by_site.is_empty() {
-                self.begun_ms = at_ms;
+                self.started_ms = at_ms;
             }
             *self.by_site.entry(record.dot.rid().site()).or_default() += 1;
         }
@@ -61,7 +61,7 @@ impl SiteActivity {
 
     /// Ends the window if it has elapsed, and returns the site that made nearly all changes, if any.
     fn dominant_site(&mut self, now_ms: u64) -> Option<SiteId> {
-        if self.by_site.is_empty() || now_ms < self.begun_ms + WINDOW_MS {
+        if self.by_site.is_empty() || now_ms < self.started_ms + WINDOW_MS {
             return None;
         }
         let by_site = std::mem::take(&mut self.by_site);
@@ -92,7 +92,7 @@ fn is_by_client(op: &Op) -> bool {
 impl Owner {
     /// Returns the number of mailboxes handed over since the last call, for each pair of sites.
     pub fn take_home_transfers(&mut self) -> BTreeMap<HomeTransfer, u32> {
-        std::mem::take(&mut self.replication.activity.given)
+        std::mem::take(&mut self.replication.activity.transferred)
     }
 
     /// Hands mailboxes to the peer site where they are used. A standby site hands them to `from`, whose

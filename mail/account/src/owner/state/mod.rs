@@ -26,9 +26,9 @@ use crate::owner::state::writeback_queue::WritebackQueue;
 
 pub(crate) struct AccountImage {
     pub(crate) state: AccountState,
-    pub(crate) building: ViewBuilder,
-    pub(crate) dues: WritebackQueue,
-    pub(crate) roaming: ModSeqMap,
+    pub(crate) view_builder: ViewBuilder,
+    pub(crate) writeback: WritebackQueue,
+    pub(crate) modseq_map: ModSeqMap,
     /// Deletion times of retained mailboxes, in UNIX milliseconds ([`crate::owner::ops::deleted_mailboxes`]).
     pub(crate) deleted: BTreeMap<MailboxId, u64>,
     /// Retained expunged messages ([`crate::owner::ops::retained_messages`]).
@@ -44,9 +44,9 @@ impl AccountImage {
         let state = AccountState::new(account, site);
         Self {
             state,
-            building: ViewBuilder::new(account),
-            dues: WritebackQueue::default(),
-            roaming: ModSeqMap::default(),
+            view_builder: ViewBuilder::new(account),
+            writeback: WritebackQueue::default(),
+            modseq_map: ModSeqMap::default(),
             deleted: BTreeMap::new(),
             expunged: BTreeMap::new(),
             links: Vec::new(),
@@ -78,32 +78,38 @@ impl AccountImage {
                 if let Op::Copy { source, .. } = &record.op {
                     self.expunged.entry(*source).and_modify(|gone| gone.is_back = true);
                 }
-                self.dues.subscriptions |= matches!(record.op, Op::Subscribe { .. });
-                self.building.invalidate_op(&self.state, &record.op);
-                self.building.awaited.arriving = arriving_bodies(record, foreign);
+                self.writeback.subscriptions |= matches!(record.op, Op::Subscribe { .. });
+                self.view_builder.invalidate_op(&self.state, &record.op);
+                self.view_builder.pending.arriving = arriving_bodies(record, foreign);
                 // Messages can appear out of UID order if they come from a peer or waited for their body.
                 let is_filled = matches!(record.op, Op::Filled { .. });
                 let can_be_late = foreign || is_filled;
                 // A peer's `FilledState` changes nothing that clients see here. Neither does a visible message
                 // losing or regaining its body.
-                self.building.awaited.overtakes = !foreign && releases_waiting(record);
-                self.building.awaited.tells = !is_filled || shows;
-                self.building.apply(&self.state, &effects, record.modseq, can_be_late, &mut self.dues);
-                self.building.awaited.tells = false;
-                self.building.awaited.overtakes = false;
-                self.building.awaited.arriving.clear();
+                self.view_builder.pending.overtakes = !foreign && releases_waiting(record);
+                self.view_builder.pending.force_modseq = !is_filled || shows;
+                self.view_builder.apply(
+                    &self.state,
+                    &effects,
+                    record.modseq,
+                    can_be_late,
+                    &mut self.writeback,
+                );
+                self.view_builder.pending.force_modseq = false;
+                self.view_builder.pending.overtakes = false;
+                self.view_builder.pending.arriving.clear();
                 let numbers = taken.into_iter().chain(modseq_map::superseded_uids(&self.state, &record.op));
-                numbers.for_each(|numbered| self.building.mark_vanished(numbered, record.modseq));
+                numbers.for_each(|numbered| self.view_builder.mark_vanished(numbered, record.modseq));
                 // The record may exist only to raise the mailbox's HIGHESTMODSEQ ([`ModSeqMap`]).
                 if let Op::UidLate { mailbox, .. } = &record.op
                     && !foreign
                 {
-                    self.building.touch(*mailbox, record.modseq);
+                    self.view_builder.touch(*mailbox, record.modseq);
                 }
                 if let Some(mailbox) =
                     crate::owner::migrate::adopt_maildir::completed_adoption(&record.op).filter(|_| !foreign)
                 {
-                    self.building.forget_vanished_of(mailbox, record.modseq);
+                    self.view_builder.forget_vanished_of(mailbox, record.modseq);
                 }
                 Ok(true)
             }
@@ -116,7 +122,7 @@ impl AccountImage {
         for entry in entries {
             if !self.state.is_removed(*entry) {
                 self.expunged.remove(entry);
-            } else if let Some((mailbox, message)) = self.building.visible(*entry) {
+            } else if let Some((mailbox, message)) = self.view_builder.visible(*entry) {
                 let gone =
                     ExpungedEntry { mailbox, uid: message.uid, stamp, is_kept_back: false, is_back: false };
                 self.expunged.insert(*entry, gone);
@@ -127,34 +133,35 @@ impl AccountImage {
     /// Updates the sets of pending and missing bodies. Returns whether hidden messages become visible as a
     /// result.
     fn track_bodies(&mut self, record: &Record, foreign: bool) -> bool {
-        let awaited = &mut self.building.awaited;
-        let is_whole = record.kept.as_ref().is_none_or(|kept| kept.whole);
+        let pending = &mut self.view_builder.pending;
+        let is_whole = record.kept.as_ref().is_none_or(|location| location.whole);
         if !is_whole {
-            awaited.hollow.extend(record.op.added().map(|append| append.entry));
+            pending.without_body.extend(record.op.added().map(|append| append.entry));
         }
         let Op::Filled { entries } = &record.op else { return false };
         if foreign {
             return false;
         }
         if !is_whole {
-            awaited.lost.extend(entries.iter().filter(|entry| !awaited.hollow.contains(entry)));
+            pending.lost.extend(entries.iter().filter(|entry| !pending.without_body.contains(entry)));
             return false;
         }
         if record.kept.is_none() {
             // The record brings no bodies. Waiting messages become visible (`releases_waiting`), and missing
             // bodies stay missing.
-            entries.iter().for_each(|entry| awaited.body_arrived(*entry));
+            entries.iter().for_each(|entry| pending.body_arrived(*entry));
             return !entries.is_empty();
         }
         let mut shows = false;
         for entry in entries {
-            awaited.body_arrived(*entry);
+            pending.body_arrived(*entry);
             // Any entry that was not lost may have been hidden until now. Replay cannot tell which.
-            if !awaited.lost.remove(entry) {
+            if !pending.lost.remove(entry) {
                 shows = true;
-            } else if let (Some(place), Some(known)) = (self.state.place_of(*entry), self.state.entry(*entry))
+            } else if let (Some(placement), Some(known)) =
+                (self.state.place_of(*entry), self.state.entry(*entry))
             {
-                self.dues.place_again(*entry, place.mailbox, &known.header().base);
+                self.writeback.place_again(*entry, placement.mailbox, &known.header().base);
             }
         }
         shows
@@ -170,9 +177,9 @@ impl AccountImage {
     ) -> Result<(), StateMergeError> {
         let live: Vec<_> =
             self.state.mailboxes().filter(|(_, mailbox)| mailbox.is_live()).map(|(id, _)| id).collect();
-        let hollow = &mut self.building.awaited.hollow;
+        let without_body = &mut self.view_builder.pending.without_body;
         let mut new = |entry: EntryId, header: &EntryHeader| {
-            hollow.insert(entry);
+            without_body.insert(entry);
             base(entry, header)
         };
         let effects = self.state.merge(theirs, before, &mut new)?;
@@ -183,25 +190,25 @@ impl AccountImage {
         self.note_expunged(&effects.entries, Stamp::from_u64(modseq.0));
         // The state omits messages that were added and removed before the merge. Clients of peer sites may
         // know them, and so may local clients if this site was restored from a backup.
-        self.roaming = ModSeqMap::starting_at(modseq);
-        self.building.forget_vanished(modseq);
+        self.modseq_map = ModSeqMap::starting_at(modseq);
+        self.view_builder.forget_vanished(modseq);
         self.state.clock_mut().observe(Stamp::from_u64(modseq.0));
-        self.building.apply(&self.state, &effects, modseq, true, &mut self.dues);
-        self.building.invalidate_all();
-        self.dues.subscriptions |= effects.account;
+        self.view_builder.apply(&self.state, &effects, modseq, true, &mut self.writeback);
+        self.view_builder.invalidate_all();
+        self.writeback.subscriptions |= effects.account;
         Ok(())
     }
 
     /// Hides messages whose bodies turned out to be absent, until the bodies arrive.
     pub(crate) fn hide(&mut self, entries: Vec<EntryId>, modseq: ModSeq) {
-        self.building.awaited.hollow.extend(&entries);
+        self.view_builder.pending.without_body.extend(&entries);
         let effects = Effects { entries, ..Effects::default() };
-        self.building.apply(&self.state, &effects, modseq, false, &mut self.dues);
+        self.view_builder.apply(&self.state, &effects, modseq, false, &mut self.writeback);
     }
 
     /// The mailbox and view of an entry, if it is visible.
     pub(crate) fn visible(&self, entry: EntryId) -> Option<(MailboxId, crate::snapshot::MessageView)> {
-        self.building.visible(entry)
+        self.view_builder.visible(entry)
     }
 }
 
@@ -209,7 +216,7 @@ impl AccountImage {
 fn arriving_bodies(record: &Record, foreign: bool) -> BTreeSet<EntryId> {
     if let Op::Filled { entries } = &record.op
         && !foreign
-        && record.kept.as_ref().is_some_and(|kept| kept.whole)
+        && record.kept.as_ref().is_some_and(|location| location.whole)
     {
         return entries.iter().copied().collect();
     }

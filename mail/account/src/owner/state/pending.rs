@@ -17,11 +17,11 @@ use crate::owner::state::pending_uid::PendingUids;
 pub(crate) struct PendingMessages {
     /// Entries whose body is pending. Includes removed entries, which a peer site may have moved
     /// concurrently.
-    pub(crate) hollow: BTreeSet<EntryId>,
+    pub(crate) without_body: BTreeSet<EntryId>,
     /// Entries whose body was here and is now missing. They stay visible ([`crate::owner::recovery::missing_bodies`]).
     pub(crate) lost: BTreeSet<EntryId>,
     /// Entries that wait for a UID.
-    pub(crate) unnumbered: PendingUids,
+    pub(crate) without_uid: PendingUids,
     /// Entries that need a new UID, until the owner takes the list. Their UID is below one that clients have
     /// seen, or another message has it, because a site that lost its state can assign a UID twice (I3). The
     /// message that arrived first stays visible.
@@ -42,7 +42,7 @@ pub(crate) struct PendingMessages {
     /// True if every entry that the current record touches gets a new mod-sequence, even if it looks
     /// unchanged. Clients of peer sites may have seen it differently ([`crate::owner::replica::modseq_map`]), and replay cannot
     /// tell which entries were hidden until their body arrived.
-    pub(crate) tells: bool,
+    pub(crate) force_modseq: bool,
 }
 
 /// A message that arrived after messages with higher UIDs.
@@ -56,17 +56,17 @@ pub(crate) struct LateUid {
 impl PendingMessages {
     /// Whether the message's body is believed to be at this site.
     pub(crate) fn has_body(&self, entry: EntryId) -> bool {
-        !self.hollow.contains(&entry) && !self.lost.contains(&entry)
+        !self.without_body.contains(&entry) && !self.lost.contains(&entry)
     }
 
     /// Entries that are in a mailbox but wait for a UID or for earlier messages.
     pub(crate) fn withheld(&self) -> impl Iterator<Item = EntryId> {
-        self.unnumbered.iter().chain(&self.early).copied()
+        self.without_uid.iter().chain(&self.early).copied()
     }
 
     /// Whether no message in any mailbox waits for its body.
     pub(crate) fn is_complete(&self, state: &AccountState) -> bool {
-        !self.hollow.iter().any(|entry| state.place_of(*entry).is_some())
+        !self.without_body.iter().any(|entry| state.place_of(*entry).is_some())
     }
 
     /// The lowest UID in the mailbox whose body is pending.
@@ -76,15 +76,18 @@ impl PendingMessages {
         mailbox: MailboxId,
         uid_validity: UidValidity,
     ) -> Option<Uid> {
-        let placed = self.hollow.iter().filter_map(|entry| state.place_of(*entry));
-        let numbers = placed.filter(|place| place.mailbox == mailbox).filter_map(|place| place.uid);
+        let placed = self.without_body.iter().filter_map(|entry| state.place_of(*entry));
+        let numbers =
+            placed.filter(|placement| placement.mailbox == mailbox).filter_map(|placement| placement.uid);
         numbers.filter(|(validity, _)| *validity == uid_validity).map(|(_, uid)| uid).min()
     }
 
     /// Invalidates the UID cache if the record affects it. Returns whether the entries in [`Self::early`]
     /// must be checked again.
     pub(crate) fn touch(&mut self, effects: &Effects) -> bool {
-        if !effects.mailboxes.is_empty() || effects.entries.iter().any(|entry| self.hollow.contains(entry)) {
+        if !effects.mailboxes.is_empty()
+            || effects.entries.iter().any(|entry| self.without_body.contains(entry))
+        {
             self.numbers = None;
         }
         self.numbers.is_none() || self.overtakes
@@ -92,7 +95,7 @@ impl PendingMessages {
 
     /// Records that the entry's body has arrived.
     pub(crate) fn body_arrived(&mut self, entry: EntryId) {
-        if self.hollow.remove(&entry) {
+        if self.without_body.remove(&entry) {
             self.numbers = None;
         }
     }
@@ -107,13 +110,13 @@ impl PendingMessages {
         exposed_next: u32,
     ) -> bool {
         let first = Uid::new(exposed_next).unwrap_or(Uid::FIRST);
-        if self.overtakes || self.hollow.is_empty() || first >= uid {
+        if self.overtakes || self.without_body.is_empty() || first >= uid {
             return false;
         }
-        let hollow = &self.hollow;
+        let without_body = &self.without_body;
         let numbers = self.numbers.get_or_insert_with(|| {
-            let placed = hollow.iter().filter_map(|entry| state.place_of(*entry));
-            placed.filter_map(|place| Some((place.mailbox, place.uid?.1))).collect()
+            let placed = without_body.iter().filter_map(|entry| state.place_of(*entry));
+            placed.filter_map(|placement| Some((placement.mailbox, placement.uid?.1))).collect()
         });
         let waits = numbers.range((mailbox, first)..(mailbox, uid)).next().is_some();
         if waits {
@@ -130,23 +133,23 @@ impl PendingMessages {
         entry: EntryId,
         was_shown: bool,
     ) -> Option<(MailboxId, Uid)> {
-        let place = state.place_of(entry).filter(|_| state.shown_duplicate(entry).is_none());
-        let shown = place.and_then(|place| Some((place.mailbox, place.uid?.1)));
+        let placement = state.place_of(entry).filter(|_| state.shown_duplicate(entry).is_none());
+        let shown = placement.and_then(|placement| Some((placement.mailbox, placement.uid?.1)));
         let was_there = was_shown
-            || self.unnumbered.contains(entry)
-            || self.hollow.contains(&entry)
+            || self.without_uid.contains(entry)
+            || self.without_body.contains(&entry)
             || self.early.contains(&entry)
             || self.arriving.contains(&entry);
-        if !was_there && place.is_some() {
+        if !was_there && placement.is_some() {
             self.returned.push(entry);
         }
-        match place.filter(|_| shown.is_none()) {
-            Some(place) => {
+        match placement.filter(|_| shown.is_none()) {
+            Some(placement) => {
                 let octets = state.entry(entry).map_or(0, |known| known.header().wire_size);
-                self.unnumbered.insert(entry, place.mailbox, octets);
+                self.without_uid.insert(entry, placement.mailbox, octets);
             }
-            None => self.unnumbered.remove(entry),
+            None => self.without_uid.remove(entry),
         }
-        shown.filter(|_| !self.hollow.contains(&entry))
+        shown.filter(|_| !self.without_body.contains(&entry))
     }
 }

@@ -96,7 +96,7 @@ pub(crate) struct WritebackQueue {
     /// The epoch under which flag changes are recorded.
     pub(crate) epoch: Epoch,
     /// True if all directories must be checked against the mailbox tree.
-    pub(crate) arrange: bool,
+    pub(crate) reconcile_all: bool,
     /// True if records changed mailboxes whose directories must be updated.
     pub(crate) rearrange: bool,
     pub(crate) place: BTreeMap<EntryId, PendingPlacement>,
@@ -112,7 +112,7 @@ pub(crate) struct WritebackQueue {
     /// When `departed` was last extended.
     pub(crate) departed_unix_us: u64,
     /// Mailboxes scanned since the account was opened.
-    pub(crate) looked: BTreeSet<MailboxId>,
+    pub(crate) scanned: BTreeSet<MailboxId>,
     /// No stale owner can still write flags that were replaced before this epoch (L-OB1).
     pub(crate) oldest: Epoch,
     behind: BTreeMap<EntryId, OutdatedName>,
@@ -138,7 +138,7 @@ impl Default for WritebackQueue {
     fn default() -> Self {
         Self {
             epoch: Epoch::from_u64(0),
-            arrange: false,
+            reconcile_all: false,
             rearrange: false,
             place: BTreeMap::new(),
             retire: Vec::new(),
@@ -146,7 +146,7 @@ impl Default for WritebackQueue {
             hidden: BTreeMap::new(),
             departed: BTreeSet::new(),
             departed_unix_us: 0,
-            looked: BTreeSet::new(),
+            scanned: BTreeSet::new(),
             oldest: Epoch::from_u64(0),
             behind: BTreeMap::new(),
             unwritten: BTreeSet::new(),
@@ -158,8 +158,8 @@ impl Default for WritebackQueue {
 }
 
 impl WritebackQueue {
-    pub(crate) fn load(kept: SavedWriteback) -> Self {
-        let SavedWriteback { behind, lists, subscriptions, departed } = kept;
+    pub(crate) fn load(saved: SavedWriteback) -> Self {
+        let SavedWriteback { behind, lists, subscriptions, departed } = saved;
         let unwritten = behind.iter().filter(|(_, behind)| behind.unwritten);
         let unwritten = unwritten.map(|(entry, behind)| (behind.changed_unix_us, *entry)).collect();
         let departed = departed.into_iter().collect();
@@ -168,9 +168,9 @@ impl WritebackQueue {
 
     /// Replaces the queue that replay built with the one saved at a clean close. The rest of the work is
     /// already done.
-    pub(crate) fn reset_to(&mut self, kept: SavedWriteback) {
+    pub(crate) fn reset_to(&mut self, saved: SavedWriteback) {
         let hidden = std::mem::take(&mut self.hidden);
-        *self = Self { epoch: self.epoch, hidden, ..Self::load(kept) };
+        *self = Self { epoch: self.epoch, hidden, ..Self::load(saved) };
     }
 
     pub(crate) fn save(&self) -> SavedWriteback {
@@ -188,7 +188,7 @@ impl WritebackQueue {
         self.unwritten.insert((changed_unix_us, entry));
         behind.changed_unix_us = changed_unix_us;
         let left = FlagState::of(old);
-        behind.former.retain(|(_, former)| *former != left);
+        behind.former.retain(|(_, previous)| *previous != left);
         behind.former.push((self.epoch, left));
         if behind.former.len() > FLAG_HISTORY_MAX {
             behind.former.remove(0);
@@ -238,20 +238,20 @@ impl WritebackQueue {
     /// Moves or retires the file of a hidden message that was moved or removed. This cannot wait, because the
     /// file's location would be unknown later.
     fn hidden_changed(&mut self, state: &AccountState, entry: EntryId) {
-        let Some(lies) = self.hidden.get(&entry).cloned() else { return };
+        let Some(location) = self.hidden.get(&entry).cloned() else { return };
         match state.place_of(entry) {
             None => {
                 self.hidden.remove(&entry);
-                self.queue_retire(entry, lies);
+                self.queue_retire(entry, location);
             }
-            Some(to) if to.mailbox != lies.mailbox => {
+            Some(to) if to.mailbox != location.mailbox => {
                 let mut from = self.place.remove(&entry).map_or_else(Vec::new, |placing| placing.from);
-                if !from.contains(&lies.mailbox) {
-                    from.push(lies.mailbox);
+                if !from.contains(&location.mailbox) {
+                    from.push(location.mailbox);
                 }
-                let (mailbox, base) = (to.mailbox, Arc::clone(&lies.base));
+                let (mailbox, base) = (to.mailbox, Arc::clone(&location.base));
                 self.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
-                self.hidden.insert(entry, FileInMailbox { mailbox, ..lies });
+                self.hidden.insert(entry, FileInMailbox { mailbox, ..location });
             }
             // A duplicate delivery is only hidden, and its file stays (V7).
             Some(_) => {}
@@ -265,22 +265,22 @@ impl WritebackQueue {
 
     /// Records the file location of a new message that is not visible yet.
     pub(crate) fn hide_new(&mut self, state: &AccountState, entry: EntryId) {
-        if let (Some(place), Some(known)) = (state.place_of(entry), state.entry(entry)) {
-            let (mailbox, base) = (place.mailbox, Arc::clone(&known.header().base));
+        if let (Some(placement), Some(known)) = (state.place_of(entry), state.entry(entry)) {
+            let (mailbox, base) = (placement.mailbox, Arc::clone(&known.header().base));
             self.hidden.entry(entry).or_insert(FileInMailbox { mailbox, base });
         }
     }
 
     /// Queues the file of a message that is no longer in any mailbox to be retired.
-    fn queue_retire(&mut self, entry: EntryId, lies: FileInMailbox) {
+    fn queue_retire(&mut self, entry: EntryId, location: FileInMailbox) {
         if let Some(behind) = self.behind.remove(&entry) {
             self.unwritten.remove(&(behind.changed_unix_us, entry));
         }
         // If a move is pending, the file is still in a source mailbox.
         if let Some(placing) = self.place.remove(&entry) {
-            self.retire.extend(placing.source_files().filter(|left| left.mailbox != lies.mailbox));
+            self.retire.extend(placing.source_files().filter(|left| left.mailbox != location.mailbox));
         }
-        self.retire.push(lies);
+        self.retire.push(location);
         self.left.insert(entry);
     }
 
@@ -298,7 +298,7 @@ impl WritebackQueue {
     pub(crate) fn had_flags(&self, entry: EntryId, seen: &FlagState) -> bool {
         self.behind
             .get(&entry)
-            .is_some_and(|behind| behind.former.iter().any(|(_, former)| seen.may_show(former)))
+            .is_some_and(|behind| behind.former.iter().any(|(_, previous)| seen.may_show(previous)))
     }
 
     /// Guesses which flags the file name showed before another program changed it to `seen`. Returns the
@@ -376,7 +376,7 @@ impl WritebackQueue {
     /// stale owner can put it anywhere at any time.
     pub(crate) fn was_retired(&self, mailbox: MailboxId, base: &str, own: bool, shared: bool) -> bool {
         let is_it = |gone: &FileInMailbox| &*gone.base == base && (own || shared || gone.mailbox == mailbox);
-        (shared || !self.looked.contains(&mailbox)) && self.departed.iter().any(is_it)
+        (shared || !self.scanned.contains(&mailbox)) && self.departed.iter().any(is_it)
     }
 
     /// Remembers a retired file that another program named, for as long as a stale owner could move it back.
@@ -402,6 +402,6 @@ impl WritebackQueue {
 
     /// Whether all file moves and directory changes are done. Checkpoints do not store those.
     pub(crate) fn is_placed(&self) -> bool {
-        self.place.is_empty() && self.retire.is_empty() && !self.arrange && !self.rearrange
+        self.place.is_empty() && self.retire.is_empty() && !self.reconcile_all && !self.rearrange
     }
 }

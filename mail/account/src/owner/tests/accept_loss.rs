@@ -231,12 +231,12 @@ fn files_copied_back_after_a_loss_become_messages_again() {
 fn a_possibly_uncommitted_message_does_not_take_the_uid_of_a_committed_one() {
     let mut world = World::new(Volume::Shared);
     let mut clients = Clients::default();
-    let mut deposed = world.open();
-    add(&mut world, &mut deposed, &["one", "two"]);
-    world.keeper.lose_requests(3);
+    let mut fenced = world.open();
+    add(&mut world, &mut fenced, &["one", "two"]);
+    world.witness.lose_requests(3);
     let request = world.append("INBOX", &["never counted"]);
-    world.try_run(&mut deposed, request).unwrap_err();
-    drop(deposed);
+    world.try_run(&mut fenced, request).unwrap_err();
+    drop(fenced);
     let old = world.sim.snapshot();
     let mut owner = world.open();
     add(&mut world, &mut owner, &["three"]);
@@ -260,13 +260,13 @@ fn no_uid_is_reused_after_restoring_a_full_backup() {
         let mut clients = Clients::default();
         add(&mut world, &mut owner, &["one", "two"]);
         drop(owner);
-        let backup = (world.sim.snapshot(), world.keeper.last());
+        let backup = (world.sim.snapshot(), world.witness.last());
         let mut owner = world.open();
         add(&mut world, &mut owner, &["three", "four"]);
         clients.check(&owner, "before");
         drop(owner);
         world.sim.restore(&backup.0);
-        world.keeper.restore(backup.1);
+        world.witness.restore(backup.1);
         world.later(60);
         let setup = world.setup().unwrap();
         let mut owner = crate::owner::recovery::accept_loss::open_after_restore(setup, world.now).unwrap();

@@ -116,8 +116,8 @@ fn concurrent_grants_at_two_sites_merge_to_their_intersection() {
     pair.a.run(grant("Plans", "bob", RightsUpdate::Replace, "lrswi"));
     pair.b.run(grant("Plans", "bob", RightsUpdate::Replace, "lrx"));
     pair.agree();
-    for place in [&mut pair.a, &mut pair.b] {
-        assert_eq!(may(place.owner(), "Plans", "bob"), "lr");
+    for site in [&mut pair.a, &mut pair.b] {
+        assert_eq!(may(site.owner(), "Plans", "bob"), "lr");
     }
 }
 

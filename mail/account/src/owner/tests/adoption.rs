@@ -29,15 +29,15 @@ fn legacy_store(world: &World) {
 /// Formats the adopted quota, the GUID of INBOX, and the GUID and POP3 order of UID 7.
 fn adopted_metadata(world: &World, owner: &Owner) -> String {
     let snapshot = owner.snapshot();
-    let (former, inbox) =
-        (&snapshot.metadata.former, snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap());
+    let (legacy, inbox) =
+        (&snapshot.metadata.legacy, snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap());
     let guid =
         Guids::read(&*world.fs, Path::new("/mail/ada")).unwrap().of(inbox.by_uid(uid(7)).unwrap().message);
     format!(
         "{} {} {guid} {}",
-        former.quota().unwrap(),
-        former.guid(inbox),
-        former.pop3_orders(inbox)[&uid(7)]
+        legacy.quota().unwrap(),
+        legacy.guid(inbox),
+        legacy.pop3_orders(inbox)[&uid(7)]
     )
 }
 
@@ -96,7 +96,7 @@ fn an_invalid_maildirsize_is_reported_and_does_not_block_opening() {
     put(&world, "maildirsize", "5\u{e9}00S\n");
     let mut owner = world.open();
     assert!(format!("{:?}", owner.take_healed()).contains("maildirsize"));
-    assert_eq!((picture(&owner).texts("INBOX").len(), owner.snapshot().metadata.former.quota()), (1, None));
+    assert_eq!((picture(&owner).texts("INBOX").len(), owner.snapshot().metadata.legacy.quota()), (1, None));
 }
 
 /// This happens if a store was released on a host with a fast clock, or is adopted on one with a slow clock.
@@ -204,7 +204,10 @@ fn two_stores_in_one_home_block_adoption_until_the_operator_chooses() {
     put(&world, "/mail/ada/Maildir/new/1600000001.M9P1.h", &wire("left behind"));
     for _ in ["first", "again"] {
         let Err(OpenError::NotStored(refused)) = world.try_open() else { panic!("one was taken") };
-        assert!(refused.contains("/mail/ada/Maildir") && refused.contains("move the unused store away"), "{refused}");
+        assert!(
+            refused.contains("/mail/ada/Maildir") && refused.contains("move the unused store away"),
+            "{refused}"
+        );
     }
     world.fs.unlink(Path::new("/mail/ada/Maildir/new/1600000001.M9P1.h")).unwrap();
     assert_eq!(picture(&world.open()).texts("INBOX"), [(7, "old")]);
@@ -259,8 +262,8 @@ fn unsupported_messages_and_folders_are_reported_and_not_served() {
     // A name with an empty hierarchy level.
     put(&world, "/mail/ada/Maildir/.Jobs..2026/cur/1600000001.M1P1.h:2,S", &wire("cv"));
     let mut owner = world.open();
-    let told = format!("{:?}", owner.take_healed());
-    assert!(told.contains("mail_crypt") && told.contains("rename it, in modified UTF-7"), "{told}");
+    let output = format!("{:?}", owner.take_healed());
+    assert!(output.contains("mail_crypt") && output.contains("rename it, in modified UTF-7"), "{output}");
     assert!(picture(&owner).texts("INBOX").is_empty());
 }
 

@@ -54,11 +54,14 @@ impl Inbox {
         self.owner = Owner::open(setup, self.world.now).unwrap();
     }
 
-    /// Returns the number of message files that `ask` opens.
-    fn files_for(&self, ask: impl FnOnce(&crate::Reader, model::MailboxId, &[crate::MessageView])) -> usize {
+    /// Returns the number of message files that `request` opens.
+    fn files_for(
+        &self,
+        request: impl FnOnce(&crate::Reader, model::MailboxId, &[crate::MessageView]),
+    ) -> usize {
         let view = self.owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         let before = self.opened.load(Ordering::Relaxed);
-        ask(&self.owner.reader(), view.id, &view.iter().collect::<Vec<_>>());
+        request(&self.owner.reader(), view.id, &view.iter().collect::<Vec<_>>());
         self.opened.load(Ordering::Relaxed) - before
     }
 
@@ -103,8 +106,8 @@ fn sort_thread_and_header_search_share_cached_fields() {
     inbox.after_days(0);
     assert_eq!(inbox.search(&header("From", "")), (vec![], 0));
     let threads = inbox.files_for(|reader, mailbox, messages| {
-        let places = reader.sort_values(inbox.world.now, mailbox, messages, &SortSpec::ByReferences);
-        assert!(places.iter().all(Result::is_ok));
+        let values = reader.sort_values(inbox.world.now, mailbox, messages, &SortSpec::ByReferences);
+        assert!(values.iter().all(Result::is_ok));
     });
     assert_eq!(threads, 0);
     assert_eq!(inbox.fetch(Fields::STRUCTURE), 150, "this field was not cached");

@@ -392,10 +392,10 @@ fn requests_in_a_batch_run_in_order_and_see_earlier_ones() {
         Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) },
     ];
     let answers = owner.commit(world.now, batch);
-    assert!(matches!(answers[0], Ok(ref done) if matches!(done.reply, Reply::Created { .. })));
+    assert!(matches!(answers[0], Ok(ref response) if matches!(response.reply, Reply::Created { .. })));
     assert!(answers[1].is_ok() && answers[3].is_ok());
     assert!(matches!(answers[2], Err(Refused::MailboxExists(_))));
-    assert!(matches!(answers[4], Ok(ref done) if done.reply == Reply::Expunged { uids: vec![] }));
+    assert!(matches!(answers[4], Ok(ref response) if response.reply == Reply::Expunged { uids: vec![] }));
     assert_eq!(picture(&owner).texts("new"), [(1, "two"), (2, "one")]);
 }
 

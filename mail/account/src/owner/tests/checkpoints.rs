@@ -79,12 +79,12 @@ fn losing_any_one_checkpoint_file_loses_no_data() {
     (1..5).for_each(|number| _ = flag(&mut world, &mut owner, number));
     let before = picture(&owner);
     drop(owner);
-    let (disk, witness, files) = (world.sim.snapshot(), world.keeper.last(), paths(&world, "c"));
+    let (disk, witness, files) = (world.sim.snapshot(), world.witness.last(), paths(&world, "c"));
     let epoch = world.epoch;
     assert!(files.len() >= 2 * 3, "{files:?}");
     for (file, is_gone) in files.iter().flat_map(|file| [(file, true), (file, false)]) {
         world.sim.restore(&disk);
-        world.keeper.restore(witness);
+        world.witness.restore(witness);
         world.sim.set_now(world.sim.now() + std::time::Duration::from_secs(1));
         match is_gone {
             true => world.fs.unlink(file).unwrap(),

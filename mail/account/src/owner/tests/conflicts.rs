@@ -21,15 +21,15 @@ fn conflict_lists(owner: &Owner) -> Vec<Vec<ConflictRecord>> {
 #[test]
 fn sites_that_sync_after_every_change_have_no_conflicts() {
     for seed in testkit::seeds(12) {
-        let mut dice = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         let mut pair = Pair::new(Volume::Private);
         pair.agree();
         for number in 0..40 {
-            let place = if number % 3 == 0 { &mut pair.a } else { &mut pair.b };
-            act(place, &mut dice, &mut Default::default(), number);
+            let site = if number % 3 == 0 { &mut pair.a } else { &mut pair.b };
+            act(site, &mut rng, &mut Default::default(), number);
             pair.sync();
-            for place in [&mut pair.a, &mut pair.b] {
-                assert_eq!(place.owner().take_conflicts(), [], "history {seed}, after {number}");
+            for site in [&mut pair.a, &mut pair.b] {
+                assert_eq!(site.owner().take_conflicts(), [], "history {seed}, after {number}");
             }
         }
         assert!(conflict_lists(pair.a.owner()).is_empty());
@@ -95,7 +95,7 @@ fn an_overwritten_comment_is_reported_once_but_one_deleted_with_its_mailbox_is_n
     pair.b.run(comment(None, "three"));
     let [a, b] = noticed(&mut pair);
     let name = |site: model::SiteId| ["a", "b"][usize::from(site.slot())].to_owned();
-    let lines: Vec<_> = b.iter().map(|noted| noted.line(&name)).collect();
+    let lines: Vec<_> = b.iter().map(|conflict| conflict.line(&name)).collect();
     let line = "the account: site b set /private/comment, site a set /private/comment; the later value stays (row 34)";
     assert_eq!((a.len(), lines), (0, vec![line.to_owned()]));
 }

@@ -166,8 +166,8 @@ fn a_message_expunged_from_a_deleted_mailbox_can_be_restored_elsewhere() {
 #[test]
 fn a_message_expunged_at_one_site_can_be_restored_for_both_at_the_other() {
     let mut pair = Pair::new(Volume::Private);
-    for place in [&mut pair.a, &mut pair.b] {
-        place.world.limits.hold_expunged = Duration::from_secs(7 * DAY_S);
+    for site in [&mut pair.a, &mut pair.b] {
+        site.world.limits.hold_expunged = Duration::from_secs(7 * DAY_S);
     }
     let sent = pair.a.world.append("INBOX", &["one", "two"]);
     pair.a.run(sent);

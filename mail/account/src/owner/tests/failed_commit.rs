@@ -61,8 +61,8 @@ fn a_checkpoint_with_uncommitted_operations_does_not_replace_a_lost_one() {
     drop(successor);
     files(&world, CHECKPOINTS).iter().for_each(|file| world.fs.unlink(file).unwrap());
     let new =
-        checkpoint::NewCheckpoint { payload: &stale.image.encode().unwrap(), rests_on: &[], bears: false };
-    checkpoint::write(&*world.fs, Path::new(CHECKPOINTS), stale.setup.tenure.epoch, stale.log.lsn(), new)
+        checkpoint::NewCheckpoint { payload: &stale.image.encode().unwrap(), depends_on: &[], bears: false };
+    checkpoint::write(&*world.fs, Path::new(CHECKPOINTS), stale.setup.fencing.epoch, stale.log.lsn(), new)
         .unwrap();
     let owner = world.open();
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two"), (3, "three"), (4, "four")]);

@@ -157,10 +157,10 @@ fn a_fenced_owner_acknowledges_nothing() {
 #[test]
 fn a_lost_witness_request_or_reply_is_retried() {
     let (mut world, mut owner) = with_message(Volume::Shared);
-    world.keeper.lose_replies(2);
+    world.witness.lose_replies(2);
     let request = world.append("INBOX", &["two"]);
     world.run(&mut owner, request);
-    world.keeper.lose_requests(1);
+    world.witness.lose_requests(1);
     let request = world.append("INBOX", &["three"]);
     world.run(&mut owner, request);
     assert_eq!(picture(&owner).texts("INBOX").len(), 3);
@@ -171,14 +171,14 @@ fn a_delivery_retried_after_a_witness_timeout_is_stored_once() {
     for counts in [false, true] {
         let (mut world, mut owner) = with_message(Volume::Shared);
         if counts {
-            world.keeper.lose_replies(10);
+            world.witness.lose_replies(10);
         } else {
-            world.keeper.lose_requests(10);
+            world.witness.lose_requests(10);
         }
         let request = world.deliver("two", 5);
         assert!(matches!(world.try_run(&mut owner, request), Err(Refused::Unknown)));
-        world.keeper.lose_replies(0);
-        world.keeper.lose_requests(0);
+        world.witness.lose_replies(0);
+        world.witness.lose_requests(0);
         drop(owner);
         let mut owner = world.open();
         let request = world.deliver("two", 5);
@@ -192,7 +192,7 @@ fn a_journal_shorter_than_its_witness_is_not_opened() {
     for volume in [Volume::Private, Volume::Shared] {
         let (mut world, owner) = with_message(volume);
         drop(owner);
-        let mark = world.keeper.last().unwrap().mark();
+        let mark = world.witness.last().unwrap().mark();
         let path = std::path::PathBuf::from(format!("/mail/ada/.roost/j/{}", mark.name()));
         world.sim.restart();
         let whole = world.fs.read(&path, 1 << 20).unwrap();

@@ -20,7 +20,7 @@ use crate::owner::Owner;
 struct TracedAccount {
     world: World,
     owner: Owner,
-    heard: Arc<Mutex<Vec<Operation>>>,
+    operations: Arc<Mutex<Vec<Operation>>>,
 }
 
 impl TracedAccount {
@@ -28,25 +28,25 @@ impl TracedAccount {
     fn with_messages(count: usize) -> Self {
         let mut world = World::new(Volume::Shared);
         let owner = world.open();
-        let heard = Arc::<Mutex<Vec<Operation>>>::default();
-        let hearing = Arc::clone(&heard);
+        let operations = Arc::<Mutex<Vec<Operation>>>::default();
+        let hearing = Arc::clone(&operations);
         world.sim.fail_when(ErrorKind::Failed, move |call| {
             hearing.lock().unwrap().push(call.operation);
             false
         });
-        let mut asked = Self { world, owner, heard };
-        (0..=count).for_each(|_| drop(asked.deliver()));
-        asked.rescan();
-        asked.flag(&[1], "\\Seen");
-        asked.tick();
-        asked.expunge(1);
-        asked
+        let mut traced = Self { world, owner, operations };
+        (0..=count).for_each(|_| drop(traced.deliver()));
+        traced.rescan();
+        traced.flag(&[1], "\\Seen");
+        traced.tick();
+        traced.expunge(1);
+        traced
     }
 
     fn trace(&mut self, act: impl FnOnce(&mut World, &mut Owner)) -> Vec<Operation> {
-        self.heard.lock().unwrap().clear();
+        self.operations.lock().unwrap().clear();
         act(&mut self.world, &mut self.owner);
-        std::mem::take(&mut self.heard.lock().unwrap())
+        std::mem::take(&mut self.operations.lock().unwrap())
     }
 
     /// Returns the calls that a delivery makes after the message is spooled.
@@ -94,40 +94,40 @@ impl TracedAccount {
 
 #[test]
 fn a_delivery_costs_one_link_one_rename_and_one_write() {
-    let mut asked = TracedAccount::with_messages(1);
+    let mut traced = TracedAccount::with_messages(1);
     // Without a recent rescan, the owner makes no calls to tell its own changes from external ones.
-    asked.advance(600);
-    assert_eq!(asked.deliver(), [Space, Link, Unlink, SyncDir, Write, Sync, Rename]);
+    traced.advance(600);
+    assert_eq!(traced.deliver(), [Space, Link, Unlink, SyncDir, Write, Sync, Rename]);
 }
 
 #[test]
 fn a_rescan_without_external_changes_costs_two_stats_even_after_own_changes() {
-    let mut asked = TracedAccount::with_messages(3);
-    asked.advance(20);
-    asked.rescan();
-    assert_eq!(asked.rescan(), [Metadata, Metadata]);
-    asked.deliver();
-    asked.flag(&[2], "\\Seen");
-    assert_eq!(asked.rescan(), [Metadata, Metadata]);
+    let mut traced = TracedAccount::with_messages(3);
+    traced.advance(20);
+    traced.rescan();
+    assert_eq!(traced.rescan(), [Metadata, Metadata]);
+    traced.deliver();
+    traced.flag(&[2], "\\Seen");
+    assert_eq!(traced.rescan(), [Metadata, Metadata]);
     // The owner's changes can mask an external change, so the directory is soon listed anyway.
-    asked.advance(20);
-    assert!(asked.rescan().contains(&ReadDir));
+    traced.advance(20);
+    assert!(traced.rescan().contains(&ReadDir));
 }
 
 #[test]
 fn a_flag_change_costs_one_write_and_later_one_rename_per_message() {
-    let mut asked = TracedAccount::with_messages(3);
-    assert_eq!(asked.flag(&[2, 3], "\\Seen"), [Write, Sync]);
-    asked.tick();
-    asked.rescan();
-    assert_eq!(asked.flag(&[2, 3], "\\Flagged"), [Write, Sync]);
-    assert_eq!(asked.tick(), [Metadata, Rename, Rename, Metadata]);
-    assert_eq!(asked.tick(), []);
+    let mut traced = TracedAccount::with_messages(3);
+    assert_eq!(traced.flag(&[2, 3], "\\Seen"), [Write, Sync]);
+    traced.tick();
+    traced.rescan();
+    assert_eq!(traced.flag(&[2, 3], "\\Flagged"), [Write, Sync]);
+    assert_eq!(traced.tick(), [Metadata, Rename, Rename, Metadata]);
+    assert_eq!(traced.tick(), []);
 }
 
 #[test]
 fn an_expunge_costs_one_write_and_one_rename() {
-    let mut asked = TracedAccount::with_messages(3);
-    asked.rescan();
-    assert_eq!(asked.expunge(2), [Write, Sync, Metadata, Metadata, Rename, Metadata]);
+    let mut traced = TracedAccount::with_messages(3);
+    traced.rescan();
+    assert_eq!(traced.expunge(2), [Write, Sync, Metadata, Metadata, Rename, Metadata]);
 }

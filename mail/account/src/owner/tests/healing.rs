@@ -114,7 +114,7 @@ fn closing_repairs_a_lost_journal_unless_messages_are_lost_too() {
                 world.fs.unlink(&file_of(&world, "six").0).unwrap();
             }
             owner.close(world.now);
-            assert_eq!(healed(&mut owner), if is_set_back { &[][..] } else { &[DamageKind::JournalGarbled] });
+            assert_eq!(healed(&mut owner), if is_set_back { &[][..] } else { &[DamageKind::JournalCorrupt] });
             drop(owner);
             if !is_set_back {
                 let mut owner = world.open();

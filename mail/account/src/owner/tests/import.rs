@@ -36,7 +36,7 @@ fn run_import(world: &mut World, owner: &mut Owner, import: Import) -> Result<Im
 fn claim(world: &mut World, owner: &mut Owner, mailbox: &str, uid_next: u32) -> bool {
     let import = Import::Mailbox { name: name(mailbox), special_use: None, numbers: numbers(uid_next) };
     match run_import(world, owner, import) {
-        Ok(ImportOutcome::Mailbox { counted, .. }) => counted,
+        Ok(ImportOutcome::Mailbox { has_source_uids, .. }) => has_source_uids,
         other => panic!("{other:?}"),
     }
 }
@@ -50,17 +50,23 @@ fn message(world: &mut World, uid: u32) -> nfs_compat::Result<ImportedMessage> {
         save_date: Some(1000 + i64::from(uid)),
         number: Some((UidValidity::new(SOURCE_UID_VALIDITY).unwrap(), Uid::new(uid).unwrap())),
         uidl: None,
-        again: false,
+        even_if_removed: false,
     })
 }
 
-fn import_uids(world: &mut World, owner: &mut Owner, mailbox: &str, uids: &[u32], again: bool) -> (u32, u32) {
+fn import_uids(
+    world: &mut World,
+    owner: &mut Owner,
+    mailbox: &str,
+    uids: &[u32],
+    even_if_removed: bool,
+) -> (u32, u32) {
     let messages =
-        uids.iter().map(|uid| ImportedMessage { again, ..message(world, *uid).unwrap() }).collect();
+        uids.iter().map(|uid| ImportedMessage { even_if_removed, ..message(world, *uid).unwrap() }).collect();
     let (mailbox, notes) =
         (id_of(owner, mailbox), vec![("/x/1".to_owned(), Some(uids.len().to_string().into()))]);
     match run_import(world, owner, Import::Messages { mailbox, messages, notes }) {
-        Ok(ImportOutcome::Taken { new, renumbered }) => (new, renumbered),
+        Ok(ImportOutcome::Imported { new, renumbered }) => (new, renumbered),
         other => panic!("{other:?}"),
     }
 }

@@ -63,7 +63,7 @@ fn an_account_whose_checkpoint_holds_everything_opens_and_reports_the_damage_onc
             let (at, before) = (format!("{volume:?}, {kind:?}, damage {round}"), picture(&owner));
             owner.close(world.now);
             damage_segment(&mut world, damage);
-            for reported in [vec![(DamageKind::JournalGarbled, None)], Vec::new()] {
+            for reported in [vec![(DamageKind::JournalCorrupt, None)], Vec::new()] {
                 owner = world.open();
                 let healed: Vec<_> =
                     owner.take_healed().into_iter().map(|one| (one.kind, one.lost)).collect();
@@ -95,9 +95,9 @@ fn an_account_stays_offline_if_the_segment_had_a_record_or_the_checkpoint_is_gon
 #[test]
 fn records_after_a_stale_witness_are_not_dropped_with_a_garbled_header() {
     let (mut world, mut owner) = settled(Volume::Private, StoreKind::Mdbox);
-    let witness = world.keeper.last();
+    let witness = world.witness.last();
     add(&mut world, &mut owner, "three");
-    world.keeper.restore(witness);
+    world.witness.restore(witness);
     damage_segment(&mut world, |all| Some([&[0; 8], &all[8..]].concat()));
     assert_eq!(picture(&world.open()).texts("INBOX").len(), 3);
 }

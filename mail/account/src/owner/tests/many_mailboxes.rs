@@ -57,11 +57,11 @@ fn list_compares_the_store_with_the_journal_only_after_a_change() {
         let mut owner = world.open();
         for mailbox in ["One", "Two"] {
             world.run(&mut owner, create(mailbox));
-            assert_eq!(owner.image.building.checked_listing, None, "{kind:?}");
+            assert_eq!(owner.image.view_builder.checked_listing, None, "{kind:?}");
             let [_, first, second] = [10, 10, 0].map(|seconds| {
                 world.later(seconds);
                 world.run(&mut owner, Request::Discover);
-                owner.image.building.checked_listing.clone().unwrap()
+                owner.image.view_builder.checked_listing.clone().unwrap()
             });
             assert!(std::sync::Arc::ptr_eq(&first, &second), "{kind:?}");
             assert!(second.iter().any(|found| found.name == name(mailbox)), "{kind:?}");
@@ -112,13 +112,13 @@ fn the_keyword_limit_counts_keywords_in_use_across_all_mailboxes() {
     owner.close(world.now);
     drop(owner);
     let mut owner = world.open();
-    let mut ask = |mailbox, edit, keyword| {
+    let mut sync_request = |mailbox, edit, keyword| {
         let request = store(&owner, mailbox, edit, keyword);
         world.try_run(&mut owner, request).map(drop)
     };
-    assert!(matches!(ask("A", FlagEdit::Add, "three"), Err(Refused::Limit { limit: 2, .. })));
-    ask("B", FlagEdit::Remove, "two").unwrap();
-    ask("A", FlagEdit::Add, "three").unwrap();
-    ask("B", FlagEdit::Add, "one").unwrap();
-    assert!(matches!(ask("B", FlagEdit::Add, "two"), Err(Refused::Limit { limit: 2, .. })));
+    assert!(matches!(sync_request("A", FlagEdit::Add, "three"), Err(Refused::Limit { limit: 2, .. })));
+    sync_request("B", FlagEdit::Remove, "two").unwrap();
+    sync_request("A", FlagEdit::Add, "three").unwrap();
+    sync_request("B", FlagEdit::Add, "one").unwrap();
+    assert!(matches!(sync_request("B", FlagEdit::Add, "two"), Err(Refused::Limit { limit: 2, .. })));
 }

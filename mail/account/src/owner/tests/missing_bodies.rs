@@ -29,11 +29,11 @@ fn fill(world: &mut World, owner: &mut Owner, mailbox: &str, count: u32) {
     rescan(world, owner);
 }
 
-/// Moves up to `most` message files out of a mailbox directory.
-fn take_away(world: &World, directory: &str, most: usize) {
+/// Moves up to `limit` message files out of a mailbox directory.
+fn take_away(world: &World, directory: &str, limit: usize) {
     world.fs.create_dir_all(Path::new(ASIDE)).unwrap();
     let from = Path::new(ROOT).join(directory);
-    for entry in world.fs.read_dir(&from).unwrap().into_iter().take(most) {
+    for entry in world.fs.read_dir(&from).unwrap().into_iter().take(limit) {
         world.fs.rename(&from.join(&entry.name), &Path::new(ASIDE).join(&entry.name)).unwrap();
     }
 }

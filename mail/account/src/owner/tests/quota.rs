@@ -50,7 +50,7 @@ fn the_last_delivery_may_exceed_the_quota_by_the_grace() {
 fn a_mailbox_can_have_extra_quota_or_be_exempt() {
     let mut world = World::new(Volume::Private);
     let more = MailboxAllowance::More(QuotaAmount { bytes: 100, messages: 0 });
-    let mailboxes = BTreeMap::from([(name("Trash"), more), (name("Spam"), MailboxAllowance::Uncounted)]);
+    let mailboxes = BTreeMap::from([(name("Trash"), more), (name("Spam"), MailboxAllowance::Exempt)]);
     let quota = Quota { bytes: Some(200), mailboxes, ..Quota::default() };
     world.quota.set(quota.clone());
     let mut owner = world.open();
@@ -90,7 +90,7 @@ fn quota_is_enforced_while_the_home_site_is_unreachable() {
     let mut pair = Pair::new(Volume::Shared);
     pair.b.run(Request::Create { name: name("Spam"), special_use: None });
     pair.agree();
-    let mailboxes = BTreeMap::from([(name("Spam"), MailboxAllowance::Uncounted)]);
+    let mailboxes = BTreeMap::from([(name("Spam"), MailboxAllowance::Exempt)]);
     pair.b.world.quota.set(Quota { messages: Some(3), mailboxes, ..Quota::default() });
     pair.link(false);
     for number in 0..6 {
@@ -107,19 +107,19 @@ fn quota_is_enforced_while_the_home_site_is_unreachable() {
 #[test]
 fn sites_that_both_filled_the_quota_in_a_partition_keep_all_mail_and_refuse_more() {
     let mut pair = Pair::new(Volume::Shared);
-    for place in [&mut pair.a, &mut pair.b] {
-        place.world.quota.set(Quota { messages: Some(1), ..Quota::default() });
+    for site in [&mut pair.a, &mut pair.b] {
+        site.world.quota.set(Quota { messages: Some(1), ..Quota::default() });
     }
     pair.agree();
     pair.link(false);
-    for (place, text) in [(&mut pair.a, "at a"), (&mut pair.b, "at b")] {
-        let last = place.world.deliver(text, 1);
-        place.run(last);
+    for (site, text) in [(&mut pair.a, "at a"), (&mut pair.b, "at b")] {
+        let last = site.world.deliver(text, 1);
+        site.run(last);
     }
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX").len(), 2);
-    for place in [&mut pair.a, &mut pair.b] {
-        let next = place.world.append("INBOX", &["next"]);
-        assert!(is_over(&place.try_run(next), "messages"));
+    for site in [&mut pair.a, &mut pair.b] {
+        let next = site.world.append("INBOX", &["next"]);
+        assert!(is_over(&site.try_run(next), "messages"));
     }
 }

@@ -174,7 +174,7 @@ fn an_account_that_lost_everything_but_its_maildir_is_rebuilt() {
             world.fs.unlink(&path).unwrap();
         }
     }
-    world.keeper = std::sync::Arc::default();
+    world.witness = std::sync::Arc::default();
     let mut owner = world.open();
     assert!(!owner.take_healed().is_empty());
     let found = picture(&owner);
@@ -199,7 +199,7 @@ fn an_mdbox_that_lost_its_journal_is_rebuilt_from_its_messages() {
     for path in ["j", "c"].into_iter().flat_map(|part| paths(&world, part)) {
         world.fs.unlink(&path).unwrap();
     }
-    world.keeper = std::sync::Arc::default();
+    world.witness = std::sync::Arc::default();
     world.later(60);
     let mut owner = world.open();
     assert!(!owner.take_healed().is_empty());
@@ -282,7 +282,7 @@ fn an_mdbox_whose_operator_accepts_the_loss_of_its_journal_has_all_its_messages(
 fn an_mdbox_rebuild_survives_a_crash_at_every_operation() {
     for calls in 0.. {
         let mut world = mdbox_without_journal(Volume::Private);
-        world.keeper = std::sync::Arc::default();
+        world.witness = std::sync::Arc::default();
         world.later(60);
         world.sim.stop_after(calls);
         let was_killed = world.try_open().map_or(true, |owner| !owner.is_healthy());

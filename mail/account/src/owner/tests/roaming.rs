@@ -19,7 +19,7 @@ use crate::snapshot::{MailboxView, MessageView};
 pub(super) struct Roamer {
     mailboxes: BTreeMap<MailboxId, RoamerMailbox>,
     /// Number of messages reported as changed in the last resynchronization.
-    told: usize,
+    reported: usize,
 }
 
 struct RoamerMailbox {
@@ -37,44 +37,44 @@ fn cache_entry(message: MessageView) -> (u32, Message) {
 
 impl Roamer {
     /// Resynchronizes every mailbox and asserts that the cache then matches the site.
-    pub(super) fn sync(&mut self, place: &mut SimSite) {
-        self.told = 0;
-        let selectable = place.owner().snapshot();
+    pub(super) fn sync(&mut self, site: &mut SimSite) {
+        self.reported = 0;
+        let selectable = site.owner().snapshot();
         let ids: Vec<_> =
             selectable.mailboxes.values().filter_map(|entry| Some(entry.view.as_ref()?.id)).collect();
         self.mailboxes.retain(|id, _| ids.contains(id));
         for id in ids {
-            self.select(place, id);
+            self.select(site, id);
         }
     }
 
-    fn select(&mut self, place: &mut SimSite, id: MailboxId) {
-        let view = |place: &mut SimSite| {
-            let snapshot = place.owner().snapshot();
+    fn select(&mut self, site: &mut SimSite, id: MailboxId) {
+        let view = |site: &mut SimSite| {
+            let snapshot = site.owner().snapshot();
             std::sync::Arc::clone(snapshot.by_id(id).unwrap().1.view.as_ref().unwrap())
         };
-        let mut shown = view(place);
+        let mut shown = view(site);
         let known = self.mailboxes.remove(&id).filter(|known| known.uid_validity == shown.uid_validity);
         let mut messages = BTreeMap::new();
         if let Some(known) = known {
-            let told = known.highest_modseq;
-            let mut since = Some(told);
-            if Stamp::from_u64(told.0).site() != place.world.site {
-                let translate = Request::Translate { mailbox: id, told, opens: true };
-                let Reply::Translated { known_to } = place.run(translate) else { panic!("not translated") };
+            let reported = known.highest_modseq;
+            let mut since = Some(reported);
+            if Stamp::from_u64(reported.0).site() != site.world.site {
+                let translate = Request::Translate { mailbox: id, reported, opens: true };
+                let Reply::Translated { known_to } = site.run(translate) else { panic!("not translated") };
                 since = known_to;
-                shown = view(place);
+                shown = view(site);
             }
             // A site follows a client's modseq only up to a limit ahead of its own clock.
-            let ahead_ms = Stamp::from_u64(told.0).unix_ms().saturating_sub(place.world.now.unix_ms());
-            assert!(shown.highest_modseq >= told || ahead_ms > 0, "HIGHESTMODSEQ falls");
+            let ahead_ms = Stamp::from_u64(reported.0).unix_ms().saturating_sub(site.world.now.unix_ms());
+            assert!(shown.highest_modseq >= reported || ahead_ms > 0, "HIGHESTMODSEQ falls");
             messages = known.messages;
             self.resynchronise(&mut messages, &shown, since);
         } else {
             self.resynchronise(&mut messages, &shown, None);
         }
         let really: BTreeMap<_, _> = shown.iter().map(cache_entry).collect();
-        assert_eq!(messages, really, "a client that went to site {} (I6)", place.world.site);
+        assert_eq!(messages, really, "a client that went to site {} (I6)", site.world.site);
         let (uid_validity, highest_modseq) = (shown.uid_validity, shown.highest_modseq);
         self.mailboxes.insert(id, RoamerMailbox { uid_validity, highest_modseq, messages });
     }
@@ -95,7 +95,7 @@ impl Roamer {
         let since = since.unwrap_or_default();
         let changed: Vec<_> =
             shown.iter().filter(|message| message.modseq > since).map(cache_entry).collect();
-        self.told += changed.len();
+        self.reported += changed.len();
         messages.extend(changed);
     }
 }
@@ -124,9 +124,9 @@ fn a_client_that_changes_sites_receives_little_more_than_the_changes() {
         pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
         pair.agree();
         client.sync(&mut pair.a);
-        assert!(client.told <= 4, "round {round}: {} messages", client.told);
+        assert!(client.reported <= 4, "round {round}: {} messages", client.reported);
         client.sync(&mut pair.b);
-        assert!(client.told <= 2, "round {round}: {} messages", client.told);
+        assert!(client.reported <= 2, "round {round}: {} messages", client.reported);
     }
 }
 
@@ -142,7 +142,7 @@ fn the_modseq_map_survives_a_restart() {
     let now = pair.b.world.now;
     pair.b.owner.take().unwrap().close(now);
     client.sync(&mut pair.b);
-    assert!(client.told <= 2, "{} messages", client.told);
+    assert!(client.reported <= 2, "{} messages", client.reported);
 }
 
 /// The client has seen a change that site b has not received.
@@ -156,7 +156,7 @@ fn a_client_that_is_ahead_of_a_site_gets_a_full_resync() {
     pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
     client.sync(&mut pair.a);
     client.sync(&mut pair.b);
-    assert_eq!(client.told, 10);
+    assert_eq!(client.reported, 10);
     pair.agree();
     client.sync(&mut pair.a);
     client.sync(&mut pair.b);
@@ -171,12 +171,12 @@ fn highestmodseq_reported_to_a_roaming_client_survives_a_crash() {
     pair.agree();
     client.sync(&mut pair.a);
     client.sync(&mut pair.b);
-    let told =
+    let reported =
         pair.b.owner().snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap().highest_modseq;
     pair.b.owner = None;
     let after =
         pair.b.owner().snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap().highest_modseq;
-    assert_eq!(told, after);
+    assert_eq!(reported, after);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn an_absurd_mod_sequence_does_not_move_the_clock() {
     let inbox = id_of(pair.a.owner(), "INBOX");
     let before = pair.a.owner().image.state.clock().last();
     for told in [u64::MAX >> 1, (1 << 53) - 15, before.get() + (1 << 30) + 1] {
-        let translate = Request::Translate { mailbox: inbox, told: ModSeq(told), opens: true };
+        let translate = Request::Translate { mailbox: inbox, reported: ModSeq(told), opens: true };
         assert_eq!(pair.a.run(translate), Reply::Translated { known_to: None });
         assert_eq!(pair.a.owner().image.state.clock().last(), before);
     }
@@ -196,8 +196,8 @@ fn an_absurd_mod_sequence_does_not_move_the_clock() {
 fn trio_with(messages: u64) -> Trio {
     let mut trio = Trio::new(Volume::Shared);
     for number in 0..messages {
-        let sent = trio.places[0].world.deliver(&format!("m{number}"), number);
-        trio.places[0].run(sent);
+        let sent = trio.sites[0].world.deliver(&format!("m{number}"), number);
+        trio.sites[0].run(sent);
     }
     trio.agree();
     trio
@@ -208,22 +208,22 @@ fn a_client_that_cycles_through_three_sites_receives_only_new_changes() {
     let mut trio = trio_with(40);
     let mut client = Roamer::default();
     for place in 0..3 {
-        client.sync(&mut trio.places[place]);
+        client.sync(&mut trio.sites[place]);
         trio.agree();
     }
     for round in 1..8 {
         // Each site makes one change while the client is at the last site.
-        for (place, flag) in trio.places.iter_mut().zip(["\\Seen", "\\Flagged"]) {
+        for (place, flag) in trio.sites.iter_mut().zip(["\\Seen", "\\Flagged"]) {
             add_flag(place, "INBOX", round, flag);
         }
-        let last = &mut trio.places[2];
+        let last = &mut trio.sites[2];
         let inbox = id_of(last.owner(), "INBOX");
         last.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
         trio.agree();
         let told = [0, 1, 2].map(|place| {
-            client.sync(&mut trio.places[place]);
+            client.sync(&mut trio.sites[place]);
             trio.agree();
-            client.told
+            client.reported
         });
         assert_eq!(told, [1, 0, 0], "round {round}");
     }
@@ -235,17 +235,17 @@ fn a_client_that_cycles_through_three_sites_receives_only_new_changes() {
 fn a_client_is_corrected_when_a_change_that_it_saw_loses_a_conflict() {
     let mut trio = trio_with(3);
     let mut client = Roamer::default();
-    add_flag(&mut trio.places[1], "INBOX", 2, "\\Flagged");
+    add_flag(&mut trio.sites[1], "INBOX", 2, "\\Flagged");
     trio.send(1, 0, usize::MAX);
-    edit_flag(&mut trio.places[0], "INBOX", 2, FlagEdit::Remove, "\\Flagged");
-    client.sync(&mut trio.places[0]);
+    edit_flag(&mut trio.sites[0], "INBOX", 2, FlagEdit::Remove, "\\Flagged");
+    client.sync(&mut trio.sites[0]);
     // This change is concurrent with the removal and has a later timestamp.
-    trio.places[2].world.later(1);
-    add_flag(&mut trio.places[2], "INBOX", 2, "\\Flagged");
+    trio.sites[2].world.later(1);
+    add_flag(&mut trio.sites[2], "INBOX", 2, "\\Flagged");
     trio.send(2, 1, usize::MAX);
     trio.send(0, 1, usize::MAX);
-    client.sync(&mut trio.places[1]);
-    assert_eq!(client.told, 1);
+    client.sync(&mut trio.sites[1]);
+    assert_eq!(client.reported, 1);
 }
 
 /// One site deletes a mailbox while the other renames it. At the renaming site, the mailbox survives with all
@@ -281,9 +281,9 @@ fn a_checkpoint_of_the_previous_release_is_read_and_causes_one_full_resync() {
     let image = &pair.a.owner().image;
     let mut checkpoint = image.encode().unwrap();
     let options = bincode::DefaultOptions::new;
-    let now = options().serialize(&image.roaming).unwrap();
-    let nothing = options().serialize(&image.roaming.to_old_format()).unwrap();
-    let lost = options().serialize(&image.building.awaited.lost).unwrap();
+    let now = options().serialize(&image.modseq_map).unwrap();
+    let nothing = options().serialize(&image.modseq_map.to_old_format()).unwrap();
+    let lost = options().serialize(&image.view_builder.pending.lost).unwrap();
     let deleted = options().serialize(&image.deleted).unwrap();
     let expunged = options().serialize(&image.expunged).unwrap();
     let newer = now.len() + nothing.len() + lost.len() + deleted.len() + expunged.len();
@@ -293,12 +293,12 @@ fn a_checkpoint_of_the_previous_release_is_read_and_causes_one_full_resync() {
     checkpoint.extend(options().serialize(&former).unwrap());
     pair.a.owner().image = AccountImage::decode(&checkpoint).unwrap();
     client.sync(&mut pair.a);
-    assert_eq!(client.told, 3);
+    assert_eq!(client.reported, 3);
     for place in [true, false, true] {
         pair.agree();
         client.sync(if place { &mut pair.b } else { &mut pair.a });
     }
-    assert_eq!(client.told, 0);
+    assert_eq!(client.reported, 0);
 }
 
 /// The client saw a message that arrived after the backup and was later expunged. The restored site receives
@@ -307,7 +307,7 @@ fn a_checkpoint_of_the_previous_release_is_read_and_causes_one_full_resync() {
 fn a_client_of_a_site_restored_from_backup_keeps_no_expunged_message() {
     let mut pair = pair_with(2);
     pair.a.owner = None;
-    let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.keeper.last());
+    let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.witness.last());
     let sent = pair.b.world.deliver("gone soon", 7);
     pair.b.run(sent);
     pair.agree();
@@ -317,7 +317,7 @@ fn a_client_of_a_site_restored_from_backup_keeps_no_expunged_message() {
     pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
     pair.a.owner = None;
     pair.a.world.sim.restore(&disk);
-    pair.a.world.keeper.restore(witness);
+    pair.a.world.witness.restore(witness);
     pair.a.world.later(60);
     send_state(&mut pair.b, &mut pair.a);
     client.sync(&mut pair.a);

@@ -129,7 +129,7 @@ fn in_conflict() -> (Pair, String) {
 
 fn at_both(pair: &mut Pair) -> Vec<String> {
     pair.sync();
-    let [a, b] = [&mut pair.a, &mut pair.b].map(|place: &mut SimSite| scripts(place.owner()));
+    let [a, b] = [&mut pair.a, &mut pair.b].map(|site: &mut SimSite| scripts(site.owner()));
     assert_eq!(a, b);
     a
 }

@@ -19,8 +19,8 @@ fn sieve_history_is_replicated_and_expires() {
     let [long, short] = [memory(1, 0, i64::MAX), memory(2, 0, i64::MAX - 1)];
     pair.a.run(Request::Remember(vec![long, short]));
     pair.agree();
-    for place in [&mut pair.a, &mut pair.b] {
-        let snapshot = place.owner().snapshot();
+    for site in [&mut pair.a, &mut pair.b] {
+        let snapshot = site.owner().snapshot();
         assert!(snapshot.scripts.remembered.contains(long.key, i64::MAX - 1));
         assert!(!snapshot.scripts.remembered.contains(short.key, i64::MAX - 1));
         assert_eq!(snapshot.metadata.values(None).count(), 0);

@@ -61,8 +61,8 @@ fn a_missing_short_or_blank_segment_is_a_shortfall_until_revalidation() {
         host.inject_stale(&segment, old, MINUTE, false);
         let shortfall = shortfall(&mut world);
         assert_eq!((&shortfall.file, &shortfall.short), (&segment, &segment), "{old:?}");
-        let told = shortfall.to_string();
-        assert!(told.contains(&segment.display().to_string()) && told.contains("record"), "{told}");
+        let output = shortfall.to_string();
+        assert!(output.contains(&segment.display().to_string()) && output.contains("record"), "{output}");
         shortfall.revalidate(&host).unwrap();
         let owner = world.open();
         assert_eq!(picture(&owner).texts("INBOX").len(), 3, "{old:?}");

@@ -61,8 +61,8 @@ fn a_misplaced_file_is_moved_back_whichever_mailbox_is_scanned_first() {
         moved(&mut world, &mut owner, "INBOX", "Box");
         let before = picture(&owner);
         let at = file_in(&world, ".Box/new");
-        let astray = Path::new(ROOT).join(".Other/cur").join(at.file_name().unwrap());
-        world.sim.rename(&at, &astray).unwrap();
+        let misplaced = Path::new(ROOT).join(".Other/cur").join(at.file_name().unwrap());
+        world.sim.rename(&at, &misplaced).unwrap();
         assert_eq!(picture(&owner), before, "it can be read where it is");
         rescan(&mut world, &mut owner, Some(first));
         rescan(&mut world, &mut owner, None);
@@ -136,7 +136,7 @@ fn two_owners_never_give_one_letter_to_two_keywords() {
 
 /// Makes the stale owner commit a keyword. It is fenced before it writes the keyword into the file name.
 fn set_granted_flags(world: &mut World, late: &mut Owner) {
-    world.keeper.grant(model::Epoch::new(1, 1));
+    world.witness.grant(model::Epoch::new(1, 1));
     set_flags(world, late, FlagEdit::Add, &["late"]);
 }
 
@@ -168,7 +168,7 @@ fn a_rescan_restores_mailboxes_that_a_stale_owner_renamed_or_removed() {
 fn a_stale_owner_does_not_touch_a_mailbox_created_by_its_successor() {
     let (mut world, mut late, mut owner) = two_owners();
     world.run(&mut owner, Request::Create { name: name("Later"), special_use: None });
-    late.image.dues.arrange = true;
+    late.image.writeback.reconcile_all = true;
     late.tick(world.now);
     assert!(world.sim.exists(&Path::new(ROOT).join(".Later/cur")).unwrap());
     let format = Arc::clone(&owner.setup.format);

@@ -16,7 +16,7 @@ fn written() -> (World, Owner, PathBuf) {
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
     world.run(&mut owner, request);
-    let mark = world.keeper.last().unwrap().mark();
+    let mark = world.witness.last().unwrap().mark();
     (world, owner, PathBuf::from(format!("/mail/ada/.roost/j/{}", mark.name())))
 }
 

@@ -34,7 +34,7 @@ pub(super) struct FakeWitness(Mutex<FakeWitnessState>);
 struct FakeWitnessState {
     last: Option<Witnessed>,
     holder: Option<Epoch>,
-    lose_questions: u32,
+    lose_requests: u32,
     lose_replies: u32,
 }
 
@@ -48,7 +48,7 @@ impl FakeWitness {
     }
 
     pub(super) fn lose_requests(&self, count: u32) {
-        self.0.lock().unwrap().lose_questions = count;
+        self.0.lock().unwrap().lose_requests = count;
     }
 
     /// Rolls the witness back to an earlier value.
@@ -66,13 +66,13 @@ impl Witness for FakeWitness {
         Ok(self.last())
     }
 
-    fn accept(&self, _: AccountId, tenure: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
+    fn accept(&self, _: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
         let mut kept = self.0.lock().unwrap();
-        if kept.lose_questions > 0 {
-            kept.lose_questions -= 1;
+        if kept.lose_requests > 0 {
+            kept.lose_requests -= 1;
             return Err(WitnessError::Unknown);
         }
-        if kept.holder != Some(tenure) {
+        if kept.holder != Some(epoch) {
             return Err(WitnessError::StaleEpoch);
         }
         let place = |w: &Witnessed| (w.epoch, w.segment, w.length);
@@ -112,8 +112,8 @@ pub(super) struct World {
     pub(super) sim: SimFs,
     /// The filesystem given to the owner: the simulator or a wrapper around it.
     pub(super) fs: Arc<dyn Fs>,
-    pub(super) keeper: Arc<FakeWitness>,
-    pub(super) looks: Arc<FakeMonitor>,
+    pub(super) witness: Arc<FakeWitness>,
+    pub(super) monitor: Arc<FakeMonitor>,
     pub(super) volume: Volume,
     pub(super) epoch: u32,
     pub(super) now: Now,
@@ -122,7 +122,7 @@ pub(super) struct World {
     pub(super) configured: Vec<ConfiguredMailbox>,
     pub(super) site: SiteId,
     pub(super) sites: Arc<dyn PeerTopology>,
-    pub(super) past: Arc<RollbackState>,
+    pub(super) rollback: Arc<RollbackState>,
     /// The account's store format.
     pub(super) kind: StoreKind,
     pub(super) runs: u64,
@@ -140,12 +140,12 @@ impl World {
     pub(super) fn new(volume: Volume) -> Self {
         let sim = SimFs::new(7);
         let fs: Arc<dyn Fs> = Arc::new(sim.clone());
-        let looks = Arc::new(FakeMonitor { sim: sim.clone(), stalls: AtomicU64::new(0) });
+        let monitor = Arc::new(FakeMonitor { sim: sim.clone(), stalls: AtomicU64::new(0) });
         Self {
             sim,
             fs,
-            keeper: Arc::default(),
-            looks,
+            witness: Arc::default(),
+            monitor,
             volume,
             epoch: 0,
             now: Now { unix_us: START_US },
@@ -154,7 +154,7 @@ impl World {
             configured: Vec::new(),
             site: SiteId::new(0).unwrap(),
             sites: Arc::new(NoPeerSites),
-            past: Arc::new(RollbackState::confirmed()),
+            rollback: Arc::new(RollbackState::confirmed()),
             kind: StoreKind::Maildir,
             runs: 0,
             spilling: PagingOptions::page_everything(Arc::new(SimFs::new(8)), "/pages".into()),
@@ -163,13 +163,13 @@ impl World {
 
     /// Simulates a volume stall.
     pub(super) fn stall(&self) {
-        self.looks.stalls.fetch_add(1, Ordering::Relaxed);
+        self.monitor.stalls.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn setup(&mut self) -> nfs_compat::Result<Setup> {
         self.epoch += 1;
         let epoch = Epoch::new(1, self.epoch);
-        self.keeper.grant(epoch);
+        self.witness.grant(epoch);
         let fs = Arc::clone(&self.fs);
         let home = Home::recognise(&*fs, Path::new("/mail/ada"))?;
         Ok(Setup {
@@ -177,17 +177,17 @@ impl World {
             user: "ada".to_owned(),
             site: self.site,
             sites: Arc::clone(&self.sites),
-            past: Arc::clone(&self.past),
+            rollback: Arc::clone(&self.rollback),
             messages: Arc::default(),
             node: 1,
             format: store::format::of_account(&fs, &home, self.kind, epoch)?,
             home,
             fs,
-            tenure: Fencing {
+            fencing: Fencing {
                 epoch,
                 volume: self.volume,
-                watched: Arc::clone(&self.looks) as Arc<dyn WatchedVolume>,
-                witness: Arc::clone(&self.keeper) as Arc<dyn Witness>,
+                watched: Arc::clone(&self.monitor) as Arc<dyn WatchedVolume>,
+                witness: Arc::clone(&self.witness) as Arc<dyn Witness>,
             },
             limits: self.limits.clone(),
             quota: Arc::clone(&self.quota),

@@ -27,34 +27,34 @@ const ORDERS_MAX: usize = 2;
 pub(crate) struct SortCache(Vec<CachedOrder>);
 
 struct CachedOrder {
-    arrangement: SortSpec,
-    places: HashMap<EntryId, SortValues>,
+    spec: SortSpec,
+    values: HashMap<EntryId, SortValues>,
     bytes: usize,
 }
 
 impl SortCache {
     /// The values for these messages, if all of them are cached.
-    pub(crate) fn get(&self, arrangement: &SortSpec, messages: &[MessageView]) -> Option<Vec<SortValues>> {
-        let order = self.0.iter().find(|order| order.arrangement == *arrangement)?;
-        let place = |message: &MessageView| Some(order.places.get(&message.entry)?.with_uid(message.uid));
+    pub(crate) fn get(&self, sort_spec: &SortSpec, messages: &[MessageView]) -> Option<Vec<SortValues>> {
+        let order = self.0.iter().find(|order| order.spec == *sort_spec)?;
+        let place = |message: &MessageView| Some(order.values.get(&message.entry)?.with_uid(message.uid));
         messages.iter().map(place).collect()
     }
 
-    pub(crate) fn insert(&mut self, arrangement: &SortSpec, entry: EntryId, place: &SortValues) {
-        let known = self.0.iter().position(|order| order.arrangement == *arrangement);
+    pub(crate) fn insert(&mut self, sort_spec: &SortSpec, entry: EntryId, values: &SortValues) {
+        let known = self.0.iter().position(|order| order.spec == *sort_spec);
         let at = known.unwrap_or_else(|| {
             if self.0.len() == ORDERS_MAX {
                 self.0.remove(0);
             }
             let (places, bytes) = Default::default();
-            self.0.push(CachedOrder { arrangement: arrangement.clone(), places, bytes });
+            self.0.push(CachedOrder { spec: sort_spec.clone(), values: places, bytes });
             self.0.len() - 1
         });
-        let (bytes, kept) = (place.weight() + size_of::<EntryId>(), self.bytes());
+        let (bytes, kept) = (values.weight() + size_of::<EntryId>(), self.bytes());
         let has_room =
             kept + bytes <= ACCOUNT_BYTES_MAX && CACHED_BYTES.load(Ordering::Relaxed) + bytes <= BYTES_MAX;
         if let Some(order) = self.0.get_mut(at).filter(|_| has_room)
-            && order.places.insert(entry, place.clone()).is_none()
+            && order.values.insert(entry, values.clone()).is_none()
         {
             order.bytes += bytes;
             CACHED_BYTES.fetch_add(bytes, Ordering::Relaxed);

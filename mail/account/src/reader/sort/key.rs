@@ -56,7 +56,7 @@ pub(super) enum SortData {
     Number(i64),
     /// One value for each sort key.
     Values(Arc<[SortScalar]>),
-    Said(Arc<ThreadFields>),
+    Thread(Arc<ThreadFields>),
 }
 
 /// The value of one sort key. All values of a key have the same variant.
@@ -95,8 +95,8 @@ impl SortValues {
             SortData::Values(values) => {
                 values.iter().map(|value| size_of::<SortScalar>() + text(value)).sum()
             }
-            SortData::Said(said) => {
-                size_of::<ThreadFields>() + said.subject.base.len() + size_of_val(&*said.references)
+            SortData::Thread(fields) => {
+                size_of::<ThreadFields>() + fields.subject.base.len() + size_of_val(&*fields.references)
             }
         };
         size_of::<Self>() + apart
@@ -137,7 +137,7 @@ impl SortSpec {
                 }
             }
             Self::BySubject | Self::ByReferences => {
-                SortData::Said(Arc::new(thread_fields(view, envelope, references)))
+                SortData::Thread(Arc::new(thread_fields(view, envelope, references)))
             }
         };
         SortValues { uid: view.uid, by }

@@ -66,14 +66,14 @@ pub enum SortOutput {
 
 impl SortSpec {
     /// Sorts or threads the messages.
-    pub fn sort(&self, mut places: Vec<SortValues>) -> SortOutput {
+    pub fn sort(&self, mut values: Vec<SortValues>) -> SortOutput {
         match self {
             Self::Sorted(keys) => {
-                places.sort_by(|one, other| compare(keys, one, other));
-                SortOutput::Sorted(places.into_iter().map(|place| place.uid).collect())
+                values.sort_by(|one, other| compare(keys, one, other));
+                SortOutput::Sorted(values.into_iter().map(|place| place.uid).collect())
             }
-            Self::BySubject => SortOutput::Threads(thread::by_subject(&places)),
-            Self::ByReferences => SortOutput::Threads(thread::by_references(&places)),
+            Self::BySubject => SortOutput::Threads(thread::by_subject(&values)),
+            Self::ByReferences => SortOutput::Threads(thread::by_references(&values)),
         }
     }
 }
@@ -93,7 +93,7 @@ fn compare(keys: &[SortKey], one: &SortValues, other: &SortValues) -> Ordering {
                 .unwrap_or(Ordering::Equal)
         }
         // All values of one sort have the same variant.
-        (SortData::Number(_) | SortData::Values(_) | SortData::Said(_), _) => Ordering::Equal,
+        (SortData::Number(_) | SortData::Values(_) | SortData::Thread(_), _) => Ordering::Equal,
     };
     order.then(one.uid.cmp(&other.uid))
 }

@@ -26,7 +26,7 @@ pub(crate) fn view(uid: u32) -> MessageView {
     }
 }
 
-fn parse_line(arrangement: &SortSpec, line: &str) -> SortValues {
+fn parse_line(sort_spec: &SortSpec, line: &str) -> SortValues {
     let mut parts = line.trim().split('|').map(str::trim);
     let first = parts.next().unwrap();
     let (uid, subject) = first.split_once(' ').unwrap_or((first, ""));
@@ -37,12 +37,12 @@ fn parse_line(arrangement: &SortSpec, line: &str) -> SortValues {
     };
     let references: String =
         parts.next().unwrap_or_default().split_whitespace().map(|id| format!("<{id}> ")).collect();
-    arrangement.sort_values(&view(uid.parse().unwrap()), Some(&envelope), references.as_bytes())
+    sort_spec.sort_values(&view(uid.parse().unwrap()), Some(&envelope), references.as_bytes())
 }
 
-fn threads(arrangement: &SortSpec, messages: &str) -> String {
+fn threads(sort_spec: &SortSpec, messages: &str) -> String {
     let lines = messages.lines().filter(|line| !line.trim().is_empty());
-    match arrangement.sort(lines.map(|line| parse_line(arrangement, line)).collect()) {
+    match sort_spec.sort(lines.map(|line| parse_line(sort_spec, line)).collect()) {
         SortOutput::Threads(forest) => {
             forest.roots.iter().map(|root| format_thread(&forest, *root)).collect()
         }
@@ -125,15 +125,15 @@ fn the_old_link_to_a_parent_is_broken_even_if_the_new_one_would_close_a_loop() {
 
 #[test]
 fn a_thread_can_be_a_hundred_thousand_replies_deep() {
-    let arrangement = SortSpec::ByReferences;
+    let sort_spec = SortSpec::ByReferences;
     let line = |uid: u32| format!("{uid} Re: x | {uid} | {}", uid + 1);
     for order in [false, true] {
-        let mut places: Vec<SortValues> =
-            (1..=100_000).map(|uid| parse_line(&arrangement, &line(uid))).collect();
+        let mut values: Vec<SortValues> =
+            (1..=100_000).map(|uid| parse_line(&sort_spec, &line(uid))).collect();
         if order {
-            places.reverse();
+            values.reverse();
         }
-        let SortOutput::Threads(forest) = arrangement.sort(places) else { panic!("no threads") };
+        let SortOutput::Threads(forest) = sort_spec.sort(values) else { panic!("no threads") };
         let messages = forest.nodes.iter().filter(|node| node.uid.is_some()).count();
         assert_eq!(messages, 100_000);
     }
@@ -144,10 +144,10 @@ fn messages_are_sorted_by_one_key_after_the_other() {
     let from = |name: &str| Envelope { from: addresses(name.as_bytes(), 9), ..Envelope::default() };
     let key = |by, reverse| SortKey { by, reverse };
     let sorted = |keys: &[SortKey]| {
-        let arrangement = SortSpec::Sorted(keys.to_vec());
+        let sort_spec = SortSpec::Sorted(keys.to_vec());
         let envelopes = [from("Zoe <b@x>"), from("\"\" <A@x>"), from("b@x"), Envelope::default()];
-        let place = |(uid, envelope)| arrangement.sort_values(&view(uid), Some(envelope), b"");
-        match arrangement.sort((1..).zip(&envelopes).map(place).collect()) {
+        let place = |(uid, envelope)| sort_spec.sort_values(&view(uid), Some(envelope), b"");
+        match sort_spec.sort((1..).zip(&envelopes).map(place).collect()) {
             SortOutput::Sorted(uids) => uids.into_iter().map(Uid::get).collect::<Vec<_>>(),
             SortOutput::Threads(forest) => panic!("{forest:?}"),
         }
@@ -170,8 +170,8 @@ proptest! {
             let references: String = references.iter().map(|id| format!("{id} ")).collect();
             format!("{uid} {} | {id} | {references}\n", subjects[usize::from(*subject)])
         }).collect();
-        for arrangement in [SortSpec::BySubject, SortSpec::ByReferences] {
-            let written = threads(&arrangement, &lines);
+        for sort_spec in [SortSpec::BySubject, SortSpec::ByReferences] {
+            let written = threads(&sort_spec, &lines);
             let mut shown: Vec<usize> =
                 written.split(|sign: char| !sign.is_ascii_digit()).filter_map(|uid| uid.parse().ok()).collect();
             shown.sort_unstable();

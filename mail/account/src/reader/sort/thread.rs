@@ -35,41 +35,41 @@ pub struct Node {
 
 /// `ORDEREDSUBJECT`: sorts by subject, then by date. The first message of each subject is the parent of the
 /// others.
-pub(super) fn by_subject(places: &[SortValues]) -> Forest {
-    let mut messages: Vec<(Uid, &ThreadFields)> = with_thread_fields(places).collect();
-    messages.sort_by(|(uid, said), (other_uid, other)| {
-        (&said.subject.base, said.sent, uid).cmp(&(&other.subject.base, other.sent, other_uid))
+pub(super) fn by_subject(values: &[SortValues]) -> Forest {
+    let mut messages: Vec<(Uid, &ThreadFields)> = with_thread_fields(values).collect();
+    messages.sort_by(|(uid, fields), (other_uid, other)| {
+        (&fields.subject.base, fields.sent, uid).cmp(&(&other.subject.base, other.sent, other_uid))
     });
     let mut forest = Forest::default();
     let mut last: Option<(u32, &str)> = None;
-    for (index, (uid, said)) in (0..).zip(&messages) {
+    for (index, (uid, fields)) in (0..).zip(&messages) {
         forest.nodes.push(Node { uid: Some(*uid), children: Vec::new() });
         match last {
-            Some((root, subject)) if subject == said.subject.base => {
+            Some((root, subject)) if subject == fields.subject.base => {
                 if let Some(node) = forest.nodes.get_mut(root as usize) {
                     node.children.push(index);
                 }
             }
             Some(_) | None => {
                 forest.roots.push(index);
-                last = Some((index, said.subject.base.as_str()));
+                last = Some((index, fields.subject.base.as_str()));
             }
         }
     }
-    let first = |root: &u32| messages.get(*root as usize).map(|(uid, said)| (said.sent, *uid));
+    let first = |root: &u32| messages.get(*root as usize).map(|(uid, fields)| (fields.sent, *uid));
     forest.roots.sort_by_key(first);
     forest
 }
 
 /// `REFERENCES`.
-pub(super) fn by_references(places: &[SortValues]) -> Forest {
+pub(super) fn by_references(values: &[SortValues]) -> Forest {
     let mut threading = Threading::default();
     // Most referenced messages are in the mailbox, so few dummies are needed.
-    threading.by_id.reserve(places.len());
-    threading.nodes.reserve(places.len());
-    threading.wanted.reserve(places.len());
-    for (uid, said) in with_thread_fields(places) {
-        threading.add(uid, said);
+    threading.by_id.reserve(values.len());
+    threading.nodes.reserve(values.len());
+    threading.wanted.reserve(values.len());
+    for (uid, fields) in with_thread_fields(values) {
+        threading.add(uid, fields);
     }
     threading.link();
     threading.prune();
@@ -85,9 +85,9 @@ pub(super) fn by_references(places: &[SortValues]) -> Forest {
     }
 }
 
-fn with_thread_fields(places: &[SortValues]) -> impl Iterator<Item = (Uid, &ThreadFields)> {
-    places.iter().filter_map(|place| match &place.by {
-        SortData::Said(said) => Some((place.uid, &**said)),
+fn with_thread_fields(values: &[SortValues]) -> impl Iterator<Item = (Uid, &ThreadFields)> {
+    values.iter().filter_map(|place| match &place.by {
+        SortData::Thread(fields) => Some((place.uid, &**fields)),
         SortData::Number(_) | SortData::Values(_) => None,
     })
 }
@@ -131,8 +131,8 @@ impl<'a> Threading<'a> {
     }
 
     /// Adds a message. If several share an id, the first keeps it and the others are treated as having none.
-    fn add(&mut self, uid: Uid, said: &'a ThreadFields) {
-        let ThreadFields { sent, subject, id, references } = said;
+    fn add(&mut self, uid: Uid, fields: &'a ThreadFields) {
+        let ThreadFields { sent, subject, id, references } = fields;
         let knot = ThreadContainer {
             uid: Some(uid),
             sent: *sent,

@@ -119,12 +119,12 @@ impl PasswdFile {
 
     /// Returns the user table, after reloading it if the file or the account renames have changed.
     fn refresh(&self) -> Result<Arc<PasswdTable>, Unavailable> {
-        let look = || self.fs.metadata(&self.options.path).map_err(|error| Unavailable(error.to_string()));
-        if let Some(current) = self.cached_if_current(&look()?) {
+        let inspect = || self.fs.metadata(&self.options.path).map_err(|error| Unavailable(error.to_string()));
+        if let Some(current) = self.cached_if_current(&inspect()?) {
             return Ok(current);
         }
         let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-        let seen = look()?;
+        let seen = inspect()?;
         if let Some(current) = self.cached_if_current(&seen) {
             return Ok(current);
         }

@@ -137,8 +137,9 @@ impl ConflictFinder {
     pub fn find_between(state: &AccountState, theirs: &PartialState) -> Vec<Conflict> {
         let (mut found, theirs) = (Vec::new(), &theirs.state);
         for (id, other) in theirs.facts.entries.iter() {
-            let place = theirs.place(id, other.tags()).filter(|place| !state.version().covers(place.tag));
-            let Some(EntryPlacement { mailbox, tag, stamp, .. }) = place else { continue };
+            let placement =
+                theirs.place(id, other.tags()).filter(|placement| !state.version().covers(placement.tag));
+            let Some(EntryPlacement { mailbox, tag, stamp, .. }) = placement else { continue };
             let theirs = PeerChange { state, stamp };
             found.extend(if other.creation().1 == tag {
                 theirs.deliver(id, other.header(), mailbox)
@@ -177,10 +178,10 @@ impl PeerChange<'_> {
         let facts = &self.state.facts;
         let is_twin = |id: &EntryId| {
             let Some(known) = facts.entries.get(*id).filter(|_| *id != entry) else { return false };
-            let place = self.state.place(*id, known.tags());
+            let placement = self.state.place(*id, known.tags());
             self.is_before(known.created())
                 && known.header().is_same_delivery(header)
-                && place.is_some_and(|place| place.mailbox == mailbox)
+                && placement.is_some_and(|placement| placement.mailbox == mailbox)
         };
         let twin = self.state.index.keyed(header.delivery?).find(is_twin)?;
         Some(Conflict::Delivered { entry: twin })
@@ -191,8 +192,9 @@ impl PeerChange<'_> {
         if known.tags().is_empty() {
             return Some(Conflict::Returned { entry: id, theirs: to });
         }
-        let place = self.state.place(id, known.tags()).filter(|place| self.is_before(place.stamp))?;
-        Some(Conflict::Moved { entry: id, ours: place.mailbox, theirs: to })
+        let placement =
+            self.state.place(id, known.tags()).filter(|placement| self.is_before(placement.stamp))?;
+        Some(Conflict::Moved { entry: id, ours: placement.mailbox, theirs: to })
     }
 
     fn set_flags(&self, entries: &[EntryId], set: &[Flag], clear: &[Flag]) -> Vec<Conflict> {
@@ -282,8 +284,8 @@ impl PeerChange<'_> {
             return is_ours.then_some(Conflict::Kept { mailbox }).into_iter().collect();
         }
         let is_new = |entry: &EntryId| {
-            let place = self.state.place_of(*entry).filter(|place| place.mailbox == mailbox);
-            place.is_some_and(|place| !context.covers(place.tag) && self.is_ours(place.stamp))
+            let placement = self.state.place_of(*entry).filter(|placement| placement.mailbox == mailbox);
+            placement.is_some_and(|placement| !context.covers(placement.tag) && self.is_ours(placement.stamp))
         };
         let new = self.state.index.tagged(mailbox).filter(is_new);
         new.map(|entry| Conflict::Refilled { mailbox, entry }).collect()

@@ -133,8 +133,8 @@ proptest! {
             let seen = shown(&state);
             let names: std::collections::BTreeSet<_> = seen.mailboxes.iter().map(|m| m.name.clone()).collect();
             prop_assert_eq!(names.len(), seen.mailboxes.len(), "two mailboxes have one name");
-            for (entry, (place, _, _)) in &seen.entries {
-                let reachable = seen.mailboxes.iter().any(|m| m.id == place.mailbox && m.selectable);
+            for (entry, (placement, _, _)) in &seen.entries {
+                let reachable = seen.mailboxes.iter().any(|m| m.id == placement.mailbox && m.selectable);
                 prop_assert!(reachable, "{} is in a mailbox that is not shown", entry);
             }
         }
@@ -170,11 +170,11 @@ fn compared(
     let theirs = StateSummary::of(to);
     let mut comparison = RangeComparison::new(from.clone());
     let mut messages = 0;
-    while let Some(mut question) = comparison.next_query() {
+    while let Some(mut query) = comparison.next_query() {
         if messages == harmed {
-            question = garbled(&question, harm)?;
+            query = garbled(&query, harm)?;
         }
-        let mut answer = theirs.answer(&question).ok()?;
+        let mut answer = theirs.answer(&query).ok()?;
         if messages + 1 == harmed {
             answer = garbled(&answer, harm)?;
         }

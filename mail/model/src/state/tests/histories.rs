@@ -219,13 +219,13 @@ fn run(steps: &[Step], count: usize, apply: Apply) -> Result<AccountState, Strin
     check_converged(&mut sites, &log)
 }
 
-/// Sends up to `most` missing operations, or the whole state if the journal does not go back far enough.
-fn replicate(sites: &mut [Site], here: usize, there: usize, most: usize) -> Result<(), String> {
+/// Sends up to `limit` missing operations, or the whole state if the journal does not go back far enough.
+fn replicate(sites: &mut [Site], here: usize, there: usize, limit: usize) -> Result<(), String> {
     if !sites[here].journal_reaches(&sites[there]) {
         return merge(sites, here, there);
     }
     let records = sites[here].missing_at(&sites[there]);
-    records.iter().take(most).try_for_each(|record| deliver(&mut sites[there], record))
+    records.iter().take(limit).try_for_each(|record| deliver(&mut sites[there], record))
 }
 
 /// Merges the state of one site into another's, and checks what must hold of every merge.

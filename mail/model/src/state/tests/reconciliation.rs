@@ -9,8 +9,8 @@ fn compare(from: &AccountState, to: &AccountState) -> (PartialState, usize) {
     let theirs = StateSummary::of(to);
     let mut comparison = RangeComparison::new(from.clone());
     let mut questions = 0;
-    while let Some(question) = comparison.next_query() {
-        comparison.handle_reply(&theirs.answer(&question).unwrap()).unwrap();
+    while let Some(query) = comparison.next_query() {
+        comparison.handle_reply(&theirs.answer(&query).unwrap()).unwrap();
         questions += 1;
     }
     (comparison.into_parts(), questions)
@@ -26,13 +26,13 @@ fn merged(into: &AccountState, theirs: &PartialState) -> Result<(AccountState, E
 fn check_preview(here: &AccountState, there: &AccountState, truth: &AccountState) -> Result<(), String> {
     let mut comparison = RangeComparison::new(here.clone());
     let theirs = StateSummary::of(there);
-    while let Some(question) = comparison.next_query() {
-        comparison.handle_reply(&theirs.answer(&question).unwrap()).unwrap();
+    while let Some(query) = comparison.next_query() {
+        comparison.handle_reply(&theirs.answer(&query).unwrap()).unwrap();
     }
     let parts = comparison.wanted().extract(there.clone());
     let both = comparison.preview(&parts).map_err(|unmerged| unmerged.to_string())?;
     for (whose, known, is) in
-        [("here", &both.here, here), ("there", &both.there, there), ("merged", &both.merged, truth)]
+        [("here", &both.local, here), ("there", &both.remote, there), ("merged", &both.merged, truth)]
     {
         let same = [shown(known) == shown(is), known == is, known.version() == is.version()];
         if same != [true; 3] {

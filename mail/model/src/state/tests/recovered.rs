@@ -61,7 +61,7 @@ fn inferred_removals_include_recovered_entries() {
     after.create_inbox();
     recover(&mut after, &before, inbox, &[removed, stays]);
     let removals = after.state.removals_by(&there.state.clone().into());
-    assert_eq!((removals.entries, removals.counted), (vec![removed], 1));
+    assert_eq!((removals.entries, removals.corroborated), (vec![removed], 1));
 }
 
 #[test]

@@ -215,10 +215,10 @@ impl Site {
     }
 
     pub(crate) fn assign_uid(&mut self, entry: EntryId, uid: u32) {
-        let place = self.state.place_of(entry).unwrap();
-        let validity = self.state.mailbox(place.mailbox).and_then(Mailbox::uid_validity);
+        let placement = self.state.place_of(entry).unwrap();
+        let validity = self.state.mailbox(placement.mailbox).and_then(Mailbox::uid_validity);
         let uid: QualifiedUid = (validity.unwrap_or(validity_of(1)), Uid::new(uid).unwrap());
-        self.issue(Op::AssignUid { uids: vec![(entry, place.tag, uid)] });
+        self.issue(Op::AssignUid { uids: vec![(entry, placement.tag, uid)] });
     }
 
     fn claim(&self, mailbox: MailboxId, path: MailboxPath, left: Option<MailboxPath>) -> MailboxClaim {
@@ -348,10 +348,10 @@ pub(crate) fn shown(state: &AccountState) -> VisibleState {
     let mut entries = BTreeMap::new();
     let mut on_mailboxes = BTreeMap::new();
     for (id, mailbox) in state.mailboxes() {
-        for (entry, place) in state.entries_in(id) {
+        for (entry, placement) in state.entries_in(id) {
             let lower = |keyword: &crate::Keyword| keyword.as_str().to_ascii_lowercase();
             let keywords = state.keywords(entry).iter().map(lower).collect();
-            let twice = entries.insert(entry, (place, state.system_flags(entry), keywords));
+            let twice = entries.insert(entry, (placement, state.system_flags(entry), keywords));
             assert!(twice.is_none(), "{entry} is shown twice (I2)");
         }
         let rights = mailbox.acl().map(|(identifier, rights)| (identifier.to_owned(), rights)).collect();

@@ -145,9 +145,9 @@ impl Imap {
         tag: Tag,
         name: &'static str,
         mut transfer: Box<SharedCopy>,
-        heard: Result<Bytes, SharedSessionError>,
+        received: Result<Bytes, SharedSessionError>,
     ) {
-        let tagged = match heard {
+        let tagged = match received {
             Ok(octets) => transfer.relayed.feed(&octets, &mut BytesMut::new()),
             Err(SharedSessionError::Broken(_)) if transfer.sent => return self.unknown_outcome(),
             Err(why) => {

@@ -117,8 +117,8 @@ impl Guest {
             quota: Arc::default(),
             messages: 0,
             last_own: whole.last_own,
-            unnumbered: 0,
-            unnumbered_room: std::collections::BTreeMap::new(),
+            pending_uids: 0,
+            pending_uid_usage: std::collections::BTreeMap::new(),
             shown: None,
         })
     }
@@ -231,7 +231,7 @@ impl Guest {
                 }
                 Request::Grant { mailbox: self.local_name(&mailbox)?, grants }
             }
-            look @ (Request::Discover | Request::Observe { .. } | Request::Translate { .. }) => look,
+            rescan @ (Request::Discover | Request::Observe { .. } | Request::Translate { .. }) => rescan,
             Request::Annotate { mailbox: None, .. }
             | Request::Script(_)
             | Request::Remember(_)

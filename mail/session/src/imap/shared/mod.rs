@@ -77,7 +77,7 @@ impl ForwardedCommand {
 enum ForwardKind {
     /// May modify data, so an interruption leaves its outcome unknown.
     Change,
-    Look,
+    Poll,
     /// Selects the named mailbox if it succeeds.
     Select(String),
     Deselect,
@@ -225,7 +225,9 @@ impl Imap {
             CommandScope::Two(..) => {
                 Err(no(Code::Cannot, "A mailbox stays with its owner: copy the messages"))
             }
-            CommandScope::Selected => Ok(user.abroad.as_ref().map(|abroad| abroad.host.clone())),
+            CommandScope::Selected => {
+                Ok(user.shared_selection.as_ref().map(|selection| selection.host.clone()))
+            }
             CommandScope::Other => Ok(None),
         }
     }
@@ -240,7 +242,7 @@ impl Imap {
             self.framer.expect_line();
             ForwardKind::Idle
         } else if is_read_only(&body) {
-            ForwardKind::Look
+            ForwardKind::Poll
         } else {
             ForwardKind::Change
         };
@@ -253,12 +255,16 @@ impl Imap {
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
         self.send_shared(&host, command.freeze());
         self.read_shared(&host);
-        Ok(CommandState::Errand(Box::new(ForwardedCommand { host, relayed: ResponseRelay::new(tag), kind })))
+        Ok(CommandState::Forwarded(Box::new(ForwardedCommand {
+            host,
+            relayed: ResponseRelay::new(tag),
+            kind,
+        })))
     }
 
     fn begin_select(&mut self, host: &SharedAccount, select: &Select) -> ForwardKind {
         // If the previous mailbox is in the same account, the shared-mailbox session sends CLOSED itself.
-        if self.shared_selection().is_none_or(|abroad| abroad.host != *host) {
+        if self.shared_selection().is_none_or(|selection| selection.host != *host) {
             self.deselect();
         }
         ForwardKind::Select(String::from_utf8_lossy(select.mailbox.as_bytes()).into_owned())
@@ -267,24 +273,26 @@ impl Imap {
     /// Whether the command deletes the selected shared mailbox, which also deselects it.
     fn deletes_selected(&self, body: &Body) -> bool {
         let Body::Delete(mailbox) = body else { return false };
-        self.shared_selection().is_some_and(|abroad| abroad.mailbox.as_bytes() == mailbox.as_bytes())
+        self.shared_selection().is_some_and(|selection| selection.mailbox.as_bytes() == mailbox.as_bytes())
     }
 
     pub(super) fn shared_selection(&self) -> Option<&SharedSelection> {
-        self.user.as_ref()?.abroad.as_deref()
+        self.user.as_ref()?.shared_selection.as_deref()
     }
 
     /// Deselects a shared mailbox and closes its session. Returns `false` if none was selected.
     pub(super) fn deselect_shared(&mut self) -> bool {
-        let Some(abroad) = self.user.as_mut().and_then(|user| user.abroad.take()) else { return false };
-        self.release_shared(&abroad.host);
+        let Some(selection) = self.user.as_mut().and_then(|user| user.shared_selection.take()) else {
+            return false;
+        };
+        self.release_shared(&selection.host);
         true
     }
 
     /// Opens a shared-mailbox session in the account, unless one is open.
     pub(super) fn open_shared(&mut self, host: &SharedAccount) {
         let Some(user) = &self.user else { return };
-        if user.abroad.as_ref().is_some_and(|abroad| abroad.host == *host) {
+        if user.shared_selection.as_ref().is_some_and(|selection| selection.host == *host) {
             return;
         }
         let subscribed =
@@ -301,7 +309,7 @@ impl Imap {
     }
 
     pub(super) fn send_shared(&mut self, host: &SharedAccount, octets: Bytes) {
-        self.out.request(BackendRequest::Visit(SharedSession::Tell { user: Arc::clone(&host.user), octets }));
+        self.out.request(BackendRequest::Visit(SharedSession::Send { user: Arc::clone(&host.user), octets }));
     }
 
     pub(super) fn read_shared(&mut self, host: &SharedAccount) {
@@ -310,7 +318,7 @@ impl Imap {
 
     /// Closes the shared-mailbox session, unless it has a mailbox selected.
     pub(super) fn release_shared(&mut self, host: &SharedAccount) {
-        if self.shared_selection().is_none_or(|abroad| abroad.host != *host) {
+        if self.shared_selection().is_none_or(|selection| selection.host != *host) {
             self.out.request(BackendRequest::Visit(SharedSession::End { user: Arc::clone(&host.user) }));
         }
     }
@@ -320,37 +328,39 @@ impl Imap {
         &mut self,
         tag: Tag,
         name: &'static str,
-        errand: Box<ForwardedCommand>,
+        forwarded: Box<ForwardedCommand>,
     ) -> bool {
-        if matches!(errand.kind, ForwardKind::Append(_)) {
-            return self.forward_append_step(tag, name, errand);
+        if matches!(forwarded.kind, ForwardKind::Append(_)) {
+            return self.forward_append_step(tag, name, forwarded);
         }
         let has_room = self.out.has_capacity(super::COMMAND_RESERVE);
         if has_room {
-            self.read_shared(&errand.host);
+            self.read_shared(&forwarded.host);
         }
-        self.suspend(tag, name, CommandState::Errand(errand));
+        self.suspend(tag, name, CommandState::Forwarded(forwarded));
         has_room
     }
 
     /// During a forwarded IDLE, passes on the client's DONE while a read of responses is still pending.
     pub(super) fn end_shared_idle(&mut self) {
         let idling = match self.running.as_deref_mut().map(|running| &mut running.what) {
-            Some(CommandState::Errand(errand)) if matches!(errand.kind, ForwardKind::Idle) => errand,
+            Some(CommandState::Forwarded(forwarded)) if matches!(forwarded.kind, ForwardKind::Idle) => {
+                forwarded
+            }
             Some(_) | None => return,
         };
         match self.framer.next_frame() {
             None if self.stopping => self.close_for_shutdown(),
             None if self.hung_up => self.end(CloseReason::ClientHungUp),
             // This session cannot be exported, and would delay every account that moves with its own.
-            None if self.leaving => self.bye(
+            None if self.is_moving => self.bye(
                 Some(&Code::Unavailable),
                 "Account moves to another node, please connect again",
                 CloseReason::Kicked("the account moved during IDLE in a shared mailbox"),
             ),
             None => {}
             Some(frame) => {
-                idling.kind = ForwardKind::Look;
+                idling.kind = ForwardKind::Poll;
                 let host = idling.host.clone();
                 // The shared-mailbox session validates the line.
                 let line = if let Frame::Line(Ok(line)) = frame { line } else { Bytes::new() };
@@ -363,18 +373,18 @@ impl Imap {
         &mut self,
         tag: Tag,
         name: &'static str,
-        mut errand: Box<ForwardedCommand>,
-        heard: Result<Bytes, SharedSessionError>,
+        mut forwarded: Box<ForwardedCommand>,
+        received: Result<Bytes, SharedSessionError>,
     ) {
-        match heard.map(|octets| errand.relayed.feed(&octets, self.out.text())) {
-            Ok(None) => self.suspend(tag, name, CommandState::Errand(errand)),
-            Ok(Some(tagged)) => self.forward_done(&tag, *errand, &tagged),
-            Err(why) => self.forward_failed(&tag, *errand, &why),
+        match received.map(|octets| forwarded.relayed.feed(&octets, self.out.text())) {
+            Ok(None) => self.suspend(tag, name, CommandState::Forwarded(forwarded)),
+            Ok(Some(tagged)) => self.forward_done(&tag, *forwarded, &tagged),
+            Err(why) => self.forward_failed(&tag, *forwarded, &why),
         }
     }
 
-    fn forward_done(&mut self, tag: &Tag, errand: ForwardedCommand, tagged: &Tagged) {
-        let ForwardedCommand { host, kind, .. } = errand;
+    fn forward_done(&mut self, tag: &Tag, forwarded: ForwardedCommand, tagged: &Tagged) {
+        let ForwardedCommand { host, kind, .. } = forwarded;
         let selected = match kind {
             ForwardKind::List { rest, listing, until } => {
                 self.release_shared(&host);
@@ -386,12 +396,12 @@ impl Imap {
             ForwardKind::Deselect if tagged.is_ok() => None,
             ForwardKind::Deselect
             | ForwardKind::Change
-            | ForwardKind::Look
+            | ForwardKind::Poll
             | ForwardKind::Idle
-            | ForwardKind::Append(_) => self.user.as_mut().and_then(|user| user.abroad.take()),
+            | ForwardKind::Append(_) => self.user.as_mut().and_then(|user| user.shared_selection.take()),
         };
         if let Some(user) = &mut self.user {
-            user.abroad = selected;
+            user.shared_selection = selected;
         }
         self.release_shared(&host);
         self.running = None;
@@ -400,13 +410,13 @@ impl Imap {
         self.out.text().extend_from_slice(&tagged.line);
     }
 
-    fn forward_failed(&mut self, tag: &Tag, errand: ForwardedCommand, why: &SharedSessionError) {
-        let ForwardedCommand { host, kind, relayed } = errand;
+    fn forward_failed(&mut self, tag: &Tag, forwarded: ForwardedCommand, why: &SharedSessionError) {
+        let ForwardedCommand { host, kind, relayed } = forwarded;
         if !relayed.is_between_responses() {
             self.out.discard();
             return self.end(CloseReason::Failed("shared-mailbox session ended mid-response".into()));
         }
-        if self.shared_selection().is_some_and(|abroad| abroad.host == host) {
+        if self.shared_selection().is_some_and(|selection| selection.host == host) {
             let text = "The selected mailbox is out of reach, please connect again";
             return self.bye(Some(&Code::Unavailable), text, CloseReason::Failed(format!("visit: {why}")));
         }
@@ -422,7 +432,7 @@ impl Imap {
             }
             ForwardKind::Change
             | ForwardKind::Append(_)
-            | ForwardKind::Look
+            | ForwardKind::Poll
             | ForwardKind::Select(_)
             | ForwardKind::Deselect
             | ForwardKind::Idle => {
@@ -442,7 +452,7 @@ impl Imap {
         };
         match (body, self.shared_selection()) {
             (Body::Append(append), _) => Ok(host(append)),
-            (Body::Replace(_), Some(abroad)) => Ok(Some(abroad.host.clone())),
+            (Body::Replace(_), Some(selection)) => Ok(Some(selection.host.clone())),
             (Body::Replace(replace), None) if host(&replace.append).is_some() => Err(no(
                 Code::Cannot,
                 "A message is replaced within one account: append it, and delete the old one",
@@ -473,16 +483,16 @@ impl Imap {
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
         self.send_shared(&host, command.freeze());
-        let errand =
+        let forwarded =
             ForwardedCommand { host, relayed: ResponseRelay::new(&tag), kind: ForwardKind::Append(brought) };
-        self.suspend(tag, name, CommandState::Errand(Box::new(errand)));
+        self.suspend(tag, name, CommandState::Forwarded(Box::new(forwarded)));
     }
 
     fn forward_append_step(
         &mut self,
         tag: Tag,
         name: &'static str,
-        mut errand: Box<ForwardedCommand>,
+        mut forwarded: Box<ForwardedCommand>,
     ) -> bool {
         match self.framer.next_frame() {
             None if self.hung_up => {
@@ -490,18 +500,18 @@ impl Imap {
                 return false;
             }
             None => {
-                self.suspend(tag, name, CommandState::Errand(errand));
+                self.suspend(tag, name, CommandState::Forwarded(forwarded));
                 return false;
             }
             Some(Frame::LiteralChunk(octets)) => {
-                self.send_shared(&errand.host, octets);
-                self.suspend(tag, name, CommandState::Errand(errand));
+                self.send_shared(&forwarded.host, octets);
+                self.suspend(tag, name, CommandState::Forwarded(forwarded));
             }
             Some(Frame::AppendNext(mut message)) => {
                 let size = message.literal.size;
-                if let ForwardKind::Append(brought) = &mut errand.kind {
+                if let ForwardKind::Append(brought) = &mut forwarded.kind {
                     if let Err(ending) = brought.check_limits(size, self.options.append_bytes_max) {
-                        self.abort_append(&errand.host, "too many messages at once".to_owned(), |imap| {
+                        self.abort_append(&forwarded.host, "too many messages at once".to_owned(), |imap| {
                             imap.refuse_message(&tag, ending);
                         });
                         return true;
@@ -515,21 +525,21 @@ impl Imap {
                 }
                 let mut between = BytesMut::new();
                 encode_next_message(&message, &mut between);
-                self.send_shared(&errand.host, between.freeze());
-                self.suspend(tag, name, CommandState::Errand(errand));
+                self.send_shared(&forwarded.host, between.freeze());
+                self.suspend(tag, name, CommandState::Forwarded(forwarded));
             }
             Some(Frame::LiteralEnd(Ok(()))) => {
-                self.send_shared(&errand.host, Bytes::from_static(b"\r\n"));
-                errand.kind = ForwardKind::Change;
-                self.suspend(tag, name, CommandState::Errand(errand));
+                self.send_shared(&forwarded.host, Bytes::from_static(b"\r\n"));
+                forwarded.kind = ForwardKind::Change;
+                self.suspend(tag, name, CommandState::Forwarded(forwarded));
             }
             Some(Frame::Fatal(error)) => {
-                self.release_shared(&errand.host);
+                self.release_shared(&forwarded.host);
                 self.frame(Frame::Fatal(BadCommand { tag: Some(tag), ..error }));
             }
             Some(Frame::LiteralEnd(Err(mut error)) | Frame::Command(Err(mut error))) => {
                 error.tag = Some(tag);
-                self.abort_append(&errand.host, error.message.clone(), |imap| imap.bad_command(&error));
+                self.abort_append(&forwarded.host, error.message.clone(), |imap| imap.bad_command(&error));
             }
             Some(
                 Frame::Command(Ok(_)) | Frame::NeedContinuation | Frame::AppendStart(_) | Frame::Line(_),
@@ -543,7 +553,7 @@ impl Imap {
     /// Aborts a partly forwarded APPEND. The shared-mailbox session cannot recover from that, so the client
     /// is disconnected if its selected mailbox is in that account.
     fn abort_append(&mut self, host: &SharedAccount, why: String, answer: impl FnOnce(&mut Self)) {
-        let is_selected = self.shared_selection().is_some_and(|abroad| abroad.host == *host);
+        let is_selected = self.shared_selection().is_some_and(|selection| selection.host == *host);
         self.release_shared(host);
         answer(self);
         if is_selected && !self.ended {
@@ -582,21 +592,22 @@ impl Imap {
 
     /// The time at which a running LIST stops waiting for other accounts.
     pub(super) fn list_deadline(&self) -> Option<Instant> {
-        let Some(CommandState::Errand(errand)) = self.running.as_deref().map(|running| &running.what) else {
+        let Some(CommandState::Forwarded(forwarded)) = self.running.as_deref().map(|running| &running.what)
+        else {
             return None;
         };
-        if let ForwardKind::List { until, .. } = &errand.kind { Some(*until) } else { None }
+        if let ForwardKind::List { until, .. } = &forwarded.kind { Some(*until) } else { None }
     }
 
     /// Completes a LIST that timed out. The remaining accounts are listed from the subscriptions.
     pub(super) fn end_list(&mut self) {
         self.waiting = None;
-        let Some(super::RunningCommand { tag, what: CommandState::Errand(errand), .. }) =
+        let Some(super::RunningCommand { tag, what: CommandState::Forwarded(forwarded), .. }) =
             self.running.take().map(|running| *running)
         else {
             return;
         };
-        let ForwardedCommand { host, relayed, kind } = *errand;
+        let ForwardedCommand { host, relayed, kind } = *forwarded;
         if !relayed.is_between_responses() {
             self.out.discard();
             return self.end(CloseReason::Failed("shared LIST timed out mid-response".into()));
@@ -627,8 +638,8 @@ impl Imap {
         self.send_shared(&host, command.freeze());
         self.read_shared(&host);
         let kind = ForwardKind::List { rest, listing, until };
-        let errand = ForwardedCommand { host, relayed: ResponseRelay::new(tag), kind };
-        self.suspend(tag.clone(), "LIST", CommandState::Errand(Box::new(errand)));
+        let forwarded = ForwardedCommand { host, relayed: ResponseRelay::new(tag), kind };
+        self.suspend(tag.clone(), "LIST", CommandState::Forwarded(Box::new(forwarded)));
     }
 }
 
@@ -646,7 +657,7 @@ pub(super) fn unreachable_account(why: &SharedSessionError, is_target: bool) -> 
         SharedSessionError::NoSuchUser if is_target => no(Code::TryCreate, "Mailbox does not exist"),
         // Respond as for a missing mailbox, so that clients cannot probe which users exist.
         SharedSessionError::NoSuchUser => no(Code::Nonexistent, "Mailbox does not exist"),
-        SharedSessionError::NotBegun(_) | SharedSessionError::Broken(_) => {
+        SharedSessionError::NotStarted(_) | SharedSessionError::Broken(_) => {
             no(Code::Unavailable, "The account with this mailbox is out of reach, try again")
         }
     }

@@ -140,15 +140,15 @@ mod tests {
     use super::*;
 
     /// Returns the relayed output and the tagged text, and checks that they do not depend on chunk size.
-    fn relayed(tag: &str, said: &str) -> (String, Option<String>) {
+    fn relayed(tag: &str, output: &str) -> (String, Option<String>) {
         let of = |size: usize| {
             let mut relayed = ResponseRelay::new(&Tag::new(tag.as_bytes()).unwrap());
             let mut out = BytesMut::new();
-            let tagged = said.as_bytes().chunks(size).find_map(|piece| relayed.feed(piece, &mut out));
+            let tagged = output.as_bytes().chunks(size).find_map(|piece| relayed.feed(piece, &mut out));
             (String::from_utf8(out.to_vec()).unwrap(), tagged.map(|tagged| tagged.text))
         };
-        let whole = of(said.len());
-        for size in 1..said.len() {
+        let whole = of(output.len());
+        for size in 1..output.len() {
             assert_eq!(of(size), whole, "in pieces of {size}");
         }
         whole
@@ -156,9 +156,9 @@ mod tests {
 
     #[test]
     fn output_is_relayed_up_to_the_tagged_response() {
-        let said = "* 1 EXISTS\r\n* 1 FETCH (BODY[] {9}\r\na1 OK no\r UID 3)\r\n+ idling\r\na1 OK [READ-WRITE] done\r\n";
-        let (passed, tagged) = relayed("a1", said);
-        assert_eq!(passed, said.split_inclusive("idling\r\n").next().unwrap());
+        let output = "* 1 EXISTS\r\n* 1 FETCH (BODY[] {9}\r\na1 OK no\r UID 3)\r\n+ idling\r\na1 OK [READ-WRITE] done\r\n";
+        let (passed, tagged) = relayed("a1", output);
+        assert_eq!(passed, output.split_inclusive("idling\r\n").next().unwrap());
         assert_eq!(tagged.as_deref(), Some("OK [READ-WRITE] done"));
     }
 

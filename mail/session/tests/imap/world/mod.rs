@@ -35,7 +35,7 @@ pub(crate) use mailbox::Mailbox;
 pub(crate) struct World {
     pub(crate) now: Instant,
     /// The instant that corresponds to [`NOW_UNIX_S`].
-    begun: Instant,
+    started: Instant,
     pub(crate) boxes: BTreeMap<MailboxName, Mailbox>,
     pub(crate) subscriptions: BTreeSet<MailboxName>,
     metadata: BTreeMap<(Option<MailboxId>, MetadataKey), Arc<[u8]>>,
@@ -51,7 +51,7 @@ pub(crate) struct World {
     pub(crate) gone: BTreeSet<Uid>,
     pub(crate) short: BTreeSet<Uid>,
     pub(crate) headers_uncached: bool,
-    pub(crate) reads_take: Duration,
+    pub(crate) read_duration: Duration,
     /// External deliveries that the next scan finds.
     pub(crate) unobserved: Vec<(MailboxName, Vec<u8>)>,
     pub(crate) spool_full: bool,
@@ -63,7 +63,7 @@ pub(crate) struct World {
     pub(crate) moved: usize,
     /// If true, clients read their output only when the test drains it.
     pub(crate) slow: bool,
-    pub(crate) questions: Vec<&'static str>,
+    pub(crate) requests: Vec<&'static str>,
     /// Pending handovers, for the test to reply to.
     pub(crate) handed_over: Vec<(Ticket, HandOver)>,
     bodies: HashMap<EntryId, Vec<u8>>,
@@ -82,7 +82,7 @@ pub(crate) struct Client {
     pub(crate) received: Vec<u8>,
     pub(crate) closed: Option<CloseReason>,
     /// Bytes sent since the last `Drained`.
-    pub(crate) under_way: usize,
+    pub(crate) in_flight: usize,
     incoming: HashMap<Ticket, Incoming>,
     failed: BTreeSet<Ticket>,
 }
@@ -132,7 +132,7 @@ impl World {
         let now = Instant::now();
         let mut world = Self {
             now,
-            begun: now,
+            started: now,
             boxes: BTreeMap::new(),
             subscriptions: BTreeSet::new(),
             metadata: BTreeMap::new(),
@@ -145,7 +145,7 @@ impl World {
             gone: BTreeSet::new(),
             short: BTreeSet::new(),
             headers_uncached: false,
-            reads_take: Duration::ZERO,
+            read_duration: Duration::ZERO,
             unobserved: Vec::new(),
             spool_full: false,
             spooled: Vec::new(),
@@ -153,7 +153,7 @@ impl World {
             moves: crate::MOVES,
             moved: 0,
             slow: false,
-            questions: Vec::new(),
+            requests: Vec::new(),
             handed_over: Vec::new(),
             bodies: HashMap::new(),
             clock: 1000,
@@ -183,7 +183,7 @@ impl World {
             session,
             received: Vec::new(),
             closed: None,
-            under_way: 0,
+            in_flight: 0,
             incoming: HashMap::new(),
             failed: BTreeSet::new(),
         });
@@ -211,7 +211,7 @@ impl World {
     pub(crate) fn send(&mut self, client: usize, bytes: &[u8]) {
         // On alternate moves, leave this input for the new owner to process.
         if self.moves && self.moved.is_multiple_of(2) {
-            self.clients[client].session.handle(self.now, Input::Leaving);
+            self.clients[client].session.handle(self.now, Input::HandoverStarted);
         }
         self.input(client, Input::Received(bytes));
     }
@@ -220,7 +220,7 @@ impl World {
         self.clients[client].session.handle(self.now, input);
         self.run(client);
         if self.moves && !self.relocate(client) && self.clients[client].closed.is_none() {
-            self.clients[client].session.handle(self.now, Input::Staying);
+            self.clients[client].session.handle(self.now, Input::HandoverCancelled);
             self.run(client);
         }
     }
@@ -229,20 +229,20 @@ impl World {
     pub(crate) fn relocate(&mut self, client: usize) -> bool {
         let snapshot = self.snapshot();
         let session = &mut self.clients[client].session;
-        session.handle(self.now, Input::Leaving);
+        session.handle(self.now, Input::HandoverStarted);
         session.handle(self.now, Input::Changed(Arc::clone(&snapshot)));
         self.run(client);
         let options = self.options();
         let moving = &mut self.clients[client];
-        if moving.closed.is_some() || moving.under_way > 0 {
+        if moving.closed.is_some() || moving.in_flight > 0 {
             return false;
         }
-        let Some(blob) = moving.session.export(self.now) else { return false };
-        let blob = session::export::SessionExport::read(blob.bytes().clone()).unwrap();
+        let Some(export) = moving.session.export(self.now) else { return false };
+        let export = session::export::SessionExport::read(export.bytes().clone()).unwrap();
         let user = moving.session.activity().user.unwrap();
         let logged_in = LoggedIn { user, snapshot, final_data: None };
-        let unix_s = NOW_UNIX_S + (self.now - self.begun).as_secs() as i64;
-        let resumed = Imap::resumed(connection(), options, self.now, unix_s, logged_in, &blob);
+        let unix_s = NOW_UNIX_S + (self.now - self.started).as_secs() as i64;
+        let resumed = Imap::resumed(connection(), options, self.now, unix_s, logged_in, &export);
         let before = std::mem::replace(&mut moving.session, resumed.unwrap());
         assert_eq!(moving.session.activity(), before.activity());
         self.moved += 1;
@@ -251,7 +251,7 @@ impl World {
     }
 
     pub(crate) fn drain(&mut self, client: usize) {
-        self.clients[client].under_way = 0;
+        self.clients[client].in_flight = 0;
         self.input(client, Input::Drained);
     }
 
@@ -279,30 +279,30 @@ impl World {
     fn run(&mut self, client: usize) {
         while self.clients[client].closed.is_none() {
             let Some(output) = self.clients[client].session.poll() else {
-                let waits = self.clients[client].under_way > 0 && !self.slow;
+                let waits = self.clients[client].in_flight > 0 && !self.slow;
                 if !waits && self.relay(client) {
                     continue;
                 }
                 if !waits {
                     return;
                 }
-                self.clients[client].under_way = 0;
+                self.clients[client].in_flight = 0;
                 self.clients[client].session.handle(self.now, Input::Drained);
                 continue;
             };
             match output {
                 Output::Send(bytes) => {
                     self.clients[client].received.extend_from_slice(&bytes);
-                    self.clients[client].under_way += bytes.len();
+                    self.clients[client].in_flight += bytes.len();
                     assert!(
-                        self.clients[client].under_way <= session::OUTPUT_HIGH,
+                        self.clients[client].in_flight <= session::OUTPUT_HIGH,
                         "more than a client may leave unread"
                     );
                 }
                 Output::StartTls => self.clients[client].session.handle(self.now, Input::TlsStarted),
                 Output::Close(why) => self.clients[client].closed = Some(why),
-                Output::Ask(ticket, question) => {
-                    if let Some(answer) = self.answer(client, ticket, question) {
+                Output::Request(ticket, request) => {
+                    if let Some(answer) = self.answer(client, ticket, request) {
                         self.clients[client].session.handle(self.now, Input::Answered(ticket, answer));
                     }
                 }
@@ -310,9 +310,14 @@ impl World {
         }
     }
 
-    fn answer(&mut self, client: usize, ticket: Ticket, question: BackendRequest) -> Option<BackendReply> {
-        self.questions.push(name_of(&question));
-        let answer = match question {
+    fn answer(
+        &mut self,
+        client: usize,
+        ticket: Ticket,
+        backend_request: BackendRequest,
+    ) -> Option<BackendReply> {
+        self.requests.push(name_of(&backend_request));
+        let answer = match backend_request {
             BackendRequest::Login { user, password } => login(&user, &password.0, self.snapshot()),
             BackendRequest::SaslStart { initial: Some(initial), .. } => sasl_plain(&initial, self.snapshot()),
             BackendRequest::SaslStart { mechanism, initial: None } if mechanism == "PLAIN" => {
@@ -327,7 +332,7 @@ impl World {
                 })
             }
             BackendRequest::SaslResponse(response) if response == b"scram elsewhere" => {
-                BackendReply::Elsewhere(RemoteLogin {
+                BackendReply::Remote(RemoteLogin {
                     user: "moved@example.org".to_owned(),
                     final_data: Some(b"v=final".to_vec()),
                 })
@@ -345,7 +350,7 @@ impl World {
                 BackendReply::Account(result.map(|reply| api::AccountResponse { reply, snapshot }))
             }
             BackendRequest::Read(read) => {
-                self.now += self.reads_take;
+                self.now += self.read_duration;
                 self.read(read)
             }
             BackendRequest::Visit(visit) => return self.shared_request(client, ticket, visit),
@@ -428,8 +433,8 @@ impl World {
             access: Arc::new(access::lists(&self.access)),
             metadata: Arc::new(metadata.collect()),
             scripts: Arc::default(),
-            unnumbered: 0,
-            unnumbered_room: Default::default(),
+            pending_uids: 0,
+            pending_uid_usage: Default::default(),
             shown: None,
             last_own: None,
             used_bytes,
@@ -597,12 +602,12 @@ impl World {
             }
             Request::Annotate { mailbox, changes } => self.annotate(mailbox, changes),
             Request::Grant { mailbox, grants } => self.grant(mailbox, grants),
-            Request::Translate { mailbox, told, opens } => {
-                let known_to = self.translations.get(&told.0).copied().map(ModSeq);
+            Request::Translate { mailbox, reported, opens } => {
+                let known_to = self.translations.get(&reported.0).copied().map(ModSeq);
                 let highest = self.by_id(mailbox)?.highest_modseq;
-                if opens && told.0 >= highest {
+                if opens && reported.0 >= highest {
                     // The site is in the low bits.
-                    self.clock = (told.0 | 0xf) + 1;
+                    self.clock = (reported.0 | 0xf) + 1;
                     self.by_id(mailbox)?.highest_modseq = self.clock;
                 }
                 Ok(Reply::Translated { known_to })
@@ -711,18 +716,18 @@ impl World {
                 let search = |view: &MessageView| Ok(evaluate(&query, view, self.body(view)?));
                 BackendReply::Found(messages.iter().map(search).collect())
             }
-            Read::Place { messages, arrangement, .. } => {
+            Read::Place { messages, sort_spec, .. } => {
                 let place = |view: &MessageView| {
                     let wire = self.body(view)?;
                     let message = message::parse(wire, &message::Limits::default());
                     let mut fields = message::header::fields(wire);
                     let references = fields.find(|field| field.is(b"references"));
                     let references = references.map_or_else(Vec::new, |field| field.unfolded(usize::MAX));
-                    Ok(arrangement.sort_values(view, Some(&message.envelope), &references))
+                    Ok(sort_spec.sort_values(view, Some(&message.envelope), &references))
                 };
                 BackendReply::Placed(messages.iter().map(place).collect())
             }
-            Read::Arrange { places, arrangement } => BackendReply::Arranged(Ok(arrangement.sort(places))),
+            Read::Sort { values, sort_spec } => BackendReply::Sorted(Ok(sort_spec.sort(values))),
         }
     }
 }
@@ -732,8 +737,8 @@ fn read_file(_root: &Path, path: &Path) -> Vec<u8> {
     std::fs::read(path).unwrap()
 }
 
-fn name_of(question: &BackendRequest) -> &'static str {
-    match question {
+fn name_of(request: &BackendRequest) -> &'static str {
+    match request {
         BackendRequest::Account(Request::EditFlags(_)) => "edit flags",
         BackendRequest::Account(_) => "account",
         BackendRequest::Read(Read::Describe { .. }) => "describe",
@@ -747,7 +752,7 @@ fn login(user: &[u8], password: &[u8], snapshot: Arc<Snapshot>) -> BackendReply 
     if (user, password) == (b"ada", b"secret") {
         BackendReply::LoggedIn(LoggedIn { user: "ada@example.org".to_owned(), snapshot, final_data: None })
     } else if user == b"moved" {
-        BackendReply::Elsewhere(RemoteLogin { user: "moved@example.org".to_owned(), final_data: None })
+        BackendReply::Remote(RemoteLogin { user: "moved@example.org".to_owned(), final_data: None })
     } else if user == b"busy" {
         BackendReply::LoginFailed(LoginFailed::TooManySessions)
     } else if user == b"lost" {

@@ -93,7 +93,7 @@ impl World {
                 }
                 None
             }
-            SharedSession::Tell { user, octets } => {
+            SharedSession::Send { user, octets } => {
                 let there = self.others.open.get(&(client, user.to_string())).copied();
                 if let (Some(there), Some(host)) = (there, self.others.worlds.get_mut(&*user)) {
                     host.input(there, Input::Received(&octets));
@@ -128,7 +128,7 @@ impl World {
         let open = self.others.open.get(&(client, user.clone())).copied();
         let heard = match (self.others.worlds.get_mut(&user), open) {
             (None, _) => Err(SharedSessionError::NoSuchUser),
-            (Some(_), None) => Err(SharedSessionError::NotBegun("cut off".into())),
+            (Some(_), None) => Err(SharedSessionError::NotStarted("cut off".into())),
             (Some(_), Some(_)) if unreachable => Err(SharedSessionError::Broken("cut off".into())),
             (Some(host), Some(there)) => {
                 let received = std::mem::take(&mut host.clients[there].received);
@@ -143,7 +143,9 @@ impl World {
                 }
             }
         };
-        self.clients[client].session.handle(self.now, Input::Answered(ticket, BackendReply::Heard(heard)));
+        self.clients[client]
+            .session
+            .handle(self.now, Input::Answered(ticket, BackendReply::SharedOutput(heard)));
         true
     }
 

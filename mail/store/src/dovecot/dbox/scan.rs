@@ -97,9 +97,9 @@ pub(in crate::dovecot) fn scan(
             continue;
         }
         let next = search(file, at + 1)?;
-        let mended = recover_message(file, at, next.unwrap_or(file.length), header.message_header)?;
-        let (message, what) = match (mended, next) {
-            (Some(mended), _) => (Some(mended), "is damaged; it was recovered using its metadata"),
+        let repaired = recover_message(file, at, next.unwrap_or(file.length), header.message_header)?;
+        let (message, what) = match (repaired, next) {
+            (Some(repaired), _) => (Some(repaired), "is damaged; it was recovered using its metadata"),
             (None, Some(_)) => (None, "is damaged; it is lost"),
             (None, None) => match partial_message(file, at, header.message_header)? {
                 Some(cut) => (Some(cut), "is cut off by the end of the file; the partial message is kept"),

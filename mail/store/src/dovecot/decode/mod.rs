@@ -51,14 +51,14 @@ enum Source {
 
 impl DecodedMessage {
     /// Opens a message of the store at `at`.
-    pub fn open(fs: &dyn Fs, at: &Location, place: &BodyExtent) -> Result<Self> {
+    pub fn open(fs: &dyn Fs, at: &Location, extent: &BodyExtent) -> Result<Self> {
         let stored =
-            StoredRange { file: open_file(fs, at, place)?, offset: place.offset, length: place.stored };
+            StoredRange { file: open_file(fs, at, extent)?, offset: extent.offset, length: extent.stored };
         stored.check_not_purged()?;
-        let attached = place.attachments.iter().fold(0, |sum: u64, part| sum.saturating_add(part.length));
-        let (body, body_size) = Body::recognise(stored, place.plain.saturating_sub(attached))?;
+        let attached = extent.attachments.iter().fold(0, |sum: u64, part| sum.saturating_add(part.length));
+        let (body, body_size) = Body::recognise(stored, extent.plain.saturating_sub(attached))?;
         let size = body_size.saturating_add(attached);
-        let parts = lay_out(fs, at, &place.attachments, body_size, size)?;
+        let parts = lay_out(fs, at, &extent.attachments, body_size, size)?;
         Ok(Self { body, parts, size })
     }
 
@@ -78,7 +78,7 @@ impl DecodedMessage {
 
     /// Opens a range of a file that holds a message verbatim.
     pub(crate) fn of_range(file: Arc<dyn File>, offset: u64, length: u64) -> Self {
-        let body = Body::AsItIs(StoredRange { file, offset, length });
+        let body = Body::Plain(StoredRange { file, offset, length });
         Self { body, parts: vec![DecodedRange { start: 0, length, source: Source::Body(0) }], size: length }
     }
 
@@ -97,7 +97,7 @@ impl DecodedMessage {
     /// Fails if the file ends before the message does, so that the error does not occur midway through
     /// reading.
     pub(crate) fn check_length(&self) -> Result<()> {
-        let (Body::AsItIs(stored) | Body::Packed { stored, .. }) = &self.body;
+        let (Body::Plain(stored) | Body::Packed { stored, .. }) = &self.body;
         if stored.file.metadata()?.length < stored.offset.saturating_add(stored.length) {
             return Err(invalid(stored.file.path(), "the message is truncated"));
         }
@@ -123,13 +123,13 @@ impl DecodedMessage {
 }
 
 /// Tries the storage in which the file was seen, then the other one, because whole files move between them.
-fn open_file(fs: &dyn Fs, at: &Location, place: &BodyExtent) -> Result<Arc<dyn File>> {
+fn open_file(fs: &dyn Fs, at: &Location, extent: &BodyExtent) -> Result<Arc<dyn File>> {
     let primary = Some(at.root.as_path());
     let alternative = at.alternative.as_deref();
-    let roots = if place.is_alternative { [alternative, primary] } else { [primary, alternative] };
+    let roots = if extent.is_alternative { [alternative, primary] } else { [primary, alternative] };
     let mut missing = None;
     for root in roots.into_iter().flatten() {
-        match fs.open(&root.join(&*place.file)) {
+        match fs.open(&root.join(&*extent.file)) {
             Ok(file) => return Ok(file.into()),
             Err(error) if error.is_not_found() => missing = missing.or(Some(error)),
             Err(error) => return Err(error),
@@ -138,7 +138,7 @@ fn open_file(fs: &dyn Fs, at: &Location, place: &BodyExtent) -> Result<Arc<dyn F
     // Do not report the file as missing if the alternative storage is unmounted.
     super::dbox::check_mounted(fs, alternative)?;
     Err(missing
-        .unwrap_or_else(|| invalid(Path::new(&*place.file), "there is no storage directory to search")))
+        .unwrap_or_else(|| invalid(Path::new(&*extent.file), "there is no storage directory to search")))
 }
 
 /// Interleaves ranges of the stored body with the external attachments.
@@ -228,7 +228,7 @@ impl std::io::Read for Stream {
 
 /// A stored body, read either verbatim or through a decompressor.
 enum Body {
-    AsItIs(StoredRange),
+    Plain(StoredRange),
     Packed { stored: StoredRange, packing: CompressionFormat, unpacked: Decompressor },
 }
 
@@ -241,7 +241,7 @@ struct Decompressor {
 impl Body {
     fn path(&self) -> &Path {
         match self {
-            Self::AsItIs(stored) | Self::Packed { stored, .. } => stored.file.path(),
+            Self::Plain(stored) | Self::Packed { stored, .. } => stored.file.path(),
         }
     }
 
@@ -252,19 +252,19 @@ impl Body {
         let filled = stored.fill(&mut first, 0)?;
         let length = stored.length;
         let Some(packing) = CompressionFormat::of(&first[..filled]) else {
-            return Ok((Self::AsItIs(stored), length));
+            return Ok((Self::Plain(stored), length));
         };
         // A message may just happen to start with a compression magic. Compression usually changes the size,
         // so if the sizes are equal, test whether the body decompresses.
         let size = if size == length { unpacked_size(&stored, packing) } else { Some(size) };
-        let Some(size) = size else { return Ok((Self::AsItIs(stored), length)) };
+        let Some(size) = size else { return Ok((Self::Plain(stored), length)) };
         let unpacked = unpack(&stored, packing)?;
         Ok((Self::Packed { stored, packing, unpacked }, size))
     }
 
     fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         match self {
-            Self::AsItIs(stored) => stored.read_at(buffer, offset),
+            Self::Plain(stored) => stored.read_at(buffer, offset),
             Self::Packed { stored, packing, unpacked } => {
                 if offset < unpacked.at {
                     *unpacked = unpack(stored, *packing)?;

@@ -54,7 +54,7 @@ pub(super) struct ImapBase {
     pub(super) uid_validity: u32,
     pub(super) last: u32,
     /// True for a pseudo-message, which exists only to hold this state and is hidden from clients.
-    pub(super) is_alone: bool,
+    pub(super) is_pseudo_message: bool,
 }
 
 /// Returns all messages in a file, or `None` if it is not an mbox.
@@ -224,7 +224,7 @@ fn split(header: &[u8]) -> (Vec<u8>, InternalHeaders) {
     }
     // Any sender can forge `X-IMAP`, so the field alone must not hide a message.
     if let Some(numbers) = &mut notes.numbers {
-        numbers.is_alone &= memchr::memmem::find(&shown, PSEUDO_SUBJECT).is_some();
+        numbers.is_pseudo_message &= memchr::memmem::find(&shown, PSEUDO_SUBJECT).is_some();
     }
     (shown, notes)
 }
@@ -256,7 +256,7 @@ impl InternalHeaders {
                 self.numbers = numbers.map(|(uid_validity, last)| ImapBase {
                     uid_validity,
                     last,
-                    is_alone: name == "x-imap",
+                    is_pseudo_message: name == "x-imap",
                 });
             }
             _ => return false,
@@ -270,7 +270,7 @@ struct Lines<'a> {
     file: &'a dyn File,
     buffer: Vec<u8>,
     /// Bytes of the buffer already returned. The bytes from here to `filled` are unread.
-    given: usize,
+    consumed: usize,
     filled: usize,
     /// File offset of the next line.
     offset: u64,
@@ -287,12 +287,12 @@ struct Line<'a> {
 
 impl<'a> Lines<'a> {
     fn new(file: &'a dyn File, offset: u64) -> Self {
-        Self { file, buffer: vec![0; READ_BYTES], given: 0, filled: 0, offset, is_start: true }
+        Self { file, buffer: vec![0; READ_BYTES], consumed: 0, filled: 0, offset, is_start: true }
     }
 
     fn next(&mut self) -> Result<Option<Line<'_>>> {
         let length = loop {
-            let waiting = &self.buffer[self.given..self.filled];
+            let waiting = &self.buffer[self.consumed..self.filled];
             if let Some(end) = memchr::memchr(b'\n', waiting) {
                 break end + 1;
             }
@@ -300,17 +300,17 @@ impl<'a> Lines<'a> {
                 break waiting.len();
             }
             let waits = waiting.len();
-            self.buffer.copy_within(self.given..self.filled, 0);
-            (self.given, self.filled) = (0, waits);
+            self.buffer.copy_within(self.consumed..self.filled, 0);
+            (self.consumed, self.filled) = (0, waits);
             match self.file.read_at(&mut self.buffer[waits..], self.offset + waits as u64)? {
                 0 if waits == 0 => return Ok(None),
                 0 => break waits,
                 count => self.filled += count,
             }
         };
-        let octets = &self.buffer[self.given..self.given + length];
+        let octets = &self.buffer[self.consumed..self.consumed + length];
         let line = Line { at: self.offset, octets, is_start: self.is_start };
-        self.given += length;
+        self.consumed += length;
         self.offset += length as u64;
         self.is_start = octets.ends_with(b"\n");
         Ok(Some(line))

@@ -140,8 +140,9 @@ impl MboxReader<'_> {
         let numbers = letters.first().and_then(|letter| letter.notes.numbers);
         // An implausibly high last UID was forged by a sender.
         let numbers = numbers.filter(|numbers| numbers.last <= LAST_UID_MAX);
-        let shown =
-            letters.get(usize::from(numbers.is_some_and(|numbers| numbers.is_alone))..).unwrap_or_default();
+        let shown = letters
+            .get(usize::from(numbers.is_some_and(|numbers| numbers.is_pseudo_message))..)
+            .unwrap_or_default();
         mailbox.uid_validity = numbers.map(|numbers| numbers.uid_validity).filter(|validity| *validity != 0);
         mailbox.is_whole = numbers.is_some();
         let (uids, next) = assign_uids(shown, numbers);
@@ -255,14 +256,14 @@ pub struct MboxMessage {
 }
 
 impl MboxMessage {
-    /// Opens a message. `path` is the path passed to [`read_mbox`], and `place` comes from its result.
-    pub fn open(fs: &dyn Fs, path: &Path, place: &BodyExtent) -> Result<Self> {
-        let path = at(path, &place.file);
+    /// Opens a message. `path` is the path passed to [`read_mbox`], and `extent` comes from its result.
+    pub fn open(fs: &dyn Fs, path: &Path, extent: &BodyExtent) -> Result<Self> {
+        let path = at(path, &extent.file);
         let file = fs.open(&path)?;
-        let end = place.offset.saturating_add(place.stored);
-        if let Some((header, text)) = file::header(&*file, place.offset)?
+        let end = extent.offset.saturating_add(extent.stored);
+        if let Some((header, text)) = file::header(&*file, extent.offset)?
             && let Some(length) = end.checked_sub(text)
-            && header.len() as u64 + length == place.plain
+            && header.len() as u64 + length == extent.plain
         {
             return Ok(Self { header, file, text: (text, length) });
         }

@@ -111,7 +111,7 @@ fn mailbox(
             let number = map.place(map_uid(indexed)).map(|(file, _)| file);
             lost.entry(number).or_default().push(uid.get());
             let file = number.map_or_else(|| "storage".to_owned(), |number| format!("storage/m.{number}"));
-            mailbox.spoilt.push(dbox::missing_message(uid, &file, Some((indexed, &marks))));
+            mailbox.damaged.push(dbox::missing_message(uid, &file, Some((indexed, &marks))));
             continue;
         };
         let mut message = dbox::message(uid, storage.stored(spot), storage.source(spot));
@@ -123,10 +123,10 @@ fn mailbox(
         if storage.stored(spot).metadata.received.is_none() {
             message.internal_date = message.save_date.unwrap_or(0);
         }
-        mailbox.spoilt.extend(dbox::truncated_message(&message, storage.stored(spot)));
+        mailbox.damaged.extend(dbox::truncated_message(&message, storage.stored(spot)));
         mailbox.messages.push(message);
     }
-    describe_missing(fs, &at.root.join(&directory.below), &read.index, &mut mailbox.spoilt)?;
+    describe_missing(fs, &at.root.join(&directory.below), &read.index, &mut mailbox.damaged)?;
     expunged.raise_modseq(&mut mailbox);
     if lost.keys().any(|file| file.is_none_or(|file| !storage.has(file))) {
         dbox::check_mounted(fs, at.alternative.as_deref())?;

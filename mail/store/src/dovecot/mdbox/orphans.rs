@@ -64,7 +64,7 @@ pub(super) fn recover(
                 let stored = storage.stored(arrival.spot);
                 let mut message = dbox::message(uid, stored, storage.source(arrival.spot));
                 message.modseq = mailbox.highest_modseq;
-                mailbox.spoilt.extend(dbox::truncated_message(&message, stored));
+                mailbox.damaged.extend(dbox::truncated_message(&message, stored));
                 mailbox.messages.push(message);
             }
         }

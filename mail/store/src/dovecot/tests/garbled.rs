@@ -21,13 +21,13 @@ fn files(fs: &dyn Fs, directory: &Path, found: &mut Vec<(PathBuf, Vec<u8>)>) {
 }
 
 /// Truncates the data, overwrites random bytes, or duplicates, zeroes or removes a range.
-fn garble(bytes: &mut Vec<u8>, dice: &mut StdRng) {
+fn garble(bytes: &mut Vec<u8>, rng: &mut StdRng) {
     if bytes.is_empty() {
         return;
     }
-    let at = dice.random_range(0..bytes.len());
-    let length = dice.random_range(0..=(bytes.len() - at).min(200));
-    match dice.random_range(0..5) {
+    let at = rng.random_range(0..bytes.len());
+    let length = rng.random_range(0..=(bytes.len() - at).min(200));
+    match rng.random_range(0..5) {
         0 => bytes.truncate(at),
         1 => {
             let piece = bytes[at..at + length].to_vec();
@@ -38,23 +38,23 @@ fn garble(bytes: &mut Vec<u8>, dice: &mut StdRng) {
             bytes.drain(at..at + length);
         }
         _ => {
-            for _ in 0..dice.random_range(1..=20) {
+            for _ in 0..rng.random_range(1..=20) {
                 // Favour headers, which are short but hold the most structure.
-                let reach = if dice.random() { bytes.len() } else { bytes.len().min(200) };
-                let at = dice.random_range(0..reach);
-                bytes[at] = dice.random();
+                let reach = if rng.random() { bytes.len() } else { bytes.len().min(200) };
+                let at = rng.random_range(0..reach);
+                bytes[at] = rng.random();
             }
         }
     }
 }
 
 fn round(at: &Location, original: &[(PathBuf, Vec<u8>)], seed: u64) {
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let fs = SimFs::new(seed);
     for (path, bytes) in original {
         let mut bytes = bytes.clone();
-        if dice.random_range(0..4) == 0 {
-            garble(&mut bytes, &mut dice);
+        if rng.random_range(0..4) == 0 {
+            garble(&mut bytes, &mut rng);
         }
         fs.create_dir_all(path.parent().unwrap()).unwrap();
         fs.create(path).unwrap().write_at(&bytes, 0).unwrap();

@@ -77,7 +77,7 @@ pub struct AltMove {
 #[derive(Default)]
 struct FileToMove {
     /// The tiers on which the file name was seen, in ascending order.
-    shelves: Vec<StorageTier>,
+    tiers: Vec<StorageTier>,
     /// Offset, length and content id of each message to verify.
     messages: Vec<(u64, u64, ContentId)>,
     has_new_mail: bool,
@@ -88,11 +88,11 @@ impl AltMove {
     /// no other owner is appending to their files.
     pub fn plan(
         dbox: Arc<Dbox>,
-        way: &AltMoveDirection,
+        direction: &AltMoveDirection,
         messages: impl Iterator<Item = Message>,
         now_unix_us: u64,
     ) -> Result<Self> {
-        let (to, before_unix_s) = match way {
+        let (to, before_unix_s) = match direction {
             AltMoveDirection::Out { home, before_unix_s } => {
                 (home.join(dbox.root.file_name().unwrap_or_default()), Some(*before_unix_s))
             }
@@ -101,7 +101,7 @@ impl AltMove {
         let is_out = before_unix_s.is_some();
         let mut files: BTreeMap<u32, FileToMove> = BTreeMap::new();
         let at_home: BTreeSet<_> =
-            dbox.shelves.names(&StorageTier::below(&dbox.root, 0))?.into_iter().collect();
+            dbox.tiers.names(&StorageTier::below(&dbox.root, 0))?.into_iter().collect();
         for Message { base, content, save_date } in messages {
             if let BaseTarget::Written(number, reference) = dbox.resolve(&base) {
                 let load = files.entry(number).or_default();
@@ -117,17 +117,17 @@ impl AltMove {
         if is_out && !files.is_empty() {
             dbox.register_alternative(&to, now_unix_us)?;
         }
-        for shelf in dbox.shelves.all()? {
-            let names = dbox.shelves.names(&shelf)?;
-            dbox.remove_temporaries(&shelf.directory, &names)?;
+        for tier in dbox.tiers.all()? {
+            let names = dbox.tiers.names(&tier)?;
+            dbox.remove_temporaries(&tier.directory, &names)?;
             for number in names.iter().filter_map(|name| dbox.number_of(name)) {
                 // Files that contain only retained messages, which no mailbox shows, also move back.
                 if !is_out || files.contains_key(&number) {
-                    files.entry(number).or_default().shelves.push(shelf.clone());
+                    files.entry(number).or_default().tiers.push(tier.clone());
                 }
             }
         }
-        files.retain(|_, load| load.shelves.iter().any(|shelf| shelf.is_alternative() != is_out));
+        files.retain(|_, load| load.tiers.iter().any(|tier| tier.is_alternative() != is_out));
         let (made, moved) = Default::default();
         Ok(Self { dbox, is_out, to, files, made, began_unix_us: now_unix_us, moved })
     }
@@ -148,12 +148,12 @@ impl AltMove {
         let name = format!("{}{number}", dbox.prefix);
         lock(&dbox.writer).close(number);
         let (mut copies, mut source) = (Vec::new(), None);
-        for shelf in &load.shelves {
-            let path = shelf.directory.join(&name);
+        for tier in &load.tiers {
+            let path = tier.directory.join(&name);
             dbox.fs.revalidate(&path)?;
-            let Some(file) = dbox.shelves.open_non_empty(&path)? else { continue };
-            copies.push(shelf);
-            if shelf.is_alternative() != self.is_out {
+            let Some(file) = dbox.tiers.open_non_empty(&path)? else { continue };
+            copies.push(tier);
+            if tier.is_alternative() != self.is_out {
                 source = Some(file);
             }
         }
@@ -166,8 +166,8 @@ impl AltMove {
             return Ok(());
         };
         drop(source);
-        for shelf in copies.into_iter().filter(|shelf| shelf.number < target.number) {
-            self.vacate(shelf, &name)?;
+        for tier in copies.into_iter().filter(|tier| tier.number < target.number) {
+            self.vacate(tier, &name)?;
         }
         // The old file's space is freed only when it is closed.
         dbox.close_read_files();
@@ -208,10 +208,10 @@ impl AltMove {
         put
     }
 
-    fn vacate(&self, shelf: &StorageTier, name: &str) -> Result<()> {
-        let (fs, path) = (&self.dbox.fs, shelf.directory.join(name));
-        if shelf.number == 0 {
-            let empty = self.temporary(shelf, name);
+    fn vacate(&self, tier: &StorageTier, name: &str) -> Result<()> {
+        let (fs, path) = (&self.dbox.fs, tier.directory.join(name));
+        if tier.number == 0 {
+            let empty = self.temporary(tier, name);
             drop(fs.create_unique(&empty)?);
             fs.rename(&empty, &path).inspect_err(|_| drop(fs.unlink(&empty)))?;
         } else if let Err(error) = fs.unlink(&path)
@@ -219,12 +219,12 @@ impl AltMove {
         {
             return Err(error);
         }
-        fs.sync_dir(&shelf.directory)
+        fs.sync_dir(&tier.directory)
     }
 
-    fn temporary(&self, shelf: &StorageTier, name: &str) -> PathBuf {
+    fn temporary(&self, tier: &StorageTier, name: &str) -> PathBuf {
         let epoch = lock(&self.dbox.writer).epoch();
-        shelf.directory.join(temporary_name(epoch, format_args!("{}.{name}", self.began_unix_us)))
+        tier.directory.join(temporary_name(epoch, format_args!("{}.{name}", self.began_unix_us)))
     }
 }
 
@@ -233,7 +233,7 @@ impl Dbox {
     fn register_alternative(&self, alternative: &Path, now_unix_us: u64) -> Result<()> {
         let note = self.root.join(ALTERNATIVE_FILE);
         let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
-        match self.shelves.alternative()? {
+        match self.tiers.alternative()? {
             Some(known) if known == alternative => return Ok(()),
             Some(known) => {
                 let (known, note) = (known.display(), note.display());
@@ -243,8 +243,8 @@ impl Dbox {
             }
             None => {}
         }
-        for shelf in self.shelves.tiers_in(alternative)? {
-            if !self.shelves.names(&shelf)?.is_empty() {
+        for tier in self.tiers.tiers_in(alternative)? {
+            if !self.tiers.names(&tier)?.is_empty() {
                 let note = note.display();
                 return refused(format!(
                     "there is mail already, perhaps from a former account with this name: move it \

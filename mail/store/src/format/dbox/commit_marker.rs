@@ -64,13 +64,13 @@ impl CommittedOps {
 pub(super) struct CommitMarker {
     /// The covered epochs, ending at the writer's. A gap between two ranges marks a journal loss.
     epochs: Vec<Range<Epoch>>,
-    counted: CommittedOps,
+    committed: CommittedOps,
 }
 
 impl CommitMarker {
     /// True if `entry`, found in a file from epoch `written`, is known to be uncommitted.
     pub(super) fn is_uncommitted(&self, written: Epoch, entry: EntryId) -> bool {
-        self.epochs.iter().any(|epochs| epochs.contains(&written)) && self.counted.lacks(entry.creation())
+        self.epochs.iter().any(|epochs| epochs.contains(&written)) && self.committed.lacks(entry.creation())
     }
 
     fn epoch(&self) -> Option<Epoch> {
@@ -78,24 +78,28 @@ impl CommitMarker {
     }
 
     /// Builds the marker for the owner of `epoch` from the previous marker.
-    fn next(before: Option<Self>, epoch: Epoch, mut counted: CommittedOps, begins: bool) -> Self {
+    fn next(before: Option<Self>, epoch: Epoch, mut committed: CommittedOps, begins: bool) -> Self {
         let mut epochs = Vec::new();
-        if let Some(before) = before.filter(|before| before.counted.site == counted.site) {
+        if let Some(before) = before.filter(|before| before.committed.site == committed.site) {
             // Committed operations stay committed, even if the journal has lost them.
-            before.counted.last.into_iter().for_each(|(incarnation, last)| counted.raise(incarnation, last));
+            before
+                .committed
+                .last
+                .into_iter()
+                .for_each(|(incarnation, last)| committed.raise(incarnation, last));
             epochs = before.epochs;
         }
         match epochs.last_mut().filter(|_| !begins) {
             Some(last) => last.end = epoch,
             None => epochs.push(epoch..epoch),
         }
-        Self { epochs, counted }
+        Self { epochs, committed }
     }
 
     fn text(&self) -> String {
         let epochs = self.epochs.iter().map(|epochs| format!("{}-{}", epochs.start, epochs.end));
-        let mut text = format!("{} {}\n", self.counted.site, epochs.collect::<Vec<_>>().join(","));
-        for (incarnation, last) in &self.counted.last {
+        let mut text = format!("{} {}\n", self.committed.site, epochs.collect::<Vec<_>>().join(","));
+        for (incarnation, last) in &self.committed.last {
             // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{incarnation} {last}");
         }
@@ -112,9 +116,9 @@ impl CommitMarker {
             Some(Epoch::parse_hex(start)?..Epoch::parse_hex(end)?)
         };
         let last = lines.map(|line| Some((line?.0.parse().ok()?, line?.1.parse().ok()?)));
-        let counted =
+        let committed =
             CommittedOps { site: SiteId::new(site.parse().ok()?)?, last: last.collect::<Option<_>>()? };
-        Some(Self { epochs: epochs.split(',').map(range).collect::<Option<_>>()?, counted })
+        Some(Self { epochs: epochs.split(',').map(range).collect::<Option<_>>()?, committed })
     }
 }
 
@@ -165,13 +169,13 @@ mod tests {
     }
 
     fn note() -> CommitMarker {
-        let mut counted = CommittedOps::of(SiteId::new(0).unwrap());
+        let mut committed = CommittedOps::of(SiteId::new(0).unwrap());
         [entry(0, 5, 10), entry(0, 5, 3), entry(1, 6, 99)]
             .iter()
-            .for_each(|entry| counted.add(entry.creation()));
+            .for_each(|entry| committed.add(entry.creation()));
         CommitMarker {
             epochs: vec![Epoch::new(1, 1)..Epoch::new(1, 2), Epoch::new(1, 3)..Epoch::new(1, 4)],
-            counted,
+            committed,
         }
     }
 
@@ -200,10 +204,10 @@ mod tests {
         let text = note().text().into_bytes();
         assert_eq!(CommitMarker::parse(&text), Some(note()));
         for at in 0..text.len() {
-            let mut garbled = text.clone();
-            garbled[at] ^= 1;
+            let mut corrupt = text.clone();
+            corrupt[at] ^= 1;
             assert_eq!(
-                (CommitMarker::parse(&garbled), CommitMarker::parse(&text[..at])),
+                (CommitMarker::parse(&corrupt), CommitMarker::parse(&text[..at])),
                 (None, None),
                 "at {at}"
             );

@@ -96,7 +96,7 @@ pub enum Origin {
 }
 
 pub struct Dbox {
-    beside: AdoptedStore,
+    adopted: AdoptedStore,
     fs: Arc<dyn Fs>,
     root: PathBuf,
     /// The path prefix of Roost's own files in bases.
@@ -105,13 +105,13 @@ pub struct Dbox {
     files: DboxKind,
     origin: Origin,
     hold: Hold,
-    shelves: StorageTiers,
+    tiers: StorageTiers,
     writer: Mutex<Writer>,
     names: Mutex<BTreeMap<MailboxId, MailboxName>>,
     /// `names` as [`Format::mailboxes`] last returned them; `None` after a change.
     listing: Mutex<Option<Arc<[FoundMailbox]>>>,
     /// True once `names` has been given all mailboxes.
-    is_arranged: AtomicBool,
+    is_reconciled: AtomicBool,
     removed: Mutex<PurgeTracker<u32>>,
     left: Mutex<LegacyRemovals>,
     found: Mutex<RescanState>,
@@ -126,9 +126,9 @@ enum BaseTarget {
     /// In Roost's dbox file with this number.
     Written(u32, Reference),
     /// In a standalone file.
-    Alone,
+    Standalone,
     /// In the adopted legacy store.
-    Former(Reference),
+    Legacy(Reference),
     Elsewhere,
 }
 
@@ -146,9 +146,9 @@ impl Dbox {
         let root = home.home().join(name);
         let writer = Writer::new(Arc::clone(&fs), root.join(STORAGE), (prefix, most), epoch);
         Self {
-            beside: AdoptedStore::new(Arc::clone(&fs), home),
+            adopted: AdoptedStore::new(Arc::clone(&fs), home),
             hold: Hold::new(Arc::clone(&fs), home.hold()),
-            shelves: StorageTiers::new(Arc::clone(&fs), root.clone()),
+            tiers: StorageTiers::new(Arc::clone(&fs), root.clone()),
             writer: Mutex::new(writer),
             fs,
             root,
@@ -158,7 +158,7 @@ impl Dbox {
             origin,
             names: Mutex::default(),
             listing: Mutex::default(),
-            is_arranged: AtomicBool::new(false),
+            is_reconciled: AtomicBool::new(false),
             removed: Mutex::default(),
             left: Mutex::new(LegacyRemovals::new()),
             found: Mutex::default(),
@@ -170,19 +170,19 @@ impl Dbox {
     fn resolve(&self, base: &str) -> BaseTarget {
         let Some(reference) = Reference::of(base) else { return BaseTarget::Elsewhere };
         match reference.place.file.strip_prefix(&self.storage) {
-            Some(name) if name.starts_with(STANDALONE_PREFIX) => BaseTarget::Alone,
+            Some(name) if name.starts_with(STANDALONE_PREFIX) => BaseTarget::Standalone,
             Some(name) => match self.number_of(name) {
                 Some(number) => BaseTarget::Written(number, reference),
                 None => BaseTarget::Elsewhere,
             },
-            None if self.origin == Origin::Adopted => BaseTarget::Former(reference),
+            None if self.origin == Origin::Adopted => BaseTarget::Legacy(reference),
             None => BaseTarget::Elsewhere,
         }
     }
 
     /// Returns the original path of one of Roost's files.
-    fn path_of(&self, place: &BodyExtent) -> PathBuf {
-        self.root.join(STORAGE).join(place.file.strip_prefix(&self.storage).unwrap_or_default())
+    fn path_of(&self, extent: &BodyExtent) -> PathBuf {
+        self.root.join(STORAGE).join(extent.file.strip_prefix(&self.storage).unwrap_or_default())
     }
 
     /// Parses the number from a message file's name.
@@ -205,7 +205,7 @@ impl Dbox {
             return Ok(Arc::clone(file));
         }
         // Hold no lock while opening, because the alternative storage may hang.
-        let file: Arc<dyn File> = self.shelves.open(path)?.into();
+        let file: Arc<dyn File> = self.tiers.open(path)?.into();
         let before = lock(&self.last).replace((path.to_owned(), Arc::clone(&file)));
         drop(before);
         Ok(file)
@@ -213,25 +213,25 @@ impl Dbox {
 
     /// Opens a body at its original offset. Returns a not-found error if its header is missing or the file
     /// ends inside it.
-    fn open_record(&self, Reference { place, is_wire }: &Reference) -> Result<Body> {
-        let path = self.path_of(place);
+    fn open_record(&self, Reference { place: extent, is_wire }: &Reference) -> Result<Body> {
+        let path = self.path_of(extent);
         let file = self.file(&path)?;
-        let Some(at) = place.offset.checked_sub(HEADER_BYTES) else {
+        let Some(at) = extent.offset.checked_sub(HEADER_BYTES) else {
             return Err(missing("find message", &path));
         };
-        let (file, header) = match read_at(&*file, at, salvage::first_read_len(place)) {
+        let (file, header) = match read_at(&*file, at, salvage::first_read_len(extent)) {
             // Another host has replaced the file with a purged version.
             Err(error) if error.kind == ErrorKind::Stale => {
                 self.close_read_files();
                 let file = self.file(&path)?;
-                let header = read_at(&*file, at, salvage::first_read_len(place))?;
+                let header = read_at(&*file, at, salvage::first_read_len(extent))?;
                 (file, header)
             }
             header => (file, header?),
         };
         let stored =
-            salvage::check_complete(&*file, place, header).inspect_err(|_| self.close_read_files())?;
-        let plain = DecodedMessage::of_range(file, place.offset, place.stored);
+            salvage::check_complete(&*file, extent, header).inspect_err(|_| self.close_read_files())?;
+        let plain = DecodedMessage::of_range(file, extent.offset, extent.stored);
         Ok(Body::new(Box::new(DecodedFile::new(plain, path, SystemTime::UNIX_EPOCH)), *is_wire)
             .with_stored(stored))
     }
@@ -263,19 +263,19 @@ impl Dbox {
         Ok(match self.resolve(base) {
             // For a restored message, a stale owner may still be purging the original body, and may have
             // moved the standalone file into the hold.
-            BaseTarget::Written(..) | BaseTarget::Former(_) if super::found(self.open_standalone(base))? => {
+            BaseTarget::Written(..) | BaseTarget::Legacy(_) if super::found(self.open_standalone(base))? => {
                 None
             }
             BaseTarget::Written(_, reference) => self.open_record(&reference).is_ok().then_some(reference),
-            BaseTarget::Former(reference) => self.beside.open(mailbox, base).is_ok().then_some(reference),
-            BaseTarget::Alone | BaseTarget::Elsewhere => None,
+            BaseTarget::Legacy(reference) => self.adopted.open(mailbox, base).is_ok().then_some(reference),
+            BaseTarget::Standalone | BaseTarget::Elsewhere => None,
         })
     }
 
     /// Reads the received date from the message's metadata.
-    fn received(&self, place: &BodyExtent) -> Result<i64> {
-        let file = self.file(&self.path_of(place))?;
-        let behind = read_at(&*file, place.offset.saturating_add(place.stored), METADATA_BYTES)?;
+    fn received(&self, extent: &BodyExtent) -> Result<i64> {
+        let file = self.file(&self.path_of(extent))?;
+        let behind = read_at(&*file, extent.offset.saturating_add(extent.stored), METADATA_BYTES)?;
         let read = behind.strip_prefix(metadata::MAGIC).map(|text| metadata::parse(text).0);
         Ok(read.and_then(|read| read.received).unwrap_or(0))
     }
@@ -336,7 +336,7 @@ impl Dbox {
 
 /// Builds the reference for a new message.
 fn reference(file: String, offset: u64, new: &NewBody) -> Reference {
-    let place = BodyExtent {
+    let extent = BodyExtent {
         file: file.into(),
         is_alternative: false,
         offset,
@@ -344,7 +344,7 @@ fn reference(file: String, offset: u64, new: &NewBody) -> Reference {
         plain: new.size,
         attachments: Vec::new(),
     };
-    Reference { place, is_wire: new.size == new.wire_size }
+    Reference { place: extent, is_wire: new.size == new.wire_size }
 }
 
 impl Format for Dbox {
@@ -372,7 +372,7 @@ impl Format for Dbox {
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
         if let BaseTarget::Elsewhere = self.resolve(base) {
-            return self.beside.stage(mailbox, base, source);
+            return self.adopted.stage(mailbox, base, source);
         }
         match source {
             Source::Spooled { message, date } => {
@@ -420,7 +420,7 @@ impl Format for Dbox {
 
     /// Only a standalone file is removed. An appended body stays until it is purged.
     fn unstage(&self, _mailbox: MailboxId, base: &str) {
-        if let BaseTarget::Alone = self.resolve(base)
+        if let BaseTarget::Standalone = self.resolve(base)
             && let Err(error) = self.fs.unlink(&self.standalone_path(base))
             && !error.is_not_found()
         {
@@ -437,9 +437,9 @@ impl Format for Dbox {
         now_unix_s: i64,
     ) -> Result<()> {
         match self.resolve(base) {
-            BaseTarget::Written(..) | BaseTarget::Former(_) => Ok(()),
-            BaseTarget::Alone => self.place_standalone(base),
-            BaseTarget::Elsewhere => self.beside.place(mailbox, base, from, flags, now_unix_s),
+            BaseTarget::Written(..) | BaseTarget::Legacy(_) => Ok(()),
+            BaseTarget::Standalone => self.place_standalone(base),
+            BaseTarget::Elsewhere => self.adopted.place(mailbox, base, from, flags, now_unix_s),
         }
     }
 
@@ -466,27 +466,27 @@ impl Format for Dbox {
                 lock(&self.removed).record(now_unix_s, number, &reference.place);
                 Ok(())
             }
-            BaseTarget::Alone => {
+            BaseTarget::Standalone => {
                 let name = Self::standalone_name(base);
                 lock(&self.writer).has_new_names = true;
                 self.hold.move_in(&self.standalone_path(base), &name, now_unix_s)
             }
-            BaseTarget::Former(reference) => {
+            BaseTarget::Legacy(reference) => {
                 lock(&self.left).record(now_unix_s, &reference.place);
                 Ok(())
             }
-            BaseTarget::Elsewhere => self.beside.retire(mailbox, base, now_unix_s),
+            BaseTarget::Elsewhere => self.adopted.retire(mailbox, base, now_unix_s),
         }
     }
 
     fn end_changes(&self) {
-        self.beside.end_changes();
+        self.adopted.end_changes();
     }
 
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
         // The account is open, so the recovery results are no longer needed.
         lock(&self.found).forget();
-        self.beside.sweep(before_unix_s, own, is_live)
+        self.adopted.sweep(before_unix_s, own, is_live)
     }
 
     fn purge(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
@@ -499,22 +499,22 @@ impl Format for Dbox {
     }
 
     fn record_retired(&self, base: &str, now_unix_s: i64) {
-        if let BaseTarget::Former(reference) = self.resolve(base) {
+        if let BaseTarget::Legacy(reference) = self.resolve(base) {
             lock(&self.left).record(now_unix_s, &reference.place);
         }
     }
 
     fn restore_body(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         let there = match self.resolve(base) {
-            BaseTarget::Elsewhere => return self.beside.restore_body(mailbox, base),
-            BaseTarget::Alone => self.place_standalone(base),
-            BaseTarget::Written(..) | BaseTarget::Former(_)
+            BaseTarget::Elsewhere => return self.adopted.restore_body(mailbox, base),
+            BaseTarget::Standalone => self.place_standalone(base),
+            BaseTarget::Written(..) | BaseTarget::Legacy(_)
                 if self.fs.exists(&self.standalone_path(base))? =>
             {
                 Ok(())
             }
-            BaseTarget::Former(_) => {
-                self.beside.open(mailbox, base).and_then(|body| self.copy_standalone(&body, base))
+            BaseTarget::Legacy(_) => {
+                self.adopted.open(mailbox, base).and_then(|body| self.copy_standalone(&body, base))
             }
             BaseTarget::Written(_, reference) => {
                 self.open_record(&reference).and_then(|body| self.copy_standalone(&body, base))
@@ -533,9 +533,9 @@ impl Format for Dbox {
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
         match self.resolve(base) {
             BaseTarget::Written(_, reference) => self.or_standalone(self.open_record(&reference), base),
-            BaseTarget::Former(_) => self.or_standalone(self.beside.open(mailbox, base), base),
-            BaseTarget::Alone => self.open_standalone(base),
-            BaseTarget::Elsewhere => self.beside.open(mailbox, base),
+            BaseTarget::Legacy(_) => self.or_standalone(self.adopted.open(mailbox, base), base),
+            BaseTarget::Standalone => self.open_standalone(base),
+            BaseTarget::Elsewhere => self.adopted.open(mailbox, base),
         }
     }
 
@@ -574,15 +574,15 @@ impl Format for Dbox {
         // Copies and moves may have assigned UIDs under the previous server's UIDVALIDITY without creating a
         // file.
         let was_served = self.origin == Origin::Adopted && self.fs.exists(&self.root)?;
-        Ok(self.rescan()? || was_served || self.beside.outlives_journal(now_unix_us)?)
+        Ok(self.rescan()? || was_served || self.adopted.outlives_journal(now_unix_us)?)
     }
 
     fn legacy_store(&self) -> Result<Option<LegacyStore>> {
-        if self.origin == Origin::Adopted { self.beside.legacy_store() } else { Ok(None) }
+        if self.origin == Origin::Adopted { self.adopted.legacy_store() } else { Ok(None) }
     }
 
     fn legacy_quota(&self) -> Result<Option<MaildirQuota>> {
-        if self.origin == Origin::Adopted { self.beside.legacy_quota() } else { Ok(None) }
+        if self.origin == Origin::Adopted { self.adopted.legacy_quota() } else { Ok(None) }
     }
 
     fn mark_adopted(&self) -> Result<()> {
@@ -626,7 +626,7 @@ impl Format for Dbox {
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.names) = wanted.iter().cloned().collect();
         *lock(&self.listing) = None;
-        self.is_arranged.store(true, Ordering::Relaxed);
+        self.is_reconciled.store(true, Ordering::Relaxed);
         lock(&self.removed).begin(now_unix_s);
         lock(&self.left).begin(now_unix_s);
         Ok(Vec::new())
@@ -640,7 +640,7 @@ impl Format for Dbox {
         _made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
         let mut names = lock(&self.names);
-        if !self.is_arranged.load(Ordering::Relaxed) {
+        if !self.is_reconciled.load(Ordering::Relaxed) {
             return Ok(false);
         }
         for (id, name) in moved {
@@ -713,8 +713,8 @@ impl Dbox {
                 self.received(&reference.place)
             }
             // The caller gets the date from the legacy store's metadata.
-            BaseTarget::Former(_) => Ok(0),
-            BaseTarget::Written(..) | BaseTarget::Alone | BaseTarget::Elsewhere => {
+            BaseTarget::Legacy(_) => Ok(0),
+            BaseTarget::Written(..) | BaseTarget::Standalone | BaseTarget::Elsewhere => {
                 Ok(unix_seconds(self.open(mailbox, base)?.file().metadata()?.modified))
             }
         }

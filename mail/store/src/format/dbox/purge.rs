@@ -40,7 +40,7 @@ pub(super) type Range = (u64, u64);
 pub(super) struct PurgeTracker<Name> {
     since_unix_s: Option<i64>,
     /// True after this owner's first pass, which also reclaims removals by earlier owners.
-    has_looked: bool,
+    has_scanned: bool,
     /// True if the last pass left work undone.
     has_more: bool,
     octets: u64,
@@ -58,9 +58,9 @@ impl<Name: Clone + Default> PurgeTracker<Name> {
         self.since_unix_s.get_or_insert(now_unix_s);
     }
 
-    pub(super) fn record(&mut self, now_unix_s: i64, file: Name, place: &BodyExtent) {
-        self.octets += place.stored;
-        self.lately.push((now_unix_s, file, (place.offset, place.stored)));
+    pub(super) fn record(&mut self, now_unix_s: i64, file: Name, extent: &BodyExtent) {
+        self.octets += extent.stored;
+        self.lately.push((now_unix_s, file, (extent.offset, extent.stored)));
     }
 
     /// Makes a pass due. The caller guarantees that no earlier owner removed anything after `quiet_unix_s`.
@@ -75,11 +75,11 @@ impl<Name: Clone + Default> PurgeTracker<Name> {
         let may_read = |(left, ..): &(i64, Name, Range)| *left >= before_unix_s;
         let gone: u64 = self.lately.iter().filter(|left| !may_read(left)).map(|(.., (_, size))| size).sum();
         let is_settled = self.since_unix_s.is_some_and(|since| since < before_unix_s);
-        let is_due = self.has_more || (gone > 0 && (!self.has_looked || self.octets >= RECLAIM_BYTES_MIN));
+        let is_due = self.has_more || (gone > 0 && (!self.has_scanned || self.octets >= RECLAIM_BYTES_MIN));
         if !is_settled || !is_due {
             return None;
         }
-        self.has_looked = true;
+        self.has_scanned = true;
         // Stays set unless the pass completes.
         self.has_more = true;
         self.lately.retain(may_read);
@@ -99,7 +99,7 @@ struct PurgePass {
     kept: HashMap<u32, Vec<Range>>,
     before_unix_s: i64,
     /// Bytes freed.
-    room: u64,
+    freed: u64,
     removed: usize,
     rewritten: usize,
     /// True if no work remains.
@@ -120,7 +120,7 @@ pub struct Freed {
 
 /// The result of purging one file, with the bytes freed.
 pub(super) enum FilePurgeOutcome {
-    AsItWas,
+    Unchanged,
     Removed(u64),
     Rewritten(u64),
 }
@@ -138,17 +138,17 @@ impl Dbox {
         lock(&self.removed).force_pass(quiet_unix_s);
         let current = lock(&self.writer).current();
         current.into_iter().for_each(|number| lock(&self.writer).close(number));
-        let look = self.run_purge_pass(before_unix_s, all)?;
+        let pass = self.run_purge_pass(before_unix_s, all)?;
         let waiting_octets = lock(&self.removed).octets;
-        match look {
-            Some(PurgePass { room: 0, failure: Some(error), .. }) => Err(error),
-            Some(look) => Ok(Freed { octets: look.room, waiting_octets, is_early: false }),
+        match pass {
+            Some(PurgePass { freed: 0, failure: Some(error), .. }) => Err(error),
+            Some(pass) => Ok(Freed { octets: pass.freed, waiting_octets, is_early: false }),
             None => Ok(Freed { octets: 0, waiting_octets, is_early: true }),
         }
     }
 
     pub(super) fn reclaim(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
-        Ok(self.run_purge_pass(before_unix_s, all)?.map_or(0, |look| look.room))
+        Ok(self.run_purge_pass(before_unix_s, all)?.map_or(0, |pass| pass.freed))
     }
 
     /// Returns `None` if no pass is due or allowed.
@@ -170,104 +170,104 @@ impl Dbox {
                 kept.entry(number).or_default().push((reference.place.offset, reference.place.stored));
             }
         }
-        let mut look = PurgePass {
+        let mut pass = PurgePass {
             kept,
             before_unix_s,
-            room: 0,
+            freed: 0,
             removed: 0,
             rewritten: 0,
             is_done: true,
             failure: None,
         };
-        for shelf in self.shelves.primary_tiers()? {
-            let names = self.purge_tier(&shelf, &mut look)?;
-            self.hold_unknown(&shelf.directory, &names, &all)?;
+        for tier in self.tiers.primary_tiers()? {
+            let names = self.purge_tier(&tier, &mut pass)?;
+            self.hold_unknown(&tier.directory, &names, &all)?;
         }
         *lock(&self.last) = None;
         // The alternative volume comes last, so primary space is reclaimed even if it is unmounted.
-        for shelf in self.shelves.alternative_tiers()? {
-            self.purge_tier(&shelf, &mut look)?;
+        for tier in self.tiers.alternative_tiers()? {
+            self.purge_tier(&tier, &mut pass)?;
         }
-        lock(&self.removed).end_pass(look.is_done);
-        Ok(Some(look))
+        lock(&self.removed).end_pass(pass.is_done);
+        Ok(Some(pass))
     }
 
     /// Purges one tier and returns the file names that it had before.
-    fn purge_tier(&self, shelf: &StorageTier, look: &mut PurgePass) -> Result<Vec<String>> {
-        let names = self.shelves.names(shelf)?;
+    fn purge_tier(&self, tier: &StorageTier, pass: &mut PurgePass) -> Result<Vec<String>> {
+        let names = self.tiers.names(tier)?;
         for name in &names {
             let number = self.number_of(name);
             let Some(number) = number.filter(|number| lock(&self.writer).current() != Some(*number)) else {
                 continue;
             };
-            if i64::from(number) >= look.before_unix_s {
-                look.is_done &= look.kept.contains_key(&number);
+            if i64::from(number) >= pass.before_unix_s {
+                pass.is_done &= pass.kept.contains_key(&number);
                 continue;
             }
-            if look.rewritten == REWRITTEN_AT_ONCE || look.removed == REMOVED_AT_ONCE {
-                look.is_done = false;
+            if pass.rewritten == REWRITTEN_AT_ONCE || pass.removed == REMOVED_AT_ONCE {
+                pass.is_done = false;
                 break;
             }
-            match self.purge_file(shelf, name, look.kept.get(&number).cloned().unwrap_or_default()) {
-                Ok(FilePurgeOutcome::AsItWas) => {}
+            match self.purge_file(tier, name, pass.kept.get(&number).cloned().unwrap_or_default()) {
+                Ok(FilePurgeOutcome::Unchanged) => {}
                 Ok(FilePurgeOutcome::Removed(octets)) => {
-                    look.removed += 1;
-                    look.room += octets;
+                    pass.removed += 1;
+                    pass.freed += octets;
                 }
                 Ok(FilePurgeOutcome::Rewritten(octets)) => {
-                    look.rewritten += 1;
-                    look.room += octets;
+                    pass.rewritten += 1;
+                    pass.freed += octets;
                 }
                 // Continue with the other files.
                 Err(error) => {
-                    look.is_done = false;
+                    pass.is_done = false;
                     tracing::warn!(%error, "cannot purge a file; its removed messages still use space");
-                    look.failure = Some(error);
+                    pass.failure = Some(error);
                 }
             }
         }
-        self.remove_temporaries(&shelf.directory, &names)?;
+        self.remove_temporaries(&tier.directory, &names)?;
         Ok(names)
     }
 
-    fn purge_file(&self, shelf: &StorageTier, name: &str, mut kept: Vec<Range>) -> Result<FilePurgeOutcome> {
-        let path = &shelf.directory.join(name);
+    fn purge_file(&self, tier: &StorageTier, name: &str, mut kept: Vec<Range>) -> Result<FilePurgeOutcome> {
+        let path = &tier.directory.join(name);
         kept.sort_unstable();
         kept.dedup();
         let taken: u64 = kept.iter().map(|(_, size)| size + HEADER_BYTES).sum();
         // Most files are mostly live and can be skipped without I/O.
         if taken > FILE_BYTES_MAX / 2 || (!kept.is_empty() && self.files == DboxKind::OfOne) {
-            return Ok(FilePurgeOutcome::AsItWas);
+            return Ok(FilePurgeOutcome::Unchanged);
         }
         let length = self.fs.metadata(path)?.length;
         if !kept.is_empty() && (length.saturating_sub(taken) < RECLAIM_BYTES_MIN || taken > length / 2) {
-            return Ok(FilePurgeOutcome::AsItWas);
+            return Ok(FilePurgeOutcome::Unchanged);
         }
         let file = self.fs.open(path)?;
         let epoch = lock(&self.writer).epoch();
         let Some(header) = FileHeader::read(&*file)?.filter(|header| header.epoch <= epoch) else {
-            return Ok(FilePurgeOutcome::AsItWas);
+            return Ok(FilePurgeOutcome::Unchanged);
         };
         if kept.is_empty() {
             self.fs.unlink(path)?;
             // Remove the empty placeholder too. It has no header, so its epoch is known only here.
             let written = self.root.join(STORAGE).join(name);
-            if shelf.number > 0 && self.fs.metadata(&written).is_ok_and(|left| left.length == 0) {
+            if tier.number > 0 && self.fs.metadata(&written).is_ok_and(|left| left.length == 0) {
                 self.fs.unlink(&written)?;
             }
             return Ok(FilePurgeOutcome::Removed(length));
         }
-        let room = length.saturating_sub(taken).saturating_sub(u64::from(header.purged));
-        if room < RECLAIM_BYTES_MIN {
-            return Ok(FilePurgeOutcome::AsItWas);
+        let space = length.saturating_sub(taken).saturating_sub(u64::from(header.purged));
+        if space < RECLAIM_BYTES_MIN {
+            return Ok(FilePurgeOutcome::Unchanged);
         }
-        let Some(records) = records(&*file, &kept)? else { return Ok(FilePurgeOutcome::AsItWas) };
+        let Some(records) = records(&*file, &kept)? else { return Ok(FilePurgeOutcome::Unchanged) };
         let left: u64 = records.iter().map(|(_, size)| size).sum();
         // The new file ends with its last live message.
         let end = records.last().map_or(0, |(offset, size)| offset + size);
         let purged = u32::try_from(end.saturating_sub(left)).unwrap_or(u32::MAX);
         self.rewrite(path, &*file, FileHeader { purged, ..header }, &records)?;
-        Ok(FilePurgeOutcome::Rewritten(room))
+        Ok(FilePurgeOutcome::Rewritten(space))
     }
 
     fn rewrite(&self, path: &Path, old: &dyn File, header: FileHeader, records: &[Range]) -> Result<()> {

@@ -57,13 +57,13 @@ impl LegacyRemovals {
         self.removed.begin(now_unix_s);
     }
 
-    pub(super) fn record(&mut self, now_unix_s: i64, place: &BodyExtent) {
-        if place.is_missing() {
+    pub(super) fn record(&mut self, now_unix_s: i64, extent: &BodyExtent) {
+        if extent.is_missing() {
             return;
         }
-        self.removed.record(now_unix_s, Arc::clone(&place.file), place);
-        if !place.is_alternative {
-            self.unlisted.entry(Arc::clone(&place.file)).or_default().insert((place.offset, place.stored));
+        self.removed.record(now_unix_s, Arc::clone(&extent.file), extent);
+        if !extent.is_alternative {
+            self.unlisted.entry(Arc::clone(&extent.file)).or_default().insert((extent.offset, extent.stored));
         }
     }
 }
@@ -104,7 +104,7 @@ impl Dbox {
         }
         let Some(lately) = lock(&self.left).removed.begin_pass(before_unix_s) else { return Ok(0) };
         let mut list = self.read_list()?;
-        let at = if list.is_empty() { None } else { self.beside.location()? };
+        let at = if list.is_empty() { None } else { self.adopted.location()? };
         let Some(at) = at else {
             lock(&self.left).removed.end_pass(true);
             return Ok(0);
@@ -115,7 +115,7 @@ impl Dbox {
         if !due.is_empty() && !self.was_legacy_purged()? {
             publish(&*self.fs, &self.root, PURGED, b"")?;
         }
-        let (mut room, mut removed, mut rewritten, mut done) = (0, 0, 0, 0);
+        let (mut space, mut removed, mut rewritten, mut done) = (0, 0, 0, 0);
         let mut directories = BTreeSet::new();
         for (name, dead) in &due {
             if rewritten == REWRITTEN_AT_ONCE || removed == REMOVED_AT_ONCE {
@@ -123,9 +123,11 @@ impl Dbox {
             }
             let path = at.root.join(&**name);
             match self.purge_legacy_file(&path, dead) {
-                Ok(FilePurgeOutcome::AsItWas) => {}
-                Ok(FilePurgeOutcome::Removed(octets)) => (removed, room) = (removed + 1, room + octets),
-                Ok(FilePurgeOutcome::Rewritten(octets)) => (rewritten, room) = (rewritten + 1, room + octets),
+                Ok(FilePurgeOutcome::Unchanged) => {}
+                Ok(FilePurgeOutcome::Removed(octets)) => (removed, space) = (removed + 1, space + octets),
+                Ok(FilePurgeOutcome::Rewritten(octets)) => {
+                    (rewritten, space) = (rewritten + 1, space + octets)
+                }
                 Err(error) if error.is_not_found() => {}
                 // Continue with the other files.
                 Err(error) => {
@@ -147,7 +149,7 @@ impl Dbox {
             self.write_list(&list)?;
         }
         lock(&self.left).removed.end_pass(done == due.len());
-        Ok(room)
+        Ok(space)
     }
 
     /// Returns the files worth purging, each with its dead ranges in ascending order.
@@ -158,11 +160,11 @@ impl Dbox {
         all: &[Arc<str>],
     ) -> Vec<(Arc<str>, Vec<Range>)> {
         let there = all.iter().filter_map(|base| match self.resolve(base) {
-            BaseTarget::Former(reference) => Some(reference.place),
-            BaseTarget::Written(..) | BaseTarget::Alone | BaseTarget::Elsewhere => None,
+            BaseTarget::Legacy(reference) => Some(reference.place),
+            BaseTarget::Written(..) | BaseTarget::Standalone | BaseTarget::Elsewhere => None,
         });
         let mut kept: HashMap<Arc<str>, BTreeMap<u64, u64>> = HashMap::new();
-        let there = there.map(|place| (place.file, (place.offset, place.stored)));
+        let there = there.map(|extent| (extent.file, (extent.offset, extent.stored)));
         for (file, (offset, size)) in there.chain(lately).filter(|(file, _)| list.contains_key(file)) {
             kept.entry(file).or_default().insert(offset, size);
         }
@@ -170,8 +172,8 @@ impl Dbox {
             let kept = kept.remove(file).unwrap_or_default();
             let dead: Vec<_> =
                 left.iter().filter(|(offset, _)| !kept.contains_key(offset)).copied().collect();
-            let room = dead.iter().fold(0, |room: u64, (_, size)| room.saturating_add(*size));
-            let is_worth = kept.is_empty() || room >= RECLAIM_BYTES_MIN.max(kept.values().sum());
+            let space = dead.iter().fold(0, |space: u64, (_, size)| space.saturating_add(*size));
+            let is_worth = kept.is_empty() || space >= RECLAIM_BYTES_MIN.max(kept.values().sum());
             is_worth.then(|| (Arc::clone(file), dead))
         };
         list.iter().filter_map(worth).collect()
@@ -189,21 +191,21 @@ impl Dbox {
             }
         }
         if holes.is_empty() {
-            return Ok(FilePurgeOutcome::AsItWas);
+            return Ok(FilePurgeOutcome::Unchanged);
         }
-        let room = holes.iter().map(|(_, size)| size).sum();
+        let space = holes.iter().map(|(_, size)| size).sum();
         if is_all_holes(&*file, length, &holes)? {
             // Close first, because NFS silly-renames a file that is unlinked while open.
             drop(file);
             self.fs.unlink(path)?;
-            return Ok(FilePurgeOutcome::Removed(room));
+            return Ok(FilePurgeOutcome::Removed(space));
         }
         // An sdbox file holds one message, so any other content is damage.
         if self.files == DboxKind::OfOne {
-            return Ok(FilePurgeOutcome::AsItWas);
+            return Ok(FilePurgeOutcome::Unchanged);
         }
         self.replace(path, &|new| copy_around(&*file, new, length, &holes))?;
-        Ok(FilePurgeOutcome::Rewritten(room))
+        Ok(FilePurgeOutcome::Rewritten(space))
     }
 
     /// Reads the removal list and merges in the entries not yet written.

@@ -171,8 +171,8 @@ impl Dbox {
         let mut names = BTreeSet::new();
         // Recovery must fail if the alternative storage is unreachable. Otherwise its messages would later be
         // purged as unreferenced.
-        for shelf in self.shelves.all()? {
-            names.extend(self.shelves.names(&shelf)?);
+        for tier in self.tiers.all()? {
+            names.extend(self.tiers.names(&tier)?);
         }
         let (mut left, note) = (Vec::new(), self.read_marker());
         for name in &names {
@@ -183,7 +183,7 @@ impl Dbox {
                 left.push(RescannedMessage { entry, base, mailbox: None, name: MailboxName::inbox() });
             } else if self.number_of(name).is_some() {
                 match self
-                    .shelves
+                    .tiers
                     .open(&directory.join(name))
                     .and_then(|file| scan_file(&*file, &format!("{}{name}", self.storage), note.as_ref()))
                 {

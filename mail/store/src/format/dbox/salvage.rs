@@ -34,34 +34,34 @@ pub(super) struct Scanned {
 }
 
 /// Returns how many bytes to read, starting at the message's header, for [`check_complete`].
-pub(super) fn first_read_len(place: &BodyExtent) -> usize {
-    (HEADER_BYTES + if place.stored <= AT_ONCE_BYTES { place.stored } else { 0 }) as usize
+pub(super) fn first_read_len(extent: &BodyExtent) -> usize {
+    (HEADER_BYTES + if extent.stored <= AT_ONCE_BYTES { extent.stored } else { 0 }) as usize
 }
 
 /// Checks that the message's header is valid and its body is complete. Returns the body if `read` contains
 /// all of it.
 pub(super) fn check_complete(
     file: &dyn File,
-    place: &BodyExtent,
+    extent: &BodyExtent,
     mut read: Vec<u8>,
 ) -> Result<Option<Vec<u8>>> {
     let cut = || {
         message_not_found(file.path(), io::ErrorKind::UnexpectedEof, "the file ends before the message does")
     };
     let header = read.get(..HEADER_BYTES as usize).ok_or_else(cut)?;
-    if message_header(header) != Some(place.stored) {
+    if message_header(header) != Some(extent.stored) {
         return Err(message_not_found(
             file.path(),
             io::ErrorKind::InvalidData,
             "no message begins where it was written",
         ));
     }
-    if place.stored > AT_ONCE_BYTES {
-        let last = read_at(file, place.offset.saturating_add(place.stored - 1), 1)?;
+    if extent.stored > AT_ONCE_BYTES {
+        let last = read_at(file, extent.offset.saturating_add(extent.stored - 1), 1)?;
         return if last.is_empty() { Err(cut()) } else { Ok(None) };
     }
     read.drain(..HEADER_BYTES as usize);
-    if read.len() as u64 == place.stored { Ok(Some(read)) } else { Err(cut()) }
+    if read.len() as u64 == extent.stored { Ok(Some(read)) } else { Err(cut()) }
 }
 
 /// Builds a not-found error for a message that is missing from an existing file.
@@ -76,26 +76,26 @@ impl Dbox {
         if found(self.open_record(&reference))? || self.fs.exists(&self.standalone_path(base))? {
             return Ok(false);
         }
-        let place = &reference.place;
-        let path = self.path_of(place);
+        let extent = &reference.place;
+        let path = self.path_of(extent);
         let file = match self.file(&path) {
             Err(error) if error.is_not_found() => return Ok(false),
             file => file?,
         };
         let length = file.metadata()?.length;
         let mut scanned = lock(&self.scanned);
-        let scan = match scanned.take().filter(|scan| scan.file == place.file && scan.length == length) {
+        let scan = match scanned.take().filter(|scan| scan.file == extent.file && scan.length == length) {
             Some(scan) => scan,
             None => {
                 let messages =
-                    messages(&*file, &place.file)?.iter().map(|stored| (stored.body, stored.size)).collect();
-                Scanned { file: Arc::clone(&place.file), length, messages }
+                    messages(&*file, &extent.file)?.iter().map(|stored| (stored.body, stored.size)).collect();
+                Scanned { file: Arc::clone(&extent.file), length, messages }
             }
         };
-        let as_long = scanned.insert(scan).messages.iter().filter(|(_, size)| *size == place.stored);
-        let offsets = [place.offset].into_iter().chain(as_long.map(|(offset, _)| *offset));
-        for offset in offsets.filter(|offset| offset.saturating_add(place.stored) <= length) {
-            let plain = DecodedMessage::of_range(Arc::clone(&file), offset, place.stored);
+        let as_long = scanned.insert(scan).messages.iter().filter(|(_, size)| *size == extent.stored);
+        let offsets = [extent.offset].into_iter().chain(as_long.map(|(offset, _)| *offset));
+        for offset in offsets.filter(|offset| offset.saturating_add(extent.stored) <= length) {
+            let plain = DecodedMessage::of_range(Arc::clone(&file), offset, extent.stored);
             let octets = DecodedFile::new(plain, path.clone(), SystemTime::UNIX_EPOCH);
             let body = Body::new(Box::new(octets), reference.is_wire);
             if examine(&body, 0)?.content == content {

@@ -71,19 +71,18 @@ impl StorageTiers {
         let name = path.file_name().unwrap_or_default();
         let used = lock(&self.used).clone();
         // Errors can be ignored here. They recur below unless the file is on another tier.
-        let found =
-            used.iter().find_map(|(_, shelf)| self.open_non_empty(&shelf.directory.join(name)).ok()?);
+        let found = used.iter().find_map(|(_, tier)| self.open_non_empty(&tier.directory.join(name)).ok()?);
         if let Some(file) = found {
             return Ok(file);
         }
         let mut tried = self.primary_tiers()?;
         loop {
             // Files move only to higher tiers, so an ascending search can miss one only if its tier is new.
-            for shelf in &tried {
-                let path = shelf.directory.join(name);
+            for tier in &tried {
+                let path = tier.directory.join(name);
                 self.fs.revalidate(&path)?;
                 if let Some(file) = self.open_non_empty(&path)? {
-                    lock(&self.used).insert((shelf.is_alternative(), shelf.clone()));
+                    lock(&self.used).insert((tier.is_alternative(), tier.clone()));
                     return Ok(file);
                 }
             }
@@ -112,7 +111,7 @@ impl StorageTiers {
     }
 
     pub(super) fn primary_tiers(&self) -> Result<Vec<StorageTier>> {
-        let later = self.tiers_in(&self.root)?.into_iter().filter(|shelf| !shelf.is_alternative());
+        let later = self.tiers_in(&self.root)?.into_iter().filter(|tier| !tier.is_alternative());
         Ok(std::iter::once(StorageTier::below(&self.root, 0)).chain(later).collect())
     }
 
@@ -141,10 +140,10 @@ impl StorageTiers {
     }
 
     /// Lists the file names on a tier.
-    pub(super) fn names(&self, shelf: &StorageTier) -> Result<Vec<String>> {
-        match self.listed(&shelf.directory) {
+    pub(super) fn names(&self, tier: &StorageTier) -> Result<Vec<String>> {
+        match self.listed(&tier.directory) {
             // Tier 0 is created together with its first file.
-            Err(error) if error.is_not_found() && shelf.number == 0 => Ok(Vec::new()),
+            Err(error) if error.is_not_found() && tier.number == 0 => Ok(Vec::new()),
             names => names,
         }
     }

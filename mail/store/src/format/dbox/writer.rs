@@ -86,7 +86,7 @@ pub(super) struct Writer {
     /// The file name prefix: `m.` or `u.`.
     prefix: &'static str,
     /// The size limit in bytes. A message that would exceed it starts a new file.
-    most: u64,
+    size_limit: u64,
     epoch: Epoch,
     temporary: u32,
     number: u32,
@@ -107,14 +107,14 @@ impl Writer {
     pub(super) fn new(
         fs: Arc<dyn Fs>,
         directory: PathBuf,
-        (prefix, most): (&'static str, u64),
+        (prefix, size_limit): (&'static str, u64),
         epoch: Epoch,
     ) -> Self {
         Self {
             fs,
             directory,
             prefix,
-            most,
+            size_limit,
             epoch,
             temporary: 0,
             number: 0,
@@ -151,7 +151,7 @@ impl Writer {
     ) -> Result<(u32, u64)> {
         let length = HEADER_BYTES + size + metadata.len() as u64;
         let CurrentDboxFile { file, end } = match self.open.take() {
-            Some(open) if open.end + length <= self.most && self.is_unchanged(&open) => open,
+            Some(open) if open.end + length <= self.size_limit && self.is_unchanged(&open) => open,
             Some(_) | None => self.begin(now_unix_s)?,
         };
         write(&*file, end, message, size, metadata)?;

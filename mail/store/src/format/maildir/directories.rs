@@ -29,7 +29,7 @@ impl Maildir {
         now_unix_s: i64,
         made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
-        let Some(mut arranged) = lock(&self.arranged).take() else { return Ok(false) };
+        let Some(mut arranged) = lock(&self.reconciled).take() else { return Ok(false) };
         let (mut changed, mut carried) = (Vec::new(), DirectoriesById::new());
         for (id, name) in moved {
             let before = match name {
@@ -56,7 +56,7 @@ impl Maildir {
             return Ok(false);
         }
         self.retire_deleted(carried, &changed, is_gone, now_unix_s)?;
-        *lock(&self.arranged) = Some(arranged);
+        *lock(&self.reconciled) = Some(arranged);
         Ok(true)
     }
 

@@ -73,7 +73,7 @@ pub(super) struct Mailbox {
     /// The mtime state of `new` and `cur`. `None` forces a listing.
     pub(super) scanned: Option<[MtimeWatch; 2]>,
     /// The time of the last scan, whether or not it found changes.
-    looked: Option<SystemTime>,
+    last_scan: Option<SystemTime>,
 }
 
 /// A Maildir subdirectory that holds messages.
@@ -166,7 +166,7 @@ impl Mailbox {
             keeps_names_until: None,
             keywords: Keywords::default(),
             scanned: None,
-            looked: None,
+            last_scan: None,
         }
     }
 
@@ -220,7 +220,7 @@ impl Mailbox {
             if watch.changing || watch.explained.is_none() {
                 continue;
             }
-            let is_watched = is_large || self.looked.is_some_and(|looked| now < looked + UNWATCHED);
+            let is_watched = is_large || self.last_scan.is_some_and(|looked| now < looked + UNWATCHED);
             let modified = is_watched.then(|| self.modified(fs, part).ok()).flatten();
             watch.explained = watch.explained.filter(|explained| modified == Some(*explained));
             watch.changing = watch.explained.is_some();
@@ -251,17 +251,19 @@ impl Mailbox {
         now: SystemTime,
         thorough: bool,
     ) -> Result<Option<Vec<FileNameProblem>>> {
-        self.looked = Some(now);
+        self.last_scan = Some(now);
         let mut times = [self.modified(fs, MaildirSubdir::New)?, self.modified(fs, MaildirSubdir::Cur)?];
-        let dues = MaildirSubdir::BOTH.map(|part| {
+        let writeback = MaildirSubdir::BOTH.map(|part| {
             let (watch, modified) =
                 (self.scanned.map(|watches| watches[part as usize]), times[part as usize]);
             watch.map_or(ListingDue::Changed, |watch| watch.due(modified, now, self.count(), thorough))
         });
-        let mut due: Vec<MaildirSubdir> =
-            MaildirSubdir::BOTH.into_iter().filter(|part| dues[*part as usize] != ListingDue::Not).collect();
+        let mut due: Vec<MaildirSubdir> = MaildirSubdir::BOTH
+            .into_iter()
+            .filter(|part| writeback[*part as usize] != ListingDue::Not)
+            .collect();
         let mut stirred = None;
-        if dues.contains(&ListingDue::Hidden) {
+        if writeback.contains(&ListingDue::Hidden) {
             // A failure is harmless, because an unwritable directory has not changed.
             match self.bump_mtimes(fs) {
                 Ok(times) => stirred = Some(times),
@@ -278,7 +280,7 @@ impl Mailbox {
         if self.unlisted.is_some() {
             due = MaildirSubdir::BOTH.to_vec();
         }
-        let is_anothers = self.scanned.is_some() && dues.contains(&ListingDue::Changed) && !thorough;
+        let is_anothers = self.scanned.is_some() && writeback.contains(&ListingDue::Changed) && !thorough;
         let kept = if is_anothers { EXTERNAL_NAMES_TTL } else { NAMES_TTL };
         self.keeps_names_until = self.keeps_names_until.max(now.checked_add(kept));
         self.keywords.load(fs, &self.directory)?;
@@ -302,7 +304,7 @@ impl Mailbox {
             }
         };
         self.scanned = Some(MaildirSubdir::BOTH.map(watch));
-        Ok(Some(listing.trouble))
+        Ok(Some(listing.problems))
     }
 
     /// Refreshes `files` without reporting changes. The next [`scan`](Self::scan) lists the directories
@@ -364,7 +366,7 @@ impl Mailbox {
                 match filename::read(&entry.name) {
                     ParsedFileName::Ignored => {}
                     ParsedFileName::Broken => {
-                        listing.trouble.push(FileNameProblem::BrokenName(Path::new(part).join(&entry.name)))
+                        listing.problems.push(FileNameProblem::BrokenName(Path::new(part).join(&entry.name)))
                     }
                     ParsedFileName::Message(name) => {
                         let place = MaildirEntry { fresh, suffix: listing.suffix(name.suffix), known: None };
@@ -394,7 +396,7 @@ pub(super) enum FileNameProblem {
 #[derive(Default)]
 struct Listing {
     files: HashMap<Arc<str>, MaildirEntry>,
-    trouble: Vec<FileNameProblem>,
+    problems: Vec<FileNameProblem>,
     suffixes: BTreeSet<Arc<str>>,
 }
 
@@ -418,7 +420,7 @@ impl Listing {
             }
             Entry::Occupied(occupied) => {
                 let (base, first) = (occupied.key().clone(), occupied.get().clone());
-                self.trouble.push(FileNameProblem::Twice { base, first, second: place });
+                self.problems.push(FileNameProblem::Twice { base, first, second: place });
             }
         }
     }

@@ -58,7 +58,7 @@ pub struct Maildir {
     /// The cached mailbox listing. `None` after Roost changes a mailbox directory.
     found: Mutex<Option<RootListing>>,
     /// The mailboxes as last reconciled. `None` initially and after a failure.
-    arranged: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
+    reconciled: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
     /// Mailboxes that we are changing ([`Format::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
     /// Mailboxes with unsynced links in `tmp`.
@@ -78,9 +78,9 @@ impl Maildir {
         let hold = Hold::new(Arc::clone(&fs), home.hold());
         let keywords = Mutex::new(Arc::from([]));
         let root = home.maildir().to_owned();
-        let (mailboxes, found, arranged) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let (mailboxes, found, reconciled) = (Mutex::default(), Mutex::default(), Mutex::default());
         let (changing, linked) = Default::default();
-        Self { fs, root, hold, mailboxes, found, arranged, changing, linked, keywords }
+        Self { fs, root, hold, mailboxes, found, reconciled, changing, linked, keywords }
     }
 
     /// Durably writes a file in `tmp`. The base must not be journaled yet, because a crash can leave the file
@@ -281,9 +281,9 @@ impl Format for Maildir {
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
         *lock(&self.found) = None;
-        *lock(&self.arranged) = None;
+        *lock(&self.reconciled) = None;
         let made = self.reconcile_all(wanted, is_gone, now_unix_s)?;
-        *lock(&self.arranged) = Some(wanted.iter().cloned().collect());
+        *lock(&self.reconciled) = Some(wanted.iter().cloned().collect());
         Ok(made)
     }
 
@@ -539,8 +539,8 @@ impl Format for Maildir {
         let mailbox = self.mailbox(mailbox)?;
         let mut mailbox = lock(&mailbox);
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
-        let Some(trouble) = mailbox.scan(&*self.fs, now, thorough)? else { return Ok(None) };
-        let healed = repair::repair_names(&*self.fs, &self.hold, &mut mailbox, trouble, now_unix_us);
+        let Some(error) = mailbox.scan(&*self.fs, now, thorough)? else { return Ok(None) };
+        let healed = repair::repair_names(&*self.fs, &self.hold, &mut mailbox, error, now_unix_us);
         // On failure the results go unreported, so force another scan.
         let healed = healed.inspect_err(|_| mailbox.scanned = None)?;
         mailbox.keywords.assign_in_order(&lock(&self.keywords));

@@ -15,12 +15,12 @@ pub(super) fn repair_names(
     fs: &dyn Fs,
     hold: &Hold,
     mailbox: &mut Mailbox,
-    trouble: Vec<FileNameProblem>,
+    error: Vec<FileNameProblem>,
     now_unix_us: u64,
 ) -> Result<Vec<Healed>> {
     let mut done = Vec::new();
-    for (number, trouble) in trouble.into_iter().enumerate() {
-        match trouble {
+    for (number, error) in error.into_iter().enumerate() {
+        match error {
             FileNameProblem::BrokenName(path) => {
                 let from = mailbox.directory.join(&path);
                 let base = fresh_base(now_unix_us, number);
@@ -39,7 +39,7 @@ pub(super) fn repair_names(
                 done.extend(
                     match resolve_duplicate(fs, mailbox, &base, &first, second, now_unix_us, number)? {
                         DuplicateNameOutcome::No => None,
-                        DuplicateNameOutcome::Apart(what) => Some(what),
+                        DuplicateNameOutcome::Distinct(what) => Some(what),
                         DuplicateNameOutcome::SameFile(other) => {
                             // Do not unlink it. Another owner may have removed the other name in the meantime.
                             hold.move_in(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
@@ -61,7 +61,7 @@ enum DuplicateNameOutcome {
     /// Both names link to the same file, and this one should be removed.
     SameFile(PathBuf),
     /// The files are distinct, and the second was renamed to become a new message.
-    Apart(Healed),
+    Distinct(Healed),
 }
 
 /// Resolves two names in `cur` that have the same base.
@@ -89,7 +89,7 @@ fn resolve_duplicate(
     mailbox.files.insert(Arc::clone(&new_base), place);
     let done = format!("this one is renamed to {new_base}, and is a message of its own");
     let wrong = "two files have the name of one message";
-    Ok(DuplicateNameOutcome::Apart(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done)))
+    Ok(DuplicateNameOutcome::Distinct(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done)))
 }
 
 fn inode_of(fs: &dyn Fs, path: &Path) -> Result<Option<u64>> {

@@ -388,9 +388,9 @@ fn incremental_reconciliation_matches_a_full_one() {
                     fs.create(&path).unwrap()
                 });
                 drop(message);
-                let lies = account.maildir.list_uncached(mailbox).unwrap();
+                let location = account.maildir.list_uncached(mailbox).unwrap();
                 let own = |base: &Arc<str>| base.contains(&mailbox.to_string());
-                assert!(lies.iter().all(own), "seed {seed}, step {step}: {lies:?} in {mailbox}");
+                assert!(location.iter().all(own), "seed {seed}, step {step}: {location:?} in {mailbox}");
             }
         }
     }

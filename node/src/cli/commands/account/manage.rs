@@ -62,11 +62,11 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit,
     let (running, record) = (Arc::clone(&context.running), find_owner(context, &args.user).await?);
     let (user, id) = (record.user.as_str().to_owned(), account_id(&record.account));
     let known_us = deletion::time_of(&running.services, id).await.map_err(Failure::try_again)?;
-    let (at_us, tell) = (time::unix_us().max(known_us + 1), running.sites.sharing(&user));
+    let (at_us, notify) = (time::unix_us().max(known_us + 1), running.sites.sharing(&user));
     let change = account_change(&record, Change::Delete { at_us });
     // The deletion must finish even if the operator interrupts the command.
     let deleted = tokio::spawn(async move {
-        deletion::delete(&running.services, &record, Deletion { at_us, from: None, tell }).await?;
+        deletion::delete(&running.services, &record, Deletion { at_us, from: None, notify }).await?;
         Ok::<_, String>(running.sites.send_deletion(&change).await)
     });
     let deleted = deleted.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;

@@ -87,12 +87,12 @@ pub(crate) struct AcceptArgs {
 impl AccountCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         match self {
-            Self::List => CommandTarget::Nobody,
-            Self::Delete(args) => CommandTarget::Former(&args.user),
-            Self::Rename(args) => CommandTarget::Former(&args.user),
+            Self::List => CommandTarget::NoAccount,
+            Self::Delete(args) => CommandTarget::FormerUser(&args.user),
+            Self::Rename(args) => CommandTarget::FormerUser(&args.user),
             Self::AcceptLoss(args) => CommandTarget::User(&args.user),
             Self::Restored(args) => CommandTarget::Chosen {
-                whom: &args.whom,
+                selector: &args.whom,
                 words: args.user.as_slice(),
                 place: UserPosition::First,
                 shape: OutputShape::MapIfJson,
@@ -135,7 +135,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     let failed = |why: String| Failure::try_again(format!("{user}: {why}"));
     let account = services.unopened(&record).await.map_err(failed)?;
     let Some(lack) =
-        account.losses(if args.yes { LossAction::GoOn } else { LossAction::Look }).await.map_err(failed)?
+        account.losses(if args.yes { LossAction::GoOn } else { LossAction::Report }).await.map_err(failed)?
     else {
         return accept_missing_bodies(context, record, args.yes).await;
     };
@@ -149,7 +149,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
         text.push_str(&format!("{user}: goes on with {messages} messages in {mailboxes} mailboxes\n"));
         value["messages"] = json!(messages);
     }
-    if let Some(wait) = lack.looked_for.filter(|_| args.yes) {
+    if let Some(wait) = lack.retry_time_left.filter(|_| args.yes) {
         context.out.print(text).await?;
         return Err(failed(format!("nothing was changed: repeat the command in {} s", seconds(wait))));
     }
@@ -161,9 +161,9 @@ async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool)
     let user = record.user.as_str().to_owned();
     let one = open(context, record, false).await?;
     one.account.request(Request::Observe { mailbox: None }).await?;
-    let spoilt = missing_body_counts(&one, Restore::Spoilt { accept: yes }).await?;
+    let damaged = missing_body_counts(&one, Restore::LegacyDamage { accept: yes }).await?;
     let lost = missing_body_counts(&one, if yes { Restore::GiveUpLost } else { Restore::Lost }).await?;
-    if lost.is_empty() && spoilt.is_empty() {
+    if lost.is_empty() && damaged.is_empty() {
         let text = format!("{user}: nothing is missing, and nothing was changed\n");
         return context.respond(text, json!({ "user": user, "missing": null, "accepted": false })).await;
     }
@@ -173,10 +173,10 @@ async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool)
     };
     let by_name: BTreeMap<_, _> = lost.iter().map(|(name, count)| (name.as_str(), count)).collect();
     let named = if yes { "are not named any more" } else { "would not be named any more" };
-    let former = spoilt.iter().map(|(name, count)| {
+    let former = damaged.iter().map(|(name, count)| {
         format!("{user}: {count} messages of mailbox {name} were gone or cut when the store was taken over, and {named}\n")
     });
-    let before: BTreeMap<_, _> = spoilt.iter().map(|(name, count)| (name.as_str(), count)).collect();
+    let before: BTreeMap<_, _> = damaged.iter().map(|(name, count)| (name.as_str(), count)).collect();
     let value =
         json!({ "user": user, "missing": null, "without_files": by_name, "spoilt": before, "accepted": yes });
     context.respond(lost.iter().map(line).chain(former).collect::<String>(), value).await
@@ -205,7 +205,7 @@ fn describe_loss(user: &str, lack: &LossStatus) -> String {
         },
     );
     let mut text = format!("{user}: {counts}\n{user}: the volume shows less: {found}\n");
-    if let Some(wait) = lack.looked_for {
+    if let Some(wait) = lack.retry_time_left {
         text.push_str(&format!(
             "{user}: this may be an old view: the node looks again for {} s before it counts as lost\n",
             seconds(wait)

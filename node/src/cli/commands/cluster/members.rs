@@ -110,10 +110,10 @@ async fn log_progress(context: &Context, node: u8) -> Option<(u64, u64)> {
         let follower = status.group.followers.iter().find(|follower| follower.node == node)?;
         return Some((follower.matched.unwrap_or(0), status.group.last_log?));
     }
-    let said = forward::query_node(context, leader, &["cluster", "status", "--json"]).await.ok()?;
-    let followers = said["followers"].as_array()?;
+    let output = forward::query_node(context, leader, &["cluster", "status", "--json"]).await.ok()?;
+    let followers = output["followers"].as_array()?;
     let follower = followers.iter().find(|follower| follower["id"] == node)?;
-    Some((follower["matched"].as_u64().unwrap_or(0), said["last_log"].as_u64()?))
+    Some((follower["matched"].as_u64().unwrap_or(0), output["last_log"].as_u64()?))
 }
 
 pub(super) async fn remove(context: &Context, args: &RemoveArgs) -> Result<Exit, Failure> {

@@ -75,7 +75,8 @@ impl NodeArgs {
         if id.is_none() {
             let parts =
                 crate::cli::forward::query_other_nodes(context, &["cluster", "status", "--json"]).await;
-            let named = parts.iter().find(|part| part.said.as_ref().is_ok_and(|said| said["node"] == name));
+            let named =
+                parts.iter().find(|part| part.result.as_ref().is_ok_and(|output| output["node"] == name));
             // A node that is down cannot report its name, so try the default form: site name plus ID.
             let default = || name.strip_prefix(&running.config.cluster.site)?.parse().ok();
             id = named.map(|part| part.node).or_else(default);

@@ -8,9 +8,9 @@ use crate::server::load_config;
 
 pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, Failure> {
     let config = load_config(&globals.config_file())
-        .map_err(|mistakes| Failure::new(Exit::Config, mistakes.join("\n")))?;
-    let mut tell = |line: String| eprint_line(line);
-    let rebuilt = crate::server::rebuild_cluster::run(&config, &mut tell)
+        .map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
+    let mut report = |line: String| eprint_line(line);
+    let rebuilt = crate::server::rebuild_cluster::run(&config, &mut report)
         .map_err(|error| Failure::new(Exit::Software, format!("{error:#}")))?;
     for (home, why) in &rebuilt.skipped {
         eprint_line(format_args!("skipped {}: {why}", home.display()));

@@ -11,7 +11,7 @@ use crate::server::NodeContext;
 
 pub(super) async fn run(context: &Context) -> Result<Exit, Failure> {
     let own = local_status(&context.running);
-    if context.carried.is_some() {
+    if context.forwarded.is_some() {
         return context.respond("", own).await;
     }
     let parts = forward::query_other_nodes(context, &["cluster", "status", "--json"]).await;
@@ -33,7 +33,7 @@ fn local_status(running: &NodeContext) -> Value {
     // The last known leader may be stale, so report it only while this node may serve reads.
     let leader = group.leader.filter(|_| running.locking.may_read());
     let follower = |follower: &locking::Follower| {
-        let heard_ms = follower.heard.map(|heard| heard.as_millis() as u64);
+        let heard_ms = follower.since_reply.map(|heard| heard.as_millis() as u64);
         json!({ "id": follower.node, "matched": follower.matched, "heard_ms": heard_ms })
     };
     json!({
@@ -67,12 +67,12 @@ fn site_status(running: &NodeContext, own: Value, parts: &[NodeReply]) -> Value 
         .nodes()
         .iter()
         .map(|node| {
-            let said = if node.id.0 == me {
+            let output = if node.id.0 == me {
                 Some(Ok(own.clone()))
             } else {
-                parts.iter().find(|part| part.node == node.id.0).map(|part| part.said.clone())
+                parts.iter().find(|part| part.node == node.id.0).map(|part| part.result.clone())
             };
-            row(node, said.unwrap_or_else(|| Err("its address is not known here".to_owned())))
+            row(node, output.unwrap_or_else(|| Err("its address is not known here".to_owned())))
         })
         .collect();
     let mut value = own;
@@ -80,17 +80,17 @@ fn site_status(running: &NodeContext, own: Value, parts: &[NodeReply]) -> Value 
     value
 }
 
-fn row(node: &NodeStatus, said: Result<Value, String>) -> Value {
-    let (said, unreachable) = match said {
-        Ok(said) => (said, None),
+fn row(node: &NodeStatus, output: Result<Value, String>) -> Value {
+    let (output, unreachable) = match output {
+        Ok(output) => (output, None),
         Err(why) => (Value::Null, Some(why)),
     };
     json!({
-        "id": node.id.0, "name": said["node"], "address": node.address, "role": role(node.role),
+        "id": node.id.0, "name": output["node"], "address": node.address, "role": role(node.role),
         "session_live": node.session.is_some(), "session": node.session.map(|session| session.0),
-        "buckets": node.buckets, "weight": node.weight, "draining": node.draining, "version": said["version"], "wire": said["wire"],
-        "ready": said["ready"], "why": said["why"], "applied": said["applied"], "lease_ms": said["lease_ms"],
-        "sessions": said["sessions"], "accounts": said["accounts"], "unreachable": unreachable,
+        "buckets": node.buckets, "weight": node.weight, "draining": node.draining, "version": output["version"], "wire": output["wire"],
+        "ready": output["ready"], "why": output["why"], "applied": output["applied"], "lease_ms": output["lease_ms"],
+        "sessions": output["sessions"], "accounts": output["accounts"], "unreachable": unreachable,
     })
 }
 

@@ -26,15 +26,14 @@ impl Owner {
             return;
         };
         let is_settled =
-            self.image.dues.is_placed() && !self.has_pending() && !self.scan.vanished.has_recreated();
+            self.image.writeback.is_placed() && !self.has_pending() && !self.scan.vanished.has_recreated();
         let glances = maildir
             .directory_times(spilling.messages_min, &|id| is_settled && !self.scan.unmatched.contains(&id));
         let Ok(note) = options().serialize(&(stored_mark(&mark), glances)) else { return };
         let left = match self.shared_dir_times_path() {
-            Some(path) => {
-                SpillFile::create(&*self.setup.fs, &path).and_then(|file| file.set_root(Root::Glances, &note))
-            }
-            None => spilled.copy.file.set_root(Root::Glances, &note),
+            Some(path) => SpillFile::create(&*self.setup.fs, &path)
+                .and_then(|file| file.set_root(Root::DirectoryTimes, &note)),
+            None => spilled.copy.file.set_root(Root::DirectoryTimes, &note),
         };
         if let Err(error) = left {
             tracing::debug!(account = %self.setup.account, %error, "cannot save the directory times; the next owner will list all directories");
@@ -46,10 +45,10 @@ impl Owner {
             return;
         };
         let note = match self.shared_dir_times_path() {
-            Some(path) => {
-                SpillFile::open_to_read(&*self.setup.fs, &path).ok().and_then(|file| file.root(Root::Glances))
-            }
-            None => spilled.copy.file.root(Root::Glances),
+            Some(path) => SpillFile::open_to_read(&*self.setup.fs, &path)
+                .ok()
+                .and_then(|file| file.root(Root::DirectoryTimes)),
+            None => spilled.copy.file.root(Root::DirectoryTimes),
         };
         if let Some((left_at, glances)) = note.and_then(|note| decode::<(StoredMark, DirectoryTimes)>(&note))
             && self.log.mark().is_some_and(|mark| stored_mark(&mark) == left_at)

@@ -29,7 +29,7 @@ fn as_file(data: &[u8]) -> Result<()> {
     let (fs, path) = (SimFs::new(1), Path::new("/pages"));
     fs.create(path)?.write_at(data, 0)?;
     let file = SpillFile::open(&fs, path)?;
-    [Root::Table, Root::Glances]
+    [Root::Table, Root::DirectoryTimes]
         .into_iter()
         .filter_map(|root| file.root(root))
         .for_each(|root| as_root(&root));

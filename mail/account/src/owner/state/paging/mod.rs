@@ -84,7 +84,7 @@ impl PagingOptions {
 pub(crate) enum CheckpointAuthor {
     /// This owner, just now. The field is true if the mail volume has free space.
     Ours {
-        has_room: bool,
+        has_space: bool,
     },
     Predecessors,
 }
@@ -195,14 +195,14 @@ impl AccountImage {
     }
 
     /// Writes the pages so that they can be evicted. The image must equal the checkpoint `pin`.
-    pub(crate) fn spill(&mut self, setup: &Setup, pin: CheckpointPin, whose: CheckpointAuthor) {
+    pub(crate) fn spill(&mut self, setup: &Setup, pin: CheckpointPin, author: CheckpointAuthor) {
         let is_large = |spilling: &&PagingOptions| {
             self.spilled.is_some() || self.state.entry_count() >= spilling.messages_min
         };
         let Some(spilling) = setup.spilling.as_ref().filter(is_large) else { return };
         let copied = self
             .copy_pages(setup, spilling, pin)
-            .and_then(|table| self.write_table(setup, &pin, table, whose));
+            .and_then(|table| self.write_table(setup, &pin, table, author));
         self.spilled.iter_mut().for_each(|spilled| spilled.is_whole = copied.is_some());
         if copied.is_none() {
             let (account, user, file) = (setup.account, &setup.user, spilling.path.display());
@@ -240,7 +240,7 @@ impl AccountImage {
         packed.unpacked.get_or_insert(copy.file.length());
         let spill = Arc::clone(copy) as Arc<dyn Spill>;
         let (state, views, rest) =
-            (self.state.copy_to(&spill)?, self.building.copy_to(&spill)?, self.encode_unpaged().ok()?);
+            (self.state.copy_to(&spill)?, self.view_builder.copy_to(&spill)?, self.encode_unpaged().ok()?);
         let links = if self.links.is_empty() {
             vec![CheckpointLink::full(checkpoint_ref(&pin))]
         } else {
@@ -267,14 +267,14 @@ impl AccountImage {
         setup: &Setup,
         pin: &CheckpointPin,
         mut table: PageTable,
-        whose: CheckpointAuthor,
+        author: CheckpointAuthor,
     ) -> Option<()> {
         let spilled = self.spilled.as_mut()?;
         // Messages that wait for a UID or for earlier messages are found only by a full load.
-        let opens = self.building.all_visible();
-        if let (CheckpointAuthor::Ours { has_room }, true) = (whose, is_shared(setup)) {
+        let opens = self.view_builder.all_visible();
+        if let (CheckpointAuthor::Ours { has_space }, true) = (author, is_shared(setup)) {
             // A checkpoint too small for increments is read in a few milliseconds and needs no pack.
-            if opens && has_room && !self.links.is_empty() {
+            if opens && has_space && !self.links.is_empty() {
                 spilled.pack(setup, pin, &mut table);
             }
             spilled.copy.origin.packs.trim(pack_name(pin), &spilled.packed.packs);
@@ -284,7 +284,7 @@ impl AccountImage {
 
     /// All parts of the image that can be paged out.
     pub(crate) fn pageable(&self) -> impl Iterator<Item = &dyn Pageable> {
-        self.state.maps().chain(self.building.pageable())
+        self.state.maps().chain(self.view_builder.pageable())
     }
 }
 
@@ -301,7 +301,7 @@ impl PagingState {
 }
 
 fn is_shared(setup: &Setup) -> bool {
-    setup.tenure.volume == Volume::Shared
+    setup.fencing.volume == Volume::Shared
 }
 
 fn pack_name(pin: &CheckpointPin) -> packs::PackName {

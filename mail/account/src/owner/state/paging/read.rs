@@ -35,7 +35,7 @@ pub(super) struct PageStore {
     fetched: AtomicU64,
     /// The first file in which damage was found.
     damaged: OnceLock<PathBuf>,
-    is_told: AtomicBool,
+    is_logged: AtomicBool,
 }
 
 /// The checkpoint and packs from which pages can be recovered.
@@ -50,8 +50,8 @@ pub(super) struct PageOrigin {
 
 impl PageStore {
     pub(super) fn new(file: SpillFile, origin: Arc<PageOrigin>, inherited: Vec<Pack>) -> Arc<Self> {
-        let (fetched, damaged, is_told) = Default::default();
-        Arc::new(Self { file, origin, inherited, fetched, damaged, is_told })
+        let (fetched, damaged, is_logged) = Default::default();
+        Arc::new(Self { file, origin, inherited, fetched, damaged, is_logged })
     }
 
     pub(super) fn is_damaged(&self) -> bool {
@@ -59,12 +59,12 @@ impl PageStore {
     }
 
     pub(super) fn has_unreported_damage(&self) -> bool {
-        self.is_damaged() && !self.is_told.load(Ordering::Relaxed)
+        self.is_damaged() && !self.is_logged.load(Ordering::Relaxed)
     }
 
     /// Returns the damaged file, the first time that this is called after damage is found.
     pub(super) fn take_damage(&self) -> Option<&Path> {
-        self.damaged.get().filter(|_| !self.is_told.swap(true, Ordering::Relaxed)).map(PathBuf::as_path)
+        self.damaged.get().filter(|_| !self.is_logged.swap(true, Ordering::Relaxed)).map(PathBuf::as_path)
     }
 
     /// The packs that are not completely fetched.

@@ -77,10 +77,10 @@ impl Owner {
     pub(super) fn wants_pack(&mut self) -> bool {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
         let is_worth = self.is_shared() && length > self.setup.limits.whole_checkpoint_bytes;
-        let is_possible = self.has_free_space() && self.image.building.all_visible();
+        let is_possible = self.has_free_space() && self.image.view_builder.all_visible();
         let (Some(spilled), Some(pin)) = (&self.image.spilled, self.log.pinned()) else { return false };
         let has_one = spilled.packed.packs.last().is_some_and(|pack| pack.name == pack_name(&pin));
-        is_worth && is_possible && !has_one && !std::mem::replace(&mut self.timers.has_asked_for_pack, true)
+        is_worth && is_possible && !has_one && !std::mem::replace(&mut self.timers.pack_requested, true)
     }
 
     /// When [`Self::fetch_pages`] is next due.

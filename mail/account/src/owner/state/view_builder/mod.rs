@@ -62,7 +62,7 @@ pub(crate) struct ViewBuilder {
     keyword_sets: HashSet<Arc<[Keyword]>>,
     used_bytes: u64,
     messages: u64,
-    pub(crate) awaited: PendingMessages,
+    pub(crate) pending: PendingMessages,
     /// Passed on to each snapshot.
     pub(crate) quota: Arc<QuotaLimits>,
 }
@@ -119,7 +119,7 @@ impl ViewBuilder {
             keyword_sets: HashSet::new(),
             used_bytes: 0,
             messages: 0,
-            awaited: PendingMessages::default(),
+            pending: PendingMessages::default(),
             quota: Arc::default(),
         }
     }
@@ -129,22 +129,22 @@ impl ViewBuilder {
     pub(crate) fn load(
         state: &AccountState,
         mut kept: BTreeMap<MailboxId, SavedView>,
-        hollow: BTreeSet<EntryId>,
-        told: Option<&BTreeMap<MailboxId, Uid>>,
+        without_body: BTreeSet<EntryId>,
+        reported: Option<&BTreeMap<MailboxId, Uid>>,
     ) -> Self {
-        let mut building = Self::new(state.account());
-        building.awaited.hollow = hollow;
+        let mut builder = Self::new(state.account());
+        builder.pending.without_body = without_body;
         let mut shown = Vec::with_capacity(state.entry_count());
         for (id, _) in state.mailboxes() {
             // If the checkpoint has no announced UIDNEXT values, assume that clients saw every UID.
-            let told = told.map(|told| told.get(&id).copied().unwrap_or(Uid::FIRST));
-            building.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), told, &mut shown);
+            let reported = reported.map(|reported| reported.get(&id).copied().unwrap_or(Uid::FIRST));
+            builder.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), reported, &mut shown);
         }
         // Inserting in order fills the pages completely.
         shown.sort_unstable();
-        shown.into_iter().for_each(|(entry, place)| building.shown.set(entry, Some(place)));
-        building.awaited.returned.clear();
-        building
+        shown.into_iter().for_each(|(entry, place)| builder.shown.set(entry, Some(place)));
+        builder.pending.returned.clear();
+        builder
     }
 
     /// The UIDNEXT announced to clients for each mailbox.
@@ -157,29 +157,30 @@ impl ViewBuilder {
         &mut self,
         state: &AccountState,
         (id, kept): (MailboxId, SavedView),
-        told: Option<Uid>,
+        reported: Option<Uid>,
         shown_as: &mut Vec<(EntryId, (MailboxId, Uid))>,
     ) {
         let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
         let mut modseqs = kept.modseqs;
         modseqs.sort_by_key(|(uid, _)| *uid);
-        let awaited = &mut self.awaited;
+        let pending = &mut self.pending;
         let mut shown = |entry| {
-            let shown = awaited.classify(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
-                let is_new = told.filter(|told| uid >= told);
-                !is_new.is_some_and(|told| awaited.must_wait(state, entry, (id, *uid), told.get()))
+            let shown = pending.classify(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
+                let is_new = reported.filter(|reported| uid >= reported);
+                !is_new.is_some_and(|reported| pending.must_wait(state, entry, (id, *uid), reported.get()))
             });
-            if shown.is_none() && !awaited.hollow.contains(&entry) {
-                awaited.hidden.push((entry, id));
+            if shown.is_none() && !pending.without_body.contains(&entry) {
+                pending.hidden.push((entry, id));
             }
             shown
         };
-        let placed =
-            state.entries_in(id).filter_map(|(entry, place)| Some((entry, shown(entry)?, place.stamp)));
+        let placed = state
+            .entries_in(id)
+            .filter_map(|(entry, placement)| Some((entry, shown(entry)?, placement.stamp)));
         let (mut placed, mut last): (Vec<_>, _) = (placed.collect(), None);
         placed.sort_unstable_by_key(|(entry, uid, _)| (*uid, *entry));
         for (entry, uid, _) in placed.extract_if(.., |(_, uid, _)| last.replace(*uid) == Some(*uid)) {
-            self.awaited.late.push(LateUid { entry, mailbox: id, uid });
+            self.pending.late.push(LateUid { entry, mailbox: id, uid });
             self.displaced.insert(entry);
         }
         let (mut view, mut modseqs) =
@@ -197,7 +198,7 @@ impl ViewBuilder {
         self.used_bytes += view.size_bytes;
         self.messages += u64::from(view.len());
         shown_as.extend(placed.into_iter().map(|(entry, uid, _)| (entry, (id, uid))));
-        view.uid_next = uid_next(state, &self.awaited, (id, uid_validity), told).max(view.after_last());
+        view.uid_next = uid_next(state, &self.pending, (id, uid_validity), reported).max(view.after_last());
         self.add_draft(Draft { keyword_uses, ..Draft::of(view) });
     }
 
@@ -226,11 +227,11 @@ impl ViewBuilder {
             };
             (id, view)
         };
-        let hollow = self.awaited.hollow.clone();
+        let without_body = self.pending.without_body.clone();
         let kept = self.save().into_iter().map(renewed).collect();
-        let mut renewed = Self::load(state, kept, hollow, Some(&self.announced_uid_next()));
+        let mut renewed = Self::load(state, kept, without_body, Some(&self.announced_uid_next()));
         renewed.quota = Arc::clone(&self.quota);
-        renewed.awaited.lost = self.awaited.lost.clone();
+        renewed.pending.lost = self.pending.lost.clone();
         renewed
     }
 
@@ -283,24 +284,24 @@ impl ViewBuilder {
         effects: &Effects,
         modseq: ModSeq,
         can_be_late: bool,
-        dues: &mut WritebackQueue,
+        writeback: &mut WritebackQueue,
     ) {
         self.names.invalidate(&effects.mailboxes);
         if !effects.mailboxes.is_empty() {
-            (dues.rearrange, self.checked_listing) = (true, None);
+            (writeback.rearrange, self.checked_listing) = (true, None);
         }
-        let may_end_waiting = self.awaited.touch(effects);
+        let may_end_waiting = self.pending.touch(effects);
         for id in &effects.mailboxes {
-            self.apply_mailbox(state, *id, modseq, dues);
+            self.apply_mailbox(state, *id, modseq, writeback);
         }
         let mut shown_in = BTreeSet::new();
         for entry in &effects.entries {
-            shown_in.extend(self.apply_entry(state, *entry, modseq, can_be_late, dues));
+            shown_in.extend(self.apply_entry(state, *entry, modseq, can_be_late, writeback));
         }
         if may_end_waiting {
-            let early: Vec<_> = self.awaited.early.iter().copied().collect();
+            let early: Vec<_> = self.pending.early.iter().copied().collect();
             for entry in early {
-                shown_in.extend(self.apply_entry(state, entry, modseq, true, dues));
+                shown_in.extend(self.apply_entry(state, entry, modseq, true, writeback));
             }
         }
         for mailbox in shown_in {
@@ -317,7 +318,7 @@ impl ViewBuilder {
         state: &AccountState,
         id: MailboxId,
         modseq: ModSeq,
-        dues: &mut WritebackQueue,
+        writeback: &mut WritebackQueue,
     ) {
         let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
         let known = self.drafts.get(&id).map(|draft| draft.view.uid_validity);
@@ -327,26 +328,26 @@ impl ViewBuilder {
         }
         let mut before = BTreeSet::new();
         if let Some(old) = self.drafts.remove(&id) {
-            let view = old.finished(state, &self.awaited);
+            let view = old.finished(state, &self.pending);
             before = view.iter().map(|message| message.entry).collect();
             self.used_bytes -= view.size_bytes;
             self.messages -= u64::from(view.len());
             for message in view.iter() {
                 self.shown.set(message.entry, None);
-                dues.hide([(message.entry, FileInMailbox { mailbox: id, base: message.base.shared() })]);
+                writeback.hide([(message.entry, FileInMailbox { mailbox: id, base: message.base.shared() })]);
             }
         }
         let mut view = MailboxView::empty(id, uid_validity, 0);
         view.vanished.forgotten_to = modseq;
         view.highest_modseq = modseq;
         self.add_draft(Draft::of(view));
-        dues.lists.insert(id);
+        writeback.lists.insert(id);
         let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
         for entry in entries {
             // No client has seen the new view, so no UID can be late.
-            self.apply_entry(state, entry, modseq, false, dues);
+            self.apply_entry(state, entry, modseq, false, writeback);
         }
-        self.awaited.returned.retain(|entry| !before.contains(entry));
+        self.pending.returned.retain(|entry| !before.contains(entry));
         if let Some(draft) = self.drafts.get_mut(&id) {
             draft.exposed_next.0 = draft.exposed_next.1;
         }
@@ -359,14 +360,14 @@ impl ViewBuilder {
         entry: EntryId,
         modseq: ModSeq,
         can_be_late: bool,
-        dues: &mut WritebackQueue,
+        writeback: &mut WritebackQueue,
     ) -> Option<MailboxId> {
         self.displaced.remove(&entry);
         let before = self.shown.get(entry);
         let old = before.and_then(|(mailbox, uid)| self.message(mailbox, uid));
-        let after = self.awaited.classify(state, entry, before.is_some());
+        let after = self.pending.classify(state, entry, before.is_some());
         let after = self.unless_waiting(state, entry, [before, after], can_be_late);
-        if self.awaited.tells {
+        if self.pending.force_modseq {
             self.mark_others_vanished(state, entry, [before, after], modseq);
         }
         let new = after.and_then(|place| self.message_view(state, entry, place, modseq));
@@ -374,21 +375,21 @@ impl ViewBuilder {
             && before == after
         {
             if old.flags != new.flags || old.keywords != new.keywords {
-                dues.flags_changed(entry, old, modseq);
-            } else if old.base == new.base && old.uidl == new.uidl && !self.awaited.tells {
+                writeback.flags_changed(entry, old, modseq);
+            } else if old.base == new.base && old.uidl == new.uidl && !self.pending.force_modseq {
                 self.update_silently(before?.0, old, new);
                 return None;
             }
         }
-        if before.is_none() && after.is_none() && !self.awaited.hollow.contains(&entry) {
-            dues.hide_new(state, entry);
+        if before.is_none() && after.is_none() && !self.pending.without_body.contains(&entry) {
+            writeback.hide_new(state, entry);
         }
         let is_listed_alike =
             |(old, new): (&MessageView, &MessageView)| old.base == new.base && old.uidl == new.uidl;
         if before != after || !old.as_ref().zip(new.as_ref()).is_some_and(is_listed_alike) {
-            dues.lists.extend([before, after].into_iter().flatten().map(|(mailbox, _)| mailbox));
+            writeback.lists.extend([before, after].into_iter().flatten().map(|(mailbox, _)| mailbox));
         }
-        dues.entry_changed(state, entry, before.map(|(mailbox, _)| mailbox).zip(old.as_ref()), after);
+        writeback.entry_changed(state, entry, before.map(|(mailbox, _)| mailbox).zip(old.as_ref()), after);
         if let (Some((mailbox, uid)), Some(old)) = (before, old) {
             self.remove(mailbox, uid, &old, modseq, before != after);
             if before != after || new.is_none() {
@@ -399,7 +400,7 @@ impl ViewBuilder {
         let is_taken = self.message(mailbox, uid).is_some_and(|held| held.entry != entry);
         if is_taken || can_be_late && before != after && self.drafts.get(&mailbox)?.exposed_next.0 > uid.get()
         {
-            self.awaited.late.push(LateUid { entry, mailbox, uid });
+            self.pending.late.push(LateUid { entry, mailbox, uid });
         }
         if is_taken {
             self.displaced.insert(entry);
@@ -428,13 +429,13 @@ impl ViewBuilder {
         [before, after]: [Option<(MailboxId, Uid)>; 2],
         can_be_late: bool,
     ) -> Option<(MailboxId, Uid)> {
-        let was_early = self.awaited.early.remove(&entry);
+        let was_early = self.pending.early.remove(&entry);
         let place = after?;
         if before == after || !(can_be_late || was_early) {
             return after;
         }
         let exposed_next = self.drafts.get(&place.0).map_or(1, |draft| draft.exposed_next.0);
-        (!self.awaited.must_wait(state, entry, place, exposed_next)).then_some(place)
+        (!self.pending.must_wait(state, entry, place, exposed_next)).then_some(place)
     }
 
     fn remove(&mut self, mailbox: MailboxId, uid: Uid, old: &MessageView, modseq: ModSeq, vanishes: bool) {
@@ -546,7 +547,7 @@ impl ViewBuilder {
     /// The mailbox's view, with all pending edits applied.
     pub(crate) fn view(&mut self, state: &AccountState, mailbox: MailboxId) -> Option<Arc<MailboxView>> {
         let draft = self.drafts.get_mut(&mailbox)?;
-        draft.finish(state, &self.awaited);
+        draft.finish(state, &self.pending);
         Some(Arc::clone(&draft.view))
     }
 
@@ -602,14 +603,14 @@ impl ViewBuilder {
 
     /// Total usage, including messages that wait for a UID.
     pub(crate) fn used(&self) -> QuotaAmount {
-        QuotaAmount { bytes: self.used_bytes, messages: self.messages }.plus(self.awaited.unnumbered.total())
+        QuotaAmount { bytes: self.used_bytes, messages: self.messages }.plus(self.pending.without_uid.total())
     }
 
     /// One mailbox's usage, including messages that wait for a UID.
     pub(crate) fn used_in(&mut self, state: &AccountState, mailbox: MailboxId) -> QuotaAmount {
         let shown = self.view(state, mailbox);
         let shown = shown.map(|view| QuotaAmount { bytes: view.size_bytes, messages: u64::from(view.len()) });
-        shown.unwrap_or_default().plus(self.awaited.unnumbered.in_mailbox(mailbox))
+        shown.unwrap_or_default().plus(self.pending.without_uid.in_mailbox(mailbox))
     }
 }
 
@@ -636,17 +637,17 @@ impl Draft {
         }
     }
 
-    fn finished(mut self, state: &AccountState, awaited: &PendingMessages) -> Arc<MailboxView> {
-        self.finish(state, awaited);
+    fn finished(mut self, state: &AccountState, pending: &PendingMessages) -> Arc<MailboxView> {
+        self.finish(state, pending);
         self.view
     }
 
     /// Applies the pending edits to a copy of the view.
-    fn finish(&mut self, state: &AccountState, awaited: &PendingMessages) {
+    fn finish(&mut self, state: &AccountState, pending: &PendingMessages) {
         let mailbox = (self.view.id, self.view.uid_validity);
         // Replay publishes once, at its end. Clients have also seen the messages that came and went before that.
         let announced = Uid::new(self.exposed_next.1).unwrap_or(Uid::FIRST).max(self.view.uid_next);
-        let uid_next = uid_next(state, awaited, mailbox, Some(announced));
+        let uid_next = uid_next(state, pending, mailbox, Some(announced));
         let is_same = self.edits.is_empty() && self.vanished.is_empty() && uid_next <= self.view.uid_next;
         if is_same && self.touched <= self.view.highest_modseq {
             return;
@@ -700,12 +701,15 @@ fn count_keywords(uses: &mut KeywordUses, message: &MessageView) {
 /// can keep the UIDs that they have at peer sites. It never falls below the value already announced.
 fn uid_next(
     state: &AccountState,
-    awaited: &PendingMessages,
+    pending: &PendingMessages,
     (mailbox, uid_validity): (MailboxId, UidValidity),
-    told: Option<Uid>,
+    reported: Option<Uid>,
 ) -> Uid {
     let greatest = state.mailbox(mailbox).map_or(0, |mailbox| mailbox.greatest_uid(uid_validity));
     let next = Uid::new(greatest.saturating_add(1)).unwrap_or(Uid::FIRST);
-    let Some(told) = told.filter(|told| *told < next) else { return next };
-    awaited.lowest_pending_uid(state, mailbox, uid_validity).map_or(next, |lowest| lowest.min(next)).max(told)
+    let Some(reported) = reported.filter(|reported| *reported < next) else { return next };
+    pending
+        .lowest_pending_uid(state, mailbox, uid_validity)
+        .map_or(next, |lowest| lowest.min(next))
+        .max(reported)
 }

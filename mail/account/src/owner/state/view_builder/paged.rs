@@ -64,7 +64,7 @@ impl ViewBuilder {
 
     /// Whether every message that has a mailbox and a body is visible.
     pub(crate) fn all_visible(&self) -> bool {
-        self.awaited.withheld().next().is_none() && self.awaited.late.is_empty() && self.displaced.is_empty()
+        self.pending.withheld().next().is_none() && self.pending.late.is_empty() && self.displaced.is_empty()
     }
 
     /// Writes any pages that the spill file lacks. Returns `None` if it is full. No edits may be pending.
@@ -86,12 +86,12 @@ impl ViewBuilder {
         spill: &Arc<dyn Spill>,
         state: &AccountState,
         mut kept: BTreeMap<MailboxId, SavedView>,
-        hollow: BTreeSet<EntryId>,
+        without_body: BTreeSet<EntryId>,
         SpilledViews { shown, views }: SpilledViews,
     ) -> Self {
-        let mut building = Self::new(state.account());
-        (building.shown, building.awaited.hollow) =
-            (VisibleIndex(PagedMap::from_spill(spill, &shown)), hollow);
+        let mut builder = Self::new(state.account());
+        (builder.shown, builder.pending.without_body) =
+            (VisibleIndex(PagedMap::from_spill(spill, &shown)), without_body);
         for (id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }) in views {
             let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else {
                 continue;
@@ -107,10 +107,10 @@ impl ViewBuilder {
                 vanished: Vanished::new(kept.forgotten_to, kept.vanished),
                 ..MailboxView::empty(id, uid_validity, kept.recent)
             };
-            building.used_bytes += view.size_bytes;
-            building.messages += u64::from(view.len());
-            building.add_draft(Draft { keyword_uses, ..Draft::of(view) });
+            builder.used_bytes += view.size_bytes;
+            builder.messages += u64::from(view.len());
+            builder.add_draft(Draft { keyword_uses, ..Draft::of(view) });
         }
-        building
+        builder
     }
 }

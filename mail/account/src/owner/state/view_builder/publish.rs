@@ -101,10 +101,10 @@ impl ViewBuilder {
             messages: self.messages,
             quota: Arc::clone(&self.quota),
             last_own: state.version().last_of(state.clock().site()),
-            unnumbered: self.awaited.unnumbered.len(),
-            unnumbered_room: self.awaited.unnumbered.amounts().clone(),
+            pending_uids: self.pending.without_uid.len(),
+            pending_uid_usage: self.pending.without_uid.amounts().clone(),
             shown: self
-                .awaited
+                .pending
                 .is_complete(state)
                 .then(|| VisibleVersion { modseq, seen: state.version().clone() }),
         })
@@ -115,9 +115,9 @@ impl ViewBuilder {
         let mut changed = std::mem::take(&mut self.names.changed);
         for id in std::mem::take(&mut self.unpublished) {
             let Some(draft) = self.drafts.get_mut(&id) else { continue };
-            draft.finish(state, &self.awaited);
+            draft.finish(state, &self.pending);
             // Messages whose body is pending hold UIDNEXT back. It can rise with any later record.
-            if draft.view.uid_next < uid_next(state, &self.awaited, (id, draft.view.uid_validity), None) {
+            if draft.view.uid_next < uid_next(state, &self.pending, (id, draft.view.uid_validity), None) {
                 self.unpublished.insert(id);
             }
             changed.extend(self.names.name_of(id).cloned());
@@ -142,7 +142,7 @@ impl ViewBuilder {
         }
         assert!(self.published.keys().eq(self.names.iter().map(|(name, _)| name)));
         for (id, draft) in self.drafts.iter_mut().filter(|(id, _)| self.names.name_of(**id).is_some()) {
-            draft.finish(state, &self.awaited);
+            draft.finish(state, &self.pending);
             let published = self.published.by_id(*id).and_then(|(_, entry)| entry.view.as_ref());
             assert!(
                 published.is_some_and(|view| Arc::ptr_eq(view, &draft.view)),

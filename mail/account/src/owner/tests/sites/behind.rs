@@ -13,7 +13,7 @@ use super::*;
 /// Time and network traffic for one state comparison and merge.
 struct Costs {
     /// How long an owner was blocked: copying the sender's state, copying the receiver's, and merging.
-    stood_still: [Duration; 3],
+    blocked: [Duration; 3],
     computed: Duration,
     questions: usize,
     octets: usize,
@@ -32,22 +32,21 @@ fn encoded(octets: &mut usize, message: &impl serde::Serialize) {
 }
 
 fn bring_up_to_date(from: &mut SimSite, to: &mut SimSite) -> Costs {
-    let mut costs =
-        Costs { stood_still: Default::default(), computed: Duration::ZERO, questions: 0, octets: 0 };
-    let ours = timed(&mut costs.stood_still[0], || from.state());
-    let theirs = timed(&mut costs.stood_still[1], || to.state());
+    let mut costs = Costs { blocked: Default::default(), computed: Duration::ZERO, questions: 0, octets: 0 };
+    let ours = timed(&mut costs.blocked[0], || from.state());
+    let theirs = timed(&mut costs.blocked[1], || to.state());
     let theirs = timed(&mut costs.computed, || StateSummary::of(&theirs));
     let mut comparison = timed(&mut costs.computed, || RangeComparison::new(ours));
-    while let Some(question) = timed(&mut costs.computed, || comparison.next_query()) {
-        let answer = timed(&mut costs.computed, || theirs.answer(&question)).unwrap();
-        encoded(&mut costs.octets, &question);
+    while let Some(query) = timed(&mut costs.computed, || comparison.next_query()) {
+        let answer = timed(&mut costs.computed, || theirs.answer(&query)).unwrap();
+        encoded(&mut costs.octets, &query);
         encoded(&mut costs.octets, &answer);
         timed(&mut costs.computed, || comparison.handle_reply(&answer)).unwrap();
         costs.questions += 1;
     }
     let parts = timed(&mut costs.computed, || Box::new(comparison.into_parts()));
     encoded(&mut costs.octets, &parts);
-    let joined = timed(&mut costs.stood_still[2], || to.call(SyncRequest::Merge(parts)));
+    let joined = timed(&mut costs.blocked[2], || to.call(SyncRequest::Merge(parts)));
     fill(from, to, joined);
     costs
 }
@@ -69,22 +68,22 @@ fn a_site_that_is_far_behind_receives_only_the_differences() {
     pair.link(false);
     let inbox = id_of(pair.a.owner(), "INBOX");
     let part = messages / 10;
-    for (at, place) in [(1, &mut pair.a), (6, &mut pair.b)] {
-        add_flag(place, "INBOX", at * part, "\\Seen");
-        add_flag(place, "INBOX", (at + 1) * part, "later");
+    for (at, site) in [(1, &mut pair.a), (6, &mut pair.b)] {
+        add_flag(site, "INBOX", at * part, "\\Seen");
+        add_flag(site, "INBOX", (at + 1) * part, "later");
         for gone in [at + 2, at + 3] {
             let which = Expunge::Exactly(uids(&[gone * part]));
-            place.run(Request::Expunge { mailbox: inbox.into(), which });
+            site.run(Request::Expunge { mailbox: inbox.into(), which });
         }
-        let sent = place.world.append("INBOX", &["new"]);
-        place.run(sent);
+        let sent = site.world.append("INBOX", &["new"]);
+        site.run(sent);
     }
     pair.link(true);
     let Pair { a, b, .. } = &mut pair;
-    let Costs { stood_still, computed, questions, octets } = bring_up_to_date(a, b);
+    let Costs { blocked, computed, questions, octets } = bring_up_to_date(a, b);
     println!(
         "{messages} messages, 10 differences: {questions} questions, {octets} octets, {computed:?} to compare; the accounts \
-         stood still for {stood_still:?}"
+         stood still for {blocked:?}"
     );
     assert!(questions <= 4 && octets < 100_000, "{questions} questions, {octets} octets");
     assert_eq!(pair.agree().texts("INBOX").len(), messages as usize - 2);
@@ -133,14 +132,14 @@ fn the_journal_is_kept_two_weeks_for_an_unreachable_site() {
         }
         pair.a.owner = None;
         let site = pair.b.world.site;
-        let told = pair.a.call(SyncRequest::Missing {
+        let reply = pair.a.call(SyncRequest::Missing {
             site,
             seen,
-            told: None,
+            reported: None,
             had: None,
-            under_way: SentPositions::default(),
+            in_flight: SentPositions::default(),
         });
-        let SyncReply::Missing(missing) = told else { panic!("bad reply") };
+        let SyncReply::Missing(missing) = reply else { panic!("bad reply") };
         assert_eq!(matches!(missing, PeerBacklog::Records(_)), kept, "after {days} days: {missing:?}");
         pair.b.world.now = pair.a.world.now;
         pair.link(true);

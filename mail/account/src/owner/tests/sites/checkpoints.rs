@@ -11,17 +11,17 @@ use crate::{Owner, Setup};
 
 /// Writes a checkpoint, reads it back and compares it with the owner's state. Returns `true` if it was
 /// incremental.
-fn check_checkpoint(place: &mut SimSite) -> bool {
-    place.run(Request::Settle);
-    let owner = place.owner.as_ref().unwrap();
+fn check_checkpoint(site: &mut SimSite) -> bool {
+    site.run(Request::Settle);
+    let owner = site.owner.as_ref().unwrap();
     let mut read =
-        LoadedAccount::read_committed(&owner.setup.without_paging(), place.world.keeper.last().as_ref())
+        LoadedAccount::read_committed(&owner.setup.without_paging(), site.world.witness.last().as_ref())
             .unwrap();
     assert_eq!(read.found.records_since_checkpoint, 0);
     let whole = AccountImage::decode(&owner.image.encode().unwrap()).unwrap();
     assert!(read.image.state == whole.state, "the state differs");
-    assert!(read.image.building.save() == whole.building.save(), "the views differ");
-    check_pages(owner, place.world.keeper.last().as_ref(), &read.image);
+    assert!(read.image.view_builder.save() == whole.view_builder.save(), "the views differ");
+    check_pages(owner, site.world.witness.last().as_ref(), &read.image);
     // The clock also advances without records, so exclude it from the comparison.
     *read.image.state.clock_mut() = *whole.state.clock();
     let [read_state, whole_state] = [&read.image, &whole].map(|image| encode_state(&image.state).unwrap());
@@ -41,9 +41,9 @@ fn check_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &AccountImage) 
         LoadedAccount::read_committed(&Setup { spilling, ..owner.setup.clone() }, witness).unwrap().image;
     let file = disk.open_write(&path).unwrap();
     file.write_at(&vec![0; file.metadata().unwrap().length as usize], 0).unwrap();
-    assert!(paged.state == kept.state && paged.building.save() == kept.building.save());
-    assert_eq!(paged.building.announced_uid_next(), kept.building.announced_uid_next());
-    for ((id, ours), (_, theirs)) in paged.building.views().zip(kept.building.views()) {
+    assert!(paged.state == kept.state && paged.view_builder.save() == kept.view_builder.save());
+    assert_eq!(paged.view_builder.announced_uid_next(), kept.view_builder.announced_uid_next());
+    for ((id, ours), (_, theirs)) in paged.view_builder.views().zip(kept.view_builder.views()) {
         assert!(
             ours.iter().eq(theirs.iter())
                 && (ours.unseen, ours.size_bytes) == (theirs.unseen, theirs.size_bytes)
@@ -59,10 +59,10 @@ fn check_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &AccountImage) 
 }
 
 fn history(seed: u64) {
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut pair = Pair::new(Volume::Shared);
-    for place in [&mut pair.a, &mut pair.b] {
-        (place.world.limits.whole_checkpoint_bytes, place.world.kind) = (0, StoreKind::Mdbox);
+    for site in [&mut pair.a, &mut pair.b] {
+        (site.world.limits.whole_checkpoint_bytes, site.world.kind) = (0, StoreKind::Mdbox);
     }
     // Add enough messages that a few changes are a small share of the account.
     pair.a.run(Request::Create { name: name("still"), special_use: None });
@@ -72,8 +72,8 @@ fn history(seed: u64) {
     let (mut sent, mut runs) = (BTreeSet::new(), 0);
     for number in 0..40 {
         let Pair { a, b, .. } = &mut pair;
-        let (here, there) = if dice.random_range(0..2) == 0 { (a, b) } else { (b, a) };
-        match dice.random_range(0..10) {
+        let (here, there) = if rng.random_range(0..2) == 0 { (a, b) } else { (b, a) };
+        match rng.random_range(0..10) {
             0 | 1 => _ = send(there, here, 5),
             2 => {
                 let parts = compared(there.state(), here);
@@ -81,9 +81,9 @@ fn history(seed: u64) {
                 fill(there, here, joined);
             }
             3 => here.owner = None,
-            _ => act(here, &mut dice, &mut sent, number),
+            _ => act(here, &mut rng, &mut sent, number),
         }
-        if dice.random_range(0..2) == 0 {
+        if rng.random_range(0..2) == 0 {
             runs += u32::from(check_checkpoint(here));
         }
     }

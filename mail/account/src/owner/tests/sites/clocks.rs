@@ -8,14 +8,14 @@ const TEN_YEARS_US: u64 = 3650 * 24 * 60 * 60 * 1_000_000;
 fn heartbeat(pair: &mut Pair) {
     let Pair { a, b, .. } = pair;
     for (one, other) in [(&*a, &*b), (&*b, &*a)] {
-        one.others.times.lock().unwrap().insert(other.world.site, other.world.now.unix_ms());
+        one.peers.times.lock().unwrap().insert(other.world.site, other.world.now.unix_ms());
     }
 }
 
 /// Makes one attempt to send the records that `to` lacks.
 fn offer(from: &mut SimSite, to: &mut SimSite) -> Result<Reply, Refused> {
     let (site, seen, had) = (to.world.site, to.seen(), Some(from.seen()));
-    let lacks = SyncRequest::Missing { site, seen, told: None, had, under_way: SentPositions::default() };
+    let lacks = SyncRequest::Missing { site, seen, reported: None, had, in_flight: SentPositions::default() };
     let SyncReply::Missing(PeerBacklog::Records(records)) = from.call(lacks) else {
         panic!("expected records from the journal")
     };
@@ -54,8 +54,8 @@ fn changes_stamped_years_ahead_are_accepted_once_the_clock_is_corrected() {
     offer(&mut pair.a, &mut pair.b).unwrap();
     assert_eq!(pair.agree().texts("INBOX").len(), 2);
     // Later changes at either site still take effect.
-    for (number, place) in [(1, &mut pair.b), (2, &mut pair.a)] {
-        add_flag(place, "INBOX", number, "\\Seen");
+    for (number, site) in [(1, &mut pair.b), (2, &mut pair.a)] {
+        add_flag(site, "INBOX", number, "\\Seen");
     }
     let both = pair.agree();
     assert!([1, 2].iter().all(|number| both.flags("INBOX", *number).contains(&"\\Seen")));

@@ -12,33 +12,33 @@ fn a_configured_mailbox_created_at_both_sites_merges_without_conflict() {
     let mut pair = Pair::new(Volume::Shared);
     let sent = Some(SpecialUse::Sent);
     pair.link(false);
-    for place in [&mut pair.a, &mut pair.b] {
-        place.world.configured = vec![created("Sent", sent)];
-        place.owner();
+    for site in [&mut pair.a, &mut pair.b] {
+        site.world.configured = vec![created("Sent", sent)];
+        site.owner();
     }
     let before = picture(pair.a.owner());
     pair.link(true);
     assert_eq!(pair.agree(), before, "the mailboxes of site a, whose slot is lower, are as they were");
     assert_eq!(before.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Sent"]);
-    for place in [&mut pair.a, &mut pair.b] {
-        assert_eq!(place.owner().snapshot().by_name(&name("Sent")).unwrap().special_use, sent);
-        assert_eq!(place.owner().take_conflicts(), []);
+    for site in [&mut pair.a, &mut pair.b] {
+        assert_eq!(site.owner().snapshot().by_name(&name("Sent")).unwrap().special_use, sent);
+        assert_eq!(site.owner().take_conflicts(), []);
     }
 }
 
 /// Configures special uses for these mailboxes and reopens the account.
-fn configure(place: &mut SimSite, uses: &[(&str, SpecialUse)]) {
+fn configure(site: &mut SimSite, uses: &[(&str, SpecialUse)]) {
     let named = |(text, purpose): &(&str, SpecialUse)| ConfiguredMailbox {
         create: false,
         ..created(text, Some(*purpose))
     };
-    place.world.configured = uses.iter().map(named).collect();
-    place.owner = None;
-    place.owner();
+    site.world.configured = uses.iter().map(named).collect();
+    site.owner = None;
+    site.owner();
 }
 
-fn uses(place: &mut SimSite) -> Vec<String> {
-    let snapshot = place.owner().snapshot();
+fn uses(site: &mut SimSite) -> Vec<String> {
+    let snapshot = site.owner().snapshot();
     let all = snapshot.mailboxes.iter();
     all.filter_map(|(name, entry)| Some(format!("{name} {}", entry.special_use?.as_str()))).collect()
 }
@@ -64,17 +64,17 @@ fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_ch
         ("Junk", SpecialUse::Junk),
         ("Drafts", SpecialUse::Drafts),
     ];
-    for place in [&mut pair.a, &mut pair.b] {
-        place.world.later(60);
-        configure(place, &configured);
+    for site in [&mut pair.a, &mut pair.b] {
+        site.world.later(60);
+        configure(site, &configured);
     }
     assert_eq!(uses(&mut pair.b), ["Junk \\Junk", "Mine \\Drafts", "Sent \\Sent", "Trash \\Trash"]);
     pair.b.run(Request::Create { name: name("Sent Items"), special_use: None });
     pair.link(true);
     pair.agree();
-    for place in [&mut pair.a, &mut pair.b] {
-        assert_eq!(uses(place), ["Junk \\Archive", "Mine \\Drafts", "Sent \\Sent", "Sent Items \\Sent"]);
-        assert_eq!(place.owner().take_conflicts(), []);
+    for site in [&mut pair.a, &mut pair.b] {
+        assert_eq!(uses(site), ["Junk \\Archive", "Mine \\Drafts", "Sent \\Sent", "Sent Items \\Sent"]);
+        assert_eq!(site.owner().take_conflicts(), []);
     }
 }
 
@@ -82,9 +82,9 @@ fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_ch
 fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site() {
     let mut pair = Pair::new(Volume::Private);
     pair.link(false);
-    for place in [&mut pair.a, &mut pair.b] {
+    for site in [&mut pair.a, &mut pair.b] {
         let unmade = ConfiguredMailbox { create: false, ..created("Trash", None) };
-        place.world.configured = vec![created("Junk", None), created("Lists/Rust", None), unmade];
+        site.world.configured = vec![created("Junk", None), created("Lists/Rust", None), unmade];
     }
     assert_eq!(picture(pair.a.owner()).subscriptions, ["Junk", "Lists/Rust"]);
     pair.a.run(Request::Subscribe { name: name("Junk"), on: false });
@@ -92,9 +92,9 @@ fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site(
     assert_eq!(picture(pair.b.owner()).subscriptions, ["Junk", "Lists/Rust"]);
     pair.link(true);
     assert_eq!(pair.agree().subscriptions, ["Lists/Rust"]);
-    for place in [&mut pair.a, &mut pair.b] {
-        assert_eq!(place.owner().take_conflicts(), []);
-        place.owner = None;
+    for site in [&mut pair.a, &mut pair.b] {
+        assert_eq!(site.owner().take_conflicts(), []);
+        site.owner = None;
     }
     assert_eq!(pair.agree().subscriptions, ["Lists/Rust"]);
 }

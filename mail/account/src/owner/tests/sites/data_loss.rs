@@ -55,11 +55,11 @@ fn both_histories_of_a_rolled_back_site_are_kept() {
     pair.a.run(sent);
     pair.agree();
     pair.a.owner = None;
-    let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.keeper.last());
-    let live = |place: &mut SimSite, text: &str| {
-        let sent = place.world.deliver(text, 2);
-        place.run(sent);
-        place.run(Request::Create { name: name(&format!("of the {text}")), special_use: None });
+    let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.witness.last());
+    let live = |site: &mut SimSite, text: &str| {
+        let sent = site.world.deliver(text, 2);
+        site.run(sent);
+        site.run(Request::Create { name: name(&format!("of the {text}")), special_use: None });
     };
     live(&mut pair.a, "first life");
     for number in 0..3 {
@@ -68,7 +68,7 @@ fn both_histories_of_a_rolled_back_site_are_kept() {
     pair.sync();
     pair.a.owner = None;
     pair.a.world.sim.restore(&disk);
-    pair.a.world.keeper.restore(witness);
+    pair.a.world.witness.restore(witness);
     pair.a.world.later(60);
     live(&mut pair.a, "second life");
     let last = |seen: &VersionVector| seen.last_of(SiteId::new(0).unwrap()).unwrap();
@@ -78,7 +78,7 @@ fn both_histories_of_a_rolled_back_site_are_kept() {
     }
     assert_eq!(pair.a.seen().forked_from(&known).len(), 1, "as many operations, and not the same");
     pair.sync();
-    let [a, b] = [&mut pair.a, &mut pair.b].map(|place| picture(place.owner()));
+    let [a, b] = [&mut pair.a, &mut pair.b].map(|site| picture(site.owner()));
     assert_eq!(a, b);
     let texts: BTreeSet<_> = a.texts("INBOX").into_iter().map(|(_, text)| text).collect();
     assert_eq!(texts, BTreeSet::from(["old", "first life", "second life"]));
@@ -90,7 +90,7 @@ fn both_histories_of_a_rolled_back_site_are_kept() {
     let sent = pair.a.world.deliver("after that", 5);
     pair.a.run(sent);
     pair.sync();
-    let [a, b] = [&mut pair.a, &mut pair.b].map(|place| picture(place.owner()));
+    let [a, b] = [&mut pair.a, &mut pair.b].map(|site| picture(site.owner()));
     assert_eq!((a.texts("INBOX").len(), &a), (5, &b));
     assert_ne!(last(&pair.a.seen()).rid(), last(&known).rid());
 }
@@ -104,14 +104,14 @@ fn operations_after_a_restore_are_not_confused_with_those_before_it() {
         pair.a.run(sent);
         pair.agree();
         pair.a.owner = None;
-        let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.keeper.last());
+        let (disk, witness) = (pair.a.world.sim.snapshot(), pair.a.world.witness.last());
         let mut all = vec!["old".to_owned()];
         for life in 0..=times {
             if life > 0 {
                 pair.a.owner = None;
                 pair.a.world.sim.restore(&disk);
-                pair.a.world.keeper.restore(witness);
-                (pair.a.world.past, pair.a.client) = (Arc::default(), Client::default());
+                pair.a.world.witness.restore(witness);
+                (pair.a.world.rollback, pair.a.client) = (Arc::default(), Client::default());
             }
             pair.link(false);
             for number in 0..3 {
@@ -168,15 +168,15 @@ impl SimSite {
 
 /// Deletes the journal, checkpoints and witness. The message files remain, with no record of expunges or
 /// moves.
-pub(super) fn lose_journal(place: &mut SimSite) {
-    place.owner = None;
+pub(super) fn lose_journal(site: &mut SimSite) {
+    site.owner = None;
     // A new account has no checkpoint yet.
-    let is_there = |part: &&str| place.world.fs.exists(&Path::new("/mail/ada/.roost").join(part)).unwrap();
-    for path in ["j", "c"].into_iter().filter(is_there).flat_map(|part| paths(&place.world, part)) {
-        place.world.fs.unlink(&path).unwrap();
+    let is_there = |part: &&str| site.world.fs.exists(&Path::new("/mail/ada/.roost").join(part)).unwrap();
+    for path in ["j", "c"].into_iter().filter(is_there).flat_map(|part| paths(&site.world, part)) {
+        site.world.fs.unlink(&path).unwrap();
     }
-    (place.world.keeper, place.world.past) = (Arc::default(), Arc::default());
-    place.world.later(60);
+    (site.world.witness, site.world.rollback) = (Arc::default(), Arc::default());
+    site.world.later(60);
 }
 
 #[test]
@@ -248,23 +248,23 @@ fn unreplicated_mailboxes_get_distinct_uidvalidities_after_a_journal_loss() {
 
 #[test]
 fn a_restarted_site_skips_uids_once_and_only_until_a_rollback_is_ruled_out() {
-    let delivered = |place: &mut SimSite, mailbox: &str| {
-        let sent = place.world.append(mailbox, &["new"]);
-        place.run(sent);
-        place.owner = None;
-        picture(place.owner()).texts(mailbox).last().unwrap().0
+    let delivered = |site: &mut SimSite, mailbox: &str| {
+        let sent = site.world.append(mailbox, &["new"]);
+        site.run(sent);
+        site.owner = None;
+        picture(site.owner()).texts(mailbox).last().unwrap().0
     };
     let mut pair = Pair::new(Volume::Shared);
     pair.a.run(Request::Create { name: name("Quiet"), special_use: None });
     pair.agree();
-    (pair.a.owner, pair.a.world.past) = (None, Arc::default());
+    (pair.a.owner, pair.a.world.rollback) = (None, Arc::default());
     pair.link(false);
     let first = delivered(&mut pair.a, "INBOX");
     assert!(first > model::uid_allocation::STRIPE);
     assert_eq!(delivered(&mut pair.a, "INBOX"), first + 1);
     pair.a.run(Request::Create { name: name("New"), special_use: None });
     assert_eq!(delivered(&mut pair.a, "New"), 1);
-    pair.a.world.past.confirm();
+    pair.a.world.rollback.confirm();
     assert_eq!(delivered(&mut pair.a, "Quiet"), 1);
 }
 
@@ -272,13 +272,13 @@ fn a_restarted_site_skips_uids_once_and_only_until_a_rollback_is_ruled_out() {
 fn a_restarted_home_skips_no_uids_if_peer_mail_arrives_before_the_rollback_check() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
-    (pair.a.owner, pair.a.world.past) = (None, Arc::default());
+    (pair.a.owner, pair.a.world.rollback) = (None, Arc::default());
     let sent = pair.b.world.deliver("first", 1);
     pair.b.run(sent);
     send(&mut pair.b, &mut pair.a, usize::MAX);
     assert_eq!(pair.agree().texts("INBOX"), [(1, "first")]);
     // If the peer never answers, the mail still becomes visible.
-    (pair.a.owner, pair.a.world.past) = (None, Arc::default());
+    (pair.a.owner, pair.a.world.rollback) = (None, Arc::default());
     let sent = pair.b.world.deliver("second", 2);
     pair.b.run(sent);
     send(&mut pair.b, &mut pair.a, usize::MAX);
@@ -292,40 +292,40 @@ fn a_restarted_home_skips_no_uids_if_peer_mail_arrives_before_the_rollback_check
 /// Runs a history in which one site loses its journal or is restored from a backup. The peer has all data but
 /// is unreachable for a while.
 fn run_with_loss(seed: u64, past: fn() -> RollbackState) {
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut pair = Pair::new(Volume::Private);
     let kinds = [StoreKind::Maildir, StoreKind::Mdbox];
     (pair.a.world.kind, pair.b.world.kind) = (kinds[seed as usize % 2], kinds[seed as usize / 2 % 2]);
     let (mut sent, mut numbers) = (BTreeSet::new(), 0..);
-    let mut work = |pair: &mut Pair, dice: &mut StdRng| {
-        for number in numbers.by_ref().take(dice.random_range(3..15)) {
-            let place = if dice.random_range(0..2) == 0 { &mut pair.a } else { &mut pair.b };
-            act(place, dice, &mut sent, number);
-            place.world.later(20);
+    let mut work = |pair: &mut Pair, rng: &mut StdRng| {
+        for number in numbers.by_ref().take(rng.random_range(3..15)) {
+            let site = if rng.random_range(0..2) == 0 { &mut pair.a } else { &mut pair.b };
+            act(site, rng, &mut sent, number);
+            site.world.later(20);
             pair.check();
         }
     };
     pair.agree();
-    work(&mut pair, &mut dice);
+    work(&mut pair, &mut rng);
     for _ in 0..2 {
         pair.agree();
-        let (here, is_put_back) = (dice.random_range(0..2) == 0, (seed / 4).is_multiple_of(2));
-        let place = if here { &mut pair.a } else { &mut pair.b };
-        place.owner = None;
-        let (disk, witness) = (place.world.sim.snapshot(), place.world.keeper.last());
-        work(&mut pair, &mut dice);
+        let (here, is_put_back) = (rng.random_range(0..2) == 0, (seed / 4).is_multiple_of(2));
+        let site = if here { &mut pair.a } else { &mut pair.b };
+        site.owner = None;
+        let (disk, witness) = (site.world.sim.snapshot(), site.world.witness.last());
+        work(&mut pair, &mut rng);
         pair.agree();
         pair.link(false);
-        let place = if here { &mut pair.a } else { &mut pair.b };
+        let site = if here { &mut pair.a } else { &mut pair.b };
         if is_put_back {
-            place.owner = None;
-            place.world.sim.restore(&disk);
-            place.world.keeper.restore(witness);
+            site.owner = None;
+            site.world.sim.restore(&disk);
+            site.world.witness.restore(witness);
         } else {
-            lose_journal(place);
+            lose_journal(site);
         }
-        (place.client, place.world.past) = (Client::default(), Arc::new(past()));
-        work(&mut pair, &mut dice);
+        (site.client, site.world.rollback) = (Client::default(), Arc::new(past()));
+        work(&mut pair, &mut rng);
         pair.link(true);
     }
     let both = pair.agree();
@@ -356,7 +356,7 @@ fn a_strict_site_wiped_within_its_first_second_reuses_no_uid() {
     pair.agree();
     pair.link(false);
     pair.a.wipe(Volume::Private);
-    (pair.a.world.now, pair.a.world.past) = (again, Arc::new(RollbackState::strict()));
+    (pair.a.world.now, pair.a.world.rollback) = (again, Arc::new(RollbackState::strict()));
     let sent = pair.a.world.deliver("new", 2);
     pair.a.run(sent);
     assert_eq!(pair.check()[0].texts("INBOX"), []);

@@ -6,17 +6,17 @@ use super::*;
 fn delivered_twice(pair: &mut Pair) {
     pair.agree();
     pair.link(false);
-    for place in [&mut pair.a, &mut pair.b] {
-        let sent = place.world.deliver("once", 7);
-        place.run(sent);
-        place.run(Request::Number);
+    for site in [&mut pair.a, &mut pair.b] {
+        let sent = site.world.deliver("once", 7);
+        site.run(sent);
+        site.run(Request::Number);
     }
 }
 
-pub(super) fn remove_all(place: &mut SimSite) {
-    let shown: Vec<_> = picture(place.owner()).texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
-    let inbox = id_of(place.owner(), "INBOX");
-    place.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&shown)) });
+pub(super) fn remove_all(site: &mut SimSite) {
+    let shown: Vec<_> = picture(site.owner()).texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
+    let inbox = id_of(site.owner(), "INBOX");
+    site.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&shown)) });
 }
 
 #[test]
@@ -53,17 +53,17 @@ fn expunge_and_move_apply_to_both_copies_of_a_duplicate_delivery() {
 
 /// Closes both owners cleanly, which writes a checkpoint.
 fn close(pair: &mut Pair) {
-    for place in [&mut pair.a, &mut pair.b] {
-        place.owner();
-        place.owner.take().unwrap().close(place.world.now);
+    for site in [&mut pair.a, &mut pair.b] {
+        site.owner();
+        site.owner.take().unwrap().close(site.world.now);
     }
 }
 
 /// Rescans both sites. Any leftover file would appear as a new message.
 fn rescan_both(pair: &mut Pair) {
-    for place in [&mut pair.a, &mut pair.b] {
-        place.owner();
-        crate::owner::tests::external::rescan(&mut place.world, place.owner.as_mut().unwrap());
+    for site in [&mut pair.a, &mut pair.b] {
+        site.owner();
+        crate::owner::tests::external::rescan(&mut site.world, site.owner.as_mut().unwrap());
     }
 }
 
@@ -72,10 +72,10 @@ fn changes_made_before_a_duplicate_arrives_are_kept() {
     for changed in 0..2 {
         let mut pair = Pair::new(Volume::Shared);
         delivered_twice(&mut pair);
-        let place = if changed == 0 { &mut pair.a } else { &mut pair.b };
-        let (uid, _) = picture(place.owner()).texts("INBOX")[0];
+        let site = if changed == 0 { &mut pair.a } else { &mut pair.b };
+        let (uid, _) = picture(site.owner()).texts("INBOX")[0];
         for flag in ["\\Seen", "later"] {
-            add_flag(place, "INBOX", uid, flag);
+            add_flag(site, "INBOX", uid, flag);
         }
         pair.link(true);
         let both = pair.agree();
@@ -90,11 +90,11 @@ fn changes_made_before_a_duplicate_arrives_are_kept() {
 
         let mut pair = Pair::new(Volume::Shared);
         delivered_twice(&mut pair);
-        let place = if changed == 0 { &mut pair.a } else { &mut pair.b };
-        place.run(Request::Create { name: name("kept"), special_use: None });
-        let (uid, _) = picture(place.owner()).texts("INBOX")[0];
-        let inbox = id_of(place.owner(), "INBOX");
-        place.run(Request::Move { from: inbox.into(), uids: uids(&[uid]), to: name("kept") });
+        let site = if changed == 0 { &mut pair.a } else { &mut pair.b };
+        site.run(Request::Create { name: name("kept"), special_use: None });
+        let (uid, _) = picture(site.owner()).texts("INBOX")[0];
+        let inbox = id_of(site.owner(), "INBOX");
+        site.run(Request::Move { from: inbox.into(), uids: uids(&[uid]), to: name("kept") });
         pair.link(true);
         let both = pair.agree();
         assert_eq!((both.texts("INBOX").len(), both.texts("kept").len()), (0, 1), "moved at site {changed}");
@@ -108,16 +108,16 @@ fn changes_made_before_a_duplicate_arrives_are_kept() {
 fn a_duplicate_that_exists_only_in_a_backup_does_not_remove_the_acknowledged_copy() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
-    let back_up = |place: &mut SimSite| {
-        place.owner = None;
-        (place.world.sim.snapshot(), place.world.keeper.last())
+    let back_up = |site: &mut SimSite| {
+        site.owner = None;
+        (site.world.sim.snapshot(), site.world.witness.last())
     };
     let without = back_up(&mut pair.b);
     let sent = pair.b.world.deliver("once", 7);
     pair.b.run(sent);
     let with = back_up(&mut pair.b);
     pair.b.world.sim.restore(&without.0);
-    pair.b.world.keeper.restore(without.1);
+    pair.b.world.witness.restore(without.1);
     pair.a.world.later(5);
     let sent = pair.a.world.deliver("once", 7);
     pair.a.run(sent);
@@ -126,9 +126,9 @@ fn a_duplicate_that_exists_only_in_a_backup_does_not_remove_the_acknowledged_cop
         pair.b.run(sent);
     }
     assert_eq!(pair.agree().texts("INBOX").len(), 4);
-    (pair.b.owner, pair.b.world.past, pair.b.client) = (None, Arc::default(), Client::default());
+    (pair.b.owner, pair.b.world.rollback, pair.b.client) = (None, Arc::default(), Client::default());
     pair.b.world.sim.restore(&with.0);
-    pair.b.world.keeper.restore(with.1);
+    pair.b.world.witness.restore(with.1);
     let Pair { a, b, .. } = &mut pair;
     let joined = b.call(SyncRequest::Merge(Box::new(a.state().into())));
     fill(a, b, joined);

@@ -6,8 +6,8 @@ use super::pending_bodies::{late_site, send_bodies};
 use super::*;
 use crate::api::admin::{ExplainTarget, Explanation, MessageVisibility as Why};
 
-fn explain(place: &mut SimSite, entry: EntryId) -> Why {
-    let Reply::Explained(found) = place.run(Request::Explain(ExplainTarget::Id(*entry.as_bytes()))) else {
+fn explain(site: &mut SimSite, entry: EntryId) -> Why {
+    let Reply::Explained(found) = site.run(Request::Explain(ExplainTarget::Id(*entry.as_bytes()))) else {
         panic!("unexpected reply")
     };
     let [Explanation { shown, .. }] = &found[..] else { panic!("{found:?}") };
@@ -17,14 +17,14 @@ fn explain(place: &mut SimSite, entry: EntryId) -> Why {
 #[test]
 fn explain_distinguishes_a_pending_body_from_waiting_for_older_bodies() {
     let mut pair = Pair::new(Volume::Shared);
-    let awaited = late_site(&mut pair);
-    assert_eq!(explain(&mut pair.b, awaited[4]), Why::Hollow);
+    let pending = late_site(&mut pair);
+    assert_eq!(explain(&mut pair.b, pending[4]), Why::BodyPending);
     let Pair { a, b, .. } = &mut pair;
-    send_bodies(a, b, &awaited[4..]);
-    assert_eq!(explain(&mut pair.b, awaited[4]), Why::Early);
-    assert_eq!(explain(&mut pair.b, awaited[0]), Why::Hollow);
+    send_bodies(a, b, &pending[4..]);
+    assert_eq!(explain(&mut pair.b, pending[4]), Why::Early);
+    assert_eq!(explain(&mut pair.b, pending[0]), Why::BodyPending);
     pair.agree();
-    assert!(matches!(explain(&mut pair.b, awaited[4]), Why::Yes { .. }));
+    assert!(matches!(explain(&mut pair.b, pending[4]), Why::Yes { .. }));
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn explain_reports_a_pending_uid_and_a_deleted_mailbox() {
     pair.link(true);
     let sent = pair.b.world.deliver("new", 1);
     let Reply::Appended { entries, .. } = pair.b.run(sent) else { panic!("unexpected reply") };
-    assert_eq!(explain(&mut pair.b, entries[0]), Why::Unnumbered, "site a has not assigned a UID");
+    assert_eq!(explain(&mut pair.b, entries[0]), Why::UidPending, "site a has not assigned a UID");
     pair.agree();
     pair.b.run(Request::Create { name: name("gone"), special_use: None });
     let inbox = id_of(pair.b.owner(), "INBOX");
@@ -50,16 +50,16 @@ fn explain_names_the_visible_copy_of_a_duplicate_delivery() {
     pair.agree();
     pair.link(false);
     let mut entries = Vec::new();
-    for place in [&mut pair.a, &mut pair.b] {
-        let sent = place.world.deliver("once", 7);
-        let Reply::Appended { entries: new, .. } = place.run(sent) else { panic!("unexpected reply") };
+    for site in [&mut pair.a, &mut pair.b] {
+        let sent = site.world.deliver("once", 7);
+        let Reply::Appended { entries: new, .. } = site.run(sent) else { panic!("unexpected reply") };
         entries.extend(new);
-        place.run(Request::Number);
+        site.run(Request::Number);
     }
     pair.link(true);
     pair.agree();
     let why = [0, 1].map(|at| explain(&mut pair.a, entries[at]));
-    let hidden = why.iter().position(|why| matches!(why, Why::Twin(_))).unwrap();
-    assert_eq!(why[hidden], Why::Twin(entries[1 - hidden]));
+    let hidden = why.iter().position(|why| matches!(why, Why::Duplicate(_))).unwrap();
+    assert_eq!(why[hidden], Why::Duplicate(entries[1 - hidden]));
     assert!(matches!(why[1 - hidden], Why::Yes { .. }));
 }

@@ -15,9 +15,9 @@ fn move_to(from: &mut SimSite, to: SiteId) -> (usize, usize) {
     (moved, staying)
 }
 
-fn deliver(place: &mut SimSite, text: &str) {
-    let sent = place.world.deliver(text, text.len() as u64);
-    place.run(sent);
+fn deliver(site: &mut SimSite, text: &str) {
+    let sent = site.world.deliver(text, text.len() as u64);
+    site.run(sent);
 }
 
 #[test]
@@ -52,9 +52,9 @@ fn moving_the_home_in_a_partition_reuses_no_uid() {
     pair.link(false);
     // Site b does not learn of the move, so neither site continues the UID sequence.
     assert_eq!(move_to(&mut pair.a, b), (1, 0));
-    for (place, text) in [(&mut pair.a, "x"), (&mut pair.b, "while apart")] {
-        deliver(place, text);
-        place.run(Request::Number);
+    for (site, text) in [(&mut pair.a, "x"), (&mut pair.b, "while apart")] {
+        deliver(site, text);
+        site.run(Request::Number);
     }
     let first = |picture: &Picture| picture.texts("INBOX")[1].0;
     let [at_a, at_b] = pair.check();
@@ -79,12 +79,12 @@ fn the_home_follows_the_users() {
             flags,
             unchanged_since: None,
         }));
-        [&mut pair.a, &mut pair.b].into_iter().for_each(|place| place.world.later(25));
+        [&mut pair.a, &mut pair.b].into_iter().for_each(|site| site.world.later(25));
         pair.sync();
     }
     let inbox = id_of(pair.a.owner(), "INBOX");
-    let home = |place: &mut SimSite| {
-        let known = place.owner().image.state.mailbox(inbox).unwrap();
+    let home = |site: &mut SimSite| {
+        let known = site.owner().image.state.mailbox(inbox).unwrap();
         known.home(known.uid_validity().unwrap()).unwrap().0
     };
     let b = pair.b.world.site;
@@ -94,23 +94,23 @@ fn the_home_follows_the_users() {
 #[test]
 fn after_the_home_is_removed_one_remaining_site_assigns_uids_for_both() {
     let mut trio = Trio::new(Volume::Shared);
-    deliver(&mut trio.places[0], "one");
+    deliver(&mut trio.sites[0], "one");
     trio.agree();
-    let first = trio.places[0].world.site;
+    let first = trio.sites[0].world.site;
     [1, 2].into_iter().for_each(|other| trio.link(0, other, false));
-    for place in &trio.places[1..] {
-        place.others.gone[usize::from(first.slot())].store(true, Ordering::Relaxed);
-        place.others.count.store(1, Ordering::Relaxed);
+    for site in &trio.sites[1..] {
+        site.peers.gone[usize::from(first.slot())].store(true, Ordering::Relaxed);
+        site.peers.count.store(1, Ordering::Relaxed);
     }
     for (number, text) in ["at b", "at the third", "again at b", "and there"].into_iter().enumerate() {
-        deliver(&mut trio.places[1 + number % 2], text);
-        trio.places[1].run(Request::Number);
+        deliver(&mut trio.sites[1 + number % 2], text);
+        trio.sites[1].run(Request::Number);
         trio.send(1, 2, usize::MAX);
         trio.send(2, 1, usize::MAX);
         trio.send(1, 2, usize::MAX);
     }
-    let own = model::uid_allocation::next_own(2 * model::uid_allocation::STRIPE, trio.places[1].world.site)
-        .unwrap();
+    let own =
+        model::uid_allocation::next_own(2 * model::uid_allocation::STRIPE, trio.sites[1].world.site).unwrap();
     let [_, b, c] = trio.check();
     let uids: Vec<_> = b.texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
     assert_eq!(uids, [1, own, own + 1, own + 2, own + 3], "above all that the lost site can have given");
@@ -144,17 +144,17 @@ fn an_external_delivery_moved_by_the_peer_keeps_its_identity() {
         let mut pair = Pair::new(volume);
         pair.a.run(Request::Create { name: name("Box"), special_use: None });
         pair.agree();
-        let look = |place: &mut SimSite| {
-            place.owner();
-            crate::owner::tests::external::rescan(&mut place.world, place.owner.as_mut().unwrap());
+        let inspect = |site: &mut SimSite| {
+            site.owner();
+            crate::owner::tests::external::rescan(&mut site.world, site.owner.as_mut().unwrap());
         };
         crate::owner::tests::external::put(&pair.a.world, "new/1.other.host", &wire("theirs"));
-        look(&mut pair.a);
+        inspect(&mut pair.a);
         let before = pair.agree();
         let inbox = id_of(pair.b.owner(), "INBOX");
         pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
         pair.agree();
-        (0..8).for_each(|_| look(&mut pair.a));
+        (0..8).for_each(|_| inspect(&mut pair.a));
         let after = pair.agree();
         assert_eq!((after.texts("INBOX"), after.texts("Box")), (vec![], before.texts("INBOX")));
     }
@@ -166,18 +166,18 @@ fn a_moved_external_delivery_is_not_rediscovered_in_the_target() {
         let mut pair = Pair::new(volume);
         pair.a.run(Request::Create { name: name("Box"), special_use: None });
         pair.agree();
-        let look = |place: &mut SimSite| {
-            place.owner();
-            crate::owner::tests::external::rescan(&mut place.world, place.owner.as_mut().unwrap());
+        let inspect = |site: &mut SimSite| {
+            site.owner();
+            crate::owner::tests::external::rescan(&mut site.world, site.owner.as_mut().unwrap());
         };
         crate::owner::tests::external::put(&pair.b.world, "new/1.other.host", &wire("theirs"));
-        look(&mut pair.b);
+        inspect(&mut pair.b);
         pair.agree();
         let before = pair.agree();
         let [(number, _)] = before.texts("INBOX")[..] else { panic!("one message was delivered") };
         let inbox = id_of(pair.b.owner(), "INBOX");
         pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[number]), to: name("Box") });
-        (0..2).for_each(|_| look(&mut pair.b));
+        (0..2).for_each(|_| inspect(&mut pair.b));
         if reopened {
             pair.b.owner.take().unwrap().close(pair.b.world.now);
         }
@@ -200,7 +200,7 @@ fn a_standby_site_is_home_to_no_mailbox() {
     };
     // Of two new sites, the one with the lower slot would normally be the home.
     let mut pair = Pair::new(Volume::Shared);
-    pair.a.others.stands_by.store(true, Ordering::Relaxed);
+    pair.a.peers.is_standby.store(true, Ordering::Relaxed);
     deliver(&mut pair.b, "one");
     let uid_validity = |place: &mut SimSite| {
         let inbox = id_of(place.owner(), "INBOX");
@@ -215,7 +215,7 @@ fn a_standby_site_is_home_to_no_mailbox() {
     deliver(&mut pair.a, "one");
     pair.agree();
     assert_eq!(home(&mut pair.b), Some(pair.a.world.site));
-    pair.a.others.stands_by.store(true, Ordering::Relaxed);
+    pair.a.peers.is_standby.store(true, Ordering::Relaxed);
     for text in ["two", "three", "four"] {
         deliver(&mut pair.b, text);
         pair.agree();

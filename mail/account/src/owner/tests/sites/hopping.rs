@@ -6,77 +6,77 @@
 use super::three::Trio;
 use super::*;
 
-fn change(place: &mut SimSite, dice: &mut StdRng, number: u64) {
-    place.world.later(dice.random_range(0..4));
-    let picture = picture(place.owner());
+fn change(site: &mut SimSite, rng: &mut StdRng, number: u64) {
+    site.world.later(rng.random_range(0..4));
+    let picture = picture(site.owner());
     let names: Vec<_> = picture.mailboxes.keys().cloned().collect();
-    let at = &names[dice.random_range(0..names.len())];
+    let at = &names[rng.random_range(0..names.len())];
     let there: Vec<_> = picture.texts(at).into_iter().map(|(uid, _)| uid).collect();
-    let mailbox = id_of(place.owner(), at);
-    let one = if there.is_empty() { None } else { Some(there[dice.random_range(0..there.len())]) };
-    match (dice.random_range(0..24), one) {
+    let mailbox = id_of(site.owner(), at);
+    let one = if there.is_empty() { None } else { Some(there[rng.random_range(0..there.len())]) };
+    match (rng.random_range(0..24), one) {
         (0..13, Some(uid)) => {
             let is_set = picture.flags(at, uid).contains(&"\\Flagged");
-            edit_flag(place, at, uid, if is_set { FlagEdit::Remove } else { FlagEdit::Add }, "\\Flagged");
+            edit_flag(site, at, uid, if is_set { FlagEdit::Remove } else { FlagEdit::Add }, "\\Flagged");
         }
         (13..18, Some(uid)) => {
-            let to = name(&names[dice.random_range(0..names.len())]);
-            place.run(Request::Move { from: mailbox.into(), uids: uids(&[uid]), to });
+            let to = name(&names[rng.random_range(0..names.len())]);
+            site.run(Request::Move { from: mailbox.into(), uids: uids(&[uid]), to });
         }
         (18, Some(uid)) => {
-            place.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[uid])) });
+            site.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[uid])) });
         }
-        (19, _) if at != "INBOX" => _ = place.try_run(Request::Delete { name: name(at) }),
+        (19, _) if at != "INBOX" => _ = site.try_run(Request::Delete { name: name(at) }),
         (20, _) if at != "INBOX" => {
-            let to = ["p", "q"][dice.random_range(0..2)];
-            let _ = place.try_run(Request::Rename { from: name(at), to: name(to) });
+            let to = ["p", "q"][rng.random_range(0..2)];
+            let _ = site.try_run(Request::Rename { from: name(at), to: name(to) });
         }
         _ => {
-            let sent = place.world.append(at, &[&format!("m{number}")]);
-            place.run(sent);
+            let sent = site.world.append(at, &[&format!("m{number}")]);
+            site.run(sent);
         }
     }
 }
 
 fn run(seed: u64) {
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut trio = Trio::new(Volume::Private);
-    trio.places[0].run(Request::Create { name: name("p"), special_use: None });
+    trio.sites[0].run(Request::Create { name: name("p"), special_use: None });
     for mailbox in ["INBOX", "p"] {
-        let sent = trio.places[0].world.append(mailbox, &["one", "two"]);
-        trio.places[0].run(sent);
+        let sent = trio.sites[0].world.append(mailbox, &["one", "two"]);
+        trio.sites[0].run(sent);
     }
     trio.agree();
     let mut clients = [Roamer::default(), Roamer::default()];
-    for number in 0..dice.random_range(20..70) {
-        let here = dice.random_range(0..3);
-        let there = (here + dice.random_range(1..3)) % 3;
-        match dice.random_range(0..40) {
-            0..16 => change(&mut trio.places[here], &mut dice, number),
-            16..34 => _ = trio.send(here, there, [1, 2, usize::MAX][dice.random_range(0..3)]),
-            34 => trio.places[here].owner = None,
+    for number in 0..rng.random_range(20..70) {
+        let here = rng.random_range(0..3);
+        let there = (here + rng.random_range(1..3)) % 3;
+        match rng.random_range(0..40) {
+            0..16 => change(&mut trio.sites[here], &mut rng, number),
+            16..34 => _ = trio.send(here, there, [1, 2, usize::MAX][rng.random_range(0..3)]),
+            34 => trio.sites[here].owner = None,
             35 => {
-                let [from, to] = trio.places.get_disjoint_mut([here, there]).unwrap();
+                let [from, to] = trio.sites.get_disjoint_mut([here, there]).unwrap();
                 let theirs = compared(from.state(), to);
                 let joined = to.call(SyncRequest::Merge(theirs));
                 fill(from, to, joined);
             }
             36 => {
-                let place = &mut trio.places[here];
-                place.joined_last.clone().map(|join| place.call(join));
+                let site = &mut trio.sites[here];
+                site.joined_last.clone().map(|join| site.call(join));
             }
             37 => _ = trio.agree(),
-            _ => _ = trio.places[here].run(Request::Number),
+            _ => _ = trio.sites[here].run(Request::Number),
         }
         for client in &mut clients {
-            if dice.random_range(0..3) == 0 {
-                client.sync(&mut trio.places[dice.random_range(0..3)]);
+            if rng.random_range(0..3) == 0 {
+                client.sync(&mut trio.sites[rng.random_range(0..3)]);
             }
         }
     }
     trio.agree();
-    for place in &mut trio.places {
-        clients.iter_mut().for_each(|client| client.sync(place));
+    for site in &mut trio.sites {
+        clients.iter_mut().for_each(|client| client.sync(site));
     }
 }
 

@@ -11,10 +11,12 @@ fn records_in_flight_are_not_resent_until_known_to_be_lost() {
         pair.a.run(sent);
     }
     let (site, seen) = (pair.b.world.site, pair.b.seen());
-    let missing = |a: &mut SimSite, under_way: &SentPositions| {
-        let (seen, under_way) = (seen.clone(), under_way.clone());
-        let told = a.call(SyncRequest::Missing { site, seen, told: None, had: None, under_way });
-        let SyncReply::Missing(PeerBacklog::Records(records)) = told else { panic!("no records: {told:?}") };
+    let missing = |a: &mut SimSite, in_flight: &SentPositions| {
+        let (seen, in_flight) = (seen.clone(), in_flight.clone());
+        let reply = a.call(SyncRequest::Missing { site, seen, reported: None, had: None, in_flight });
+        let SyncReply::Missing(PeerBacklog::Records(records)) = reply else {
+            panic!("no records: {reply:?}")
+        };
         records
     };
     let first = missing(&mut pair.a, &SentPositions::default());
@@ -34,9 +36,9 @@ fn changes_that_overtake_a_peers_version_vector_are_not_treated_as_data_loss() {
     pair.agree();
     let site = pair.b.world.site;
     let missing = |a: &mut SimSite, seen: &VersionVector, had: Option<VersionVector>| {
-        let (seen, under_way) = (seen.clone(), SentPositions::default());
+        let (seen, in_flight) = (seen.clone(), SentPositions::default());
         let SyncReply::Missing(missing) =
-            a.call(SyncRequest::Missing { site, seen, told: None, had, under_way })
+            a.call(SyncRequest::Missing { site, seen, reported: None, had, in_flight })
         else {
             panic!("bad reply")
         };

@@ -50,7 +50,7 @@ struct FakePeers {
     /// Whether each peer is reachable, indexed by site slot.
     answer: [AtomicBool; 3],
     gone: [AtomicBool; 3],
-    stands_by: AtomicBool,
+    is_standby: AtomicBool,
     /// The time that each peer reported, in Unix milliseconds.
     times: Mutex<BTreeMap<SiteId, u64>>,
 }
@@ -76,7 +76,7 @@ impl PeerTopology for FakePeers {
     }
 
     fn is_standby(&self) -> bool {
-        self.stands_by.load(Ordering::Relaxed)
+        self.is_standby.load(Ordering::Relaxed)
     }
 
     fn time_at(&self, site: SiteId) -> Option<u64> {
@@ -87,7 +87,7 @@ impl PeerTopology for FakePeers {
 pub(super) struct SimSite {
     pub(super) world: World,
     pub(super) owner: Option<Owner>,
-    others: Arc<FakePeers>,
+    peers: Arc<FakePeers>,
     client: Client,
     /// The last batch of operations received, kept so that tests can deliver it again.
     joined_last: Option<SyncRequest>,
@@ -108,13 +108,12 @@ type UidKey = (MailboxId, u32, u32);
 
 impl SimSite {
     fn new(slot: u8, volume: Volume) -> Self {
-        let others = Arc::new(FakePeers { count: AtomicUsize::new(1), ..FakePeers::default() });
+        let peers = Arc::new(FakePeers { count: AtomicUsize::new(1), ..FakePeers::default() });
         let mut world = World::new(volume);
-        (world.site, world.sites) =
-            (SiteId::new(slot).unwrap(), Arc::clone(&others) as Arc<dyn PeerTopology>);
+        (world.site, world.sites) = (SiteId::new(slot).unwrap(), Arc::clone(&peers) as Arc<dyn PeerTopology>);
         // Give each site a different clock skew.
         world.now.unix_us += u64::from(slot) * 1_700_000;
-        Self { world, owner: None, others, client: Client::default(), joined_last: None, is_replica: false }
+        Self { world, owner: None, peers, client: Client::default(), joined_last: None, is_replica: false }
     }
 
     /// Wipes the site, including its coordination service and its clients' caches.
@@ -123,8 +122,8 @@ impl SimSite {
         (new.world.now, new.world.kind) = (self.world.now, self.world.kind);
         new.world.later(60);
         new.is_replica = self.is_replica;
-        new.others = Arc::clone(&self.others);
-        new.world.sites = Arc::clone(&self.others) as Arc<dyn PeerTopology>;
+        new.peers = Arc::clone(&self.peers);
+        new.world.sites = Arc::clone(&self.peers) as Arc<dyn PeerTopology>;
         *self = new;
     }
 
@@ -143,16 +142,16 @@ impl SimSite {
     pub(super) fn try_run(&mut self, request: Request) -> Result<Reply, Refused> {
         self.owner();
         let owner = self.owner.as_mut().unwrap();
-        self.world.try_run(owner, request).map(|done| done.reply)
+        self.world.try_run(owner, request).map(|response| response.reply)
     }
 
     pub(super) fn run(&mut self, request: Request) -> Reply {
         self.try_run(request).unwrap()
     }
 
-    fn call(&mut self, ask: SyncRequest) -> SyncReply {
-        let Reply::Exchanged(told) = self.run(Request::Exchange(ask)) else { panic!("not exchanged") };
-        told
+    fn call(&mut self, request: SyncRequest) -> SyncReply {
+        let Reply::Exchanged(reply) = self.run(Request::Exchange(request)) else { panic!("not exchanged") };
+        reply
     }
 
     fn seen(&mut self) -> VersionVector {
@@ -216,8 +215,8 @@ impl Pair {
     }
 
     pub(super) fn link(&mut self, up: bool) {
-        self.a.others.link(1, up);
-        self.b.others.link(0, up);
+        self.a.peers.link(1, up);
+        self.b.peers.link(0, up);
     }
 
     /// Replicates in both directions until neither site lacks anything.
@@ -241,7 +240,7 @@ impl Pair {
         self.sync();
         let [a, b] = self.check();
         assert_eq!(a, b, "two sites show different things");
-        let digests = [&mut self.a, &mut self.b].map(|place| place.state().digest());
+        let digests = [&mut self.a, &mut self.b].map(|site| site.state().digest());
         assert_eq!(digests[0], digests[1], "the sites' internal states differ (I7)");
         a
     }
@@ -261,26 +260,31 @@ fn empty_join() -> SyncRequest {
 }
 
 /// Sends `to` the changes that it lacks. Returns the number of records, states and bodies sent.
-pub(super) fn send(from: &mut SimSite, to: &mut SimSite, most: usize) -> usize {
+pub(super) fn send(from: &mut SimSite, to: &mut SimSite, limit: usize) -> usize {
     let (here, there) = (from.seen(), to.seen());
-    if !here.lacks_some_of(from.world.site, &there) && from.world.past.confirm() {
+    if !here.lacks_some_of(from.world.site, &there) && from.world.rollback.confirm() {
         let now = from.world.now;
         from.owner().tick(now);
     }
     let joined = to.call(empty_join());
     let mut moved = fill(from, to, joined);
     let site = to.world.site;
-    while moved < most {
+    while moved < limit {
         let (had, seen) = (Some(from.seen()), to.seen());
-        let told = to.shown().filter(|shown| shown.seen == seen).map(|shown| shown.modseq);
-        let lacks =
-            SyncRequest::Missing { site, seen: seen.clone(), told, had, under_way: SentPositions::default() };
+        let reported = to.shown().filter(|shown| shown.seen == seen).map(|shown| shown.modseq);
+        let lacks = SyncRequest::Missing {
+            site,
+            seen: seen.clone(),
+            reported,
+            had,
+            in_flight: SentPositions::default(),
+        };
         let SyncReply::Missing(missing) = from.call(lacks) else { panic!("bad reply") };
         let joined = match missing {
             PeerBacklog::Records(records) if records.is_empty() => return moved,
             PeerBacklog::Records(records) => {
                 let mut received = Vec::new();
-                let mut ends = SPOOL_MAX.min(most - moved)..records.len();
+                let mut ends = SPOOL_MAX.min(limit - moved)..records.len();
                 let end = ends.find(|at| {
                     crate::owner::replica::outbound::may_split_between(
                         &records[at - 1].record,
@@ -315,8 +319,8 @@ pub(super) fn send(from: &mut SimSite, to: &mut SimSite, most: usize) -> usize {
 fn compared(state: AccountState, to: &mut SimSite) -> Box<PartialState> {
     let theirs = StateSummary::of(&to.state());
     let mut comparison = RangeComparison::new(state);
-    while let Some(question) = comparison.next_query() {
-        comparison.handle_reply(&theirs.answer(&question).unwrap()).unwrap();
+    while let Some(query) = comparison.next_query() {
+        comparison.handle_reply(&theirs.answer(&query).unwrap()).unwrap();
     }
     let sent = encode_state(&comparison.into_parts()).unwrap();
     Box::new(decode_state(&sent).unwrap())
@@ -330,34 +334,34 @@ pub(super) fn send_state(from: &mut SimSite, to: &mut SimSite) {
 
 /// Transfers the pending bodies that `from` has. Returns their number.
 fn fill(from: &mut SimSite, to: &mut SimSite, joined: SyncReply) -> usize {
-    let SyncReply::Joined { mut awaited, .. } = joined else { panic!("not joined") };
+    let SyncReply::Joined { mut pending_bodies, .. } = joined else { panic!("not joined") };
     let mut all = 0;
-    while !awaited.is_empty() {
-        let SyncReply::Located(located) = from.call(SyncRequest::Locate(awaited.clone())) else {
+    while !pending_bodies.is_empty() {
+        let SyncReply::Located(located) = from.call(SyncRequest::Locate(pending_bodies.clone())) else {
             panic!("not located")
         };
         let bodies = located.iter().filter_map(|held| Some((held.entry, spooled(to, from, held)?)));
         let bodies: Vec<_> = bodies.collect();
         let filled = bodies.len();
-        let SyncReply::Joined { awaited: left, .. } = to.call(SyncRequest::Fill(bodies)) else {
+        let SyncReply::Joined { pending_bodies: left, .. } = to.call(SyncRequest::Fill(bodies)) else {
             panic!("not joined")
         };
         all += filled;
-        if filled == 0 || left == awaited {
+        if filled == 0 || left == pending_bodies {
             break;
         }
-        awaited = left;
+        pending_bodies = left;
     }
     all
 }
 
-pub(super) fn add_flag(place: &mut SimSite, mailbox: &str, uid: u32, flag: &str) {
-    edit_flag(place, mailbox, uid, FlagEdit::Add, flag);
+pub(super) fn add_flag(site: &mut SimSite, mailbox: &str, uid: u32, flag: &str) {
+    edit_flag(site, mailbox, uid, FlagEdit::Add, flag);
 }
 
-pub(super) fn edit_flag(place: &mut SimSite, mailbox: &str, uid: u32, edit: FlagEdit, flag: &str) {
-    let mailbox = id_of(place.owner(), mailbox);
-    place.run(Request::EditFlags(EditFlags {
+pub(super) fn edit_flag(site: &mut SimSite, mailbox: &str, uid: u32, edit: FlagEdit, flag: &str) {
+    let mailbox = id_of(site.owner(), mailbox);
+    site.run(Request::EditFlags(EditFlags {
         mailbox: mailbox.into(),
         uids: uids(&[uid]),
         edit,
@@ -426,10 +430,10 @@ fn no_message_is_renumbered_if_no_client_used_the_isolated_site() {
 }
 
 /// Imports from a server that is the same for all sites. Returns `false` if the mailbox is refused.
-fn import(place: &mut SimSite, mailbox: &str, numbers: &[u32]) -> bool {
+fn import(site: &mut SimSite, mailbox: &str, numbers: &[u32]) -> bool {
     let uid_validity = model::UidValidity::new(1_500_000_000).unwrap();
     let there = Some(SourceUids { uid_validity, uid_next: 70_000 });
-    let made = place.try_run(Request::Import(Import::Mailbox {
+    let made = site.try_run(Request::Import(Import::Mailbox {
         name: name(mailbox),
         special_use: None,
         numbers: there,
@@ -437,7 +441,7 @@ fn import(place: &mut SimSite, mailbox: &str, numbers: &[u32]) -> bool {
     let Ok(Reply::Imported(ImportOutcome::Mailbox { mailbox: id, .. })) = made else { return false };
     let mut messages = Vec::new();
     for number in numbers {
-        let body = place.world.try_spool(&wire(&format!("k{mailbox}{number}"))).unwrap();
+        let body = site.world.try_spool(&wire(&format!("k{mailbox}{number}"))).unwrap();
         let called = u64::from(*number) << 8 | mailbox.len() as u64;
         messages.push(ImportedMessage {
             entry: model::EntryId::new(model::Dot::unpack(1), called),
@@ -447,10 +451,10 @@ fn import(place: &mut SimSite, mailbox: &str, numbers: &[u32]) -> bool {
             save_date: None,
             number: Some((uid_validity, uid(*number))),
             uidl: None,
-            again: false,
+            even_if_removed: false,
         });
     }
-    place.run(Request::Import(Import::Messages { mailbox: id, messages, notes: Vec::new() }));
+    site.run(Request::Import(Import::Messages { mailbox: id, messages, notes: Vec::new() }));
     true
 }
 
@@ -460,8 +464,8 @@ fn mail_imported_at_both_sites_exists_once_with_its_original_uids() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     pair.link(false);
-    for place in [&mut pair.a, &mut pair.b] {
-        assert!(import(place, "INBOX", &[7, 69_999]));
+    for site in [&mut pair.a, &mut pair.b] {
+        assert!(import(site, "INBOX", &[7, 69_999]));
     }
     pair.link(true);
     assert_eq!(pair.agree().texts("INBOX"), [(7, "kINBOX7"), (69_999, "kINBOX69999")]);
@@ -474,7 +478,7 @@ fn mail_imported_at_both_sites_exists_once_with_its_original_uids() {
 #[test]
 fn a_new_site_receives_an_account_whose_journal_was_trimmed() {
     let mut pair = Pair::new(Volume::Shared);
-    pair.a.others.count.store(0, Ordering::Relaxed);
+    pair.a.peers.count.store(0, Ordering::Relaxed);
     for number in 0..30 {
         let sent = pair.a.world.deliver(&format!("m{number}"), number);
         pair.a.run(sent);
@@ -488,7 +492,7 @@ fn a_new_site_receives_an_account_whose_journal_was_trimmed() {
         pair.a.run(Request::Settle);
     }
     pair.a.owner = None;
-    pair.a.others.count.store(1, Ordering::Relaxed);
+    pair.a.peers.count.store(1, Ordering::Relaxed);
     let both = pair.agree();
     assert_eq!(both.texts("INBOX").len(), 28);
     // The received state survives a restart.
@@ -499,12 +503,12 @@ fn a_new_site_receives_an_account_whose_journal_was_trimmed() {
 #[test]
 fn clients_of_an_old_account_notice_nothing_when_a_new_site_joins() {
     let mut pair = Pair::new(Volume::Shared);
-    pair.a.others.count.store(0, Ordering::Relaxed);
+    pair.a.peers.count.store(0, Ordering::Relaxed);
     let sent = pair.a.world.deliver("old", 1);
     pair.a.run(sent);
     let before = pair.a.check(&mut pair.meaning);
     pair.a.owner = None;
-    pair.a.others.count.store(1, Ordering::Relaxed);
+    pair.a.peers.count.store(1, Ordering::Relaxed);
     // Years later, the new site creates its own INBOX before it receives the old one.
     pair.b.world.later(3 * 365 * 86_400);
     pair.a.world.now = pair.b.world.now;
@@ -528,13 +532,13 @@ fn two_sites_that_both_had_the_account_converge() {
 #[test]
 fn requests_with_a_stale_uidvalidity_change_nothing() {
     let mut pair = Pair::new(Volume::Private);
-    for (place, text) in [(&mut pair.a, "of a"), (&mut pair.b, "of b")] {
-        let sent = place.world.deliver(text, 1);
-        place.run(sent);
+    for (site, text) in [(&mut pair.a, "of a"), (&mut pair.b, "of b")] {
+        let sent = site.world.deliver(text, 1);
+        site.run(sent);
     }
     pair.check();
-    let known = [&mut pair.a, &mut pair.b].map(|place| {
-        let snapshot = place.owner().snapshot();
+    let known = [&mut pair.a, &mut pair.b].map(|site| {
+        let snapshot = site.owner().snapshot();
         MailboxRef::from(&**snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap())
     });
     let of_b = pair
@@ -553,7 +557,7 @@ fn requests_with_a_stale_uidvalidity_change_nothing() {
     let both = pair.agree();
     assert_eq!(both.texts("INBOX").len(), 2);
     // One site's INBOX was renumbered, so UID 1 is now a different message there.
-    let asked = [(&mut pair.a, known[0]), (&mut pair.b, known[1])].map(|(place, mailbox)| {
+    let asked = [(&mut pair.a, known[0]), (&mut pair.b, known[1])].map(|(site, mailbox)| {
         let edit = EditFlags {
             mailbox,
             uids: uids(&[1]),
@@ -562,10 +566,10 @@ fn requests_with_a_stale_uidvalidity_change_nothing() {
             unchanged_since: None,
         };
         let outcomes = [
-            place.try_run(Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[9])) }),
-            place.try_run(Request::EditFlags(edit)),
-            place.try_run(Request::Copy { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
-            place.try_run(Request::Move { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
+            site.try_run(Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[9])) }),
+            site.try_run(Request::EditFlags(edit)),
+            site.try_run(Request::Copy { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
+            site.try_run(Request::Move { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
         ];
         outcomes.map(|outcome| matches!(outcome, Err(Refused::MailboxGone)))
     });
@@ -585,7 +589,7 @@ fn a_site_assigns_uids_itself_once_the_home_site_is_removed() {
     let sent = pair.b.world.deliver("waits", 2);
     pair.b.run(sent);
     assert_eq!(pair.check()[1].texts("INBOX").len(), 1, "no client needs its UID yet");
-    pair.b.others.count.store(0, Ordering::Relaxed);
+    pair.b.peers.count.store(0, Ordering::Relaxed);
     pair.b.owner = None;
     let sent = pair.b.world.deliver("after", 3);
     pair.b.run(sent);
@@ -615,78 +619,78 @@ fn a_revived_message_looks_the_same_to_clients_after_a_crash() {
 }
 
 /// Performs one random client action at a site.
-pub(super) fn act(place: &mut SimSite, dice: &mut StdRng, sent: &mut BTreeSet<String>, number: u64) {
-    let picture = try_picture(place.owner()).unwrap();
+pub(super) fn act(site: &mut SimSite, rng: &mut StdRng, sent: &mut BTreeSet<String>, number: u64) {
+    let picture = try_picture(site.owner()).unwrap();
     let names: Vec<_> = picture.mailboxes.keys().cloned().collect();
-    let at = &names[dice.random_range(0..names.len())];
-    let to = name(&names[dice.random_range(0..names.len())]);
-    let mailbox = id_of(place.owner(), at);
+    let at = &names[rng.random_range(0..names.len())];
+    let to = name(&names[rng.random_range(0..names.len())]);
+    let mailbox = id_of(site.owner(), at);
     // Messages whose text starts with `k` are never removed.
     let there: Vec<_> = picture.texts(at).into_iter().map(|(uid, text)| (uid, text.to_owned())).collect();
-    let some = |dice: &mut StdRng| -> Vec<u32> {
-        there.iter().map(|(uid, _)| *uid).filter(|_| dice.random_range(0..3) == 0).collect()
+    let some = |rng: &mut StdRng| -> Vec<u32> {
+        there.iter().map(|(uid, _)| *uid).filter(|_| rng.random_range(0..3) == 0).collect()
     };
-    match dice.random_range(0..23) {
+    match rng.random_range(0..23) {
         0..6 => {
-            let kept = dice.random_range(0..2) == 0;
+            let kept = rng.random_range(0..2) == 0;
             let text = format!("{}{number}", if kept { "k" } else { "m" });
-            let request = place.world.try_append(at, &[&text], Some(number)).unwrap();
-            place.run(request);
+            let request = site.world.try_append(at, &[&text], Some(number)).unwrap();
+            site.run(request);
             if kept {
                 sent.insert(text);
             }
         }
         6..9 => {
-            for uid in some(dice) {
-                let edit = if dice.random_range(0..3) == 0 { FlagEdit::Remove } else { FlagEdit::Add };
-                let flag = ["\\Seen", "\\Flagged", "later", "$Label"][dice.random_range(0..4)];
-                edit_flag(place, at, uid, edit, flag);
+            for uid in some(rng) {
+                let edit = if rng.random_range(0..3) == 0 { FlagEdit::Remove } else { FlagEdit::Add };
+                let flag = ["\\Seen", "\\Flagged", "later", "$Label"][rng.random_range(0..4)];
+                edit_flag(site, at, uid, edit, flag);
             }
         }
         9..11 => {
             let gone: Vec<_> =
                 there.iter().filter(|(_, text)| text.starts_with('m')).map(|(uid, _)| *uid).collect();
-            place.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&gone)) });
+            site.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&gone)) });
         }
         11..14 => {
-            let which = uids(&some(dice));
-            place.run(Request::Move { from: mailbox.into(), uids: which, to });
+            let which = uids(&some(rng));
+            site.run(Request::Move { from: mailbox.into(), uids: which, to });
         }
         14 => {
             let which: Vec<_> =
                 there.iter().filter(|(_, text)| text.starts_with('m')).map(|(uid, _)| *uid).collect();
-            place.run(Request::Copy { from: mailbox.into(), uids: uids(&which), to });
+            site.run(Request::Copy { from: mailbox.into(), uids: uids(&which), to });
         }
         15 | 16 => {
-            let new = ["p", "q", "p/r", "s"][dice.random_range(0..4)];
+            let new = ["p", "q", "p/r", "s"][rng.random_range(0..4)];
             // The mailbox may already exist.
-            let _ = place.try_run(Request::Create { name: name(new), special_use: None });
+            let _ = site.try_run(Request::Create { name: name(new), special_use: None });
         }
         // Deleting a mailbox also deletes messages that are not visible yet.
-        17 if place.owner().snapshot().unnumbered == 0
+        17 if site.owner().snapshot().pending_uids == 0
             && !there.iter().any(|(_, text)| text.starts_with('k')) =>
         {
-            let _ = place.try_run(Request::Delete { name: name(at) });
+            let _ = site.try_run(Request::Delete { name: name(at) });
         }
         18 if at != "INBOX" => {
-            let new = ["p", "q", "t", "u/v"][dice.random_range(0..4)];
-            let _ = place.try_run(Request::Rename { from: name(at), to: name(new) });
+            let new = ["p", "q", "t", "u/v"][rng.random_range(0..4)];
+            let _ = site.try_run(Request::Rename { from: name(at), to: name(new) });
         }
         19 | 20 => {
-            let (first, from) = (dice.random_range(1..20), ["INBOX", "old"][dice.random_range(0..2)]);
+            let (first, from) = (rng.random_range(1..20), ["INBOX", "old"][rng.random_range(0..2)]);
             let numbers = [first, first + 1, first + 5];
-            if import(place, from, &numbers) {
+            if import(site, from, &numbers) {
                 sent.extend(numbers.map(|number| format!("k{from}{number}")));
             }
         }
-        21 => _ = place.run(Request::MoveHomes { to: homes::peer_of(place.world.site) }),
-        _ => _ = place.run(Request::Number),
+        21 => _ = site.run(Request::MoveHomes { to: homes::peer_of(site.world.site) }),
+        _ => _ = site.run(Request::Number),
     }
 }
 
 fn run(seed: u64) {
-    let mut dice = StdRng::seed_from_u64(seed);
-    let volume = if dice.random_range(0..2) == 0 { Volume::Shared } else { Volume::Private };
+    let mut rng = StdRng::seed_from_u64(seed);
+    let volume = if rng.random_range(0..2) == 0 { Volume::Shared } else { Volume::Private };
     let mut pair = Pair::new(volume);
     // The sites may use different store formats.
     (pair.a.world.kind, pair.b.world.kind) = match seed % 4 {
@@ -697,18 +701,18 @@ fn run(seed: u64) {
     let mut sent = BTreeSet::new();
     let mut up = true;
     let (mut roamer, mut where_to) = (Roamer::default(), StdRng::seed_from_u64(!seed));
-    for number in 0..dice.random_range(20..90) {
-        let here = dice.random_range(0..2) == 0;
-        match dice.random_range(0..12) {
+    for number in 0..rng.random_range(20..90) {
+        let here = rng.random_range(0..2) == 0;
+        match rng.random_range(0..12) {
             0 => {
                 up = !up;
                 pair.link(up);
             }
             1..5 if up => {
-                let most = dice.random_range(1..12);
+                let limit = rng.random_range(1..12);
                 let Pair { a, b, .. } = &mut pair;
                 let (from, to) = if here { (a, b) } else { (b, a) };
-                send(from, to, most);
+                send(from, to, limit);
             }
             7 if up && number % 3 == 0 => {
                 let Pair { a, b, .. } = &mut pair;
@@ -716,11 +720,11 @@ fn run(seed: u64) {
                 // Merge states even if sending operations would have been enough.
                 let state = from.state();
                 let theirs =
-                    if dice.random_range(0..3) == 0 { Box::new(state.into()) } else { compared(state, to) };
+                    if rng.random_range(0..3) == 0 { Box::new(state.into()) } else { compared(state, to) };
                 // Both sites keep changing while the state is in flight.
-                for (place, later) in [(&mut *from, 1000), (&mut *to, 2000)] {
-                    if dice.random_range(0..2) == 0 {
-                        act(place, &mut dice, &mut sent, later + number);
+                for (site, later) in [(&mut *from, 1000), (&mut *to, 2000)] {
+                    if rng.random_range(0..2) == 0 {
+                        act(site, &mut rng, &mut sent, later + number);
                     }
                 }
                 let joined = to.call(SyncRequest::Merge(theirs));
@@ -731,32 +735,32 @@ fn run(seed: u64) {
                 if here { &mut pair.a } else { &mut pair.b }.wipe(volume);
             }
             5 => {
-                let place = if here { &mut pair.a } else { &mut pair.b };
+                let site = if here { &mut pair.a } else { &mut pair.b };
                 // Either close cleanly or crash.
-                if let Some(mut owner) = place.owner.take().filter(|_| dice.random_range(0..2) == 0) {
-                    owner.close(place.world.now);
+                if let Some(mut owner) = site.owner.take().filter(|_| rng.random_range(0..2) == 0) {
+                    owner.close(site.world.now);
                 }
             }
             6 => {
-                let place = if here { &mut pair.a } else { &mut pair.b };
+                let site = if here { &mut pair.a } else { &mut pair.b };
                 // Long enough for flag write-back, or for expunged bodies to be purged.
-                place.world.later(if number % 3 == 0 { 1000 } else { 3 });
-                let now = place.world.now;
-                place.owner().tick(now);
+                site.world.later(if number % 3 == 0 { 1000 } else { 3 });
+                let now = site.world.now;
+                site.owner().tick(now);
             }
             9 => {
                 // The sender got no reply from one site and retries at the other.
-                let kept = dice.random_range(0..2) == 0;
+                let kept = rng.random_range(0..2) == 0;
                 let text = format!("{}{number}", if kept { "k" } else { "m" });
-                for place in [&mut pair.a, &mut pair.b] {
-                    let request = place.world.try_append("INBOX", &[&text], Some(number)).unwrap();
-                    place.run(request);
+                for site in [&mut pair.a, &mut pair.b] {
+                    let request = site.world.try_append("INBOX", &[&text], Some(number)).unwrap();
+                    site.run(request);
                 }
                 if kept {
                     sent.insert(text);
                 }
             }
-            _ => act(if here { &mut pair.a } else { &mut pair.b }, &mut dice, &mut sent, number),
+            _ => act(if here { &mut pair.a } else { &mut pair.b }, &mut rng, &mut sent, number),
         }
         pair.check();
         let Pair { a, b, .. } = &mut pair;

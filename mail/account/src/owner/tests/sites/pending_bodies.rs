@@ -20,7 +20,7 @@ pub(super) fn send_bodies(from: &mut SimSite, to: &mut SimSite, entries: &[Entry
 fn send_changes(from: &mut SimSite, to: &mut SimSite) {
     let (site, seen) = (to.world.site, to.seen());
     let lacks =
-        SyncRequest::Missing { site, seen, told: None, had: None, under_way: SentPositions::default() };
+        SyncRequest::Missing { site, seen, reported: None, had: None, in_flight: SentPositions::default() };
     let SyncReply::Missing(PeerBacklog::Records(records)) = from.call(lacks) else { panic!("no records") };
     let received = records.into_iter().map(|outgoing| {
         let body = outgoing.bytes.and_then(|held| spooled(to, from, &held));
@@ -37,11 +37,11 @@ pub(super) fn late_site(pair: &mut Pair) -> Vec<EntryId> {
         pair.a.run(sent);
     }
     let parts = compared(pair.a.state(), &mut pair.b);
-    let SyncReply::Joined { awaited, .. } = pair.b.call(SyncRequest::Merge(parts)) else {
+    let SyncReply::Joined { pending_bodies, .. } = pair.b.call(SyncRequest::Merge(parts)) else {
         panic!("not joined")
     };
-    assert_eq!(awaited.len(), 5);
-    awaited
+    assert_eq!(pending_bodies.len(), 5);
+    pending_bodies
 }
 
 #[test]
@@ -49,20 +49,20 @@ fn a_body_that_arrives_before_older_ones_causes_no_renumbering() {
     // R-U4.
     for volume in [Volume::Private, Volume::Shared] {
         let mut pair = Pair::new(volume);
-        let awaited = late_site(&mut pair);
+        let pending = late_site(&mut pair);
         let before = pair.check()[0].clone();
         let Pair { a, b, .. } = &mut pair;
-        send_bodies(a, b, &awaited[4..]);
+        send_bodies(a, b, &pending[4..]);
         let sent = a.world.deliver("new", 9);
         a.run(sent);
         send_changes(a, b);
         assert_eq!(pair.check()[1].texts("INBOX"), [], "later UIDs wait for the earlier bodies");
-        let SyncReply::Located(held) = pair.b.call(SyncRequest::Locate(awaited.clone())) else {
+        let SyncReply::Located(held) = pair.b.call(SyncRequest::Locate(pending.clone())) else {
             panic!("not located")
         };
-        assert_eq!(held.iter().map(|held| held.entry).collect::<Vec<_>>(), awaited[4..], "it is there");
+        assert_eq!(held.iter().map(|held| held.entry).collect::<Vec<_>>(), pending[4..], "it is there");
         let Pair { a, b, .. } = &mut pair;
-        send_bodies(a, b, &awaited[..1]);
+        send_bodies(a, b, &pending[..1]);
         assert_eq!(pair.check()[1].texts("INBOX"), [(1, "m0")]);
         let after = pair.agree();
         assert_eq!(after.texts("INBOX")[..5], before.texts("INBOX"));
@@ -77,9 +77,9 @@ fn a_message_waiting_for_older_bodies_becomes_visible_if_they_do_not_arrive() {
         let mut pair = Pair::new(Volume::Shared);
         // Let the sites learn of each other first.
         pair.agree();
-        let awaited = late_site(&mut pair);
+        let pending = late_site(&mut pair);
         let Pair { a, b, .. } = &mut pair;
-        send_bodies(a, b, &awaited[4..]);
+        send_bodies(a, b, &pending[4..]);
         assert_eq!(pair.check()[1].texts("INBOX"), []);
         pair
     };
@@ -129,10 +129,10 @@ fn uidnext_stays_above_an_expunged_message_after_a_crash_with_a_pending_body() {
     let mut pair = Pair::new(Volume::Shared);
     pair.agree();
     pair.link(false);
-    for (place, text) in [(&mut pair.a, "low"), (&mut pair.b, "high")] {
-        let delivery = place.world.append("INBOX", &[text]);
-        place.run(delivery);
-        place.run(Request::Number);
+    for (site, text) in [(&mut pair.a, "low"), (&mut pair.b, "high")] {
+        let delivery = site.world.append("INBOX", &[text]);
+        site.run(delivery);
+        site.run(Request::Number);
     }
     let high = pair.check()[1].texts("INBOX")[0].0;
     let inbox = id_of(pair.b.owner(), "INBOX");

@@ -23,17 +23,17 @@ fn forgetful(pair: &mut Pair, forgets: impl Fn(&Op) -> bool) -> AccountState {
     let SyncReply::Missing(PeerBacklog::Records(all)) = pair.a.call(SyncRequest::Missing {
         site,
         seen,
-        told: None,
+        reported: None,
         had: None,
-        under_way: SentPositions::default(),
+        in_flight: SentPositions::default(),
     }) else {
         panic!("expected records from the journal");
     };
     let mut liar = AccountState::new(account(), site);
-    for Record { dot, stamp, modseq, op, kept } in all.into_iter().map(|outgoing| outgoing.record) {
+    for Record { dot, stamp, modseq, op, kept: location } in all.into_iter().map(|outgoing| outgoing.record) {
         let digest = model::op::digest(dot, stamp, &bincode::DefaultOptions::new().serialize(&op).unwrap());
         let op = if forgets(&op) { Op::Filled { entries: Vec::new() } } else { op };
-        liar.apply(&Record { dot, stamp, modseq, op, kept }, digest);
+        liar.apply(&Record { dot, stamp, modseq, op, kept: location }, digest);
     }
     liar
 }
@@ -52,7 +52,10 @@ fn a_state_that_empties_a_mailbox_without_removals_needs_operator_approval() {
     pair.agree();
     let liar = liar(&mut pair, |op| matches!(op, Op::Append(_)));
     let site = liar.clock().site();
-    assert_eq!(pair.a.call(SyncRequest::Doubted { site, believe: true }), SyncReply::Doubted(Vec::new()));
+    assert_eq!(
+        pair.a.call(SyncRequest::BlockedRemovals { site, believe: true }),
+        SyncReply::BlockedRemovals(Vec::new())
+    );
     let parts = compared(liar.clone(), &mut pair.a);
     for theirs in [Box::new(liar.clone().into()), parts] {
         assert_refused(pair.a.try_run(Request::Exchange(SyncRequest::Merge(theirs))), "150 messages");
@@ -65,8 +68,8 @@ fn a_state_that_empties_a_mailbox_without_removals_needs_operator_approval() {
             "150 messages",
         );
         assert_eq!(
-            pair.a.call(SyncRequest::Doubted { site, believe }),
-            SyncReply::Doubted(vec![inbox.clone()])
+            pair.a.call(SyncRequest::BlockedRemovals { site, believe }),
+            SyncReply::BlockedRemovals(vec![inbox.clone()])
         );
     }
     let sent = pair.a.world.deliver("new", 999);
@@ -75,7 +78,10 @@ fn a_state_that_empties_a_mailbox_without_removals_needs_operator_approval() {
     let texts: Vec<_> =
         picture(pair.a.owner()).texts("INBOX").into_iter().map(|(_, text)| text.to_owned()).collect();
     assert_eq!(texts, ["new"]);
-    assert_eq!(pair.a.call(SyncRequest::Doubted { site, believe: false }), SyncReply::Doubted(Vec::new()));
+    assert_eq!(
+        pair.a.call(SyncRequest::BlockedRemovals { site, believe: false }),
+        SyncReply::BlockedRemovals(Vec::new())
+    );
 }
 
 #[test]

@@ -9,13 +9,13 @@ use super::*;
 
 /// Leaves a delivery's body and record on the volume, uncommitted and unacknowledged. Returns the witness
 /// that was in flight.
-fn killed_in_a_delivery(place: &mut SimSite) -> Option<crate::api::fencing::Witnessed> {
-    let before = place.world.keeper.last();
-    let sent = place.world.deliver("once", 7);
-    place.run(sent);
-    place.owner = None;
-    let on_its_way = place.world.keeper.last();
-    place.world.keeper.restore(before);
+fn killed_in_a_delivery(site: &mut SimSite) -> Option<crate::api::fencing::Witnessed> {
+    let before = site.world.witness.last();
+    let sent = site.world.deliver("once", 7);
+    site.run(sent);
+    site.owner = None;
+    let on_its_way = site.world.witness.last();
+    site.world.witness.restore(before);
     on_its_way
 }
 
@@ -26,9 +26,9 @@ fn pair_of(kind: StoreKind) -> Pair {
     pair
 }
 
-fn delivered(place: &mut SimSite, text: &str, key: u64) {
-    let sent = place.world.deliver(text, key);
-    place.run(sent);
+fn delivered(site: &mut SimSite, text: &str, key: u64) {
+    let sent = site.world.deliver(text, key);
+    site.run(sent);
 }
 
 fn texts(picture: &Picture) -> Vec<&str> {
@@ -71,10 +71,10 @@ fn an_uncommitted_body_does_not_revive_an_expunged_message() {
         // Wait until both sites have forgotten the delivery.
         for _ in 0..2 {
             pair.agree();
-            for place in [&mut pair.a, &mut pair.b] {
-                place.world.later(2 * 3600);
-                place.run(Request::Subscribe { name: name("later"), on: true });
-                place.run(Request::Settle);
+            for site in [&mut pair.a, &mut pair.b] {
+                site.world.later(2 * 3600);
+                site.run(Request::Subscribe { name: name("later"), on: true });
+                site.run(Request::Settle);
             }
         }
         pair.link(false);
@@ -107,13 +107,13 @@ fn mail_accepted_under_an_epoch_below_the_commit_marker_is_recovered() {
     let mut pair = pair_of(StoreKind::Mdbox);
     pair.link(false);
     delivered(&mut pair.a, "first", 1);
-    let (epoch, witness) = (pair.a.world.epoch, pair.a.world.keeper.last());
+    let (epoch, witness) = (pair.a.world.epoch, pair.a.world.witness.last());
     (pair.a.owner, pair.a.world.epoch) = (None, epoch + 10);
     pair.a.owner();
     // The coordination service is rolled back but the volume is not. The site continues without peers.
     (pair.a.owner, pair.a.world.epoch, pair.a.world.sites) =
         (None, epoch, Arc::new(crate::owner::setup::NoPeerSites));
-    pair.a.world.keeper.restore(witness);
+    pair.a.world.witness.restore(witness);
     delivered(&mut pair.a, "second", 2);
     pair.a.world.epoch += 20;
     lose_journal(&mut pair.a);
@@ -163,9 +163,9 @@ fn restore_witnessed_backup(between: fn(&mut Pair)) {
         delivered(&mut pair.a, &format!("since {number}"), 10 + number);
     }
     pair.agree();
-    (pair.a.owner, pair.a.world.past, pair.a.client) = (None, Arc::default(), Client::default());
+    (pair.a.owner, pair.a.world.rollback, pair.a.client) = (None, Arc::default(), Client::default());
     pair.a.world.sim.restore(&disk);
-    pair.a.world.keeper.restore(on_its_way);
+    pair.a.world.witness.restore(on_its_way);
     pair.link(false);
     assert_eq!(texts(&pair.check()[0]), ["once"], "under a UID that nothing else had (I3)");
     pair.link(true);

@@ -28,7 +28,7 @@ fn legacy_world_at(root: &Path, kind: StoreKind, volume: Volume, texts: &[&str])
         world.fs.rename(Path::new(from), Path::new(to)).unwrap();
     }
     sync_all(&world, Path::new("/"));
-    world.keeper.restore(None);
+    world.witness.restore(None);
     world.later(1000);
     World { kind: StoreKind::Maildir, ..world }
 }
@@ -113,7 +113,7 @@ fn a_copys_uid_is_not_reused_after_an_adopted_store_loses_its_journal() {
         copy(&mut world, &mut owner, 1, "Sent");
         drop(owner);
         lose_journal(&mut world);
-        world.keeper.restore(None);
+        world.witness.restore(None);
         let mut owner = world.open();
         add(&mut world, &mut owner, "Sent", "new");
         assert!(matches!(picture(&owner).texts("Sent")[..], [(1, "sent"), (3.., "new")]));
@@ -148,7 +148,7 @@ fn assert_all_once(owner: &Owner) {
 fn a_fault_at_any_step_of_journal_recovery_keeps_adopted_and_new_mail_exactly_once() {
     for kind in BOXES {
         let world = without_journal(kind, Volume::Private);
-        world.keeper.restore(None);
+        world.witness.restore(None);
         let saved = SavedWorld::of(world);
         let prepare = || {
             let world = saved.restore();
@@ -208,7 +208,7 @@ fn resuming_an_interrupted_adoption_after_a_loss_reuses_no_uid() {
         drop(owner);
         lose_journal(&mut world);
         if volume == Volume::Private {
-            world.keeper.restore(None);
+            world.witness.restore(None);
         }
         let saved = SavedWorld::of(world);
         let prepare = || {
@@ -368,18 +368,18 @@ fn legacy_messages_unknown_to_the_journal_survive_every_purge() {
 fn a_restored_legacy_message_survives_a_fenced_owners_purge_and_a_hole_is_not_restored() {
     for kind in BOXES {
         let mut world = purgeable_legacy(kind);
-        let mut deposed = world.open();
-        let view = deposed.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
+        let mut fenced = world.open();
+        let view = fenced.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         let message = view.by_uid(uid(2)).unwrap();
-        remove(&mut world, &mut deposed, &[2]);
+        remove(&mut world, &mut fenced, &[2]);
         let format = Arc::clone(&world.open().setup.format);
         assert!(format.restore_body(view.id, &message.base).unwrap());
         let entry = model::EntryId::new(model::Dot::unpack(1), 7);
-        let new = deposed.new_body(world.now, entry, message.size, message.wire_size);
+        let new = fenced.new_body(world.now, entry, message.size, message.wire_size);
         let source = store::format::Source::Message { mailbox: view.id, base: &message.base };
         let copied = format.stage_new(view.id, new, source).unwrap();
         world.later(1000);
-        deposed.tick(world.now);
+        fenced.tick(world.now);
         assert_eq!(occurrences(&world, &legacy_dir(kind), &large()), 0);
         for base in [&*message.base, &*copied] {
             assert_eq!(format.examine(view.id, base).unwrap().content, message.content.id());
@@ -401,7 +401,7 @@ fn purged_legacy_messages_are_not_revived_from_indexes_after_a_journal_loss() {
         purge(&mut world, &mut owner, 2);
         drop(owner);
         lose_journal(&mut world);
-        world.keeper.restore(None);
+        world.witness.restore(None);
         let shown = picture(&much_later(&mut world));
         assert!(matches!(shown.texts("INBOX")[..], [(1, "first"), (3, "last"), (5.., "new")]), "{shown:?}");
     }
@@ -437,7 +437,7 @@ fn readopting_unindexed_messages_keeps_uidvalidity_unless_some_were_purged() {
         let [inbox, sent] = validities(&owner);
         drop(owner);
         lose_journal(&mut world);
-        world.keeper.restore(None);
+        world.witness.restore(None);
         world.limits.purge_adopted = is_still_wanted;
         let owner = world.open();
         let [inbox_now, sent_now] = validities(&owner);

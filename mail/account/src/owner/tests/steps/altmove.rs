@@ -17,9 +17,9 @@ fn out(world: &World) -> AltMoveDirection {
     AltMoveDirection::Out { home: ALTERNATIVE.into(), before_unix_s: world.now.unix_s() + 1 }
 }
 
-fn plan(world: &mut World, owner: &Owner, way: &AltMoveDirection) -> nfs_compat::Result<AltMove> {
+fn plan(world: &mut World, owner: &Owner, direction: &AltMoveDirection) -> nfs_compat::Result<AltMove> {
     world.now.unix_us += 1;
-    Ok(crate::inspect::altmove::plan(&owner.snapshot(), &owner.reader(), way, world.now)?.unwrap())
+    Ok(crate::inspect::altmove::plan(&owner.snapshot(), &owner.reader(), direction, world.now)?.unwrap())
 }
 
 fn finish(mut moving: AltMove) -> nfs_compat::Result<AltMoveProgress> {
@@ -29,13 +29,13 @@ fn finish(mut moving: AltMove) -> nfs_compat::Result<AltMoveProgress> {
     Ok(moving.moved().clone())
 }
 
-fn run_move(world: &mut World, owner: &Owner, way: &AltMoveDirection) -> AltMoveProgress {
-    plan(world, owner, way).and_then(finish).unwrap()
+fn run_move(world: &mut World, owner: &Owner, direction: &AltMoveDirection) -> AltMoveProgress {
+    plan(world, owner, direction).and_then(finish).unwrap()
 }
 
 fn move_out(world: &mut World, owner: &Owner) -> AltMoveProgress {
-    let way = out(world);
-    run_move(world, owner, &way)
+    let direction = out(world);
+    run_move(world, owner, &direction)
 }
 
 /// Counts the files below `directory` that contain the message.
@@ -68,7 +68,7 @@ fn a_fault_at_any_step_of_a_move_loses_no_mail_and_the_next_run_completes_it() {
     {
         let (mut world, owner) = with_mail(kind, Volume::Shared);
         let expected = picture(&owner);
-        let (way, from, to) = if is_back {
+        let (direction, from, to) = if is_back {
             (AltMoveDirection::Back, ALTERNATIVE, HOME)
         } else {
             (out(&world), HOME, ALTERNATIVE)
@@ -84,11 +84,11 @@ fn a_fault_at_any_step_of_a_move_loses_no_mail_and_the_next_run_completes_it() {
         };
         let calls = at_every_step(
             prepare,
-            |(world, owner)| plan(world, owner, &way).and_then(finish),
+            |(world, owner)| plan(world, owner, &direction).and_then(finish),
             |(mut world, owner), _, step| {
                 let owner = keep_or_reopen(&mut world, owner, step);
                 assert_eq!(picture(&owner), expected);
-                assert!(run_move(&mut world, &owner, &way).damaged.is_empty());
+                assert!(run_move(&mut world, &owner, &direction).damaged.is_empty());
                 for text in ["one", "two"] {
                     assert_eq!((copies(&world, from, text), copies(&world, to, text)), (0, 1));
                 }
@@ -140,12 +140,12 @@ fn a_fenced_owners_late_move_loses_no_mail_whatever_was_moved_meanwhile() {
     for (is_late_back, meanwhile) in
         [false, true].into_iter().flat_map(|back| (0..4).map(move |moves| (back, moves)))
     {
-        let (mut world, deposed) = with_mail(StoreKind::Mdbox, Volume::Shared);
-        let (expected, out) = (picture(&deposed), out(&world));
+        let (mut world, fenced) = with_mail(StoreKind::Mdbox, Volume::Shared);
+        let (expected, out) = (picture(&fenced), out(&world));
         let ways = if is_late_back { [AltMoveDirection::Back, out] } else { [out, AltMoveDirection::Back] };
-        run_move(&mut world, &deposed, &ways[1]);
+        run_move(&mut world, &fenced, &ways[1]);
         // The stale owner has copied the file and pauses just before the call that removes the original.
-        let (sim, late) = (world.sim.clone(), plan(&mut world, &deposed, &ways[0]).unwrap());
+        let (sim, late) = (world.sim.clone(), plan(&mut world, &fenced, &ways[0]).unwrap());
         let from = if is_late_back { ALTERNATIVE } else { HOME };
         let file = tree(&sim, Path::new(from))
             .into_keys()
@@ -161,10 +161,10 @@ fn a_fenced_owners_late_move_loses_no_mail_whatever_was_moved_meanwhile() {
         });
         finish(late).unwrap_err();
         sim.clear_faults();
-        let planned = plan(&mut world, &deposed, &ways[0]).unwrap();
+        let planned = plan(&mut world, &fenced, &ways[0]).unwrap();
         let owner = world.open();
-        for way in ways.iter().cycle().take(meanwhile) {
-            run_move(&mut world, &owner, way);
+        for direction in ways.iter().cycle().take(meanwhile) {
+            run_move(&mut world, &owner, direction);
         }
         // That call now completes, followed by a whole move that was planned equally long ago.
         drop(sim.unlink(&file));
@@ -176,13 +176,13 @@ fn a_fenced_owners_late_move_loses_no_mail_whatever_was_moved_meanwhile() {
 
 #[test]
 fn a_fenced_owners_purge_keeps_files_that_its_successor_wrote_and_moved() {
-    let (mut world, mut deposed) = with_mail(StoreKind::Sdbox, Volume::Shared);
+    let (mut world, mut fenced) = with_mail(StoreKind::Sdbox, Volume::Shared);
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "unknown to the other");
     move_out(&mut world, &owner);
     let (expected, names) = (picture(&owner), tree(&world.sim, Path::new("/mail/ada/sdbox/storage")).len());
     world.later(1000);
-    deposed.tick(world.now);
+    fenced.tick(world.now);
     assert_eq!(copies(&world, HOME, "gone"), 0, "it has purged");
     assert_eq!(tree(&world.sim, Path::new("/mail/ada/sdbox/storage")).len(), names - 1);
     assert_eq!(picture(&world.open()), expected);
@@ -223,8 +223,8 @@ fn mail_on_an_unmounted_volume_is_unavailable_but_not_lost() {
     }
     purge(&mut world, &mut owner, 3);
     assert_eq!((read(&owner, 4), copies(&world, HOME, "short-lived")), (Ok(()), 0));
-    let way = out(&world);
-    assert!(plan(&mut world, &owner, &way).is_err() && tree(&world.sim, Path::new("/alt")).is_empty());
+    let direction = out(&world);
+    assert!(plan(&mut world, &owner, &direction).is_err() && tree(&world.sim, Path::new("/alt")).is_empty());
     world.sites = Arc::new(OnePeer);
     let mut owner = world.open();
     world.run(&mut owner, Request::Restore(Restore::Fetch(vec![(name("INBOX"), uid(2))])));
@@ -252,7 +252,7 @@ fn journal_recovery_waits_for_the_alternative_volume_and_finds_its_mail() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
     world.fs.rename(Path::new("/mail/ada/.roost"), Path::new("/lost")).unwrap();
-    world.keeper.restore(None);
+    world.witness.restore(None);
     unmount(&world);
     let Err(refused) = world.try_open() else { panic!("the account begins without its old mail") };
     assert!(refused.to_string().contains("mount the volume"), "{refused}");
@@ -298,11 +298,11 @@ fn moves_to_a_previous_accounts_directory_or_a_second_location_are_refused() {
     let refused = plan(&mut world, &owner, &elsewhere).err().unwrap().to_string();
     assert!(refused.contains("old mail goes to /alt/ada/mdbox"), "{refused}");
     world.fs.rename(Path::new(HOME), Path::new("/removed")).unwrap();
-    world.keeper.restore(None);
+    world.witness.restore(None);
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "of a namesake");
-    let way = out(&world);
-    let refused = plan(&mut world, &owner, &way).err().unwrap().to_string();
+    let direction = out(&world);
+    let refused = plan(&mut world, &owner, &direction).err().unwrap().to_string();
     assert!(refused.contains("former account"), "{refused}");
 }
 
@@ -331,10 +331,10 @@ fn a_move_to_another_accounts_directory_is_refused_even_if_it_is_empty() {
     drop(owner);
     // The user is renamed, and a new user gets the old name.
     world.fs.rename(Path::new(HOME), Path::new("/mail/renamed")).unwrap();
-    world.keeper = Arc::default();
+    world.witness = Arc::default();
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "of the new one");
-    let way = out(&world);
-    let refused = plan(&mut world, &owner, &way).err().unwrap().to_string();
+    let direction = out(&world);
+    let refused = plan(&mut world, &owner, &direction).err().unwrap().to_string();
     assert!(refused.contains("belongs to another account"), "{refused}");
 }

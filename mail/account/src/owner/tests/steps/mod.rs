@@ -31,17 +31,17 @@ struct SavedWorld {
 
 impl SavedWorld {
     fn of(world: World) -> Self {
-        Self { disk: world.sim.snapshot(), witness: world.keeper.last(), world }
+        Self { disk: world.sim.snapshot(), witness: world.witness.last(), world }
     }
 
     fn restore(&self) -> World {
-        let World { sim, fs, looks, volume, epoch, now, kind, runs, .. } = &self.world;
+        let World { sim, fs, monitor, volume, epoch, now, kind, runs, .. } = &self.world;
         sim.restore(&self.disk);
-        let (sim, fs, looks) = (sim.clone(), Arc::clone(fs), Arc::clone(looks));
+        let (sim, fs, monitor) = (sim.clone(), Arc::clone(fs), Arc::clone(monitor));
         let world = World {
             sim,
             fs,
-            looks,
+            monitor,
             epoch: *epoch,
             now: *now,
             kind: *kind,
@@ -49,7 +49,7 @@ impl SavedWorld {
             limits: self.world.limits.clone(),
             ..World::new(*volume)
         };
-        world.keeper.restore(self.witness);
+        world.witness.restore(self.witness);
         world
     }
 }

@@ -62,8 +62,10 @@ fn read(world: &World, root: &Path) -> Vec<String> {
     for mailbox in &store.mailboxes {
         let dovecot::LegacyMailbox { name, uid_validity, uid_next, access, .. } = mailbox;
         said.push(format!("{name} {uid_validity:?} {uid_next} {:?}", access.list("")));
-        for dovecot::LegacyMessage { uid, flags, keywords, internal_date, place, .. } in &mailbox.messages {
-            let mut plain = DecodedMessage::open(&*world.fs, &at, place).unwrap();
+        for dovecot::LegacyMessage { uid, flags, keywords, internal_date, place: extent, .. } in
+            &mailbox.messages
+        {
+            let mut plain = DecodedMessage::open(&*world.fs, &at, extent).unwrap();
             let (mut text, mut piece) = (Vec::new(), [0; 100]);
             while let count @ 1.. = plain.read_at(&mut piece, text.len() as u64).unwrap() {
                 text.extend_from_slice(&piece[..count]);
@@ -162,9 +164,12 @@ fn adopt_at_every_step(kind: StoreKind, directory: &str) {
         assert_eq!((&picture(&owner), &details(&owner)), (&expected, &undisturbed));
         let now = modseqs(&owner);
         assert!(served.is_some() || now == former_modseqs, "{now:?} {former_modseqs:?}");
-        for (name, (told, known)) in served.iter().flat_map(|(_, modseqs)| modseqs) {
-            let is_told = |(uid, modseq)| known.get(uid) == Some(modseq) || modseq > told;
-            assert!(now[name].0 >= *told && now[name].1.iter().all(is_told), "{name}: {now:?} {served:?}");
+        for (name, (reported, known)) in served.iter().flat_map(|(_, modseqs)| modseqs) {
+            let is_told = |(uid, modseq)| known.get(uid) == Some(modseq) || modseq > reported;
+            assert!(
+                now[name].0 >= *reported && now[name].1.iter().all(is_told),
+                "{name}: {now:?} {served:?}"
+            );
         }
         let mut files = tree(&world.sim, &root);
         // An adopted Maildir becomes the live store and gains files that identify its mailboxes.
@@ -187,7 +192,7 @@ fn legacy_store(kind: StoreKind, root: &Path) -> (World, Picture, ModSeqs) {
         world.fs.rename(Path::new(from), Path::new(to)).unwrap();
     }
     sync_all(&world, Path::new("/"));
-    world.keeper.restore(None);
+    world.witness.restore(None);
     (world, known, modseqs(&owner))
 }
 
@@ -201,15 +206,15 @@ fn a_client_at_the_last_legacy_modseq_learns_of_a_later_removal() {
         let files = tree(&world.sim, &Path::new(HOME).join(directory));
         let file = files.keys().find(|path| !path.to_string_lossy().contains("dovecot")).unwrap();
         world.fs.unlink(file).unwrap();
-        let (owner, (told, had)) = (world.open(), &former[&name("INBOX")]);
+        let (owner, (reported, had)) = (world.open(), &former[&name("INBOX")]);
         let inbox = owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap();
         if kind == StoreKind::Maildir {
             assert_eq!(inbox.len() as usize, had.len() - 1);
-            assert!(inbox.highest_modseq > *told && inbox.vanished_since(*told).is_none());
+            assert!(inbox.highest_modseq > *reported && inbox.vanished_since(*reported).is_none());
         } else {
             // Deleting an sdbox file is never an expunge. The message stays listed with a missing body.
-            assert_eq!((inbox.len() as usize, inbox.highest_modseq), (had.len(), *told));
-            assert_eq!(owner.image.building.awaited.lost.len(), 1);
+            assert_eq!((inbox.len() as usize, inbox.highest_modseq), (had.len(), *reported));
+            assert_eq!(owner.image.view_builder.pending.lost.len(), 1);
         }
     }
 }
@@ -222,22 +227,22 @@ fn modseqs_are_discarded_if_the_index_disagrees_with_the_maildir() {
         let (mut world, _, former) = legacy_store(StoreKind::Maildir, &root);
         let file = tree(&world.sim, &root.join("cur")).into_keys().next().unwrap();
         world.fs.rename(&file, Path::new(&format!("{}D", file.display()))).unwrap();
-        let (told, _) = former[&name("INBOX")];
+        let (reported, _) = former[&name("INBOX")];
         let (_, messages) = &modseqs(&world.open())[&name("INBOX")];
-        assert!(messages.values().all(|modseq| modseq.0 > told.0 + 100), "{directory}: {messages:?}");
+        assert!(messages.values().all(|modseq| modseq.0 > reported.0 + 100), "{directory}: {messages:?}");
     }
 }
 
 #[test]
 fn a_mailbox_added_after_adoption_gets_new_modseqs() {
     let (mut world, _, former) = legacy_store(StoreKind::Maildir, Path::new("/mail/ada/Maildir"));
-    let (late, (told, _)) = former.iter().find(|(name, _)| !name.is_inbox()).unwrap();
+    let (late, (reported, _)) = former.iter().find(|(name, _)| !name.is_inbox()).unwrap();
     let (directory, aside) = (Path::new(HOME).join(format!("Maildir/.{late}")), Path::new("/aside"));
     world.fs.rename(&directory, aside).unwrap();
     drop(world.open());
     world.fs.rename(aside, &directory).unwrap();
     let (highest, messages) = &modseqs(&world.open())[late];
-    assert!(highest > told && messages.values().all(|modseq| modseq > told));
+    assert!(highest > reported && messages.values().all(|modseq| modseq > reported));
 }
 
 #[test]

@@ -36,15 +36,15 @@ pub(in crate::state::tests) struct InitialIds {
 /// The inputs of an action, apart from the site's own state.
 pub(super) struct ActionContext<'a> {
     pub(super) base: &'a InitialIds,
-    pub(super) judged: &'a ModelUnderTest,
-    pub(super) told: &'a ExposedUids,
+    pub(super) model: &'a ModelUnderTest,
+    pub(super) exposed: &'a ExposedUids,
 }
 
 /// Issues one operation, or none if the site's state does not allow it.
 pub(super) struct Action {
     pub(super) name: &'static str,
     pub(super) ordered: Option<StampClass>,
-    pub(super) tells_of_late: bool,
+    pub(super) reports_late: bool,
     /// The name of an action that differs from this one only in the mailbox. By symmetry, that action must
     /// occur first in a history.
     pub(super) like: Option<&'static str>,
@@ -69,7 +69,7 @@ const fn act(
     ordered: Option<StampClass>,
     act: fn(&mut Site, &ActionContext<'_>),
 ) -> Action {
-    Action { name, ordered, tells_of_late: false, like: None, act }
+    Action { name, ordered, reports_late: false, like: None, act }
 }
 
 /// One message that is moved and removed.
@@ -170,7 +170,7 @@ pub(super) static NUMBERS: ModelScenario = ModelScenario {
         act("make another site the home of P", None, hand_over_home),
         act("delete P", None, |site, on| delete(site, on.base.p)),
         act("rename P to R", Some(StampClass::Names), |site, on| rename(site, on.base.p, None, "R")),
-        Action { tells_of_late: true, ..act("tell what came late", None, report_late) },
+        Action { reports_late: true, ..act("tell what came late", None, report_late) },
     ],
 };
 
@@ -282,7 +282,7 @@ fn first(site: &Site, level: &str) -> MailboxId {
 }
 
 fn move_to(site: &mut Site, entry: EntryId, to: MailboxId) {
-    if site.state.place_of(entry).is_some_and(|place| place.mailbox != to) {
+    if site.state.place_of(entry).is_some_and(|placement| placement.mailbox != to) {
         site.move_to(entry, to);
     }
 }
@@ -352,18 +352,19 @@ fn uid_authority(site: &Site, mailbox: &Mailbox) -> UidAuthority {
 fn next_uids(site: &Site, on: &ActionContext<'_>, count: usize) -> Vec<QualifiedUid> {
     let mailbox = site.state.mailbox(on.base.p).unwrap();
     let uid_validity = mailbox.uid_validity().unwrap();
-    let next = |last: &u32| (on.judged.next_uid)(uid_authority(site, mailbox), *last, site.site());
+    let next = |last: &u32| (on.model.next_uid)(uid_authority(site, mailbox), *last, site.site());
     let uids = std::iter::successors(Some(mailbox.greatest_uid(uid_validity)), next).skip(1).take(count);
     uids.filter_map(Uid::new).map(|uid| (uid_validity, uid)).collect()
 }
 
 fn assign_uids(site: &mut Site, on: &ActionContext<'_>) {
-    let unnumbered = site.state.entries_in(on.base.p).filter(|(_, place)| place.uid.is_none());
-    let mut unnumbered: Vec<_> = unnumbered.map(|(entry, place)| (place.stamp, entry, place.tag)).collect();
-    unnumbered.sort();
-    let uids = next_uids(site, on, unnumbered.len());
+    let without_uid = site.state.entries_in(on.base.p).filter(|(_, placement)| placement.uid.is_none());
+    let mut without_uid: Vec<_> =
+        without_uid.map(|(entry, placement)| (placement.stamp, entry, placement.tag)).collect();
+    without_uid.sort();
+    let uids = next_uids(site, on, without_uid.len());
     let uids: Vec<_> =
-        unnumbered.iter().zip(uids).map(|((_, entry, tag), uid)| (*entry, *tag, uid)).collect();
+        without_uid.iter().zip(uids).map(|((_, entry, tag), uid)| (*entry, *tag, uid)).collect();
     if !uids.is_empty() {
         site.issue(Op::AssignUid { uids });
     }
@@ -383,8 +384,8 @@ fn hand_over_home(site: &mut Site, on: &ActionContext<'_>) {
 }
 
 fn report_late(site: &mut Site, on: &ActionContext<'_>) {
-    if !on.told.late.is_empty() {
-        let (tags, exposed_next) = (on.told.late.clone(), on.told.next);
+    if !on.exposed.late.is_empty() {
+        let (tags, exposed_next) = (on.exposed.late.clone(), on.exposed.next);
         site.issue(Op::UidLate { mailbox: on.base.p, tags, exposed_next });
     }
 }

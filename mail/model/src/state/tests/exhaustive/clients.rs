@@ -19,9 +19,9 @@ impl ExposedUids {
     /// Simulates the clients reading the mailbox. Late entries are not exposed. An entry that vanished and
     /// has returned under its old UID is late too.
     pub(super) fn observe(&mut self, state: &AccountState, mailbox: MailboxId) {
-        let numbered = state.entries_in(mailbox).filter_map(|(entry, place)| {
-            let (_, uid) = place.uid?;
-            Some((entry, place.tag, uid.get()))
+        let numbered = state.entries_in(mailbox).filter_map(|(entry, placement)| {
+            let (_, uid) = placement.uid?;
+            Some((entry, placement.tag, uid.get()))
         });
         let numbered: Vec<_> = numbered.collect();
         let is_late = |(entry, _, uid): &&(EntryId, Dot, u32)| {

@@ -91,9 +91,9 @@ impl Explorer {
         let scene = self.history.scene;
         let sites = if scene.sites_are_alike { self.reach.sites.min(acted + 1) } else { self.reach.sites };
         for site in 0..sites {
-            for heard in self.history.possible_views(site) {
+            for seen in self.history.possible_views(site) {
                 for action in scene.actions {
-                    if !self.history.is_name_symmetric(action) && self.history.issue(site, heard, action) {
+                    if !self.history.is_name_symmetric(action) && self.history.issue(site, seen, action) {
                         if !self.history.is_order_symmetric() {
                             self.check_with_merges()?;
                             self.explore()?;
@@ -168,7 +168,7 @@ fn merges(history: &mut History, by: &[OpSet]) -> Vec<(FinalDelivery, AccountSta
     for ours in by.iter().copied().filter(|ours| *ours != everything) {
         for theirs in closed.iter().copied().filter(|theirs| ours.joined(*theirs) == everything) {
             let mut state = history.state(ours).clone();
-            (history.judged.merge)(&mut state, history.state(theirs));
+            (history.model.merge)(&mut state, history.state(theirs));
             merged.push((FinalDelivery::Merge(ours, theirs), state));
         }
     }

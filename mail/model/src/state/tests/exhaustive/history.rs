@@ -62,7 +62,7 @@ impl fmt::Display for OpSet {
 /// An operation, and the operations that its site had seen when it issued it.
 pub(in crate::state::tests) struct IssuedOp {
     pub(in crate::state::tests) site: usize,
-    pub(in crate::state::tests) heard: OpSet,
+    pub(in crate::state::tests) seen: OpSet,
     pub(in crate::state::tests) record: Record,
     pub(super) digest: u64,
     action: &'static Action,
@@ -97,7 +97,7 @@ pub(in crate::state::tests) struct ObservedMailbox {
 }
 
 pub(in crate::state::tests) struct History {
-    pub(super) judged: ModelUnderTest,
+    pub(super) model: ModelUnderTest,
     pub(super) scene: &'static ModelScenario,
     pub(in crate::state::tests) base: InitialIds,
     pub(in crate::state::tests) issued: Vec<IssuedOp>,
@@ -110,18 +110,10 @@ pub(in crate::state::tests) struct History {
 }
 
 impl History {
-    pub(super) fn new(judged: ModelUnderTest, scene: &'static ModelScenario) -> Self {
+    pub(super) fn new(model: ModelUnderTest, scene: &'static ModelScenario) -> Self {
         let (before, base) = (scene.base)();
         let states = vec![Some(before.state)];
-        Self {
-            judged,
-            scene,
-            base,
-            issued: Vec::new(),
-            states,
-            names: vec![None],
-            closed: vec![OpSet::EMPTY],
-        }
+        Self { model, scene, base, issued: Vec::new(), states, names: vec![None], closed: vec![OpSet::EMPTY] }
     }
 
     pub(in crate::state::tests) fn everything(&self) -> OpSet {
@@ -136,28 +128,28 @@ impl History {
     /// its previous action.
     pub(super) fn possible_views(&self, site: usize) -> Vec<OpSet> {
         let own = self.issued.iter().rposition(|issued| issued.site == site);
-        let least = own.map_or(OpSet::EMPTY, |own| self.issued[own].heard.with(own));
-        self.closed.iter().copied().filter(|heard| heard.covers(least)).collect()
+        let least = own.map_or(OpSet::EMPTY, |own| self.issued[own].seen.with(own));
+        self.closed.iter().copied().filter(|seen| seen.covers(least)).collect()
     }
 
     /// The operations on which no other depends. Any of them can be the last to arrive.
     pub(super) fn frontier(&self) -> impl Iterator<Item = usize> {
-        let known = self.issued.iter().fold(OpSet::EMPTY, |known, issued| known.joined(issued.heard));
+        let known = self.issued.iter().fold(OpSet::EMPTY, |known, issued| known.joined(issued.seen));
         (0..self.issued.len()).filter(move |at| !known.contains(*at))
     }
 
     /// The largest causally closed set that excludes operation `at`.
     pub(in crate::state::tests) fn without(&self, at: usize) -> OpSet {
-        let free = |other: &usize| *other != at && !self.issued[*other].heard.contains(at);
+        let free = |other: &usize| *other != at && !self.issued[*other].seen.contains(at);
         (0..self.issued.len()).filter(free).fold(OpSet::EMPTY, OpSet::with)
     }
 
     /// The state of a site that has seen these operations.
-    pub(in crate::state::tests) fn state(&mut self, heard: OpSet) -> &AccountState {
-        let slot = heard.0;
+    pub(in crate::state::tests) fn state(&mut self, seen: OpSet) -> &AccountState {
+        let slot = seen.0;
         if self.states[slot].is_none() {
-            let last = heard.last().expect("that nothing was heard of is known from the start");
-            let mut state = self.state(heard.without(last)).clone();
+            let last = seen.last().expect("that nothing was heard of is known from the start");
+            let mut state = self.state(seen.without(last)).clone();
             self.deliver(&mut state, last);
             self.states[slot] = Some(state);
         }
@@ -165,15 +157,15 @@ impl History {
     }
 
     /// The mailboxes visible at a site that has seen these operations.
-    pub(in crate::state::tests) fn names(&mut self, heard: OpSet) -> &[ObservedMailbox] {
-        if self.names[heard.0].is_none() {
-            let shown = view::mailboxes(self.state(heard)).into_iter();
+    pub(in crate::state::tests) fn names(&mut self, seen: OpSet) -> &[ObservedMailbox] {
+        if self.names[seen.0].is_none() {
+            let shown = view::mailboxes(self.state(seen)).into_iter();
             let named = shown.filter_map(|ShownMailbox { id, name, uid_validity, .. }| {
                 Some(ObservedMailbox { id, name, uid_validity: uid_validity? })
             });
-            self.names[heard.0] = Some(named.collect());
+            self.names[seen.0] = Some(named.collect());
         }
-        self.names[heard.0].as_deref().unwrap()
+        self.names[seen.0].as_deref().unwrap()
     }
 
     pub(in crate::state::tests) fn deliver(
@@ -182,7 +174,7 @@ impl History {
         at: usize,
     ) -> crate::state::Applied {
         let issued = &self.issued[at];
-        (self.judged.apply)(state, &issued.record, issued.digest)
+        (self.model.apply)(state, &issued.record, issued.digest)
     }
 
     /// Whether this action would repeat an earlier history with the names of two mailboxes swapped.
@@ -191,32 +183,35 @@ impl History {
         action.like.is_some_and(|first| !is_done(first))
     }
 
-    /// Runs an action at a site that has seen `heard`. Returns false, and changes nothing, if the action
+    /// Runs an action at a site that has seen `seen`. Returns false, and changes nothing, if the action
     /// issues no operation.
-    pub(super) fn issue(&mut self, site: usize, heard: OpSet, action: &'static Action) -> bool {
-        self.state(heard);
-        let state = self.states[heard.0].take().unwrap();
+    pub(super) fn issue(&mut self, site: usize, seen: OpSet, action: &'static Action) -> bool {
+        self.state(seen);
+        let state = self.states[seen.0].take().unwrap();
         let slot = self.scene.slots[site];
         let now_ms = self.now_ms(SiteId::new(slot).unwrap(), state.newest_stamp());
-        let mut acting = Site::dry_run(slot, state, now_ms, self.judged.new_validity);
+        let mut acting = Site::dry_run(slot, state, now_ms, self.model.new_validity);
         let told = if self.scene.has_numbers {
             self.exposed_at(site, &acting.state)
         } else {
             ExposedUids::default()
         };
-        if told.late.is_empty() || action.tells_of_late {
-            (action.act)(&mut acting, &ActionContext { base: &self.base, judged: &self.judged, told: &told });
+        if told.late.is_empty() || action.reports_late {
+            (action.act)(
+                &mut acting,
+                &ActionContext { base: &self.base, model: &self.model, exposed: &told },
+            );
         }
         let record = acting.journal.pop();
         assert!(acting.journal.is_empty(), "{} is more than one operation", action.name);
-        self.states[heard.0] = Some(acting.state);
+        self.states[seen.0] = Some(acting.state);
         let Some(record) = record else { return false };
         let at = self.issued.len();
         let digest = content_digest(&record);
-        self.issued.push(IssuedOp { site, heard, record, digest, action });
+        self.issued.push(IssuedOp { site, seen, record, digest, action });
         self.states.resize_with(2 << at, || None);
         self.names.resize_with(2 << at, || None);
-        let with = |known: &OpSet| known.covers(heard).then(|| known.with(at));
+        let with = |known: &OpSet| known.covers(seen).then(|| known.with(at));
         self.closed.extend(self.closed.clone().iter().filter_map(with));
         true
     }
@@ -227,9 +222,9 @@ impl History {
         let mut told = ExposedUids::default();
         for at in 0..self.issued.len() {
             if self.issued[at].site == site {
-                let heard = self.issued[at].heard;
+                let seen = self.issued[at].seen;
                 let mailbox = self.base.p;
-                told.observe(self.state(heard.with(at)), mailbox);
+                told.observe(self.state(seen.with(at)), mailbox);
             }
         }
         told.observe(now, self.base.p);
@@ -250,7 +245,7 @@ impl History {
         let at = self.issued.len();
         self.states.truncate(1 << at);
         self.names.truncate(1 << at);
-        self.closed.retain(|heard| !heard.contains(at));
+        self.closed.retain(|seen| !seen.contains(at));
     }
 
     /// Whether this history repeats an earlier one with the last two operations swapped.
@@ -260,14 +255,14 @@ impl History {
     pub(super) fn is_order_symmetric(&self) -> bool {
         let [.., before, last] = &self.issued[..] else { return false };
         let compared = before.action.ordered.is_some() && before.action.ordered == last.action.ordered;
-        before.site > last.site && !last.heard.contains(self.issued.len() - 2) && !compared
+        before.site > last.site && !last.seen.contains(self.issued.len() - 2) && !compared
     }
 
     /// Formats the operations for a failure message.
     pub(super) fn describe(&self) -> String {
         let line = |(at, issued): (usize, &IssuedOp)| {
-            let IssuedOp { site, heard, action, .. } = issued;
-            format!("\n  {at}: site {site} does `{}`, having heard of {heard}", action.name)
+            let IssuedOp { site, seen, action, .. } = issued;
+            format!("\n  {at}: site {site} does `{}`, having heard of {seen}", action.name)
         };
         self.issued.iter().enumerate().map(line).collect()
     }

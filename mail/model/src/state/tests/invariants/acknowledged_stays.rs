@@ -11,7 +11,7 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let before = [base.e, base.in_p].map(|entry| (entry, None));
     let since = issued.iter().enumerate().filter_map(|(at, issued)| Some((issued.placed()?, Some(at))));
     for (entry, put) in before.into_iter().chain(since) {
-        let knew = |issued: &&IssuedOp| put.is_none_or(|put| issued.heard.contains(put));
+        let knew = |issued: &&IssuedOp| put.is_none_or(|put| issued.seen.contains(put));
         let removes = |issued: &IssuedOp| {
             let Op::Expunge { entries } = &issued.record.op else {
                 return matches!(issued.record.op, Op::MailboxDelete { .. });

@@ -9,7 +9,7 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
         let Op::Expunge { entries } = &removal.record.op else { continue };
         let knew_all = |entry: EntryId| {
             let places = |(_, issued): &(usize, &IssuedOp)| issued.placed() == Some(entry);
-            issued.iter().enumerate().filter(places).all(|(at, _)| removal.heard.contains(at))
+            issued.iter().enumerate().filter(places).all(|(at, _)| removal.seen.contains(at))
         };
         for (entry, _) in entries.iter().filter(|(entry, _)| knew_all(*entry)) {
             if case.states().any(|state| state.place_of(*entry).is_some()) {

@@ -6,13 +6,12 @@ use crate::{MailboxId, Op};
 pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     let wishes = case.history.issued.iter().enumerate().filter_map(|(at, issued)| {
         let Op::Acl { mailbox, identifier, rights, .. } = &issued.record.op else { return None };
-        Some((at, issued.heard, (*mailbox, identifier.as_str()), rights.as_deref().unwrap_or_default()))
+        Some((at, issued.seen, (*mailbox, identifier.as_str()), rights.as_deref().unwrap_or_default()))
     });
     let wishes: Vec<_> = wishes.collect();
     for (at, _, (mailbox, identifier), rights) in &wishes {
-        let is_over = wishes
-            .iter()
-            .any(|(_, heard, whose, _)| heard.contains(*at) && *whose == (*mailbox, *identifier));
+        let is_over =
+            wishes.iter().any(|(_, seen, whose, _)| seen.contains(*at) && *whose == (*mailbox, *identifier));
         if is_over {
             continue;
         }

@@ -26,6 +26,6 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
 }
 
 fn is_below(state: &AccountState, (entry, tag): (EntryId, Dot), least: u32) -> bool {
-    let place = state.place_of(entry).filter(|place| place.tag == tag);
-    place.and_then(|place| place.uid).is_some_and(|(_, uid)| uid.get() < least)
+    let placement = state.place_of(entry).filter(|placement| placement.tag == tag);
+    placement.and_then(|placement| placement.uid).is_some_and(|(_, uid)| uid.get() < least)
 }

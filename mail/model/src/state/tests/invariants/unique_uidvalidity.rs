@@ -12,8 +12,8 @@ pub(super) fn check(case: &mut Case<'_>) -> Result<(), String> {
     }
     let everything = case.history.everything();
     let now = case.history.names(everything).to_vec();
-    for heard in case.history.closed().to_vec() {
-        for before in case.history.names(heard) {
+    for seen in case.history.closed().to_vec() {
+        for before in case.history.names(seen) {
             let is_other = |now: &&ObservedMailbox| {
                 (&now.name, now.uid_validity) == (&before.name, before.uid_validity) && now.id != before.id
             };

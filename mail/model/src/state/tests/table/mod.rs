@@ -47,11 +47,11 @@ impl PartitionedPair {
     }
 
     fn where_is(&self, entry: EntryId) -> Option<MailboxId> {
-        self.a.state.place_of(entry).map(|place| place.mailbox)
+        self.a.state.place_of(entry).map(|placement| placement.mailbox)
     }
 
     fn uid_of(&self, entry: EntryId) -> Option<u32> {
-        self.a.state.place_of(entry).and_then(|place| place.uid).map(|(_, uid)| uid.get())
+        self.a.state.place_of(entry).and_then(|placement| placement.uid).map(|(_, uid)| uid.get())
     }
 
     /// `name~hhhh` of a mailbox.

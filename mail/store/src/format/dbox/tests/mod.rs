@@ -211,13 +211,13 @@ fn a_restored_message_survives_a_stale_owners_purge() {
     let mut account = Account::new(DboxKind::OfMany);
     let back = account.add(INBOX, b"Subject: back\r\n\r\n");
     let other = account.add(INBOX, &large(b'x', 2 << 20));
-    let deposed = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
+    let fenced = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
     for removed in [&back, &other] {
-        deposed.retire(INBOX, removed, NOW_S + 10).unwrap();
+        fenced.retire(INBOX, removed, NOW_S + 10).unwrap();
     }
     let owner = opened(&account.fs, &account.home, DboxKind::OfMany, 3, NOW_S);
     assert!(owner.restore_body(INBOX, &back).unwrap());
-    assert!(deposed.purge(NOW_S + 11, &Vec::new).unwrap() > 0);
+    assert!(fenced.purge(NOW_S + 11, &Vec::new).unwrap() > 0);
     assert!(account.files().iter().all(|name| !name.starts_with("m.")), "{:?}", account.files());
     let mut read = owner.open(INBOX, &back).unwrap();
     assert_eq!(read.read_all(1000).unwrap(), b"Subject: back\r\n\r\n");
@@ -233,9 +233,9 @@ fn a_copy_of_a_restored_message_survives_a_stale_owners_purge() {
     let outlasts = |is_purged_first: bool| {
         let mut account = Account::new(DboxKind::OfMany);
         let back = account.add(INBOX, TEXT);
-        let deposed = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
-        deposed.retire(INBOX, &back, NOW_S + 10).unwrap();
-        let purge = || assert!(deposed.purge(NOW_S + 11, &Vec::new).unwrap() > 0);
+        let fenced = opened(&account.fs, &account.home, DboxKind::OfMany, 2, NOW_S);
+        fenced.retire(INBOX, &back, NOW_S + 10).unwrap();
+        let purge = || assert!(fenced.purge(NOW_S + 11, &Vec::new).unwrap() > 0);
         let owner = opened(&account.fs, &account.home, DboxKind::OfMany, 3, NOW_S);
         assert!(owner.restore_body(INBOX, &back).unwrap());
         is_purged_first.then(purge);
@@ -305,12 +305,12 @@ fn a_corrupt_header_never_yields_wrong_bytes() {
     let base = account.add(INBOX, b"Subject: whole\r\n\r\n");
     let path = account.dbox.root.join(STORAGE).join(&account.files()[0]);
     let file = account.fs.open_write(&path).unwrap();
-    for garbled in 44..44 + HEADER_BYTES {
+    for corrupt in 44..44 + HEADER_BYTES {
         let mut octet = [0];
-        file.read_at(&mut octet, garbled).unwrap();
-        file.write_at(&[octet[0] ^ 1], garbled).unwrap();
+        file.read_at(&mut octet, corrupt).unwrap();
+        file.write_at(&[octet[0] ^ 1], corrupt).unwrap();
         let opened = account.dbox.open(INBOX, &base).map(|mut body| body.read_all(100).unwrap());
-        assert!(opened.is_err() || opened.is_ok_and(|text| text == b"Subject: whole\r\n\r\n"), "{garbled}");
-        file.write_at(&octet, garbled).unwrap();
+        assert!(opened.is_err() || opened.is_ok_and(|text| text == b"Subject: whole\r\n\r\n"), "{corrupt}");
+        file.write_at(&octet, corrupt).unwrap();
     }
 }

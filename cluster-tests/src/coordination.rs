@@ -6,13 +6,14 @@
 //!   leases and messages in flight arrive.
 //! - Decisions are durable. The simulation does not model voters that lose data.
 
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use account::api::fencing::{HighWaterMarks, Witness, WitnessError, Witnessed};
 use locking::command::{Answer, Command, GrantScope, NodeId, Refusal, Request, RequestId};
 use locking::state::{DirtyState, Holder, SessionState, State};
 use locking::{Record, SessionId, Value};
 use model::{AccountId, Epoch};
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -98,7 +99,7 @@ impl Service {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub fn now_us(&self) -> u64 {

@@ -8,11 +8,12 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use account::owner::state::paging::PageUnreadable;
 use nfs_compat::{DirEntry, Error, File, Fs, Metadata, Result, SimFs, Space};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Mutant;
 use crate::view::HostView;
@@ -35,7 +36,7 @@ struct State {
 
 impl CallGate {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Counts a call and returns whether the process is alive to make it. Runs a due pause first.
@@ -110,7 +111,7 @@ pub struct UnlinkTrace {
 
 impl UnlinkTrace {
     fn bases(&self) -> MutexGuard<'_, Vec<String>> {
-        self.bases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bases.lock()
     }
 
     fn unlinked(&self, path: &Path) {

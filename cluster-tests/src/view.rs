@@ -7,12 +7,13 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nfs_compat::sim::{SimClient, StaleFileView};
 use nfs_compat::{DirEntry, Fs, Result, SimFs};
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -64,7 +65,7 @@ impl HostView {
     }
 
     fn listings(&self) -> MutexGuard<'_, HashMap<PathBuf, (u64, Vec<DirEntry>)>> {
-        self.inner.listings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.listings.lock()
     }
 
     pub fn set_elapsed(&self, elapsed_us: u64) {

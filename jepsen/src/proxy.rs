@@ -8,10 +8,12 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Interval between checks for shutdown.
@@ -34,7 +36,7 @@ struct Gate {
 
 impl Gate {
     fn state(&self) -> MutexGuard<'_, ProxyGateState> {
-        self.passing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.passing.lock()
     }
 
     fn set(&self, to: ProxyGateState) {
@@ -46,7 +48,7 @@ impl Gate {
     fn wait(&self) -> bool {
         let mut passing = self.state();
         while *passing == ProxyGateState::Cut {
-            passing = self.changed.wait(passing).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut passing);
         }
         *passing == ProxyGateState::Open
     }

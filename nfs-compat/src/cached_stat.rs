@@ -7,9 +7,10 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use nix::sys::statfs::{NFS_SUPER_MAGIC, fstatfs};
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, open, statx};
 
 /// Major and minor device number.
@@ -41,7 +42,7 @@ impl NfsVolumes {
     /// it would still cost a request.
     pub(crate) fn is_on_nfs(&self, directory: &Path) -> io::Result<bool> {
         let at = device(&statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.iter().any(|(volume, _)| *volume == at) {
             return Ok(true);
         }

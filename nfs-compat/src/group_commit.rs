@@ -10,8 +10,10 @@
 //!   stop waiting for a slow one, and group commit then pauses.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// The number of concurrent syncs that turns group commit on. Each round also waits for this many members.
 const GROUP_SIZE: usize = 16;
@@ -120,7 +122,7 @@ impl Shared {
         if [1, GROUP_SIZE].contains(&state.members) {
             self.wanted.notify_one();
         }
-        let mut state = wait(&self.ended[round % 2], state, self.timeouts.slow, |state| state.ended > round);
+        self.ended[round % 2].wait_while_for(&mut state, |state| state.ended <= round, self.timeouts.slow);
         if state.ended <= round {
             (state.is_paused, state.is_crowded) = (true, false);
         }
@@ -133,20 +135,20 @@ impl Shared {
             if state.members > 0 {
                 state = self.round(state, whole);
             } else if state.is_paused {
-                state = wait(&self.wanted, state, self.timeouts.pause, |state| state.is_closed);
+                self.wanted.wait_while_for(&mut state, |state| !state.is_closed, self.timeouts.pause);
                 state.is_paused = false;
             } else {
-                state = self.wanted.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.wanted.wait(&mut state);
             }
         }
     }
 
     fn round<'a>(
         &'a self,
-        state: MutexGuard<'a, State>,
+        mut state: MutexGuard<'a, State>,
         whole: &dyn Fn() -> io::Result<()>,
     ) -> MutexGuard<'a, State> {
-        let mut state = wait(&self.wanted, state, GATHER, |state| state.members >= GROUP_SIZE);
+        self.wanted.wait_while_for(&mut state, |state| state.members < GROUP_SIZE, GATHER);
         let round = state.open;
         state.open += 1;
         state.close_round();
@@ -163,17 +165,8 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
-}
-
-fn wait<'a>(
-    on: &Condvar,
-    state: MutexGuard<'a, State>,
-    at_most: Duration,
-    until: impl Fn(&State) -> bool,
-) -> MutexGuard<'a, State> {
-    on.wait_timeout_while(state, at_most, |state| !until(state)).unwrap_or_else(PoisonError::into_inner).0
 }
 
 #[cfg(test)]

@@ -9,10 +9,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use crate::time;
@@ -52,13 +53,13 @@ impl Pool {
     pub fn start(name: &'static str, threads_max: usize) -> io::Result<Self> {
         let shared = Shared { name, threads_max, queue: Mutex::default(), filled: Condvar::new() };
         let shared = Arc::new(shared);
-        shared.start_thread(&mut lock(&shared.queue))?;
+        shared.start_thread(&mut shared.queue.lock())?;
         Ok(Self { shared })
     }
 
     /// Queues a job. Does nothing after [`stop`](Self::stop).
     pub fn queue(&self, job: Arc<dyn Job>) {
-        let mut queue = lock(&self.shared.queue);
+        let mut queue = self.shared.queue.lock();
         if !queue.closed {
             queue.jobs.push_back(job);
             self.shared.wake(&mut queue);
@@ -67,7 +68,7 @@ impl Pool {
 
     /// Queues a job after a delay. Jobs that are not yet due when the pool stops are dropped.
     pub fn queue_after(&self, wait: Duration, job: Arc<dyn Job>) {
-        let mut queue = lock(&self.shared.queue);
+        let mut queue = self.shared.queue.lock();
         queue.later.push((time::now() + wait, job));
         // Wake an idle thread, so that it recomputes its timeout.
         self.shared.wake(&mut queue);
@@ -86,13 +87,13 @@ impl Pool {
 
     /// The number of jobs waiting for a thread.
     pub fn waiting(&self) -> usize {
-        lock(&self.shared.queue).jobs.len()
+        self.shared.queue.lock().jobs.len()
     }
 
     /// Lets the workers finish what is queued, and waits for them.
     pub fn stop(&self) {
         let threads = {
-            let mut queue = lock(&self.shared.queue);
+            let mut queue = self.shared.queue.lock();
             queue.closed = true;
             std::mem::take(&mut queue.threads)
         };
@@ -108,7 +109,7 @@ impl Pool {
 /// Closes the queue, so that threads exit once they are idle.
 impl Drop for Pool {
     fn drop(&mut self) {
-        lock(&self.shared.queue).closed = true;
+        self.shared.queue.lock().closed = true;
         self.shared.filled.notify_all();
     }
 }
@@ -140,7 +141,7 @@ struct Once(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 
 impl Job for Once {
     fn run(self: Arc<Self>) {
-        let work = lock(&self.0).take();
+        let work = self.0.lock().take();
         if work.is_some_and(|work| catch_unwind(AssertUnwindSafe(work)).is_err()) {
             tracing::error!("bug: a job panicked on a worker thread; its caller gets an error");
         }
@@ -161,7 +162,7 @@ impl Queue {
 
 fn work(shared: &Arc<Shared>) {
     loop {
-        let mut queue = lock(&shared.queue);
+        let mut queue = shared.queue.lock();
         let job = loop {
             let wait = queue.take_due(time::now());
             if let Some(job) = queue.jobs.pop_front() {
@@ -171,13 +172,12 @@ fn work(shared: &Arc<Shared>) {
                 return;
             }
             queue.idle += 1;
-            queue = match wait {
-                None => shared.filled.wait(queue).unwrap_or_else(PoisonError::into_inner),
+            match wait {
+                None => shared.filled.wait(&mut queue),
                 Some(wait) => {
-                    let woken = shared.filled.wait_timeout(queue, wait);
-                    woken.unwrap_or_else(PoisonError::into_inner).0
+                    shared.filled.wait_for(&mut queue, wait);
                 }
-            };
+            }
             queue.idle -= 1;
         };
         if !queue.jobs.is_empty() || !queue.later.is_empty() {
@@ -186,10 +186,6 @@ fn work(shared: &Arc<Shared>) {
         drop(queue);
         job.run();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -231,7 +227,7 @@ mod tests {
         };
         let met: Vec<_> = (0..6).map(meet).collect();
         assert!(met.into_iter().all(|met| met.blocking_recv().is_ok()), "three at a time");
-        assert_eq!(lock(&pool.shared.queue).threads.len(), 3);
+        assert_eq!(pool.shared.queue.lock().threads.len(), 3);
         pool.stop();
     }
 

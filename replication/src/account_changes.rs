@@ -14,7 +14,7 @@ use rpc::replication::{self, AccountChange, Change, Receipt};
 
 use super::peer::policy::NOT_ACCEPTED;
 use super::receive::ChangeReceiver;
-use super::replicator::{PAUSED, PeerSite, Replicator, lock};
+use super::replicator::{PAUSED, PeerSite, Replicator};
 use crate::host::{Deletion, Host, Replica};
 
 /// The wait before a deletion that failed is sent again.
@@ -61,7 +61,7 @@ impl PeerSite {
         for _ in 0..REDIRECTS_MAX {
             let receipt = tokio::select! {
                 biased;
-                _ = up.wait_for(|up| !*up) => return Err(lock(&self.down_reason).clone()),
+                _ = up.wait_for(|up| !*up) => return Err(self.down_reason.lock().clone()),
                 () = tokio::time::sleep(ANSWER_WAIT) => return Err("it does not answer".to_owned()),
                 receipt = replication::change(channel, change.clone()) => receipt,
             };

@@ -17,7 +17,7 @@ use account::{Reply, Request};
 use futures::future::join_all;
 use model::VersionVector;
 
-use super::replicator::{PEER_POLL, PeerSite, Replicator, lock};
+use super::replicator::{PEER_POLL, PeerSite, Replicator};
 use super::send::probe_peer;
 use crate::host::Replica;
 
@@ -71,7 +71,7 @@ impl Replicator {
 
 impl PeerSite {
     fn refuses(&self, account: &Arc<dyn Replica>) -> bool {
-        lock(&self.lines).get(&account.id()).is_some_and(|stream| stream.is_refused())
+        self.lines.lock().get(&account.id()).is_some_and(|stream| stream.is_refused())
     }
 
     /// Waits until the peer is known to be down.

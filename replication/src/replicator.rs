@@ -13,7 +13,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use account::Reply;
@@ -24,6 +24,7 @@ use futures::future::select_all;
 use model::ownership::OwnerNode;
 use model::{AccountId, SiteId};
 use nfs_compat::{Fs, publish};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use rpc::peer::{Channel, Channels};
 use rpc::replication::SiteHeartbeat;
@@ -248,7 +249,7 @@ impl Replicator {
     /// Makes the stream ask the peer which bodies it lacks, even if it has all operations. Called when the
     /// peer reports that bodies arrived or were lost.
     pub(crate) fn request_body_check(&self, peer: &PeerSite, account: &Arc<dyn Replica>) {
-        if let Some(stream) = lock(&peer.lines).get(&account.id()) {
+        if let Some(stream) = peer.lines.lock().get(&account.id()) {
             stream.request_body_check();
         }
         self.notify_changed(account);
@@ -384,7 +385,8 @@ impl Replicator {
     pub fn retry(&self, account: &Arc<dyn Replica>) {
         for peer in &self.peers {
             peer.checks.request(account.id());
-            lock(&peer.lines)
+            peer.lines
+                .lock()
                 .values()
                 .filter(|stream| stream.user == account.user())
                 .for_each(|stream| stream.retry());
@@ -409,7 +411,7 @@ impl Replicator {
         let done = if pause { "paused" } else { "resumed" };
         tracing::info!(target: AUDIT, site, "replication with another site is {done}");
         if pause {
-            *lock(&peer.down_reason) = PAUSED.to_owned();
+            *peer.down_reason.lock() = PAUSED.to_owned();
             peer.up.send_replace(false);
         }
         Ok(true)
@@ -417,7 +419,7 @@ impl Replicator {
 
     /// Starts the replication tasks, which run until `ended` is set.
     pub fn start(self: &Arc<Self>, host: Arc<dyn Host>, ended: &watch::Receiver<bool>) {
-        let Some(mut receiver) = lock(&self.change_receiver).take() else { return };
+        let Some(mut receiver) = self.change_receiver.lock().take() else { return };
         // This runs only once, so the cell is empty.
         let _ = self.host.set(Arc::clone(&host));
         tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
@@ -458,7 +460,7 @@ impl Replicator {
     /// Drops abandoned partial bodies, and the guard entries of accounts that this node no longer owns.
     pub(crate) fn prune(&self) {
         let Some(host) = self.host.get() else { return };
-        lock(&self.partial_bodies).prune(self.now_ms(), host.volume().is_full());
+        self.partial_bodies.lock().prune(self.now_ms(), host.volume().is_full());
         let is_here = |account| host.owner(account) == OwnerNode::Local;
         self.peers.iter().for_each(|peer| peer.guards.retain(is_here));
     }
@@ -499,7 +501,7 @@ impl PeerSite {
     pub(crate) fn update_lag(&self) {
         let behind: Vec<_> = {
             let now_ms = crate::time::unix_us() / 1000;
-            lock(&self.lines).values().filter_map(|stream| stream.lag(now_ms)).collect()
+            self.lines.lock().values().filter_map(|stream| stream.lag(now_ms)).collect()
         };
         let lag_ms = behind.iter().map(|behind| behind.lag_ms).max().unwrap_or(0);
         let parked = behind.iter().filter(|behind| behind.is_parked).count();
@@ -550,8 +552,4 @@ impl PeerSite {
             );
         }
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use model::VersionVector;
 use serde::Serialize;
 
-use super::replicator::{Replicator, lock};
+use super::replicator::Replicator;
 use super::send::stream::AccountLag;
 use crate::{CatchUp, time};
 
@@ -110,7 +110,7 @@ impl Replicator {
         // list below was built.
         let looked = self.catch_up_status();
         let each = self.peers.iter().map(|peer| {
-            let lines = lock(&peer.lines);
+            let lines = peer.lines.lock();
             let about = lines.values().filter(|stream| user.is_none_or(|user| stream.user == user));
             let (users, behind): (Vec<_>, Vec<_>) =
                 about.filter_map(|stream| Some((&stream.user, stream.lag(now_ms)?))).unzip();
@@ -134,7 +134,7 @@ impl Replicator {
                 site: peer.name.clone(),
                 slot: peer.slot.slot(),
                 up,
-                trouble: (!up).then(|| lock(&peer.down_reason).clone()),
+                trouble: (!up).then(|| peer.down_reason.lock().clone()),
                 lag_seconds: behind.first().map_or(0.0, |account| account.lag_seconds),
                 looked: looked.clone(),
                 behind,

@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -25,15 +26,15 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_stream::wrappers::ReceiverStream;
-pub use tonic::service::Routes;
-pub use tonic::transport::Channel;
 use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Server, Uri};
 
-use crate::PeerIdentity;
 use crate::revocation::RevocableStream;
 use crate::tls::{ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name};
-use crate::tunnel;
+use crate::{PeerIdentity, tunnel};
+
+pub use tonic::service::Routes;
+pub use tonic::transport::Channel;
 
 /// Timeout for the TCP connect and TLS handshake to a peer.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -273,9 +274,9 @@ impl Channels {
         let peer = peers.get_mut(&node)?;
         let is_detour =
             |route: &PeerRoute| route.through.is_some_and(|since| since.elapsed() > TUNNEL_LIFETIME);
-        if is_detour(&lock(&peer.route)) {
+        if is_detour(&peer.route.lock()) {
             // Calls in progress keep the old connection.
-            (peer.channel, lock(&peer.route).through) = (None, None);
+            (peer.channel, peer.route.lock().through) = (None, None);
         }
         if peer.channel.is_none() {
             peer.channel = Some(self.dial_lazily(node, peer));
@@ -284,7 +285,7 @@ impl Channels {
     }
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<u8, Peer>> {
-        lock(&self.peers)
+        self.peers.lock()
     }
 
     fn dial_lazily(&self, node: u8, peer: &Peer) -> Channel {
@@ -302,13 +303,13 @@ impl Channels {
         let connector = self.tls.connector(identity).map_err(io::Error::other)?;
         let error = match tokio::time::timeout(CONNECT_TIMEOUT, dial(&connector, address)).await {
             Ok(Ok(stream)) => {
-                *lock(route) = PeerRoute::default();
+                *route.lock() = PeerRoute::default();
                 return Ok(TokioIo::new(Box::new(stream)));
             }
             Ok(Err(error)) => error,
             Err(_) => io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer")),
         };
-        let closed = *lock(route).closed.get_or_insert_with(Instant::now);
+        let closed = *route.lock().closed.get_or_insert_with(Instant::now);
         if self.tunnel_after.is_none_or(|silence| closed.elapsed() < silence) {
             return Err(error);
         }
@@ -322,7 +323,7 @@ impl Channels {
             match reached.await {
                 Ok(stream) => {
                     tracing::warn!(node, through = gate.node, %error, "cannot reach a node directly; tunnelling through another node");
-                    lock(route).through = Some(Instant::now());
+                    route.lock().through = Some(Instant::now());
                     return Ok(TokioIo::new(Box::new(stream)));
                 }
                 Err(error) => {
@@ -338,7 +339,7 @@ impl Channels {
         let peers = self.peers();
         let own = self.tls.identity().node;
         let others = peers.iter().filter(|(node, _)| **node != wanted && **node != own);
-        let mut others: Vec<_> = others.map(|(node, peer)| (lock(&peer.route).closed, *node, peer)).collect();
+        let mut others: Vec<_> = others.map(|(node, peer)| (peer.route.lock().closed, *node, peer)).collect();
         others.sort_by_key(|(closed, node, peer)| (closed.is_some(), peer.channel.is_none(), *node));
         let identity = |node| PeerIdentity { site: self.site.to_string(), node };
         others
@@ -400,10 +401,6 @@ fn endpoint() -> Endpoint {
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A direct or tunnelled connection.

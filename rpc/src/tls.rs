@@ -12,9 +12,10 @@
 //! parsed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
@@ -136,7 +137,7 @@ impl NodeTls {
     }
 
     fn set(&self, current: Arc<NodeTlsState>) {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = current;
+        *self.current.lock() = current;
         self.replaced.fetch_add(1, Ordering::Release);
     }
 
@@ -158,7 +159,7 @@ impl NodeTls {
     }
 
     fn current(&self) -> Arc<NodeTlsState> {
-        Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.lock())
     }
 
     /// This node's identity.

@@ -1,12 +1,12 @@
 //! A running server as a growth load sees it: its ports, its files, and what it costs.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use jepsen::client::imap::Imap;
 use jepsen::server::{Ports, Server, processor_time};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::stores;
 use crate::subject::run_command;
@@ -38,7 +38,7 @@ impl Probe {
     }
 
     pub(super) fn server(&self) -> MutexGuard<'_, Server> {
-        self.server.lock().unwrap_or_else(PoisonError::into_inner)
+        self.server.lock()
     }
 
     /// The server's processor time for one round of `work`, averaged over at most `rounds_max` rounds.

@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::encoding::Line;
 use super::{Entry, HistoryOp, Op, Outcome};
@@ -45,7 +46,7 @@ impl<O> Recorder<O> {
     }
 
     fn state(&self) -> MutexGuard<'_, RecorderState<O>> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        self.book.lock()
     }
 
     /// Microseconds since the recorder was created, for use as `started_us`.

@@ -8,9 +8,9 @@
 use std::io::Write as _;
 use std::ops::RangeInclusive;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, bail};
+use parking_lot::Mutex;
 
 use super::{HostNumber, address, name, run_line};
 
@@ -73,7 +73,7 @@ impl Network {
 
     /// Calls `change(from, to, link)` for every direction, then applies the resulting rules.
     pub fn change(&self, change: impl Fn(HostNumber, HostNumber, &mut Link)) -> anyhow::Result<()> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         for to in self.hosts() {
             for from in self.hosts().filter(|from| *from != to) {
                 let row = links.get_mut(usize::from(to)).context("no such host")?;

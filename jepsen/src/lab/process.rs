@@ -4,10 +4,11 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use parking_lot::Mutex;
 
 use super::agent::{AgentExitReply, AgentStartReply, Request, send_json};
 use crate::external::ProgramOutput;
@@ -52,7 +53,7 @@ impl GuestProcess {
                 stdout: String::new(),
                 stderr: "lost the connection to the guest".to_owned(),
             };
-            *tell.lock().unwrap_or_else(PoisonError::into_inner) = Some(told.unwrap_or_else(gone));
+            *tell.lock() = Some(told.unwrap_or_else(gone));
         });
         Ok(Self { stream, process, ended })
     }
@@ -63,7 +64,7 @@ impl GuestProcess {
     }
 
     fn exit_reply(&self) -> Option<AgentExitReply> {
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.ended.lock().clone()
     }
 
     pub fn exit_status(&self) -> Option<ExitStatus> {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::imap::Imap;
 use crate::client::lmtp::Lmtp;
@@ -80,12 +81,12 @@ pub(super) fn run(seed: u64, servers: [Ipv4Addr; 2], accounts: usize, lasting: D
             }
         }
     });
-    ledger.into_inner().unwrap_or_else(PoisonError::into_inner)
+    ledger.into_inner()
 }
 
 impl Worker<'_> {
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 
     fn is_running(&self) -> bool {

@@ -29,16 +29,19 @@ pub mod versions;
 
 use std::path::Path;
 use std::process::ExitStatus;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
+use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use crate::history::{Fault, Op, Outcome, Phase, Recorder};
-use crate::hosts::{self, HostNumber, disk::Disk, network::Network};
+use crate::hosts::disk::Disk;
+use crate::hosts::network::Network;
+use crate::hosts::{self, HostNumber};
 use crate::lab::{self, Lab};
 use crate::nemesis::Kind;
 use crate::rng::SeedRng;
@@ -209,7 +212,7 @@ pub(crate) struct ExitAllowedGuard<'a>(&'a SupervisedNode);
 
 impl Drop for ExitAllowedGuard<'_> {
     fn drop(&mut self) {
-        let mut excuse = self.0.excuse.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut excuse = self.0.excuse.lock();
         excuse.held = excuse.held.saturating_sub(1);
         excuse.until = Some(Instant::now() + EXIT_GRACE);
     }
@@ -316,7 +319,7 @@ impl Site {
     }
 
     pub(crate) fn node(&self, number: HostNumber) -> anyhow::Result<MutexGuard<'_, Node>> {
-        Ok(self.supervised(number)?.node.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(self.supervised(number)?.node.lock())
     }
 
     pub(crate) fn accounts(&self) -> usize {
@@ -370,7 +373,7 @@ impl Site {
 
     /// Power-cycles all state disks and mail volumes. All nodes must be down.
     pub(crate) fn power_cycle(&self) -> anyhow::Result<()> {
-        let mut mail = self.mail.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mail = self.mail.lock();
         anyhow::ensure!(!mail.is_empty(), "the harness cannot control the file server's disk");
         mail.iter().try_for_each(Disk::cut_power)?;
         for number in self.nodes() {
@@ -413,7 +416,7 @@ impl Site {
         node: HostNumber,
         act: impl Fn(&mut Disk) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut mail = self.mail.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mail = self.mail.lock();
         act(mail
             .get_mut(usize::from(self.site_of(node)))
             .context("the harness cannot control the file server's disk")?)?;
@@ -423,7 +426,7 @@ impl Site {
 
     pub(crate) fn allow_exit(&self, number: HostNumber) -> anyhow::Result<ExitAllowedGuard<'_>> {
         let seat = self.supervised(number)?;
-        seat.excuse.lock().unwrap_or_else(PoisonError::into_inner).held += 1;
+        seat.excuse.lock().held += 1;
         Ok(ExitAllowedGuard(seat))
     }
 
@@ -509,16 +512,16 @@ fn make_lab(guests: HostNumber, version: lab::Version, dir: &Path) -> anyhow::Re
 
 impl SupervisedNode {
     fn poll_exit(&self) -> anyhow::Result<Option<ExitStatus>> {
-        self.node.lock().unwrap_or_else(PoisonError::into_inner).poll_exit()
+        self.node.lock().poll_exit()
     }
 
     fn may_exit(&self) -> bool {
-        let excuse = self.excuse.lock().unwrap_or_else(PoisonError::into_inner);
+        let excuse = self.excuse.lock();
         excuse.held > 0 || excuse.until.is_some_and(|until| Instant::now() < until)
     }
 
     fn start_unless_down(&self) -> anyhow::Result<()> {
-        let mut node = self.node.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut node = self.node.lock();
         if self.down.load(Ordering::Acquire) { Ok(()) } else { node.start() }
     }
 }

@@ -1,10 +1,10 @@
 //! Runs a `jepsen` command that needs network namespaces or NFS guests.
 
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 
 use jepsen::hosts::MissingPrerequisite;
 use jepsen::server::Kind;
+use parking_lot::Mutex;
 
 /// Runs `jepsen` with these arguments, or skips the test if the machine lacks something.
 pub(crate) fn run(missing: Option<MissingPrerequisite>, arguments: &[&str]) -> anyhow::Result<()> {
@@ -16,7 +16,7 @@ pub(crate) fn run(missing: Option<MissingPrerequisite>, arguments: &[&str]) -> a
         (Some(why @ MissingPrerequisite::Tool(..)), _) => testkit::skip(&why.to_string()),
         (None, Some(why)) => testkit::skip(&why),
         (None, None) => {
-            let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+            let _alone = ONE_AT_A_TIME.lock();
             let output = Command::new(env!("CARGO_BIN_EXE_jepsen")).args(arguments).output()?;
             // Print the verdict (standard output) after the nodes' logs, because the xtask summary shows only
             // the last lines.

@@ -10,14 +10,14 @@
 //! - Every ticket resolves, if necessary with `WitnessError::Unknown`.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::counters::Counters;
-use super::lock;
 use super::quorum::PendingSince;
 use crate::clock::boottime;
 use crate::command::{Answer, Command, RECORDS_MAX, Record, Refusal, Request, RequestId};
@@ -132,7 +132,7 @@ impl Batcher {
 
     pub(super) fn submit(&self, record: Record) -> WitnessTicket {
         let (done, answer) = oneshot::channel();
-        if let Some(queue) = self.queue.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+        if let Some(queue) = self.queue.lock().as_ref() {
             // If the task has exited, `done` is dropped and the ticket resolves to `Unknown`.
             let _ = queue.send(QueuedWitness { record, done });
         }
@@ -141,8 +141,8 @@ impl Batcher {
 
     /// Closes the queue and waits until every submitted witness has a result.
     pub(super) async fn finish(&self) {
-        drop(lock(&self.queue).take());
-        let task = lock(&self.task).take();
+        drop(self.queue.lock().take());
+        let task = self.task.lock().take();
         if let Some(task) = task
             && task.await.is_err()
         {
@@ -392,7 +392,7 @@ mod tests {
         }
 
         fn apply(&self, request: &Request) -> Answer {
-            let (index, state) = &mut *lock(&self.service);
+            let (index, state) = &mut *self.service.lock();
             *index += 1;
             state.apply(*index, request, &mut DirtyState::default())
         }
@@ -400,7 +400,7 @@ mod tests {
 
     impl Proposer for FlakyLeader {
         async fn begin(&self, request: &Arc<Request>, _after: Option<u64>) -> PendingProposal {
-            let outcome = lock(&self.outcomes).pop_front().unwrap_or(ScriptedOutcome::Applied);
+            let outcome = self.outcomes.lock().pop_front().unwrap_or(ScriptedOutcome::Applied);
             let lost = || Err(ProposalFailure::Retry("lost".to_owned()));
             let result = match outcome {
                 ScriptedOutcome::Applied => Ok(self.apply(request)),
@@ -458,8 +458,8 @@ mod tests {
             }
         }
         batcher.finish().await;
-        assert!(lock(&moody.outcomes).is_empty(), "every behaviour of the service was exercised");
-        let state = lock(&moody.service).1.clone();
+        assert!(moody.outcomes.lock().is_empty(), "every behaviour of the service was exercised");
+        let state = moody.service.lock().1.clone();
         assert!(
             (0..50).all(|account| state.witness(account, &[1; 16]).is_some_and(|found| found.counter == 20))
         );

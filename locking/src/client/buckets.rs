@@ -1,16 +1,17 @@
 //! Acquiring, releasing and transferring buckets. Each request goes to the Raft group that stores the bucket.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::try_join_all;
 use model::Epoch;
+use parking_lot::Mutex;
 
 use super::batch::Batcher;
 use super::counters::Counters;
 use super::holdings::Holdings;
 use super::map::BucketStatus;
-use super::{GrantError, Locking, RequestSequence, SessionLease, lock, unexpected};
+use super::{GrantError, Locking, RequestSequence, SessionLease, unexpected};
 use crate::clock::boottime;
 use crate::command::{Answer, Bucket, Command, GrantScope, GrantedRange, NodeId, SessionId};
 use crate::peer::message::LEVEL_GIVE_AWAY;
@@ -38,7 +39,7 @@ impl GroupClient {
         let follows = Arc::clone(holdings);
         voter.reader().set_observer(Box::new(move |state, moved| follows.apply_map(place, state, moved)));
         let hoped = Arc::clone(session_lease);
-        let hope = Box::new(move || lock(&hoped).lease.may_read(boottime()));
+        let hope = Box::new(move || hoped.lock().lease.may_read(boottime()));
         let batcher = Batcher::start(Arc::clone(&voter), Arc::clone(counters), hope);
         let requests = tokio::sync::Mutex::new(RequestSequence::new());
         Self { voter, place, batcher, requests, wanted: Mutex::default() }
@@ -98,13 +99,13 @@ impl Locking {
             return Ok(epoch);
         }
         let shard = self.0.shard(bucket);
-        lock(&shard.wanted).insert(bucket);
+        shard.wanted.lock().insert(bucket);
         let mut requests = shard.requests.lock().await;
         // The previous holder of the lock may have included this bucket in its request.
         if let Some(epoch) = self.held(bucket) {
             return Ok(epoch);
         }
-        let mut wanted: Vec<Bucket> = std::mem::take(&mut *lock(&shard.wanted)).into_iter().collect();
+        let mut wanted: Vec<Bucket> = std::mem::take(&mut *shard.wanted.lock()).into_iter().collect();
         if wanted.binary_search(&bucket).is_err() {
             wanted.push(bucket);
         }

@@ -10,12 +10,11 @@
 //!   it is known to have stayed.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use model::Epoch;
+use parking_lot::Mutex;
 
-use super::lock;
 use crate::command::{BUCKETS, Bucket, GrantedRange, SessionId};
 use crate::raft::machine::AffectedBuckets;
 use crate::state::State;
@@ -58,7 +57,7 @@ impl Holdings {
 
     /// Records a grant to `session`. Ignored if that session has since been replaced.
     pub(super) fn record_grant(&self, session: SessionId, runs: &[GrantedRange]) {
-        let mut holder = lock(&self.session);
+        let mut holder = self.session.lock();
         if holder.session != session {
             return;
         }
@@ -72,7 +71,7 @@ impl Holdings {
 
     /// Applies ownership changes from one group's map. Buckets of other groups are ignored.
     pub(super) fn apply_map(&self, shard: usize, state: &State, moved: AffectedBuckets<'_>) {
-        let mut holder = lock(&self.session);
+        let mut holder = self.session.lock();
         let is_kept = |bucket: &Bucket| usize::from(*bucket) % self.shards == shard;
         match moved {
             AffectedBuckets::These(buckets) => {
@@ -101,7 +100,7 @@ impl Holdings {
 
     /// Starts to release a bucket. Returns its epoch, or `None` if it is not held.
     pub(super) fn begin_release(&self, bucket: Bucket) -> Option<Epoch> {
-        let mut holder = lock(&self.session);
+        let mut holder = self.session.lock();
         let epoch = self.held(bucket)?;
         holder.releasing.insert(bucket, epoch);
         self.store(bucket, 0);
@@ -110,7 +109,7 @@ impl Holdings {
 
     /// Cancels a release and restores the bucket's entry from the map.
     pub(super) fn cancel_release(&self, bucket: Bucket, state: &State) {
-        let mut holder = lock(&self.session);
+        let mut holder = self.session.lock();
         holder.releasing.remove(&bucket);
         self.sync_bucket(&mut holder, bucket, state);
     }
@@ -118,7 +117,7 @@ impl Holdings {
     /// Switches to a new session and clears all holdings. The caller must then rescan the maps to find
     /// buckets that are already assigned to the new session.
     pub(super) fn reset(&self, session: SessionId) {
-        let mut holder = lock(&self.session);
+        let mut holder = self.session.lock();
         *holder = HoldingSession { session, releasing: BTreeMap::new() };
         (0..=Bucket::MAX).for_each(|bucket| self.store(bucket, 0));
     }

@@ -68,7 +68,7 @@ impl Inner {
     /// Starts the balancing task if the site has several nodes and several groups.
     pub(super) fn start_leader_balancing(self: &Arc<Self>, rest: Duration) {
         if self.members.len() > 1 && self.bucket_groups().next().is_some() {
-            super::lock(&self.tasks).push(tokio::spawn(run(Arc::downgrade(self), rest)));
+            self.tasks.lock().push(tokio::spawn(run(Arc::downgrade(self), rest)));
         }
     }
 }

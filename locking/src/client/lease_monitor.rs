@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{Inner, Locking, lock};
+use super::{Inner, Locking};
 use crate::clock::boottime;
 use crate::lease_state::{LeaseState, ROUND_EVERY, ROUND_MAX};
 
@@ -31,13 +31,13 @@ impl Inner {
         let Some(tracker) = &self.lease_tracker else { return LeaseState::Held };
         // Fast path: every client session calls this, and the lease is almost always valid.
         if *self.standings.borrow() == LeaseState::Held
-            && lock(&self.session_lease).lease.may_read(boottime())
+            && self.session_lease.lock().lease.may_read(boottime())
         {
             return LeaseState::Held;
         }
-        let mut tracker = lock(tracker);
+        let mut tracker = tracker.lock();
         // Read the lease under the lock. A stale value would cause a spurious expiry.
-        let valid_until = lock(&self.session_lease).lease.valid_until();
+        let valid_until = self.session_lease.lock().lease.valid_until();
         let now = tracker.poll(boottime(), valid_until);
         // Publish under the lock, so that an older state cannot overwrite a newer one.
         self.standings.send_if_modified(|told| std::mem::replace(told, now) != now);
@@ -46,7 +46,7 @@ impl Inner {
 
     fn record_probe(&self, began: Duration, leader: bool) {
         if let Some(tracker) = &self.lease_tracker {
-            lock(tracker).record_probe(began, boottime(), leader);
+            tracker.lock().record_probe(began, boottime(), leader);
         }
         self.refresh_lease_state();
     }

@@ -16,13 +16,14 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::future::join_all;
 use nfs_compat::{File, Fs};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Inner, Locking, WitnessError, lock};
+use super::{Inner, Locking, WitnessError};
 use crate::command::{Bucket, RECORDS_MAX, Record, Subkey, Witness};
 use crate::raft::coding;
 use crate::server::NoAnswer;
@@ -104,19 +105,19 @@ impl LocalWitnesses {
         key: (Bucket, Subkey),
         applied: impl FnOnce() -> Option<Witness>,
     ) -> Option<Witness> {
-        let noted = lock(&self.slots).newest.get(&key).map(|(record, _)| record.clone());
+        let noted = self.slots.lock().newest.get(&key).map(|(record, _)| record.clone());
         let noted = noted.map(|Record { epoch, value, counter, .. }| Witness { epoch, value, counter });
         applied().into_iter().chain(noted).max_by_key(|witness| witness.counter)
     }
 
     pub(super) fn all(&self) -> Vec<Record> {
-        lock(&self.slots).newest.values().map(|(record, _)| record.clone()).collect()
+        self.slots.lock().newest.values().map(|(record, _)| record.clone()).collect()
     }
 
     /// Frees the slots of these records, except where a newer record has replaced one. Blocking.
     fn erase(&self, records: &[Record]) {
         for record in records {
-            let (mut slots, key) = (lock(&self.slots), (record.bucket, record.subkey));
+            let (mut slots, key) = (self.slots.lock(), (record.bucket, record.subkey));
             let Some((_, slot)) = slots.newest.get(&key).filter(|(newest, _)| newest == record).cloned()
             else {
                 continue;
@@ -137,7 +138,7 @@ pub(super) async fn flush_when_full(inner: Weak<Inner>) {
     loop {
         is_full.notified().await;
         let Some(locking) = inner.upgrade().map(Locking) else { return };
-        if lock(&locking.0.local_witnesses.slots).newest.len() >= RECORDS_MAX
+        if locking.0.local_witnesses.slots.lock().newest.len() >= RECORDS_MAX
             && let Err(error) = locking.flush_local_witnesses().await
         {
             tracing::debug!(%error, "cannot submit the local witnesses; keeping them");
@@ -152,20 +153,20 @@ impl Locking {
         if !self.has_local_witnesses() {
             let file = fs.create_unique(path)?;
             fs.sync_new(&*file)?;
-            lock(slots).file = Some(file.into());
+            slots.lock().file = Some(file.into());
         }
         Ok(())
     }
 
     /// Whether this run or an earlier one has enabled local witnesses.
     pub fn has_local_witnesses(&self) -> bool {
-        lock(&self.0.local_witnesses.slots).file.is_some()
+        self.0.local_witnesses.slots.lock().file.is_some()
     }
 
     /// Records a witness locally without syncing. Calls for the same account must not overlap.
     pub fn witness_locally(&self, record: Record) {
         let (noted, octets) = (&self.0.local_witnesses, encode(&record));
-        let mut slots = lock(&noted.slots);
+        let mut slots = noted.slots.lock();
         let (slot, file) = (slots.insert(record.clone()), slots.file.clone());
         if slots.newest.len() >= RECORDS_MAX {
             noted.is_full.notify_one();
@@ -184,7 +185,7 @@ impl Locking {
     /// witnessed every committed change and that no more local witnesses follow. Blocking.
     pub fn disable_local_witnesses(&self) -> nfs_compat::Result<()> {
         let LocalWitnesses { fs, path, slots, .. } = &self.0.local_witnesses;
-        *lock(slots) = WitnessSlots::default();
+        *slots.lock() = WitnessSlots::default();
         fs.unlink(path).and_then(|()| fs.sync_dir(path.parent().unwrap_or(path)))
     }
 

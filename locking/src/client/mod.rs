@@ -19,25 +19,13 @@ mod weight;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::Epoch;
 use nfs_compat::Fs;
+use parking_lot::Mutex;
 use tokio::sync::watch;
-
-pub use batch::{WitnessError, WitnessTicket};
-pub use counters::{LATENCY_BOUNDS_US, WitnessCounters};
-pub use map::{
-    BucketLoad, BucketOwner, BucketPlacement, BucketStatus, NodeStatus, Role, Surplus, fair_share,
-};
-pub use quorum::QuorumStatus;
-
-use buckets::GroupClient;
-use counters::Counters;
-use holdings::Holdings;
-use local_witness::LocalWitnesses;
-use quorum::PendingSince;
 
 use crate::clock::boottime;
 use crate::command::{
@@ -51,6 +39,18 @@ use crate::peer::message::MemberChange;
 use crate::raft::log::LogOptions;
 use crate::server::{ChangeError, GroupStatus, NoAnswer, SitePeers, StartError, Voter, VoterOptions};
 use crate::state::State;
+use buckets::GroupClient;
+use counters::Counters;
+use holdings::Holdings;
+use local_witness::LocalWitnesses;
+use quorum::PendingSince;
+
+pub use batch::{WitnessError, WitnessTicket};
+pub use counters::{LATENCY_BOUNDS_US, WitnessCounters};
+pub use map::{
+    BucketLoad, BucketOwner, BucketPlacement, BucketStatus, NodeStatus, Role, Surplus, fair_share,
+};
+pub use quorum::QuorumStatus;
 
 /// Delay between attempts to open the first session at startup.
 const SESSION_RETRY_EVERY: Duration = Duration::from_millis(250);
@@ -203,10 +203,6 @@ impl RequestSequence {
 #[derive(Clone)]
 pub struct Locking(Arc<Inner>);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Locking {
     /// Starts this node's voter and opens a session.
     ///
@@ -303,11 +299,11 @@ impl Locking {
             weight: watch::Sender::new(weight),
             tasks: Mutex::new(following),
         });
-        lock(&inner.tasks).push(tokio::spawn(renew(Arc::downgrade(&inner), options.lease)));
-        lock(&inner.tasks).push(tokio::spawn(weight::keep_published(Arc::downgrade(&inner))));
-        lock(&inner.tasks).push(tokio::spawn(local_witness::flush_when_full(Arc::downgrade(&inner))));
+        inner.tasks.lock().push(tokio::spawn(renew(Arc::downgrade(&inner), options.lease)));
+        inner.tasks.lock().push(tokio::spawn(weight::keep_published(Arc::downgrade(&inner))));
+        inner.tasks.lock().push(tokio::spawn(local_witness::flush_when_full(Arc::downgrade(&inner))));
         if inner.lease_tracker.is_some() {
-            lock(&inner.tasks).push(tokio::spawn(lease_monitor::run(Arc::downgrade(&inner))));
+            inner.tasks.lock().push(tokio::spawn(lease_monitor::run(Arc::downgrade(&inner))));
         }
         Ok(Self(inner))
     }
@@ -318,7 +314,7 @@ impl Locking {
     }
 
     pub fn session(&self) -> SessionId {
-        lock(&self.0.session_lease).session
+        self.0.session_lease.lock().session
     }
 
     /// Signals that the session was lost and replaced. The receiver must drop all state from the old session
@@ -329,19 +325,19 @@ impl Locking {
 
     /// Whether enough of the lease remains to start a change (L-LE1).
     pub fn may_change(&self) -> bool {
-        lock(&self.0.session_lease).lease.may_change(boottime())
+        self.0.session_lease.lock().lease.may_change(boottime())
     }
 
     /// Estimates whether a change in this bucket would commit if it started now.
     pub fn quorum_status(&self, bucket: Bucket) -> QuorumStatus {
-        let lease = lock(&self.0.session_lease).lease;
+        let lease = self.0.session_lease.lock().lease;
         let asked = [self.0.renewal_pending_since.at(), self.0.shard(bucket).batcher.pending_since()];
         QuorumStatus::of(&lease, asked.into_iter().flatten().min(), boottime())
     }
 
     /// Whether the lease is valid. Must be checked before answering a read (L-LE1).
     pub fn may_read(&self) -> bool {
-        lock(&self.0.session_lease).lease.may_read(boottime())
+        self.0.session_lease.lock().lease.may_read(boottime())
     }
 
     /// Applies a membership [`MemberChange`]. May be called on any node.
@@ -455,7 +451,7 @@ impl Locking {
     }
 
     pub fn status(&self) -> Status {
-        let SessionLease { session, lease } = *lock(&self.0.session_lease);
+        let SessionLease { session, lease } = *self.0.session_lease.lock();
         let count = |shard: &GroupClient| shard.voter.reader().read(State::witness_count);
         let is_new = |noted: &&Record| self.applied_witness(noted.bucket, &noted.subkey).is_none();
         Status {
@@ -494,7 +490,7 @@ impl Locking {
     /// Flushes queued and local witnesses, closes the session and stops the voters.
     pub async fn shutdown(&self) {
         self.decline_leadership();
-        std::mem::take(&mut *lock(&self.0.tasks)).iter().for_each(tokio::task::JoinHandle::abort);
+        std::mem::take(&mut *self.0.tasks.lock()).iter().for_each(tokio::task::JoinHandle::abort);
         if let Err(error) = self.flush_local_witnesses().await {
             tracing::warn!(%error, "cannot submit the local witnesses; they are kept for the next start");
         }
@@ -524,7 +520,7 @@ impl Inner {
     /// the leader and the session is live in the committed state.
     async fn renew_once(&self) {
         let sent = boottime();
-        let session = lock(&self.session_lease).session;
+        let session = self.session_lease.lock().session;
         self.renewal_pending_since.set(self.renewal_pending_since.at().or(Some(sent)));
         // This attempt times out when the next one is due.
         let acknowledged = match self.voter.renew(session, self.length.renew_every()).await {
@@ -534,13 +530,13 @@ impl Inner {
             }
             Err(error) => {
                 tracing::warn!(%error, "the lease was not renewed");
-                if lock(&self.session_lease).lease.may_read(boottime()) {
+                if self.session_lease.lock().lease.may_read(boottime()) {
                     return;
                 }
                 false
             }
         };
-        if acknowledged && lock(&self.session_lease).lease.renewed(sent, boottime()) {
+        if acknowledged && self.session_lease.lock().lease.renewed(sent, boottime()) {
             return;
         }
         tracing::error!(%session, "the session expired; its buckets are released");
@@ -556,7 +552,7 @@ impl Inner {
                 // Reset the holdings before installing the new lease, so that no old epoch is used under it.
                 self.holdings.reset(session_lease.session);
                 self.shards.iter().for_each(|shard| shard.refresh_holdings(&self.holdings));
-                *lock(&self.session_lease) = session_lease;
+                *self.session_lease.lock() = session_lease;
                 self.renewal_pending_since.set(None);
                 self.sessions.send_replace(session_lease.session);
             }

@@ -1,11 +1,12 @@
 //! The gRPC transport for peer messages. The caller opens and secures the connections.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rpc::coordination::{CallError, Client, Envelope};
 use tonic::transport::Channel;
 
@@ -45,7 +46,7 @@ impl GrpcPeers {
     }
 
     fn client(&self, to: u8) -> Result<Client, CallError> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if let Some(client) = channels.clients.get(&to) {
             return Ok(client.clone());
         }
@@ -77,7 +78,7 @@ impl Peers for GrpcPeers {
     }
 
     fn set_address(&self, node: u8, address: &str) {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if !address.is_empty() && channels.addresses.get(&node).is_none_or(|known| known != address) {
             channels.addresses.insert(node, address.to_owned());
             channels.clients.remove(&node);

@@ -11,11 +11,12 @@ pub mod message;
 pub mod sim;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rpc::coordination::{CallError, Refused};
 
 use crate::raft::coding;
@@ -82,12 +83,12 @@ impl PeerHandler {
     }
 
     pub(crate) fn register(&self, group: u16, behind: GroupEndpoint) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(group, behind);
+        self.0.lock().insert(group, behind);
     }
 
     /// Unregisters a voter, unless a newer voter has already replaced it.
     pub(crate) fn unregister(&self, voter: &Arc<VoterCore>) {
-        let mut behind = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut behind = self.0.lock();
         let is_it = |behind: &GroupEndpoint| matches!(behind, GroupEndpoint::Voter(weak) if weak.ptr_eq(&Arc::downgrade(voter)));
         if behind.get(&voter.group).is_some_and(is_it) {
             behind.remove(&voter.group);
@@ -95,7 +96,7 @@ impl PeerHandler {
     }
 
     fn endpoint(&self, group: u16) -> GroupEndpoint {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&group).cloned().unwrap_or_default()
+        self.0.lock().get(&group).cloned().unwrap_or_default()
     }
 
     /// Handles a message from a node of this site.

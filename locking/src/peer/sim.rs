@@ -4,11 +4,12 @@
 //! a cut link is lost in the same way, after the message has been handled.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rpc::coordination::CallError;
@@ -57,13 +58,9 @@ impl SimPeerNetwork {
         })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, SimPeerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Connects a node and returns its transport. Replaces any earlier process of that node.
     pub fn connect(&self, node: u8, handler: Arc<PeerHandler>) -> Arc<dyn Peers> {
-        self.lock().handlers.insert(node, Arc::clone(&handler));
+        self.0.lock().handlers.insert(node, Arc::clone(&handler));
         Arc::new(SimPeerEndpoint { wires: self.clone(), from: node, process: Some(handler) })
     }
 
@@ -74,17 +71,17 @@ impl SimPeerNetwork {
 
     /// Simulates the exit of a node's process. It no longer sends or receives.
     pub fn disconnect(&self, node: u8) {
-        self.lock().handlers.remove(&node);
+        self.0.lock().handlers.remove(&node);
     }
 
     /// Cuts one direction.
     pub fn cut(&self, from: u8, to: u8) {
-        self.lock().cut.insert((from, to));
+        self.0.lock().cut.insert((from, to));
     }
 
     /// Cuts a node off from all others, both ways.
     pub fn isolate(&self, node: u8) {
-        let mut inside = self.lock();
+        let mut inside = self.0.lock();
         for other in (0..=u8::MAX).filter(|other| *other != node) {
             inside.cut.insert((node, other));
             inside.cut.insert((other, node));
@@ -92,31 +89,31 @@ impl SimPeerNetwork {
     }
 
     pub fn heal(&self) {
-        let mut inside = self.lock();
+        let mut inside = self.0.lock();
         inside.cut.clear();
         inside.lost_replies_percent = 0;
         inside.delay_max = Duration::ZERO;
     }
 
     pub fn lose_replies(&self, percent: u32) {
-        self.lock().lost_replies_percent = percent.min(100);
+        self.0.lock().lost_replies_percent = percent.min(100);
     }
 
     pub fn delay(&self, at_most: Duration) {
-        self.lock().delay_max = at_most;
+        self.0.lock().delay_max = at_most;
     }
 
     fn is_cut(&self, from: u8, to: u8) -> bool {
-        self.lock().cut.contains(&(from, to))
+        self.0.lock().cut.contains(&(from, to))
     }
 
     fn is_running(&self, node: u8, process: Option<&Arc<PeerHandler>>) -> bool {
         let Some(process) = process else { return true };
-        self.lock().handlers.get(&node).is_some_and(|handler| Arc::ptr_eq(handler, process))
+        self.0.lock().handlers.get(&node).is_some_and(|handler| Arc::ptr_eq(handler, process))
     }
 
     fn choose_faults(&self, from: u8, to: u8) -> MessageFaults {
-        let mut inside = self.lock();
+        let mut inside = self.0.lock();
         let longest = u64::try_from(inside.delay_max.as_micros()).unwrap_or(u64::MAX);
         let delays = [0, 1].map(|_| Duration::from_micros(inside.rng.random_range(0..=longest)));
         let percent = inside.lost_replies_percent;

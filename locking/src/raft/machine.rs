@@ -6,12 +6,13 @@
 //! - All data here can be rebuilt from the log and the snapshot.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures::{Stream, TryStreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::snapshot::{SnapshotFile, Snapshots};
@@ -67,7 +68,7 @@ impl Default for StateReader {
 
 impl StateReader {
     fn lock(&self) -> MutexGuard<'_, TrackedState> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     /// Runs a closure on the state. Keep it short, because no entry is applied while it runs.

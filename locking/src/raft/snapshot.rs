@@ -23,13 +23,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
 
 use nfs_compat::{File, Fs};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{SnapshotMeta, coding};
@@ -473,7 +473,7 @@ impl Snapshots {
         snapshot: &SnapshotFile,
         unfinished: &TempSnapshot,
     ) -> nfs_compat::Result<()> {
-        let _one_at_a_time = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.naming.lock();
         if self.indexes()?.last().is_some_and(|newest| *newest >= index) {
             return Ok(());
         }

@@ -11,20 +11,20 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use nfs_compat::Fs;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::coding;
 use super::frame::Kind;
 use super::log::{Log, LogCallback, LogOptions, OpenError, Operation, ReplayedRecord};
-use super::{Entry, LogId, TypeConfig, Vote};
+use super::{Entry, LogId, TypeConfig, Vote, coding};
 use crate::command::{Command, NodeId};
 use crate::marks::Mark;
 
@@ -143,11 +143,6 @@ fn replay(records: &[ReplayedRecord]) -> io::Result<Contents> {
     Ok(contents)
 }
 
-/// Locks the mutex and ignores poisoning, because the data is never left half updated.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The log store that OpenRaft owns. Dropping it stops the writer thread.
 pub struct LogStore {
     contents: Arc<Mutex<Contents>>,
@@ -163,18 +158,18 @@ pub struct LogReader {
 impl LogReader {
     /// Whether the store has no vote and no entries, and so has made no Raft promises.
     pub fn is_blank(&self) -> bool {
-        let contents = lock(&self.contents);
+        let contents = self.contents.lock();
         contents.vote.is_none() && contents.last().is_none()
     }
 
     /// Index of the last entry, whether or not it is purged.
     pub fn last_index(&self) -> Option<u64> {
-        lock(&self.contents).last().map(|last| last.index)
+        self.contents.lock().last().map(|last| last.index)
     }
 
     /// The newest mark in each `Mark` command in the log, whether or not it is applied (L-RS2).
     pub fn marks(&self) -> Vec<(NodeId, u64, Mark)> {
-        let contents = lock(&self.contents);
+        let contents = self.contents.lock();
         let commands = contents.unpurged().filter_map(|(entry, _)| match &entry.payload {
             EntryPayload::Normal(proposal) => Some(&proposal.0.command),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
@@ -191,7 +186,7 @@ impl LogReader {
 
     /// Bytes of the entries that are not purged.
     pub fn bytes(&self) -> usize {
-        lock(&self.contents).bytes
+        self.contents.lock().bytes
     }
 }
 
@@ -246,11 +241,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        Ok(lock(&self.contents).between(range))
+        Ok(self.contents.lock().between(range))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(lock(&self.contents).vote)
+        Ok(self.contents.lock().vote)
     }
 }
 
@@ -258,7 +253,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let contents = lock(&self.contents);
+        let contents = self.contents.lock();
         Ok(LogState { last_purged_log_id: contents.purged, last_log_id: contents.last() })
     }
 
@@ -267,18 +262,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        lock(&self.contents).vote = Some(*vote);
+        self.contents.lock().vote = Some(*vote);
         self.write(Kind::Vote, 0, coding::encode(vote)?).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        lock(&self.contents).committed = committed;
+        self.contents.lock().committed = committed;
         // The commit index only speeds up a restart, so it can wait for the next fsync.
         self.send(Kind::Committed, vec![(0, coding::encode(&committed)?)], None)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let contents = lock(&self.contents);
+        let contents = self.contents.lock();
         // The saved commit index can be past the end of the log if an unsynced tail was lost.
         Ok(contents.committed.min(contents.last()))
     }
@@ -292,7 +287,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in entries {
             let bytes = coding::encode(&entry)?;
             let index = entry.index();
-            lock(&self.contents).push(entry, bytes.len())?;
+            self.contents.lock().push(entry, bytes.len())?;
             records.push((index, bytes));
         }
         self.send(Kind::Append, records, Some(Box::new(move |result| callback.io_completed(result))))
@@ -300,12 +295,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index.saturating_add(1));
-        lock(&self.contents).truncate_from(from);
+        self.contents.lock().truncate_from(from);
         self.write(Kind::TruncateFrom, from, Vec::new()).await
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
-        lock(&self.contents).purge_to(last);
+        self.contents.lock().purge_to(last);
         self.write(Kind::PurgeTo, last.index, coding::encode(&last)?).await
     }
 }

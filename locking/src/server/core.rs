@@ -61,10 +61,10 @@ pub(crate) struct VoterCore {
     pub(super) lease: LeaseLength,
     pub(super) order: tokio::sync::Mutex<ProposalOrder>,
     pub(super) begun: tokio::sync::Notify,
-    pub(super) watch: std::sync::Mutex<Option<RenewalTracker>>,
-    pub(super) followed: std::sync::Mutex<Option<LeaderContact>>,
+    pub(super) watch: parking_lot::Mutex<Option<RenewalTracker>>,
+    pub(super) followed: parking_lot::Mutex<Option<LeaderContact>>,
     pub(super) changing: tokio::sync::Mutex<()>,
-    pub(super) incoming: std::sync::Mutex<Option<IncomingSnapshot>>,
+    pub(super) incoming: parking_lot::Mutex<Option<IncomingSnapshot>>,
     /// Client id for this voter's own proposals.
     pub(super) client: u64,
     pub(super) seq: AtomicU64,
@@ -322,8 +322,8 @@ impl VoterCore {
         Ok(None)
     }
 
-    fn incoming(&self) -> std::sync::MutexGuard<'_, Option<IncomingSnapshot>> {
-        self.incoming.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn incoming(&self) -> parking_lot::MutexGuard<'_, Option<IncomingSnapshot>> {
+        self.incoming.lock()
     }
 
     /// Waits until the entry at `index` is applied locally. Returns false on timeout or if this voter has

@@ -10,10 +10,11 @@
 //! - A crash never causes a voter to be refused, because it has generated every mark recorded for it.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use nfs_compat::Fs;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::core::VoterCore;
@@ -73,12 +74,12 @@ impl MarkFile {
     }
 
     pub(super) fn marks(&self) -> Marks {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.marks.lock().clone()
     }
 
     /// Generates a new mark and makes it durable. Blocking.
     pub(super) fn generate(&self) -> std::io::Result<Marks> {
-        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marks = self.marks.lock();
         let more = marks.with(rand::random());
         let bytes = coding::encode(&more)?;
         super::bootstrap::write_atomic(&*self.fs, &self.path, &bytes).map_err(std::io::Error::other)?;

@@ -35,8 +35,8 @@ impl VoterCore {
         *self.leader_contact() = Some(LeaderContact { leader, last_contact: boottime() });
     }
 
-    fn leader_contact(&self) -> std::sync::MutexGuard<'_, Option<LeaderContact>> {
-        self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn leader_contact(&self) -> parking_lot::MutexGuard<'_, Option<LeaderContact>> {
+        self.followed.lock()
     }
 
     /// The current leader, if this node has recent evidence of one.

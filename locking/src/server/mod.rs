@@ -38,9 +38,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::{BasicNode, Config, Instant as _, RaftMetrics, SnapshotPolicy};
 
 use self::bootstrap::{Identity, JoiningNode, StartRole};
-pub(crate) use self::core::VoterCore;
 use self::identity::MarkFile;
-pub use self::rebuild::RebuiltState;
 use crate::command::{Answer, Command, Refusal, Request, RequestId, SessionId};
 use crate::lease::LeaseLength;
 use crate::peer::message::{JoinVerdict, MemberChange, RaftId, VoterReply, VoterRequest, node_of, raft_id};
@@ -52,6 +50,9 @@ use crate::raft::sled_cache::SledCache;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::store::{LogReader, LogStore};
 use crate::raft::{LogId, Raft, TypeConfig, run_to_completion};
+
+pub(crate) use self::core::VoterCore;
+pub use self::rebuild::RebuiltState;
 
 /// A snapshot is due after this many entries or `SNAPSHOT_BYTES` of log, whichever comes first.
 const SNAPSHOT_ENTRIES: u64 = 10_000;
@@ -234,7 +235,7 @@ struct Threads {
 pub struct Voter {
     core: Arc<VoterCore>,
     handler: Option<Arc<PeerHandler>>,
-    threads: std::sync::Mutex<Option<Threads>>,
+    threads: parking_lot::Mutex<Option<Threads>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
@@ -328,10 +329,10 @@ impl Voter {
             lease: options.lease,
             order: tokio::sync::Mutex::default(),
             begun: tokio::sync::Notify::new(),
-            watch: std::sync::Mutex::new(None),
-            followed: std::sync::Mutex::new(None),
+            watch: parking_lot::Mutex::new(None),
+            followed: parking_lot::Mutex::new(None),
             changing: tokio::sync::Mutex::new(()),
-            incoming: std::sync::Mutex::new(None),
+            incoming: parking_lot::Mutex::new(None),
             client: rand::random(),
             seq: AtomicU64::new(1),
             mark_file,
@@ -352,7 +353,7 @@ impl Voter {
         if group == 0 {
             tasks.push(tokio::spawn(disk::watch(Arc::downgrade(&core), options.disk())));
         }
-        Ok(Self { core, handler, threads: std::sync::Mutex::new(Some(threads)), tasks })
+        Ok(Self { core, handler, threads: parking_lot::Mutex::new(Some(threads)), tasks })
     }
 
     /// Recovers, founds the service if it is new, and checks that it matches the configuration.
@@ -596,7 +597,7 @@ impl Voter {
         if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
             tracing::warn!(%error, "the coordination service did not stop cleanly");
         }
-        let threads = self.threads.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let threads = self.threads.lock().take();
         let Some(Threads { log, copy }) = threads else { return };
         let joined = tokio::task::spawn_blocking(move || {
             let copied = copy.is_none_or(|(stop, copy)| {

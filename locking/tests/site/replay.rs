@@ -1,12 +1,13 @@
 //! Tests the replay of a recorded peer message.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use locking::peer::message::Kind;
 use locking::{Locking, MemberChange, PeerHandler, Peers};
+use parking_lot::Mutex;
 use rpc::coordination::CallError;
 
 use crate::harness::{Cluster, SUBKEY, granted, value};
@@ -26,7 +27,7 @@ impl Peers for Recorder {
         payload: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        self.messages.lock().expect("whole").push((to, kind, payload.clone()));
+        self.messages.lock().push((to, kind, payload.clone()));
         self.peers.call(to, group, kind, payload, deadline)
     }
 
@@ -55,9 +56,9 @@ async fn a_replayed_witness_is_refused_from_another_node_and_idempotent_from_its
     // Make node 2 the leader, so that the witness of node 1 crosses the network.
     cluster.node(1).change(MemberChange::TransferLeader { node: 2 }).await.expect("node 2 leads");
     let old = granted(cluster.node(1), 5).await;
-    said.lock().expect("whole").clear();
+    said.lock().clear();
     cluster.node(1).witness(5, old, SUBKEY, value("old"), 7).await.expect("witnessed");
-    let recorded: Vec<(u8, Kind, Bytes)> = said.lock().expect("whole").clone();
+    let recorded: Vec<(u8, Kind, Bytes)> = said.lock().clone();
     let asked: Vec<Bytes> = recorded
         .into_iter()
         .filter(|(to, kind, payload)| (*to, *kind) == (2, Kind::Request) && contains(payload, b"old"))

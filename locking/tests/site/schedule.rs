@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use locking::command::{Answer, Command};
@@ -22,6 +22,7 @@ use model::Epoch;
 use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorage;
 use openraft::{EntryPayload, RaftLogReader};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
@@ -51,7 +52,7 @@ async fn run_owner(node: u8, seed: u64, shared: Shared) {
     let mut rng = StdRng::seed_from_u64(seed);
     while !shared.over.load(Ordering::Relaxed) {
         sleep(Duration::from_millis(rng.random_range(1..10))).await;
-        let locking = shared.nodes.lock().expect("whole").get(&node).cloned();
+        let locking = shared.nodes.lock().get(&node).cloned();
         let Some(locking) = locking else { continue };
         let bucket = rng.random_range(0..BUCKETS);
         let Ok(epoch) = locking.grant(bucket).await else { continue };
@@ -69,7 +70,7 @@ async fn run_owner(node: u8, seed: u64, shared: Shared) {
             .collect();
         for (counter, ticket) in tickets {
             if ticket.answer().await.is_ok() {
-                shared.acknowledged.lock().expect("whole").push(Acknowledged { bucket, epoch, counter });
+                shared.acknowledged.lock().push(Acknowledged { bucket, epoch, counter });
             }
         }
         if rng.random_ratio(1, 4) {
@@ -88,12 +89,12 @@ async fn inject_fault(cluster: &mut Cluster, shared: &Shared, rng: &mut StdRng) 
         3 => cluster.wires.lose_replies(rng.random_range(1..30)),
         4 => cluster.wires.delay(Duration::from_millis(rng.random_range(1..80))),
         5 => {
-            let locking = shared.nodes.lock().expect("whole").values().next().cloned()?;
+            let locking = shared.nodes.lock().values().next().cloned()?;
             let change = MemberChange::TransferLeader { node };
             let _ = timeout(Duration::from_secs(2), locking.change(change)).await;
         }
         _ => {
-            shared.nodes.lock().expect("whole").remove(&node);
+            shared.nodes.lock().remove(&node);
             cluster.kill(node).await;
             return Some(node);
         }
@@ -107,7 +108,7 @@ async fn run(seed: u64, groups: u16) {
     cluster.lease = Duration::from_millis(1600);
     cluster.start_all().await;
     let shared = Shared::default();
-    *shared.nodes.lock().expect("whole") = cluster.nodes.clone();
+    *shared.nodes.lock() = cluster.nodes.clone();
     let owners: Vec<_> =
         [1, 2, 3].map(|node| tokio::spawn(run_owner(node, seed + u64::from(node), shared.clone()))).into();
     for _ in 0..FAULTS {
@@ -117,7 +118,7 @@ async fn run(seed: u64, groups: u16) {
         cluster.wires.heal();
         if let Some(node) = killed {
             cluster.start(node).await;
-            *shared.nodes.lock().expect("whole") = cluster.nodes.clone();
+            *shared.nodes.lock() = cluster.nodes.clone();
         }
     }
     cluster.wires.heal();
@@ -142,7 +143,7 @@ async fn run(seed: u64, groups: u16) {
         1 => vec!["/state/raft/log".to_owned()],
         _ => (1..=groups).map(|group| format!("/state/raft/group-{group}/log")).collect(),
     };
-    let told = shared.acknowledged.lock().expect("whole").clone();
+    let told = shared.acknowledged.lock().clone();
     assert!(told.len() > 50, "the schedule left room for {} witnesses only", told.len());
     for (group, directory) in directories.iter().enumerate() {
         let logs: Vec<Vec<Entry>> = disks.values().map(|disk| log_of(disk, directory)).collect();

@@ -251,7 +251,7 @@ pub(crate) fn predecessor<const N: usize>(mut key: [u8; N]) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use proptest::prelude::*;
 
@@ -266,13 +266,13 @@ mod tests {
 
     impl Spill for VerifyingSpill {
         fn write(&self, octets: &[u8]) -> Option<Extent> {
-            let mut pages = self.pages.lock().unwrap();
-            pages.push((octets.to_vec(), self.copied.lock().unwrap().clone()));
+            let mut pages = self.pages.lock();
+            pages.push((octets.to_vec(), self.copied.lock().clone()));
             Some(Extent { offset: pages.len() as u64 - 1, ..Extent::default() })
         }
 
         fn read(&self, at: Extent, rows: PageRows<'_>) -> Vec<u8> {
-            let (octets, copied) = self.pages.lock().unwrap()[at.offset as usize].clone();
+            let (octets, copied) = self.pages.lock()[at.offset as usize].clone();
             assert_eq!(copied.pages_of(rows), std::slice::from_ref(&octets));
             octets
         }
@@ -313,7 +313,7 @@ mod tests {
                 if what > 2 {
                     let mut copied = PagedMap::default();
                     plain.iter().for_each(|(key, value)| copied.insert(*key, value));
-                    *checked.copied.lock().unwrap() = copied;
+                    *checked.copied.lock() = copied;
                     let spilled = paged.copy_to(&spill).unwrap();
                     match what {
                         3 => (0..2).for_each(|_| paged.sweep(&mut EvictionSweep::default())),

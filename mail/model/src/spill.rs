@@ -7,8 +7,9 @@
 //! - Reads return no errors. A spill rebuilds a page that it cannot read, and unwinds if that fails too.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The location and checksum of a page in a spill.
@@ -88,19 +89,19 @@ impl<P: Page> PageSlot<P> {
 
     /// Returns the page and keeps it in memory.
     pub fn get(&self, rows: PageRows<'_>) -> Arc<P> {
-        let mut held = self.lock();
+        let mut held = self.0.lock();
         held.is_used = true;
         if let Some(page) = &held.page {
             return Arc::clone(page);
         }
         drop(held);
         let page = self.get_uncached(rows);
-        Arc::clone(self.lock().page.get_or_insert(page))
+        Arc::clone(self.0.lock().page.get_or_insert(page))
     }
 
     /// Returns the page without caching it or marking it as used. Intended for full scans.
     pub fn get_uncached(&self, rows: PageRows<'_>) -> Arc<P> {
-        let held = self.lock();
+        let held = self.0.lock();
         match (&held.page, held.copy.clone()) {
             (Some(page), _) => Arc::clone(page),
             (None, Some((spill, at))) => {
@@ -125,16 +126,16 @@ impl<P: Page> PageSlot<P> {
 
     /// Writes the page to `spill` unless it is already there. Returns `None` if the spill is out of space.
     pub fn copy_to(&self, spill: &Arc<dyn Spill>, rows: PageRows<'_>) -> Option<Extent> {
-        if let Some((_, at)) = self.lock().copy.as_ref().filter(|(has, _)| Arc::ptr_eq(has, spill)) {
+        if let Some((_, at)) = self.0.lock().copy.as_ref().filter(|(has, _)| Arc::ptr_eq(has, spill)) {
             return Some(*at);
         }
         let at = spill.write(&self.get_uncached(rows).write())?;
-        self.lock().copy = Some((Arc::clone(spill), at));
+        self.0.lock().copy = Some((Arc::clone(spill), at));
         Some(at)
     }
 
     pub fn sweep(&self, sweep: &mut EvictionSweep) {
-        let mut held = self.lock();
+        let mut held = self.0.lock();
         if std::mem::take(&mut held.is_used) {
             sweep.used += 1;
         } else if held.copy.is_none() {
@@ -146,11 +147,6 @@ impl<P: Page> PageSlot<P> {
 
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
-    }
-
-    /// Poisoning is ignored, because a thread that unwound while holding the lock has changed nothing.
-    fn lock(&self) -> MutexGuard<'_, PageSlotState<P>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,12 +13,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::SystemTime;
 
 use message::wire;
 use model::ContentId;
 use nfs_compat::{Error, ErrorKind, File, Fs, Result};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::dovecot::dbox::read_at;
 
@@ -117,7 +118,7 @@ impl Spooled {
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>> {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX).min(bytes_max);
         let is_wanted = |piece: &&WrittenChunk| piece.end() > offset && piece.offset < offset + left as u64;
-        let unsynced: Vec<_> = match &*lock(&self.held) {
+        let unsynced: Vec<_> = match &*self.held.lock() {
             SpoolState::Octets(octets) => {
                 let from = usize::try_from(offset).unwrap_or(usize::MAX);
                 return Ok(octets.iter().skip(from).take(left).copied().collect());
@@ -145,7 +146,7 @@ impl Spooled {
 
     /// Returns the message if it is still in memory.
     pub fn octets(&self) -> Option<Arc<Vec<u8>>> {
-        match &*lock(&self.held) {
+        match &*self.held.lock() {
             SpoolState::Octets(octets) => Some(Arc::clone(octets)),
             SpoolState::Written(..) | SpoolState::Stable | SpoolState::Lost(_) => None,
         }
@@ -153,11 +154,11 @@ impl Spooled {
 
     /// True if [`durable_path`](Self::durable_path) would not wait for the disk. Never blocks.
     pub fn is_durable(&self) -> bool {
-        self.held.try_lock().is_ok_and(|held| matches!(&*held, SpoolState::Stable))
+        self.held.try_lock().is_some_and(|held| matches!(&*held, SpoolState::Stable))
     }
 
     fn ensure_file(&self) -> Result<MutexGuard<'_, SpoolState>> {
-        let mut held = lock(&self.held);
+        let mut held = self.held.lock();
         match &*held {
             SpoolState::Octets(octets) => {
                 let written = create(&*self.fs, &self.path).and_then(|file| {
@@ -182,10 +183,6 @@ impl Spooled {
     }
 }
 
-fn lock(held: &Mutex<SpoolState>) -> MutexGuard<'_, SpoolState> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl std::fmt::Debug for Spooled {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Spooled({}, {} octets)", self.path.display(), self.size)
@@ -195,10 +192,7 @@ impl std::fmt::Debug for Spooled {
 impl Drop for Spooled {
     fn drop(&mut self) {
         let Some(removal) = self.removal.take() else { return };
-        match std::mem::replace(
-            self.held.get_mut().unwrap_or_else(PoisonError::into_inner),
-            SpoolState::Stable,
-        ) {
+        match std::mem::replace(self.held.get_mut(), SpoolState::Stable) {
             // It never had a file.
             SpoolState::Octets(_) => return,
             SpoolState::Written(file, _) => removal.remove(Leftover::File(file)),

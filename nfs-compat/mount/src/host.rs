@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -24,6 +24,7 @@ use nfs_compat::sim::{
 use nfs_compat::{DirEntry, EntryKind, Fs as _, Result};
 use nix::fcntl::OFlag;
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Server;
 
@@ -78,7 +79,7 @@ impl FuseHost {
     }
 
     fn handles(&self) -> MutexGuard<'_, HandleTable> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// Reconstructs a file's path from the kernel's most recent lookups.

@@ -13,12 +13,13 @@ mod host;
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fuser::{BackgroundSession, Config, MountOption, SessionACL};
 use nfs_compat::SimFs;
 use nfs_compat::sim::{NfsClient, NfsOptions};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The FUSE device, which mounting requires.
 pub const DEVICE: &str = "/dev/fuse";
@@ -55,7 +56,7 @@ impl Server {
 
     /// Advances the simulated clock of the server and its clients.
     pub fn advance_clock(&self, time: Duration) {
-        *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) += time;
+        *self.ahead.lock() += time;
     }
 
     /// Mounts a new client of this server at `at`. Needs [`DEVICE`], and root or `fusermount3`.
@@ -74,7 +75,7 @@ impl Server {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Vec<host::LockWaiter>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Queues a blocked lock request and retries at once, because the lock may have been released since the
@@ -91,7 +92,7 @@ impl Server {
 
     #[expect(clippy::disallowed_methods, reason = "programs on the mount run in real time")]
     fn tick(&self) {
-        let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let ahead = self.ahead.lock();
         let now = SystemTime::now() + *ahead;
         self.volume.set_now(now.max(self.volume.now()));
     }

@@ -8,10 +8,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nix::errno::Errno;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::SimFs;
 use crate::{DirEntry, Error, File, Fs, Metadata, Result, Space};
@@ -54,7 +55,7 @@ impl SimClient {
     }
 
     fn host(&self) -> MutexGuard<'_, Host> {
-        self.host.lock().unwrap_or_else(PoisonError::into_inner)
+        self.host.lock()
     }
 
     pub fn set_elapsed(&self, elapsed: Duration) {

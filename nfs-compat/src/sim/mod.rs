@@ -17,14 +17,19 @@ mod world;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
+
+use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space, retransmit};
+use fault::Verdict;
+use world::{FileBytes, Inode, InodeNumber, NameChange, Names, Node, World};
 
 pub use client::{SimClient, StaleFileView};
 pub use fault::{Call, Operation, ServerQuirk};
@@ -34,11 +39,7 @@ pub use nfs::{
 };
 pub use steps::{FaultStep, at_every_step};
 
-use crate::retransmit;
-use crate::{DirEntry, EntryKind, Error, ErrorKind, File, Fs, Metadata, Result, Space};
-use fault::Verdict;
 pub use world::FilePermissions;
-use world::{FileBytes, Inode, InodeNumber, NameChange, Names, Node, World};
 
 /// The initial clock of a new volume, in UNIX seconds.
 pub const CLOCK_START_UNIX: u64 = 1_767_225_600;
@@ -64,7 +65,7 @@ impl SimFs {
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap_or_else(PoisonError::into_inner)
+        self.world.lock()
     }
 
     /// Simulates a power cut and reboot. `seed` decides which unsynced changes are kept, lost or torn. Files

@@ -12,7 +12,7 @@ use account::{Owner, Refused, Request, Snapshot};
 use model::Epoch;
 use tokio::sync::oneshot;
 
-use super::{Account, BATCH_MAX, ReplySender, accept_loss, lock, now};
+use super::{Account, BATCH_MAX, ReplySender, accept_loss, now};
 use crate::accounts::open_retry::AccountUnavailable;
 use crate::pool::Job;
 use crate::time;
@@ -33,10 +33,10 @@ impl Job for Account {
     fn run(self: Arc<Self>) {
         let batch = self.take_batch();
         // Take the owner out while it works. A panic then drops it, and the account is reopened from disk.
-        let owner = lock(&self.owner).take();
+        let owner = self.owner.lock().take();
         let worked = catch_unwind(AssertUnwindSafe(|| self.run_batch(owner, batch)));
         match worked {
-            Ok(owner) => *lock(&self.owner) = self.within_budget(owner),
+            Ok(owner) => *self.owner.lock() = self.within_budget(owner),
             Err(why) => self.reset_after_panic(&*why),
         }
         self.reschedule();
@@ -45,7 +45,7 @@ impl Job for Account {
 
 impl Account {
     fn take_batch(&self) -> AccountBatch {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         let count = queue.waiting.len().min(BATCH_MAX);
         AccountBatch {
             waiting: queue.waiting.drain(..count).collect(),
@@ -113,14 +113,14 @@ impl Account {
                 open.hand_over(now());
                 self.finish_batch(open);
             }
-            lock(&self.queue).held = true;
+            self.queue.lock().held = true;
             // The handover stopped waiting, so the bucket stays and the account resumes.
             if sender.send(()).is_err() {
-                lock(&self.queue).held = false;
+                self.queue.lock().held = false;
             }
         }
         if let Some(sender) = batch.close {
-            lock(&self.queue).closed = true;
+            self.queue.lock().closed = true;
             // The caller may have stopped waiting.
             let _ = sender.send(());
         }
@@ -167,7 +167,7 @@ impl Account {
 
     /// Clears the published state after the owner has been dropped.
     pub(super) fn mark_closed(&self) {
-        *lock(&self.reader) = None;
+        *self.reader.lock() = None;
         self.epoch.store(0, Ordering::Relaxed);
         self.times.pending_bodies.store(0, Ordering::Relaxed);
         self.snapshot.send_replace(None);
@@ -221,7 +221,7 @@ impl Account {
 
     /// Queues the account again if more work arrived during the batch.
     fn reschedule(&self) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         let asked = !queue.waiting.is_empty() || !queue.opening.is_empty() || !queue.verifying.is_empty();
         let asked = asked || !queue.losing.is_empty();
         let due = asked || queue.tick || queue.reopen || queue.close.is_some() || queue.hold.is_some();

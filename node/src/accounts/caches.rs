@@ -159,8 +159,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn sessions_that_wait_for_a_volume_that_hangs_never_take_all_threads() {
-        let volume = Arc::new(std::sync::RwLock::new(()));
-        let hangs = volume.write().unwrap();
+        let volume = Arc::new(parking_lot::RwLock::new(()));
+        let hangs = volume.write();
         let mut sessions = tokio::task::JoinSet::new();
         for volume in vec![Arc::clone(&volume); WAITING_MAX + 1] {
             sessions.spawn(async move { may_block(&mut || drop(volume.read())) });

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use account::Owner;
 
-use super::{Account, lock};
+use super::Account;
 use crate::time;
 
 /// An account is unused if it has committed nothing for this long.
@@ -18,7 +18,7 @@ impl Account {
     /// Acquires a slot for the owner at the end of a batch, or closes its files.
     pub(super) fn within_budget(&self, mut owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let is_surplus = self.is_surplus(time::unix_us());
-        let mut slot = lock(&self.slot);
+        let mut slot = self.slot.lock();
         let wanted = owner.is_some() && !is_surplus;
         *slot = wanted.then(|| slot.take().or_else(|| self.shared.slots.take())).flatten();
         let has_slot = slot.is_some();
@@ -36,6 +36,6 @@ impl Account {
     }
 
     pub(super) fn wastes_slot(&self, now_us: u64) -> bool {
-        self.is_surplus(now_us) && lock(&self.slot).is_some()
+        self.is_surplus(now_us) && self.slot.lock().is_some()
     }
 }

@@ -7,8 +7,8 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use auth::passdb::{AccountStorage, PassdbEntry};
@@ -16,6 +16,7 @@ use auth::{Unavailable, UserName};
 use config::{Config, MailLocation};
 use model::user::account_id;
 use nfs_compat::{Fs, Metadata};
+use parking_lot::{Mutex, RwLock};
 use store::paths::Home;
 use store::volume_io::SUSPENDED;
 use tokio::sync::watch;
@@ -59,7 +60,7 @@ impl AccountDirectory {
     /// Reads the renames again if another node has changed them. Blocking.
     pub fn refresh(&self) -> nfs_compat::Result<()> {
         let (fs, path) = (&*self.fs, store::paths::renamed(self.homes.root()));
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         fs.revalidate(&path)?;
         let now = match fs.fresh_dir_metadata(&path) {
             Err(error) if error.is_not_found() => return Ok(()),
@@ -78,7 +79,7 @@ impl AccountDirectory {
                 names.try_into().map_err(|_| nfs_compat::Error::new("read", &note, corrupt()))?;
             renamed.insert(user, account);
         }
-        *self.renamed.write().unwrap_or_else(PoisonError::into_inner) = renamed;
+        *self.renamed.write() = renamed;
         self.renames.fetch_add(1, Ordering::AcqRel);
         *seen = now;
         Ok(())
@@ -92,7 +93,7 @@ impl AccountDirectory {
     /// Durably maps each user to an account, in the given order. Blocking.
     pub(crate) fn assign(&self, accounts: &[(UserName, UserName)]) -> nfs_compat::Result<()> {
         let path = store::paths::renamed(self.homes.root());
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         for (user, account) in accounts {
             write_note(&*self.fs, &path, &account_id(user).to_string(), &[user.as_str(), account.as_str()])?;
         }
@@ -104,7 +105,7 @@ impl AccountDirectory {
 
 impl AccountStorage for AccountDirectory {
     fn renamed(&self, user: &UserName) -> Option<UserName> {
-        self.renamed.read().unwrap_or_else(PoisonError::into_inner).get(user).cloned()
+        self.renamed.read().get(user).cloned()
     }
 
     fn rename_version(&self) -> u64 {

@@ -5,7 +5,7 @@ use std::any::Any;
 use account::owner::state::paging::PageUnreadable;
 use account::{Owner, Reader};
 
-use super::{Account, lock};
+use super::Account;
 use crate::accounts::caches;
 use crate::telemetry::metrics::ByKind;
 
@@ -28,6 +28,6 @@ impl Account {
 
     /// Whether a reader has recorded a read failure that the owner has not processed.
     pub(super) fn has_read_failures(&self) -> bool {
-        lock(&self.reader).as_ref().is_some_and(Reader::has_read_failures)
+        self.reader.lock().as_ref().is_some_and(Reader::has_read_failures)
     }
 }

@@ -42,7 +42,7 @@ pub mod witness;
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use account::api::AccountResponse;
@@ -55,6 +55,7 @@ use futures::StreamExt as _;
 use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
+use parking_lot::Mutex;
 use replication::replicator::Replicator;
 use replication::standby::Standby;
 use store::dovecot::StoreKind;
@@ -231,7 +232,7 @@ impl Registry {
         if self.is_stopping() {
             return Err("this node is stopping".into());
         }
-        let mut accounts = lock(&self.open);
+        let mut accounts = self.open.lock();
         if accounts.moving.contains(&id.bucket()) {
             return Err("the account is about to move to another node".into());
         }
@@ -246,19 +247,19 @@ impl Registry {
 
     /// Buckets with an account that is open.
     pub fn buckets(&self) -> BTreeSet<u16> {
-        let accounts = lock(&self.open);
+        let accounts = self.open.lock();
         let open = accounts.open.values().filter(|account| account.snapshot.borrow().is_some());
         open.map(|account| account.id.bucket()).collect()
     }
 
     /// All registered accounts, including those that are currently closed.
     pub fn accounts(&self) -> Vec<Arc<Account>> {
-        lock(&self.open).open.values().cloned().collect()
+        self.open.lock().open.values().cloned().collect()
     }
 
     /// The number of open accounts.
     pub fn open_count(&self) -> usize {
-        lock(&self.open).open.values().filter(|account| account.snapshot.borrow().is_some()).count()
+        self.open.lock().open.values().filter(|account| account.snapshot.borrow().is_some()).count()
     }
 
     /// Schedules the background work that is due, which includes closing idle accounts.
@@ -330,14 +331,14 @@ impl Account {
 
     /// Whether the account has moved to another node. If it returns, it gets a new `Account`.
     pub fn has_moved(&self) -> bool {
-        lock(&self.queue).left
+        self.queue.lock().left
     }
 
     /// Refuses the queued requests and drops the owner. The last snapshot remains for the sessions that
     /// follow the account.
     fn mark_moved(&self) {
         let (waiting, opening) = {
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             (queue.closed, queue.left, queue.held) = (true, true, true);
             (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.opening))
         };
@@ -350,9 +351,9 @@ impl Account {
         }
         // The next owner does the pending write-back and detects any missing changes.
         self.opening.reset(&self.shared.metrics);
-        *lock(&self.owner) = None;
-        *lock(&self.slot) = None;
-        *lock(&self.reader) = None;
+        *self.owner.lock() = None;
+        *self.slot.lock() = None;
+        *self.reader.lock() = None;
     }
 
     /// The latest snapshot, or `None` if the account is closed.
@@ -366,7 +367,7 @@ impl Account {
     }
 
     pub fn reader(&self) -> Option<Reader> {
-        lock(&self.reader).clone()
+        self.reader.lock().clone()
     }
 
     /// Sends a request to the owner. A successful reply means that the change is durable.
@@ -397,7 +398,7 @@ impl Account {
         let waits = uid_wait::waits_for_uids(&request);
         let (sender, answer) = oneshot::channel();
         if !self.schedule(|queue| queue.waiting.push((request, sender))) {
-            let left = lock(&self.queue).left;
+            let left = self.queue.lock().left;
             return Err(if left {
                 Refused::NotOwner
             } else {
@@ -464,7 +465,7 @@ impl Account {
     /// Applies `change` to the queue and schedules the account on the pool. Returns false if it is
     /// permanently closed.
     fn schedule(&self, change: impl FnOnce(&mut Queue)) -> bool {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.closed {
             return false;
         }
@@ -534,7 +535,7 @@ impl Account {
         let now_us = time::unix_us();
         self.times.opened(now_us, began.elapsed());
         self.epoch.store(epoch.get(), Ordering::Relaxed);
-        *lock(&self.reader) = Some(owner.reader());
+        *self.reader.lock() = Some(owner.reader());
         self.publish(&owner);
         shared.sites.on_account_opened(&self.user);
         let takeover = TakeOver { account: self.id, epoch, unix_s: time::unix_s(), took: began.elapsed() };
@@ -608,8 +609,4 @@ impl Job for Reopen {
 
 fn now() -> Now {
     time::wall()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use model::AccountId;
 use tokio::sync::oneshot;
 
-use super::{Account, Registry, lock};
+use super::{Account, Registry};
 use crate::accounts::homes::AccountLocation;
 
 /// Time limit for an account to finish its work and write-back.
@@ -18,7 +18,7 @@ impl Registry {
     /// Pauses a bucket's accounts and waits for their work in progress. Returns how many are open.
     pub async fn pause_bucket(&self, bucket: u16) -> usize {
         let accounts = {
-            let mut accounts = lock(&self.open);
+            let mut accounts = self.open.lock();
             accounts.moving.insert(bucket);
             accounts.in_bucket(bucket)
         };
@@ -36,7 +36,7 @@ impl Registry {
     /// the old user name, which may still have sessions.
     pub async fn rename(&self, id: AccountId, user: &str, location: &AccountLocation) -> Option<String> {
         let is_other = |account: &&Arc<Account>| account.user != user || account.place != *location;
-        let other = || lock(&self.open).open.get(&id).filter(is_other).cloned();
+        let other = || self.open.lock().open.get(&id).filter(is_other).cloned();
         other()?;
         let _one = self.renaming.lock().await;
         let old = other()?;
@@ -58,7 +58,7 @@ impl Registry {
             return Err("the account cannot be closed now".to_owned());
         }
         let done = work.await;
-        let mut accounts = lock(&self.open);
+        let mut accounts = self.open.lock();
         if accounts.open.get(&account.id).is_some_and(|open| Arc::ptr_eq(open, account)) {
             accounts.open.remove(&account.id);
         }
@@ -76,18 +76,18 @@ impl Registry {
 
     /// Whether an account in this paused bucket is waiting for committed changes to appear on the volume.
     pub fn is_retrying_open(&self, bucket: u16) -> bool {
-        lock(&self.open).in_bucket(bucket).iter().any(|account| account.opening.time_left().is_some())
+        self.open.lock().in_bucket(bucket).iter().any(|account| account.opening.time_left().is_some())
     }
 
     /// Buckets with an account that is open, or about to be.
     pub fn used_buckets(&self) -> BTreeSet<u16> {
-        lock(&self.open).open.keys().map(|id| id.bucket()).collect()
+        self.open.lock().open.keys().map(|id| id.bucket()).collect()
     }
 
     /// Returns those of `buckets` that have no open or opening account, and blocks opening in them until
     /// [`Self::unblock`].
     pub fn block_unused(&self, buckets: &BTreeSet<u16>) -> BTreeSet<u16> {
-        let mut accounts = lock(&self.open);
+        let mut accounts = self.open.lock();
         let used: BTreeSet<u16> = accounts.open.keys().map(|id| id.bucket()).collect();
         let unused: BTreeSet<u16> = buckets.difference(&used).copied().collect();
         accounts.moving.extend(&unused);
@@ -96,13 +96,13 @@ impl Registry {
 
     /// Allows accounts in these buckets to be opened again, if this node still owns them.
     pub fn unblock(&self, buckets: &BTreeSet<u16>) {
-        lock(&self.open).moving.retain(|bucket| !buckets.contains(bucket));
+        self.open.lock().moving.retain(|bucket| !buckets.contains(bucket));
     }
 
     /// Removes a bucket's accounts after a successful handover.
     pub fn release_bucket(&self, bucket: u16) {
         let gone = {
-            let mut accounts = lock(&self.open);
+            let mut accounts = self.open.lock();
             accounts.moving.remove(&bucket);
             let gone = accounts.in_bucket(bucket);
             accounts.open.retain(|id, _| id.bucket() != bucket);
@@ -114,7 +114,7 @@ impl Registry {
     /// Resumes a bucket's accounts after a cancelled handover.
     pub fn resume_bucket(&self, bucket: u16) {
         let accounts = {
-            let mut accounts = lock(&self.open);
+            let mut accounts = self.open.lock();
             accounts.moving.remove(&bucket);
             accounts.in_bucket(bucket)
         };

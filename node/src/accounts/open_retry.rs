@@ -7,11 +7,11 @@
 //! - An account that is behind its witness is logged once when that is detected, and once when it goes
 //!   offline.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use account::api::open_retry::{OpenRetry, RETRY_PERIOD, RetryVerdict};
 use account::{OpenError, Owner, Setup, Shortfall};
+use parking_lot::Mutex;
 
 use crate::telemetry::metrics::Metrics;
 use crate::time;
@@ -53,7 +53,7 @@ impl AccountOpener {
         metrics: &Metrics,
         again: impl FnOnce(Duration),
     ) -> Result<Owner, AccountUnavailable> {
-        let mut retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut retry = self.retry.lock();
         let now = || time::now().duration_since(self.start);
         if !retry.may_attempt(now()) {
             return Err(unavailable_error(&retry, &setup.user));
@@ -98,13 +98,13 @@ impl AccountOpener {
 
     /// The time left until the missing changes are declared lost. `None` if the account is not waiting.
     pub fn time_left(&self) -> Option<Duration> {
-        let retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
+        let retry = self.retry.lock();
         retry.remaining(time::now().duration_since(self.start))
     }
 
     /// Clears the retry state, because the loss was accepted or the account moved to another node.
     pub fn reset(&self, metrics: &Metrics) {
-        let mut retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut retry = self.retry.lock();
         if retry.is_lost() {
             metrics.durability_offline.dec();
         }

@@ -7,9 +7,9 @@
 //!   outcome.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use account::snapshot::sieve_history::SieveHistoryKey;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The Sieve locks of one account.
@@ -48,7 +48,7 @@ impl SieveLocks {
     }
 
     fn locked_messages(&self) -> MutexGuard<'_, HashSet<SieveHistoryKey>> {
-        self.in_progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_progress.lock()
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use account::Request;
 use futures::future::join_all;
 
-use super::{Account, lock};
+use super::Account;
 
 impl Account {
     /// Whether the store links new messages, so that they must be files. True until the format is known.
@@ -21,7 +21,7 @@ impl Account {
     /// because the owner hits and reports them again.
     pub(super) async fn make_stable(&self, request: &Request) {
         let Some(append) = request.added() else { return };
-        let is_alone = || append.messages.len() == 1 && lock(&self.queue).waiting.is_empty();
+        let is_alone = || append.messages.len() == 1 && self.queue.lock().waiting.is_empty();
         if !self.links_files() || is_alone() {
             return;
         }

@@ -8,7 +8,7 @@ use account::api::{AccountResponse, Reply};
 use account::{Refused, Request};
 use store::volume_io::SUSPENDED;
 
-use super::{Account, Registry, lock};
+use super::{Account, Registry};
 use crate::volume::monitor::VolumeMonitor;
 
 impl Registry {
@@ -39,7 +39,7 @@ impl Account {
 
     /// Replies to the queued requests that have not started.
     fn refuse_waiting(&self) {
-        for (request, sender) in std::mem::take(&mut lock(&self.queue).waiting) {
+        for (request, sender) in std::mem::take(&mut self.queue.lock().waiting) {
             // The caller may have stopped waiting.
             let _ = sender.send(self.reply_while_suspended(is_rescan(&request)));
         }

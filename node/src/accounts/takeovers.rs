@@ -1,10 +1,10 @@
 //! A record of this node's recent account takeovers, for `roost explain` and the metrics.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use model::{AccountId, Epoch};
+use parking_lot::Mutex;
 
 /// The number of takeovers kept, across all accounts.
 const RECENT_MAX: usize = 4096;
@@ -23,13 +23,9 @@ pub struct TakeOver {
 pub struct TakeOvers(Mutex<VecDeque<TakeOver>>);
 
 impl TakeOvers {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<TakeOver>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a takeover. Returns false if the account was only reopened under the same epoch.
     pub fn record(&self, takeover: TakeOver) -> bool {
-        let mut recent = self.lock();
+        let mut recent = self.0.lock();
         let known = |known: &TakeOver| known.account == takeover.account && known.epoch == takeover.epoch;
         if recent.iter().any(known) {
             return false;
@@ -43,7 +39,7 @@ impl TakeOvers {
 
     /// The takeovers of one account, oldest first.
     pub fn of(&self, account: AccountId) -> Vec<TakeOver> {
-        self.lock().iter().filter(|takeover| takeover.account == account).copied().collect()
+        self.0.lock().iter().filter(|takeover| takeover.account == account).copied().collect()
     }
 }
 

@@ -5,10 +5,11 @@
 //! - A session and its selection are counted for as long as its [`SessionGuard`] lives.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use model::MailboxName;
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub struct AccountActivity {
@@ -36,7 +37,7 @@ impl AccountActivity {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<MailboxName, usize>> {
-        self.selected.lock().unwrap_or_else(PoisonError::into_inner)
+        self.selected.lock()
     }
 }
 

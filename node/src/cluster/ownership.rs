@@ -7,13 +7,14 @@
 //!   it (L-SM1).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use locking::{Bucket, GrantError, LeaseState, Locking, NodeId, Surplus};
 use model::AccountId;
 use model::ownership::OwnerNode;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -56,10 +57,6 @@ impl BucketOwners {
     fn notify(&self, map: u64) {
         self.version.send_modify(|version| *version = map.max(*version));
     }
-}
-
-fn lock(requested: &Mutex<BTreeSet<Bucket>>) -> MutexGuard<'_, BTreeSet<Bucket>> {
-    requested.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Notifies subscribers when the bucket map changes and when the lease is lost or regained.
@@ -153,7 +150,7 @@ impl OwnershipMap for BucketOwners {
         let bucket = account.bucket();
         // A grant needs a lease, and subscribers are notified when that returns. A node that accepts no
         // buckets waits for the leader to assign this one elsewhere.
-        if !self.has_lease() || self.locking.has_zero_weight() || !lock(&self.requested).insert(bucket) {
+        if !self.has_lease() || self.locking.has_zero_weight() || !self.requested.lock().insert(bucket) {
             return;
         }
         let (locking, version, requested) =
@@ -166,7 +163,7 @@ impl OwnershipMap for BucketOwners {
                 tracing::debug!(bucket, %error, "cannot acquire an unowned bucket");
                 tokio::time::sleep(GRANT_RETRY_DELAY).await;
             }
-            lock(&requested).remove(&bucket);
+            requested.lock().remove(&bucket);
             // Wake the waiters, because a local grant takes effect before the map shows it.
             version.send_modify(|_| ());
         });

@@ -417,7 +417,7 @@ pub fn unknown_node(node: u8) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use std::collections::BTreeMap;
 
@@ -438,14 +438,14 @@ mod tests {
 
     impl FakeOwnership {
         fn set(&self, account: AccountId, owner: OwnerNode) {
-            self.owners.lock().unwrap().insert(account, owner);
+            self.owners.lock().insert(account, owner);
             self.version.send_modify(|version| *version += 1);
         }
     }
 
     impl OwnershipMap for FakeOwnership {
         fn owner(&self, account: AccountId) -> OwnerNode {
-            self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Local)
+            self.owners.lock().get(&account).copied().unwrap_or(OwnerNode::Local)
         }
 
         fn version(&self) -> watch::Receiver<u64> {
@@ -453,7 +453,7 @@ mod tests {
         }
 
         fn request_ownership(&self, account: AccountId) {
-            self.wanted.lock().unwrap().push(account);
+            self.wanted.lock().push(account);
         }
     }
 
@@ -491,7 +491,7 @@ mod tests {
         owners.set(ada, OwnerNode::Unowned);
         let soon = time::now() + Duration::from_millis(50);
         assert!(router.wait_for_owner(ada, soon).await.is_err());
-        assert_eq!(*owners.wanted.lock().unwrap(), [ada]);
+        assert_eq!(*owners.wanted.lock(), [ada]);
         let later = time::now() + Duration::from_secs(10);
         let (route, ()) = tokio::join!(router.wait_for_owner(ada, later), async {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use model::AccountId;
 use model::ownership::OwnerNode;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use session::SessionActivity;
 use tokio::sync::watch;
@@ -237,11 +238,11 @@ impl SessionTable {
     }
 
     fn counts(&self) -> MutexGuard<'_, HashMap<SessionLimitKey, usize>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 }
 

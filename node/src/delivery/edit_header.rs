@@ -1,11 +1,12 @@
 //! Applies a Sieve script's header edits (RFC 5293). The result is a new spooled message, which is stored or
 //! redirected like any other.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use account::Refused;
 use message::header;
 use nfs_compat::Result;
+use parking_lot::Mutex;
 use store::spool::{Spool, Spooled};
 
 use super::evaluate::read;
@@ -24,12 +25,12 @@ struct EditedCopy {
 
 impl EditedCopies {
     fn get(&self, header: &Arc<[u8]>) -> Option<Arc<Spooled>> {
-        let made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let made = self.0.lock();
         made.iter().find(|made| made.header == *header).map(|made| Arc::clone(&made.message))
     }
 
     fn add(&self, header: Arc<[u8]>, message: Arc<Spooled>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(EditedCopy { header, message });
+        self.0.lock().push(EditedCopy { header, message });
     }
 }
 

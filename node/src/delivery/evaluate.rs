@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use account::Snapshot;
 use codec::imap::MailboxNaming;
 use message::{header, wire};
 use model::name::SEPARATOR;
 use model::{MailboxName, SpecialUse};
+use parking_lot::Mutex;
 use session::Envelope;
 use sieve::{Account, Action, Delivery, Mail, Outcome, Script, SieveErrors};
 use store::spool::Spooled;
@@ -42,11 +43,11 @@ struct ScriptCacheState {
 
 impl ScriptCache {
     fn get(&self, text: &Arc<[u8]>) -> Result<Script, Arc<SieveErrors>> {
-        if let Some(known) = self.0.lock().unwrap_or_else(PoisonError::into_inner).scripts.get(text) {
+        if let Some(known) = self.0.lock().scripts.get(text) {
             return known.clone();
         }
         let script = sieve::check(text).map_err(Arc::new);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
         if known.bytes + text.len() > COMPILED_BYTES_MAX || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
         {

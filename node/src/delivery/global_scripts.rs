@@ -7,11 +7,12 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result};
 use nfs_compat::Fs;
+use parking_lot::{Mutex, MutexGuard};
 use sieve::Script;
 
 /// File name suffix of the scripts in `sieve.global`.
@@ -101,7 +102,7 @@ impl GlobalScripts {
     }
 
     fn lock_included(&self) -> MutexGuard<'_, HashMap<String, Arc<WatchedScript>>> {
-        self.included.lock().unwrap_or_else(PoisonError::into_inner)
+        self.included.lock()
     }
 }
 
@@ -119,7 +120,7 @@ impl WatchedScript {
     }
 
     fn latest(&self, fs: &dyn Fs) -> GlobalScript {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let seen = file_stamp(fs, &self.path);
         if seen != current.seen {
             match read(fs, &self.path) {

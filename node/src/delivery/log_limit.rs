@@ -2,10 +2,10 @@
 //! hour. Users control the text, so it is truncated and kept to one line.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use model::AccountId;
+use parking_lot::Mutex;
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum tracked warnings. If none has expired at this limit, the table is cleared.
@@ -22,7 +22,7 @@ impl SieveLogLimiter {
     pub(super) fn admit(&self, account: AccountId, what: &str, now: Instant) -> Option<String> {
         let shown = |letter: char| if letter.is_control() { ' ' } else { letter };
         let what: String = what.chars().take(LENGTH_MAX).map(shown).collect();
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.0.lock();
         if said.len() >= ENTRIES_MAX {
             said.retain(|_, at| now.saturating_duration_since(*at) < REPEAT_INTERVAL);
         }

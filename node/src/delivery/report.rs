@@ -3,9 +3,8 @@
 //! Invariants
 //! - Of the message, only the `Message-ID` field is logged. The reason of a `reject` is not, because a script can quote the message in it.
 
-use std::sync::{Mutex, PoisonError};
-
 use model::MailboxName;
+use parking_lot::Mutex;
 use session::Envelope;
 
 use super::DeliveryError;
@@ -29,7 +28,7 @@ impl DeliveryReport {
 
     pub fn log(self, user: &str, envelope: Option<&Envelope>, outcome: &Result<(), DeliveryError>) {
         let joined = |list: Mutex<Vec<String>>| {
-            let list = list.into_inner().unwrap_or_else(PoisonError::into_inner);
+            let list = list.into_inner();
             (!list.is_empty()).then(|| list.join(", "))
         };
         let (mailbox, sieve) = (joined(self.mailboxes), joined(self.actions));
@@ -45,7 +44,7 @@ impl DeliveryReport {
 }
 
 fn push(list: &Mutex<Vec<String>>, item: String) {
-    let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut list = list.lock();
     if !list.contains(&item) {
         list.push(item);
     }

@@ -8,12 +8,12 @@
 //!   after line ends are converted to CRLF.
 
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use codec::pop3::DotStuffer;
 use message::wire::Converter;
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -96,7 +96,7 @@ impl Submission {
     }
 
     fn is_backing_off(&self, now: Instant) -> bool {
-        let silent_at = *self.silent_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let silent_at = *self.silent_at.lock();
         silent_at.is_some_and(|at| now.saturating_duration_since(at) < BACKOFF)
     }
 
@@ -106,7 +106,7 @@ impl Submission {
         let done = tokio::time::timeout(left, step).await.ok();
         // Do not blame the MTA if earlier steps left it too little time.
         if done.is_none() && left >= limit.min(UNRESPONSIVE_AFTER) {
-            *self.silent_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(time::now());
+            *self.silent_at.lock() = Some(time::now());
         }
         done
     }

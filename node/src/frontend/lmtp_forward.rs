@@ -9,7 +9,7 @@
 //!   file from there.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Refused;
@@ -18,6 +18,7 @@ use auth::UserRecord;
 use futures::future::join_all;
 use model::ownership::OwnerNode;
 use model::user::account_id;
+use parking_lot::Mutex;
 use rpc::relay::{self, DeliverError, Envelope, Message, Outcome, RECIPIENTS_MAX, Recipient};
 use session::refused::{self, LmtpReply};
 use store::spool::Spooled;
@@ -82,7 +83,7 @@ impl RecipientBatch {
 
     /// Adds a delivery. Returns it instead if the batch is full, already sent or for another message.
     pub fn join(&self, body: &Arc<Spooled>, delivery: RecipientDelivery) -> Option<RecipientDelivery> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let takes = |waiting: &&mut Vec<RecipientDelivery>| {
             waiting.len() < RECIPIENTS_MAX && Arc::ptr_eq(&self.body, body)
         };
@@ -93,7 +94,7 @@ impl RecipientBatch {
 
     /// Closes the batch and delivers to all its recipients.
     pub async fn dispatch(&self, services: &Services, session: &str) {
-        let gathered = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let gathered = self.waiting.lock().take();
         if let Some(gathered) = gathered {
             services.forward(session, &self.body, gathered).await;
         }

@@ -2,11 +2,12 @@
 //! a self-signed one is generated at startup.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use nfs_compat::Fs;
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -131,7 +132,7 @@ impl WatchedCertificate {
     /// new files are unreadable or do not match. Each handshake retries, because fixing the owner or mode
     /// does not change the modification time.
     fn current(&self, fs: &dyn Fs, keys: &KeyFiles) -> Arc<CertifiedKey> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if let Some(files) = &self.files {
             let modified = modified(fs, files);
             if modified != current.modified {

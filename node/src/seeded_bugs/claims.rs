@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use config::Config;
 use model::AccountId;
 use model::ownership::OwnerNode;
 use nfs_compat::{DiskFs, Fs};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::cluster::router::OwnershipMap;
@@ -55,10 +56,6 @@ impl ClaimFileOwnership {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Tries to claim an account and returns its owner. `None` if the claim file is still empty.
 fn claim(path: &std::path::Path, node: u8) -> nfs_compat::Result<Option<u8>> {
     let fs = DiskFs::new();
@@ -75,7 +72,7 @@ fn claim(path: &std::path::Path, node: u8) -> nfs_compat::Result<Option<u8>> {
 
 impl OwnershipMap for ClaimFileOwnership {
     fn owner(&self, account: AccountId) -> OwnerNode {
-        match lock(&self.claimed).get(&account) {
+        match self.claimed.lock().get(&account) {
             Some(node) if *node == self.node => OwnerNode::Local,
             Some(node) => OwnerNode::Node(*node),
             None => OwnerNode::Unowned,
@@ -88,7 +85,7 @@ impl OwnershipMap for ClaimFileOwnership {
 
     fn request_ownership(&self, account: AccountId) {
         let Some(claiming) = CLAIMING.get() else { return };
-        if lock(&self.claimed).contains_key(&account) || !lock(&self.requested).insert(account) {
+        if self.claimed.lock().contains_key(&account) || !self.requested.lock().insert(account) {
             return;
         }
         let (node, path) = (self.node, self.directory.join(account.to_string()));
@@ -96,14 +93,14 @@ impl OwnershipMap for ClaimFileOwnership {
         let version = self.version.clone();
         let work = move || {
             match claim(&path, node) {
-                Ok(Some(owner)) => drop(lock(&claimed).insert(account, owner)),
+                Ok(Some(owner)) => drop(claimed.lock().insert(account, owner)),
                 Ok(None) => std::thread::sleep(RETRY_DELAY),
                 Err(error) => tracing::warn!(%account, %error, "an account cannot be claimed"),
             }
-            lock(&requested).remove(&account);
+            requested.lock().remove(&account);
             version.send_modify(|_| ());
         };
         // The thread lives as long as the process, so this cannot fail.
-        let _queued = lock(claiming).send(Box::new(work));
+        let _queued = claiming.lock().send(Box::new(work));
     }
 }

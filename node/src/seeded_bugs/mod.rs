@@ -23,10 +23,11 @@ pub mod claims;
 pub mod volume;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use anyhow::{Result, bail};
 use model::AccountId;
+use parking_lot::Mutex;
 
 const VARIABLE: &str = "ROOST_SEEDED_BUG";
 
@@ -108,7 +109,7 @@ impl<const N: usize> PreviousWitnesses<N> {
     pub fn write(&self, account: AccountId, value: [u8; N]) -> Vec<u8> {
         let mut bytes = value.to_vec();
         if has(Bug::UidReuse) {
-            let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(account, value);
+            let before = self.0.lock().insert(account, value);
             bytes.extend_from_slice(&before.unwrap_or(value));
         }
         bytes
@@ -118,7 +119,7 @@ impl<const N: usize> PreviousWitnesses<N> {
     pub fn read(&self, account: AccountId, value: &[u8]) -> Vec<u8> {
         let before = value.get(N..).filter(|before| !before.is_empty()).unwrap_or(value);
         if let Ok(before) = <[u8; N]>::try_from(before) {
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(account, before);
+            self.0.lock().insert(account, before);
         }
         before.to_vec()
     }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -17,6 +17,7 @@ use config::Config;
 use locking::peer::grpc;
 use nfs_compat::Fs;
 use nfs_compat::publish::publish_new;
+use parking_lot::Mutex;
 use rpc::peer::{self, Channels, HANDSHAKES_MAX, PeerStream, Routes};
 use rpc::pki::{self, CertificateAndKey};
 use rpc::tls::{NodeTls, Pems};
@@ -292,7 +293,7 @@ impl PeerAcceptor {
 
     /// Logs a refusal, suppressing repeats. A refused peer retries twice a second.
     fn log_refusal(&self, remote: &str, why: String) {
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         let said =
             refused.as_ref().is_some_and(|(said, at)| *said == why && at.elapsed() < REFUSAL_LOG_INTERVAL);
         if !said {

@@ -8,9 +8,10 @@
 //! - Every changed key is reported, either as applied or as needing a restart.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use config::{Config, LogLevel};
+use parking_lot::Mutex;
 
 use crate::server::{NodeContext, load_config, peer_listener};
 use crate::telemetry::logging;
@@ -48,7 +49,7 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let renewed = peer_listener::renewed(&new, &*running.fs, &running.keys, &running.node_tls);
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
     let mut reloaded = Reloaded::default();
-    let mut level = LEVEL.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut level = LEVEL.lock();
     if new.log.level != level.unwrap_or(running.config.log.level) && logging::set_level(new.log.level) {
         *level = Some(new.log.level);
         reloaded.applied.push("log.level".to_owned());

@@ -1,10 +1,11 @@
 //! Metrics for the site and its coordination service, as seen by this node. They are sampled at each scrape.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use locking::client::{LATENCY_BOUNDS_US, WitnessCounters};
 use locking::{LeaseState, Status};
+use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
@@ -29,8 +30,7 @@ struct BatchDurations(Arc<Mutex<WitnessCounters>>);
 
 impl EncodeMetric for BatchDurations {
     fn encode(&self, mut encoder: MetricEncoder) -> std::fmt::Result {
-        let WitnessCounters { latency, latency_us_sum, .. } =
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let WitnessCounters { latency, latency_us_sum, .. } = *self.0.lock();
         let bounds = LATENCY_BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).chain([f64::INFINITY]);
         let buckets: Vec<_> = bounds.zip(latency).collect();
         encoder.encode_histogram::<NoLabelSet>(
@@ -176,6 +176,6 @@ impl ClusterMetrics {
         ] {
             counter.inner().fetch_max(total, Ordering::Relaxed);
         }
-        *self.batch_durations.0.lock().unwrap_or_else(PoisonError::into_inner) = *counters;
+        *self.batch_durations.0.lock() = *counters;
     }
 }

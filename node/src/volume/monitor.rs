@@ -8,13 +8,14 @@
 //! - A stall is counted when it is detected, before any blocked work can continue, and again when it ends.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use account::api::fencing::WatchedVolume;
 use nfs_compat::traffic::{MountStats, NfsMount};
 use nfs_compat::{Fs, Space};
+use parking_lot::Mutex;
 use store::spool::Spool;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -64,10 +65,6 @@ struct VolumeProbeResult {
 }
 
 impl VolumeMonitor {
-    fn lock(&self) -> MutexGuard<'_, VolumeMonitorState> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn is_suspended(&self) -> bool {
         *self.suspended.borrow()
     }
@@ -98,7 +95,7 @@ impl VolumeMonitor {
 
     /// The reason why the volume is unwritable, or `None` if it is healthy.
     pub fn failure(&self, now: Instant) -> Option<String> {
-        let seen = self.lock();
+        let seen = self.seen.lock();
         match seen.probing_since.filter(|_| self.is_suspended()) {
             Some(since) => {
                 let hangs_s = now.saturating_duration_since(since).as_secs();
@@ -111,21 +108,21 @@ impl VolumeMonitor {
     /// Requests a write probe after a failed write, so that readiness reflects the failure within about a
     /// second.
     pub fn report_write_failure(&self) {
-        self.lock().write_failed = true;
+        self.seen.lock().write_failed = true;
         self.probe_now.notify_one();
     }
 
     /// Decides which probe to run in this cycle.
     fn next_probe(&self, rhythm: &mut ProbeSchedule) -> VolumeProbeKind {
         let traffic = self.listening.sample(&self.stalls);
-        let seen = self.lock();
+        let seen = self.seen.lock();
         let turn = rhythm.next(traffic, seen.failure.is_some(), seen.write_failed);
         self.listening.set_probe_skipped(turn == VolumeProbeKind::Rest);
         turn
     }
 
     fn begin(&self) {
-        self.lock().probing_since = Some(time::now());
+        self.seen.lock().probing_since = Some(time::now());
     }
 
     /// Records that the current probe has had no response for `seconds`.
@@ -143,7 +140,7 @@ impl VolumeMonitor {
     }
 
     fn finish(&self, found: VolumeProbeResult) {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         let took = seen.probing_since.take().map(|since| since.elapsed()).unwrap_or_default();
         if took >= SECOND * STALL_S {
             self.stalls.fetch_add(1, Ordering::AcqRel);
@@ -176,7 +173,7 @@ impl WatchedVolume for VolumeMonitor {
     }
 
     fn space(&self) -> Option<Space> {
-        self.lock().space
+        self.seen.lock().space
     }
 }
 

@@ -9,9 +9,9 @@
 //!   a probe, reading the stall count first checks for new connections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nfs_compat::traffic::{NfsMount, Traffic};
+use parking_lot::Mutex;
 
 /// Cycles between write probes on a busy volume.
 const WRITES_EVERY: u32 = 15;
@@ -104,13 +104,9 @@ struct MountTraffic {
 }
 
 impl ReconnectDetector {
-    fn lock(&self) -> MutexGuard<'_, MountTraffic> {
-        self.last_traffic.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the NFS mount to watch, or `None` if the volume is not on one.
     pub fn set_mount(&self, wire: Option<NfsMount>) {
-        let mut traffic = self.lock();
+        let mut traffic = self.last_traffic.lock();
         if traffic.wire.as_ref().map(NfsMount::point) != wire.as_ref().map(NfsMount::point) {
             *traffic = MountTraffic { last: wire.as_ref().and_then(NfsMount::traffic), wire };
         }
@@ -122,7 +118,7 @@ impl ReconnectDetector {
 
     /// Reads the current counters, and increments `stalls` if there is a new connection.
     pub fn sample(&self, stalls: &AtomicU64) -> Option<Traffic> {
-        let mut traffic = self.lock();
+        let mut traffic = self.last_traffic.lock();
         let now = traffic.wire.as_ref()?.traffic();
         if let (Some(before), Some(now)) = (traffic.last, now)
             && before.connections != now.connections

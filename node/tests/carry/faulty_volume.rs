@@ -4,10 +4,11 @@
 //! cancelled.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use nfs_compat::{DirEntry, DiskFs, Error, File, Fs, Metadata, Result, Space};
+use parking_lot::{Condvar, Mutex};
 
 const EROFS: i32 = 30;
 
@@ -32,36 +33,36 @@ impl FaultyVolume {
     }
 
     pub(crate) fn hang(&self) {
-        self.state.0.lock().unwrap().is_still = true;
+        self.state.0.lock().is_still = true;
     }
 
     pub(crate) fn resume(&self) {
-        self.state.0.lock().unwrap().is_still = false;
+        self.state.0.lock().is_still = false;
         self.state.1.notify_all();
     }
 
     pub(crate) fn set_read_only(&self, is_read_only: bool) {
-        self.state.0.lock().unwrap().is_read_only = is_read_only;
+        self.state.0.lock().is_read_only = is_read_only;
     }
 
     pub(crate) fn waiting(&self) -> usize {
-        self.state.0.lock().unwrap().waiting
+        self.state.0.lock().waiting
     }
 
     fn block_if_hung(&self, path: &Path) {
         if !path.starts_with(&self.root) {
             return;
         }
-        let mut state = self.state.0.lock().unwrap();
+        let mut state = self.state.0.lock();
         state.waiting += 1;
-        let mut state = self.state.1.wait_while(state, |state| state.is_still).unwrap();
+        self.state.1.wait_while(&mut state, |state| state.is_still);
         state.waiting -= 1;
     }
 
     /// Called before each write. Blocks during a hang, then fails with EROFS if the volume is read-only.
     fn check_write(&self, path: &Path) -> Result<()> {
         self.block_if_hung(path);
-        if path.starts_with(&self.root) && self.state.0.lock().unwrap().is_read_only {
+        if path.starts_with(&self.root) && self.state.0.lock().is_read_only {
             return Err(Error::new("change", path, std::io::Error::from_raw_os_error(EROFS)));
         }
         Ok(())

@@ -143,9 +143,9 @@ fn redirect_keeps_the_sender_and_stores_a_copy_only_on_a_loop_or_permanent_failu
     assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 1));
     // A temporary failure of the MTA defers the delivery. After a permanent one, the message is kept in
     // INBOX.
-    *mta.answer.lock().unwrap() = |_| "450 later";
+    *mta.answer.lock() = |_| "450 later";
     assert!(deliver(&node, ADA, "Q3", "Subject: three").starts_with("451 "));
-    *mta.answer.lock().unwrap() = |_| "550 never";
+    *mta.answer.lock() = |_| "550 never";
     assert!(deliver(&node, ADA, "Q3", "Subject: three").starts_with("250 "));
     assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 2));
 }
@@ -154,9 +154,9 @@ fn redirect_keeps_the_sender_and_stores_a_copy_only_on_a_loop_or_permanent_failu
 fn a_message_is_kept_if_one_redirect_fails_permanently_and_another_succeeds_later() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "redirect \"a@example.net\"; redirect \"b@example.net\";");
-    *mta.answer.lock().unwrap() = |to| if to == "<a@example.net>" { "550 never" } else { "450 later" };
+    *mta.answer.lock() = |to| if to == "<a@example.net>" { "550 never" } else { "450 later" };
     assert!(deliver(&node, ADA, "Q1", "Subject: one").starts_with("451 "));
-    *mta.answer.lock().unwrap() = |to| if to == "<a@example.net>" { "550 never" } else { "250 OK" };
+    *mta.answer.lock() = |to| if to == "<a@example.net>" { "550 never" } else { "250 OK" };
     assert!(deliver(&node, ADA, "Q1", "Subject: one").starts_with("250 "));
     assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 1));
 }
@@ -165,13 +165,13 @@ fn a_message_is_kept_if_one_redirect_fails_permanently_and_another_succeeds_late
 fn a_message_with_a_deferred_redirect_is_stored_once_across_retries() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "redirect :copy \"x@example.net\"; fileinto :create \"Lists\";");
-    *mta.answer.lock().unwrap() = |_| "450 later";
+    *mta.answer.lock() = |_| "450 later";
     // Without a queue ID there is no delivery key to detect the retry. The same is true once a key expires,
     // after an hour.
     for _ in 0..2 {
         assert!(deliver(&node, ADA, "", "Subject: one").starts_with("451 "));
     }
-    *mta.answer.lock().unwrap() = |_| "250 OK";
+    *mta.answer.lock() = |_| "250 OK";
     assert!(deliver(&node, ADA, "", "Subject: one").starts_with("250 "));
     assert_eq!((mta.sent().len(), contents(&node, ADA, "Lists").len()), (1, 1));
     // After the delivery has succeeded, an identical message is treated as a new one.
@@ -204,7 +204,7 @@ fn vacation_answers_a_sender_once_even_across_a_restart() {
 fn vacation_is_not_repeated_if_the_mta_hangs_up_after_the_final_dot() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "vacation \"Back on Monday\";");
-    *mta.answer.lock().unwrap() = |_| THEN_HANG_UP;
+    *mta.answer.lock() = |_| THEN_HANG_UP;
     for id in ["Q1", "Q2"] {
         assert!(deliver(&node, ADA, id, &format!("To: {ADA}\r\nSubject: hello")).starts_with("250 "));
     }
@@ -219,7 +219,7 @@ fn an_unresponsive_mta_does_not_delay_other_deliveries() {
         ADA,
         "if duplicate { discard; stop; } if header \"subject\" \"slow\" { redirect \"x@example.net\"; }",
     );
-    let silence = mta.silence.lock().unwrap();
+    let silence = mta.silence.lock();
     let mut slow = begin_delivery(&node, ADA, "Q1", "Message-ID: <1@example.net>\r\nSubject: slow");
     mta.wait_for_rcpt();
     let quick = deliver(&node, ADA, "Q2", "Message-ID: <2@example.net>\r\nSubject: quick");
@@ -241,7 +241,7 @@ fn vacation_answers_concurrent_messages_from_one_sender_once() {
     let (node, mta) = with_mta();
     activate(&node, ADA, "vacation \"Back on Monday\";");
     let header = format!("To: {ADA}\r\nSubject: hello");
-    let silence = mta.silence.lock().unwrap();
+    let silence = mta.silence.lock();
     let mut first = begin_delivery(&node, ADA, "Q1", &header);
     mta.wait_for_rcpt();
     assert!(deliver(&node, ADA, "Q2", &header).starts_with("250 "));
@@ -250,9 +250,9 @@ fn vacation_answers_concurrent_messages_from_one_sender_once() {
     assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 2));
     // If the reply could not be sent, the sender's next message is answered.
     activate(&node, ADA, "vacation \"Back on Tuesday\";");
-    *mta.answer.lock().unwrap() = |_| "450 later";
+    *mta.answer.lock() = |_| "450 later";
     assert!(deliver(&node, ADA, "Q3", &header).starts_with("250 "));
-    *mta.answer.lock().unwrap() = |_| "250 OK";
+    *mta.answer.lock() = |_| "250 OK";
     assert!(deliver(&node, ADA, "Q4", &header).starts_with("250 "));
     assert_eq!(mta.sent().len(), 2);
 }

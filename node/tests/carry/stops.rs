@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::site::site;
 use crate::world::{ADA, BOB, EVE, eventually, message};
@@ -108,7 +110,7 @@ fn a_rolling_restart_under_load_neither_fails_nor_duplicates_a_delivery() {
                 );
                 loop {
                     turn += 1;
-                    let nodes: Vec<usize> = up.lock().unwrap().iter().copied().collect();
+                    let nodes: Vec<usize> = up.lock().iter().copied().collect();
                     match send(addresses[nodes[turn % nodes.len()]], user, &text) {
                         LmtpAttempt::Stored => break,
                         LmtpAttempt::NotNow => std::thread::sleep(Duration::from_millis(20)),
@@ -129,11 +131,11 @@ fn a_rolling_restart_under_load_neither_fails_nor_duplicates_a_delivery() {
             idle.request("DONE", "b OK ");
             idle.request("c LOGOUT", "c OK ");
         }
-        up.lock().unwrap().remove(&usize::from(id - 1));
+        up.lock().remove(&usize::from(id - 1));
         let took = site.stop(id);
         testkit::time_limit("stopping a node under load", took, Duration::from_secs(20));
         site.start(id);
-        up.lock().unwrap().insert(usize::from(id - 1));
+        up.lock().insert(usize::from(id - 1));
         eventually("a node that takes part again", || site.node(id).running().ready().is_ok());
     }
     stop.store(true, Ordering::Relaxed);

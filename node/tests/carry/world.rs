@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use auth::UserName;
@@ -13,6 +13,7 @@ use model::AccountId;
 use model::ownership::OwnerNode;
 use model::user::account_id;
 use nfs_compat::{DiskFs, Fs};
+use parking_lot::Mutex;
 use roost::cluster::router::OwnershipMap;
 use roost::server::sockets::{Sockets, prepare_directories};
 use roost::server::{Node, NodeContext, Ownership};
@@ -54,23 +55,23 @@ impl ScriptedOwners {
 
     /// Runs the callback once, during this node's next lookup of the account's owner.
     pub(crate) fn on_next_lookup(&self, user: &str, happening: impl FnOnce() + Send + 'static) {
-        *self.on_lookup.lock().unwrap() = Some((account(user), Box::new(happening)));
+        *self.on_lookup.lock() = Some((account(user), Box::new(happening)));
     }
 
     /// Sets the account's owner and the table's version.
     pub(crate) fn set_at(&self, user: &str, owner: OwnerNode, version: u64) {
-        self.owners.lock().unwrap().insert(account(user), owner);
+        self.owners.lock().insert(account(user), owner);
         self.version.send_replace(version);
     }
 }
 
 impl OwnershipMap for ScriptedOwners {
     fn owner(&self, account: AccountId) -> OwnerNode {
-        let happening = self.on_lookup.lock().unwrap().take_if(|(wanted, _)| *wanted == account);
+        let happening = self.on_lookup.lock().take_if(|(wanted, _)| *wanted == account);
         if let Some((_, happening)) = happening {
             happening();
         }
-        self.owners.lock().unwrap().get(&account).copied().unwrap_or(OwnerNode::Local)
+        self.owners.lock().get(&account).copied().unwrap_or(OwnerNode::Local)
     }
 
     fn version(&self) -> watch::Receiver<u64> {

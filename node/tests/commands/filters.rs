@@ -111,7 +111,7 @@ fn a_retry_after_a_crash_during_redirect_is_not_treated_as_a_duplicate() {
         ));
         sender
     };
-    let silence = mta.silence.lock().unwrap();
+    let silence = mta.silence.lock();
     let broken_off = hand_over(&node, "Q1");
     mta.wait_for_rcpt();
     node.kill();

@@ -8,12 +8,13 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
 
 use codec::imap::date::DateTime;
 use model::utf7::decode_utf7;
 use nix::unistd::User;
+use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
 use super::node::{ADA, CliOutput, GRACE, TIMEOUT, eventually};
@@ -321,11 +322,11 @@ impl TestProxy {
     }
 
     pub(crate) fn after(&self, octets: u64, then: AtByteLimit) {
-        *self.state.limit.lock().unwrap() = Some((self.server_bytes() + octets, then));
+        *self.state.limit.lock() = Some((self.server_bytes() + octets, then));
     }
 
     pub(crate) fn resume(&self) {
-        *self.state.limit.lock().unwrap() = None;
+        *self.state.limit.lock() = None;
         self.state.opened.notify_all();
     }
 }
@@ -335,14 +336,15 @@ impl State {
         let mut bytes = [0; 4096];
         while let Ok(count @ 1..) = from.read(&mut bytes) {
             let passed = self.passed.fetch_add(count as u64, Ordering::Relaxed);
-            let mut limit = self.limit.lock().unwrap();
+            let mut limit = self.limit.lock();
             match *limit {
                 Some((most, AtByteLimit::Cut)) if passed > most => {
                     *limit = None;
                     break;
                 }
                 Some((most, AtByteLimit::Hold)) if passed > most => {
-                    drop(self.opened.wait_while(limit, |limit| limit.is_some()).unwrap());
+                    self.opened.wait_while(&mut limit, |limit| limit.is_some());
+                    drop(limit);
                 }
                 Some(_) | None => drop(limit),
             }

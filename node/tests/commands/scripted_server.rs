@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::dsync::DATE;
 use super::old_server::{ImapAddr, TestProxy};
@@ -55,7 +57,7 @@ impl ScriptedImapServer {
     }
 
     pub(crate) fn script(&self) -> MutexGuard<'_, Script> {
-        self.script.lock().unwrap()
+        self.script.lock()
     }
 
     pub(crate) fn create(&self, name: &str, messages: &[u32]) {
@@ -92,7 +94,7 @@ fn serve(mut stream: &TcpStream, script: &Mutex<Script>) -> std::io::Result<()> 
     for line in BufReader::new(stream).lines() {
         let line = line?;
         let (tag, command) = line.split_once(' ').unwrap();
-        let script = &mut *script.lock().unwrap();
+        let script = &mut *script.lock();
         let response = match script.hook.as_mut().and_then(|hook| hook(command, &mut script.folders)) {
             Some(response) => format!("{tag} {response}\r\n"),
             None => format!("{}{tag} OK done\r\n", script.untagged(command, &mut open)),

@@ -3,9 +3,11 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// A submitted message: sender, recipient and text.
 pub(crate) type SubmittedMail = (String, String, String);
@@ -45,8 +47,8 @@ impl Mta {
                 // Writes fail if the node has been killed.
                 let _ = serve(&stream.unwrap(), &sent, &|to| {
                     let _ = asking.send(to.to_owned());
-                    drop(silence.lock().unwrap());
-                    let answer = *answer.lock().unwrap();
+                    drop(silence.lock());
+                    let answer = *answer.lock();
                     answer(to)
                 });
             }
@@ -55,7 +57,7 @@ impl Mta {
     }
 
     pub(crate) fn sent(&self) -> Vec<SubmittedMail> {
-        self.sent.lock().unwrap().clone()
+        self.sent.lock().clone()
     }
 
     pub(crate) fn wait_for_rcpt(&self) {
@@ -84,7 +86,7 @@ fn serve(
         } else if line == "DATA" {
             say("354 go on")?;
             let text: Vec<String> = lines.by_ref().take_while(|line| line != ".").collect();
-            sent.lock().unwrap().push((from.clone(), to.clone(), text.join("\n")));
+            sent.lock().push((from.clone(), to.clone(), text.join("\n")));
             if rcpt_reply == THEN_HANG_UP {
                 return Ok(());
             }

@@ -10,7 +10,7 @@ use model::VersionVector;
 use serde::Serialize;
 
 use crate::host::Replica;
-use crate::replicator::{Replicator, lock};
+use crate::replicator::Replicator;
 use crate::send::stream_end::StreamEnd;
 use crate::send::{PeerProbe, probe_peer};
 use crate::{AUDIT, compare, time};
@@ -120,7 +120,7 @@ impl Replicator {
         let reports = compare::plan(&mut there.line, peer, *state, &there.seen).await;
         let [here, there] = reports.map_err(StreamEnd::into_message)?;
         let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
-        let stream = lock(&peer.lines).get(&account.id()).cloned();
+        let stream = peer.lines.lock().get(&account.id()).cloned();
         let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);
         Ok([
             SitePlan { refused: refused_here, report: here },

@@ -6,11 +6,9 @@
 //!   attempts.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Mutex;
 
 use model::AccountId;
-
-use crate::replicator::lock;
+use parking_lot::Mutex;
 
 const HOUR_MS: u64 = 3_600_000;
 const HOURS: u64 = 24;
@@ -34,7 +32,7 @@ impl ScrubSchedule {
     /// Whether the account is to be compared now. If so, this uses up one attempt.
     pub(crate) fn begin_attempt(&self, account: AccountId, unix_ms: u64) -> bool {
         let hour = unix_ms / HOUR_MS;
-        let mut checked = lock(&self.0);
+        let mut checked = self.0.lock();
         if checked.hour != hour {
             (checked.hour, checked.done) = (hour, HashSet::new());
         }
@@ -50,19 +48,19 @@ impl ScrubSchedule {
 
     /// Records that both sites' digests of the account were compared.
     pub(crate) fn conclude(&self, account: AccountId) {
-        lock(&self.0).wanted.remove(&account);
+        self.0.lock().wanted.remove(&account);
     }
 
     /// Whether the account is due. Does not use up an attempt.
     pub(crate) fn is_due(&self, account: AccountId, unix_ms: u64) -> bool {
-        let (hour, checked) = (unix_ms / HOUR_MS, lock(&self.0));
+        let (hour, checked) = (unix_ms / HOUR_MS, self.0.lock());
         let is_done = checked.hour == hour && checked.done.contains(&account);
         checked.wanted.contains_key(&account) || (is_its_hour(account, hour) && !is_done)
     }
 
     /// Makes the account due regardless of the hour.
     pub(crate) fn request(&self, account: AccountId) {
-        lock(&self.0).wanted.insert(account, ATTEMPTS);
+        self.0.lock().wanted.insert(account, ATTEMPTS);
     }
 }
 

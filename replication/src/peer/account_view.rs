@@ -11,7 +11,7 @@ use account::owner::setup;
 use config::SiteRole;
 use model::{AccountId, SiteId};
 
-use crate::replicator::{PEER_TIMEOUT, PeerSite, Replicator, lock};
+use crate::replicator::{PEER_TIMEOUT, PeerSite, Replicator};
 use crate::time;
 
 /// The sites that share the account of one user.
@@ -47,7 +47,7 @@ impl PeerSite {
 
     /// Whether this account's stream is making progress. It can stall even if the peer is healthy.
     pub(crate) fn is_progressing(&self, account: AccountId) -> bool {
-        lock(&self.lines).get(&account).is_none_or(|stream| stream.is_progressing(time::unix_us() / 1000))
+        self.lines.lock().get(&account).is_none_or(|stream| stream.is_progressing(time::unix_us() / 1000))
     }
 }
 

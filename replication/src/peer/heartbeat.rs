@@ -16,7 +16,7 @@ use rpc::peer::Channel;
 use rpc::replication::{self, SiteCallError, SiteHeartbeat};
 use tokio::time::MissedTickBehavior;
 
-use crate::replicator::{PAUSED, PeerSite, Replicator, lock};
+use crate::replicator::{PAUSED, PeerSite, Replicator};
 use crate::time;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -122,14 +122,14 @@ impl PeerSite {
     /// Updates the link and clock state from a heartbeat reply. Returns whether the peer node has run
     /// continuously since its previous reply.
     fn record_heartbeat(&self, at_ms: u64, greeting: &SiteHeartbeat, round_trip: Option<Duration>) -> bool {
-        let has_gone_on = lock(&self.running).observe(greeting.run, greeting.up_ms, at_ms);
+        let has_gone_on = self.running.lock().observe(greeting.run, greeting.up_ms, at_ms);
         self.reaches.store(greeting.reaches, Ordering::Relaxed);
         if let Some(took) = round_trip {
             self.numbers.round_trip.set(took.as_secs_f64());
         }
         let Some(theirs_ms) = greeting.unix_ms else { return has_gone_on };
         self.clock.observe(theirs_ms, at_ms);
-        let ahead_ms = lock(&self.ahead).observe(at_ms, theirs_ms, time::unix_us() / 1000);
+        let ahead_ms = self.ahead.lock().observe(at_ms, theirs_ms, time::unix_us() / 1000);
         self.numbers.clock_ahead.set(ahead_ms as f64 / 1000.0);
         let is_ahead = ahead_ms > SKEW_WARNING_MS;
         if self.is_ahead.swap(is_ahead, Ordering::Relaxed) == is_ahead {
@@ -162,7 +162,7 @@ impl PeerSite {
         if self.up.send_replace(false) {
             tracing::warn!(site = self.name, why, "another site does not answer");
         }
-        *lock(&self.down_reason) = why;
+        *self.down_reason.lock() = why;
     }
 
     fn switch_channel(&self, channel: Channel) {

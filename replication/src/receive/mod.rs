@@ -40,7 +40,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::compare;
 use super::peer::policy::NOT_ACCEPTED;
-use super::replicator::{PAUSED, PeerSite, Replicator, lock};
+use super::replicator::{PAUSED, PeerSite, Replicator};
 use super::send::scheduler::TrafficClass;
 use crate::host::{Host, Replica};
 use crate::receive::partial_bodies::StreamKey;
@@ -125,7 +125,7 @@ impl Handler for ReplicationHandler {
             Ok(taking_in) => {
                 let ended = taking_in.run(&opening.seen, &mut arriving.frames, &arriving.receipts).await;
                 let InboundStream { sites: replicator, .. } = &taking_in;
-                lock(&replicator.partial_bodies).abandon(taking_in.key(), replicator.now_ms());
+                replicator.partial_bodies.lock().abandon(taking_in.key(), replicator.now_ms());
                 ended
             }
             Err(receipt) => Err(receipt),
@@ -260,7 +260,7 @@ impl InboundStream<'_> {
         let nothing = SyncRequest::Join { from: self.from.slot, received: Vec::new(), shown: None };
         let mut joined = self.apply(nothing).await?;
         self.compare_versions(there, &joined);
-        let begun = lock(&self.sites.partial_bodies).offsets(self.key());
+        let begun = self.sites.partial_bodies.lock().offsets(self.key());
         joined.resume_offsets =
             begun.into_iter().map(|(entry, octets)| (*entry.as_bytes(), octets)).collect();
         if !receipts.answer(Receipt::Joined(joined)).await {
@@ -408,11 +408,11 @@ impl InboundStream<'_> {
             && let BodyBuffer::Here(incoming) = std::mem::replace(part, BodyBuffer::Lent(entry))
         {
             let received = incoming.size();
-            lock(&self.sites.partial_bodies).insert(self.key(), entry, incoming, received);
+            self.sites.partial_bodies.lock().insert(self.key(), entry, incoming, received);
         }
         let frame = frames.next().await;
         if let (BodyBuffer::Lent(entry), Some(_)) = (&*part, &frame) {
-            let incoming = lock(&self.sites.partial_bodies).take(self.key(), *entry, *octets - *left);
+            let incoming = self.sites.partial_bodies.lock().take(self.key(), *entry, *octets - *left);
             *part = BodyBuffer::Here(incoming.ok_or_else(|| Receipt::NotYet(RESUMED_ELSEWHERE.into()))?);
         }
         Ok(frame)
@@ -489,7 +489,7 @@ impl InboundStream<'_> {
     fn begin(&self, of: BodyTarget, octets: u64, offset: u64) -> Result<PartialItem, String> {
         let left = octets.checked_sub(offset).ok_or("the resume offset is beyond the end of the message")?;
         let begun =
-            of.entry().and_then(|entry| lock(&self.sites.partial_bodies).take(self.key(), entry, offset));
+            of.entry().and_then(|entry| self.sites.partial_bodies.lock().take(self.key(), entry, offset));
         let part = match begun {
             _ if self.receiver.host.volume().is_full() || !self.accepts_bodies() => BodyBuffer::Dropped,
             Some(incoming) => BodyBuffer::Here(incoming),

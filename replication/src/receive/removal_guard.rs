@@ -4,15 +4,16 @@
 //! what happened at the peer can decide which state is correct.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use account::owner::replica::inbound::BlockedMerge;
 use model::AccountId;
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use crate::AUDIT;
 use crate::host::Replica;
-use crate::replicator::{Replicator, lock};
+use crate::replicator::Replicator;
 
 /// The guarded accounts for one peer site.
 pub(crate) struct GuardedAccounts {
@@ -27,21 +28,21 @@ impl GuardedAccounts {
 
     /// Returns `true` if the account was not already guarded.
     fn add(&self, account: AccountId) -> bool {
-        let is_new = lock(&self.accounts).insert(account);
+        let is_new = self.accounts.lock().insert(account);
         self.count.inc_by(i64::from(is_new));
         is_new
     }
 
     /// Returns `true` if the account was guarded.
     fn remove(&self, account: AccountId) -> bool {
-        let was_there = lock(&self.accounts).remove(&account);
+        let was_there = self.accounts.lock().remove(&account);
         self.count.dec_by(i64::from(was_there));
         was_there
     }
 
     /// Drops accounts that have moved to another node, which counts them instead.
     pub(crate) fn retain(&self, is_here: impl Fn(AccountId) -> bool) {
-        let mut accounts = lock(&self.accounts);
+        let mut accounts = self.accounts.lock();
         accounts.retain(|account| is_here(*account));
         self.count.set(i64::try_from(accounts.len()).unwrap_or(i64::MAX));
     }

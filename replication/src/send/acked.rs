@@ -8,11 +8,9 @@
 //!   changes.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 
 use model::AccountId;
-
-use crate::replicator::lock;
+use parking_lot::Mutex;
 
 /// The acknowledged journal position of each account.
 #[derive(Default)]
@@ -21,15 +19,15 @@ pub(crate) struct AckedPositions(Mutex<HashMap<AccountId, u64>>);
 impl AckedPositions {
     /// Records that the peer has everything up to `lsn`.
     pub(crate) fn record(&self, account: AccountId, lsn: u64) {
-        lock(&self.0).insert(account, lsn);
+        self.0.lock().insert(account, lsn);
     }
 
     pub(crate) fn covers(&self, account: AccountId, lsn: u64) -> bool {
-        lock(&self.0).get(&account).is_some_and(|reached| *reached >= lsn)
+        self.0.lock().get(&account).is_some_and(|reached| *reached >= lsn)
     }
 
     /// Discards all positions, because the peer may have lost data.
     pub(crate) fn clear(&self) {
-        *lock(&self.0) = HashMap::new();
+        *self.0.lock() = HashMap::new();
     }
 }

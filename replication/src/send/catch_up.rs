@@ -27,7 +27,7 @@ use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 
 use crate::host::Host;
-use crate::replicator::{PeerSite, Replicator, lock};
+use crate::replicator::{PeerSite, Replicator};
 use crate::{send, time};
 
 /// Pause after each account, to limit the effect on users.
@@ -76,13 +76,13 @@ impl Replicator {
     /// Reports that an account was opened. If its check had failed, the scan retries now instead of waiting
     /// out its backoff.
     pub fn on_account_opened(&self, user: &str) {
-        if lock(&self.progress).unopened.remove(user) {
+        if self.progress.lock().unopened.remove(user) {
             self.wake_catch_up.notify_one();
         }
     }
 
     pub(crate) fn catch_up_status(&self) -> CatchUpStatus {
-        let progress = lock(&self.progress);
+        let progress = self.progress.lock();
         let error = progress.error.clone();
         let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
             return CatchUpStatus { trouble: error, ..CatchUpStatus::default() };
@@ -186,7 +186,7 @@ impl CatchUpScan {
                 continue;
             };
             let until = if has_looked && listed.is_some() && unsure.is_empty() {
-                lock(&self.sites.progress).done.clone_from(&queue.held);
+                self.sites.progress.lock().done.clone_from(&queue.held);
                 round
             } else {
                 let next = time::now() + again;
@@ -217,7 +217,7 @@ impl CatchUpScan {
             _all = self.at_once.acquire_many(CONCURRENCY as u32) => {}
             Ok(()) = version.changed() => return None,
         }
-        let mut progress = lock(&self.sites.progress);
+        let mut progress = self.sites.progress.lock();
         let left = std::mem::take(&mut progress.left);
         let is_done = left.is_empty();
         if is_done {
@@ -259,7 +259,7 @@ impl CatchUpScan {
             Ok(all) => all,
             Err(why) => {
                 tracing::warn!(%why, "cannot list users; unreplicated changes are found only as accounts are used");
-                lock(&self.sites.progress).error = Some(why.to_string());
+                self.sites.progress.lock().error = Some(why.to_string());
                 return None;
             }
         };
@@ -270,7 +270,7 @@ impl CatchUpScan {
         }
         let one =
             |(bucket, of): (&u16, &Vec<(AccountId, UserName)>)| Some((*bucket, of.first()?.0, of.len()));
-        lock(&self.sites.progress).buckets = Some(users.iter().filter_map(one).collect());
+        self.sites.progress.lock().buckets = Some(users.iter().filter_map(one).collect());
         Some(users)
     }
 
@@ -287,12 +287,12 @@ impl CatchUpScan {
     fn queue_acquired(&self, users: &UsersByBucket, queue: &mut CatchUpQueue) -> Vec<u16> {
         let held = self.owned_buckets(users);
         {
-            let mut progress = lock(&self.sites.progress);
+            let mut progress = self.sites.progress.lock();
             progress.done.retain(|bucket, epoch| is_still_owned(&held, *bucket, *epoch));
         }
         let taken = queue.set_owned(held);
         if !taken.is_empty() {
-            lock(&self.sites.progress).at = 0;
+            self.sites.progress.lock().at = 0;
         }
         for (account, user) in taken.iter().filter_map(|bucket| users.get(bucket)).flatten() {
             queue.add(user.clone(), self.host.last_change(*account));
@@ -306,7 +306,7 @@ impl CatchUpScan {
         let (replicator, host) = (Arc::clone(&self.sites), Arc::clone(&self.host));
         tokio::spawn(async move {
             let looked = check_account(&replicator, &*host, &user).await;
-            let mut progress = lock(&replicator.progress);
+            let mut progress = replicator.progress.lock();
             match looked {
                 Ok(()) => progress.at += 1,
                 Err(why) => {

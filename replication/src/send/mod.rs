@@ -39,7 +39,7 @@ use store::body::Body;
 use super::compare;
 use super::peer::ack_mode::is_semi_sync;
 use super::receive::{FULL, NO_USER};
-use super::replicator::{PeerSite, Replicator, lock};
+use super::replicator::{PeerSite, Replicator};
 use crate::host::{RETURN_WAIT, Replica};
 use crate::{AUDIT, CatchUp, time, wire};
 use in_flight::{InFlightBatches, ResumeOffsets};
@@ -76,7 +76,7 @@ pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, ac
         return;
     }
     let now_ms = time::unix_us() / 1000;
-    let mut lines = lock(&peer.lines);
+    let mut lines = peer.lines.lock();
     // An account that left this node and returned has a new handle. The old handle's stream ends.
     if let Some(stream) = lines.get(&account.id()).filter(|stream| Arc::ptr_eq(&stream.account, account)) {
         return stream.notify_changed(now_ms);
@@ -107,7 +107,7 @@ pub(crate) async fn probe_peer(
         return Err("this account is not replicated to that site (replication.site.users, direction)".into());
     }
     if !*peer.up.borrow() {
-        return Err(lock(&peer.down_reason).clone());
+        return Err(peer.down_reason.lock().clone());
     }
     let call = Arc::new(ReplicationStream::new(Arc::clone(account)));
     let looking = StreamSender { sites: Arc::clone(replicator), other: Arc::clone(peer), line: call };
@@ -237,7 +237,7 @@ impl StreamSender {
                         site,
                         "the user no longer exists at either site; unreplicated mail stays here"
                     );
-                    self.unregister(&mut lock(&self.other.lines));
+                    self.unregister(&mut self.other.lines.lock());
                     return;
                 }
                 StreamEnd::Refused(why) => {
@@ -284,7 +284,7 @@ impl StreamSender {
 
     /// Unregisters the stream. Returns `false` instead if it has new changes to send.
     fn try_close(&self) -> bool {
-        let mut lines = lock(&self.other.lines);
+        let mut lines = self.other.lines.lock();
         if self.line.has_changes() && !self.has_moved() {
             return false;
         }

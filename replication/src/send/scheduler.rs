@@ -6,12 +6,12 @@
 //! - Single changes and small messages never wait for a permit or the rate limit. Their bytes are deducted
 //!   from the bandwidth available to other traffic.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::replicator::lock;
 use crate::{BandwidthLimiter, time};
 
 /// A stream can have 1 MiB in flight and a connection 16 MiB, so large batches use at most half of the
@@ -72,8 +72,8 @@ impl SendScheduler {
 
     /// Sets the limits for all traffic and for comparisons, in bytes per second. 0 means unlimited.
     pub(crate) fn set_limits(&self, all: u64, compare: u64) {
-        lock(&self.all).set_rate(all);
-        lock(&self.compare).set_rate(compare);
+        self.all.lock().set_rate(all);
+        self.compare.lock().set_rate(compare);
     }
 
     /// Acquires a permit for a batch of `octets` bytes.
@@ -101,11 +101,11 @@ impl SendScheduler {
     pub(crate) async fn throttle(&self, class: TrafficClass, octets: usize) {
         let elapsed = time::now().saturating_duration_since(self.started);
         let (now_us, octets) = (elapsed.as_micros().try_into().unwrap_or(u64::MAX), octets as u64);
-        let wait = lock(&self.all).spend(now_us, octets);
+        let wait = self.all.lock().spend(now_us, octets);
         let wait = match class {
             TrafficClass::Fresh => return,
             TrafficClass::Bulk => wait,
-            TrafficClass::Compare => wait.max(lock(&self.compare).spend(now_us, octets)),
+            TrafficClass::Compare => wait.max(self.compare.lock().spend(now_us, octets)),
         };
         if wait > Duration::ZERO {
             tokio::time::sleep(wait).await;

@@ -6,13 +6,11 @@
 //! - For an account without waiters, only the latest receipt of its stream is kept.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 
 use account::owner::replica::inbound::PENDING_BODIES_MAX;
 use model::{AccountId, Dot, EntryId, VersionVector};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
-
-use crate::replicator::lock;
 
 /// One peer's acknowledgements and the requests that wait for them.
 #[derive(Default)]
@@ -56,7 +54,7 @@ struct AckWaiter {
 impl PeerAcks {
     /// Records the peer's committed state and wakes the waiters that it satisfies.
     pub(crate) fn record(&self, account: AccountId, has: &AckedState) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.had.insert(account, has.clone());
         let covered = |one: &mut AckWaiter| one.account == account && has.covers(one);
         for AckWaiter { done, .. } in state.waiting.extract_if(.., covered) {
@@ -67,12 +65,12 @@ impl PeerAcks {
 
     /// Drops the account's latest receipt when its stream ends.
     pub(crate) fn forget(&self, account: AccountId) {
-        lock(&self.0).had.remove(&account);
+        self.0.lock().had.remove(&account);
     }
 
     /// The account's messages that have a waiter.
     pub(crate) fn waiting_entries(&self, account: AccountId) -> Vec<EntryId> {
-        let state = lock(&self.0);
+        let state = self.0.lock();
         let waiting = state.waiting.iter().filter(|one| one.account == account && !one.done.is_closed());
         waiting.flat_map(|one| one.entries.iter().copied()).collect()
     }
@@ -81,7 +79,7 @@ impl PeerAcks {
     pub(crate) async fn wait_for(&self, account: AccountId, until: Dot, entries: Vec<EntryId>) {
         let (done, confirmed) = oneshot::channel();
         {
-            let mut state = lock(&self.0);
+            let mut state = self.0.lock();
             let waiting = AckWaiter { account, until, entries, done };
             if state.had.get(&account).is_some_and(|has| has.covers(&waiting)) {
                 return;
@@ -128,7 +126,7 @@ mod tests {
         assert_eq!(waits.as_mut().now_or_never(), None, "it has less, or it is another account");
         confirmed.record(one, &has(3));
         waits.await;
-        assert!(lock(&confirmed.0).waiting.is_empty());
+        assert!(confirmed.0.lock().waiting.is_empty());
     }
 
     #[tokio::test]

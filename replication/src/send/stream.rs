@@ -1,14 +1,14 @@
 //! The shared state of one account's replication stream to one peer site.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ModSeq, VersionVector};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::compare::plan::ops_ahead;
 use crate::host::Replica;
-use crate::replicator::lock;
 use crate::status::SiteVersions;
 use crate::{CatchUp, StreamProgress};
 
@@ -61,7 +61,7 @@ impl ReplicationStream {
 
     pub(crate) fn notify_changed(&self, now_ms: u64) {
         let shown = self.account.snapshot().and_then(|snapshot| snapshot.shown.clone());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.pace.record_change(now_ms, shown.as_ref().map(|shown| shown.modseq));
         state.local = shown.map(|shown| shown.seen);
         state.fresh = true;
@@ -75,71 +75,71 @@ impl ReplicationStream {
 
     /// Clears the change marker. The sender calls this just before it checks for changes.
     pub(crate) fn clear_changed(&self) {
-        lock(&self.state).fresh = false;
+        self.state.lock().fresh = false;
     }
 
     /// Marks the peer as caught up, unless the account has changed meanwhile. Returns `true` if this unparks
     /// the account.
     pub(crate) fn mark_caught_up(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.catch_up = Some(CatchUp::Stream);
         !state.fresh && state.pace.mark_caught_up()
     }
 
     /// Records how changes are being sent. `None` means that the stream is not connected.
     pub(crate) fn set_catch_up(&self, catch_up: Option<CatchUp>) {
-        lock(&self.state).catch_up = catch_up;
+        self.state.lock().catch_up = catch_up;
     }
 
     /// Whether the peer has caught up and now receives changes as they are committed.
     pub(crate) fn is_streaming(&self) -> bool {
-        lock(&self.state).catch_up == Some(CatchUp::Stream)
+        self.state.lock().catch_up == Some(CatchUp::Stream)
     }
 
     pub(crate) fn set_peer_version(&self, seen: &VersionVector) {
-        lock(&self.state).remote = Some(seen.clone());
+        self.state.lock().remote = Some(seen.clone());
     }
 
     /// Records the oldest change that the peer has not acknowledged.
     pub(crate) fn set_oldest_unacked(&self, oldest: ModSeq) {
-        lock(&self.state).pace.set_oldest_unacked(oldest);
+        self.state.lock().pace.set_oldest_unacked(oldest);
     }
 
     pub(crate) fn request_body_check(&self) {
-        lock(&self.state).may_lack_bodies = true;
+        self.state.lock().may_lack_bodies = true;
     }
 
     /// Returns whether the peer should be asked which bodies it lacks, and clears the request.
     pub(crate) fn take_body_check(&self) -> bool {
-        std::mem::take(&mut lock(&self.state).may_lack_bodies)
+        std::mem::take(&mut self.state.lock().may_lack_bodies)
     }
 
     /// Records an acknowledgement. Returns `true` if this unparks the account.
     pub(crate) fn record_ack(&self, now_ms: u64) -> bool {
-        lock(&self.state).pace.record_ack(now_ms)
+        self.state.lock().pace.record_ack(now_ms)
     }
 
     pub(crate) fn record_transient(&self, why: String) -> Duration {
-        lock(&self.state).pace.record_transient(why)
+        self.state.lock().pace.record_transient(why)
     }
 
     pub(crate) fn record_refusal(&self, why: String) -> Duration {
-        lock(&self.state).pace.record_refusal(why)
+        self.state.lock().pace.record_refusal(why)
     }
 
     pub(crate) fn has_changes(&self) -> bool {
-        lock(&self.state).fresh
+        self.state.lock().fresh
     }
 
     /// The local and peer versions. Returns `None` while message bodies are pending locally.
     pub(crate) fn versions(&self) -> Option<SiteVersions> {
         let snapshot = self.account.snapshot()?;
-        Some(SiteVersions::of(&snapshot.shown.as_ref()?.seen, lock(&self.state).remote.as_ref()))
+        Some(SiteVersions::of(&snapshot.shown.as_ref()?.seen, self.state.lock().remote.as_ref()))
     }
 
     /// The peer's lag, or `None` if it is caught up.
     pub(crate) fn lag(&self, now_ms: u64) -> Option<AccountLag> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let State { pace, catch_up, local, remote, .. } = &*state;
         let is_behind = pace.is_behind() || pace.last_error().is_some();
         is_behind.then(|| AccountLag {
@@ -152,14 +152,14 @@ impl ReplicationStream {
     }
 
     pub(crate) fn is_progressing(&self, now_ms: u64) -> bool {
-        lock(&self.state).pace.is_progressing(now_ms)
+        self.state.lock().pace.is_progressing(now_ms)
     }
 
     pub(crate) fn is_refused(&self) -> bool {
-        lock(&self.state).pace.is_refused()
+        self.state.lock().pace.is_refused()
     }
 
     pub(crate) fn is_parked(&self) -> bool {
-        lock(&self.state).pace.parked().is_some()
+        self.state.lock().pace.parked().is_some()
     }
 }

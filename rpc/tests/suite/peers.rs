@@ -6,11 +6,12 @@
 )]
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rpc::PeerIdentity;
 use rpc::peer::{self, Channels};
 use rpc::pki::{self, CertificateAndKey};
@@ -71,7 +72,7 @@ impl relay::Handler for Owner {
                     "wisher" => {
                         let mut wishes = pipe.end_requests();
                         let request = wishes.wait_for(Option::is_some).await.unwrap().unwrap();
-                        owner.end_requests.lock().unwrap().push(request);
+                        owner.end_requests.lock().push(request);
                         pipe.shutdown().await.unwrap();
                     }
                     "leaver" => {
@@ -111,7 +112,7 @@ impl relay::Handler for Owner {
             _ => Outcome::Stored,
         });
         let outcomes = outcomes.collect();
-        self.0.delivered.lock().unwrap().push(envelope);
+        self.0.delivered.lock().push(envelope);
         Ok(outcomes)
     }
 }
@@ -136,7 +137,7 @@ async fn serve(tls: NodeTls) -> Served {
         while let Ok((stream, _)) = listener.accept().await {
             match peer::accept(&acceptor, stream).await {
                 Ok(stream) => drop(sender.send(stream).await),
-                Err(why) => log.lock().unwrap().push(why.to_string()),
+                Err(why) => log.lock().push(why.to_string()),
             }
         }
     });
@@ -297,7 +298,7 @@ async fn an_edge_can_request_the_end_of_a_session() {
     pipe.request_end(RelayEndRequest::Kicked);
     assert_eq!(pipe.read(&mut [0; 10]).await.unwrap(), 0);
     assert_eq!(pipe.status(), PipeStatus::Ended);
-    assert_eq!(*served.owner.end_requests.lock().unwrap(), [RelayEndRequest::Kicked]);
+    assert_eq!(*served.owner.end_requests.lock(), [RelayEndRequest::Kicked]);
 }
 
 #[tokio::test]
@@ -347,7 +348,7 @@ async fn a_delivery_has_one_outcome_per_recipient() {
     assert_eq!(outcomes[0], Outcome::Stored);
     assert!(matches!(&outcomes[1], Outcome::Refused(reply) if reply.code == 552));
     assert_eq!(outcomes[2], Outcome::NotOwner(7));
-    assert_eq!(*served.owner.delivered.lock().unwrap(), [sent]);
+    assert_eq!(*served.owner.delivered.lock(), [sent]);
 }
 
 #[tokio::test]
@@ -357,7 +358,7 @@ async fn a_null_sender_is_distinguished_from_an_absent_one() {
     for envelope in &sent {
         relay::deliver(channels.to(2).unwrap(), envelope, WITHIN).await.unwrap();
     }
-    assert_eq!(*served.owner.delivered.lock().unwrap(), sent);
+    assert_eq!(*served.owner.delivered.lock(), sent);
 }
 
 #[tokio::test]
@@ -377,7 +378,7 @@ async fn an_invalid_spool_file_name_is_refused() {
         let refused = relay::deliver(channels.to(2).unwrap(), &sent, WITHIN).await;
         assert!(matches!(refused, Err(DeliverError::NotStored(_))), "{name}: {refused:?}");
     }
-    assert!(served.owner.delivered.lock().unwrap().is_empty());
+    assert!(served.owner.delivered.lock().is_empty());
 }
 
 #[tokio::test]
@@ -420,9 +421,9 @@ async fn dial_with(ca: &CertificateAndKey, dialler: NodeTls, wanted: u8) -> (Opt
     let proxied = relay::proxy_session(channels.to(wanted).unwrap(), &open("echo"), WITHIN).await;
     let output = proxied.err().map(|error| error.to_string());
     if output.is_some() {
-        eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
+        eventually("a refusal", || !served.refused.lock().is_empty()).await;
     }
-    let refused = served.refused.lock().unwrap().clone();
+    let refused = served.refused.lock().clone();
     (output, refused)
 }
 
@@ -472,8 +473,8 @@ async fn garbage_and_plain_text_are_refused_with_advice() {
     let (_, served) = pair().await;
     let mut stream = TcpStream::connect(served.address).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
-    eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
-    let output = served.refused.lock().unwrap()[0].clone();
+    eventually("a refusal", || !served.refused.lock().is_empty()).await;
+    let output = served.refused.lock()[0].clone();
     assert!(output.contains("did not start TLS"), "{output}");
 }
 
@@ -490,7 +491,7 @@ async fn another_version_of_the_wire_is_refused_in_the_handshake() {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = TcpStream::connect(served.address).await.unwrap();
     assert!(connector.connect("x.internal".try_into().unwrap(), stream).await.is_err());
-    eventually("a refusal", || !served.refused.lock().unwrap().is_empty()).await;
-    let output = served.refused.lock().unwrap()[0].clone();
+    eventually("a refusal", || !served.refused.lock().is_empty()).await;
+    let output = served.refused.lock()[0].clone();
     assert!(output.contains("same version of roost"), "{output}");
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use super::{FINAL_READ_TIMEOUT, SiteClients, Worker, locked};
+use super::{FINAL_READ_TIMEOUT, SiteClients, Worker};
 use crate::client::imap::{Imap, Reply};
 use crate::client::imap_value::{Fetched, Value};
 use crate::client::{Failure, Result};
@@ -134,7 +134,7 @@ impl Worker<'_> {
     pub(super) fn resync_cache(&mut self) -> Result<()> {
         let (node, account, timeout) = (self.pick_node(), self.pick_account(), self.pick_timeout());
         let key = (self.client, account);
-        let mut cache = locked(&self.arena.caches).get(&key).cloned().unwrap_or_default();
+        let mut cache = self.arena.caches.lock().get(&key).cloned().unwrap_or_default();
         let mut imap = node.imap(account, timeout)?;
         let started = self.arena.recorder.now_us();
         let fetched = cache.resync(&mut imap)?;
@@ -146,7 +146,7 @@ impl Worker<'_> {
             let location = UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: cache.uidvalidity, uid };
             self.record(account, started, Outcome::Ok, Op::Met { token, place: location });
         }
-        locked(&self.arena.caches).insert(key, cache);
+        self.arena.caches.lock().insert(key, cache);
         self.rest(50, 500);
         imap.logout()
     }
@@ -160,7 +160,7 @@ impl SiteClients {
     /// Reports a violation if an INBOX has had more UIDVALIDITY values than there are sites. Each site may
     /// create the mailbox before first contact, but nothing else justifies invalidating caches.
     fn check_uidvalidity(&self, account: usize, uidvalidity: u32) {
-        let mut seen = locked(&self.uidvalidities);
+        let mut seen = self.uidvalidities.lock();
         let seen = seen.entry(account).or_default();
         if seen.insert(uidvalidity) && seen.len() > usize::from(self.sites()) {
             self.report_violation(format!(
@@ -176,7 +176,7 @@ impl SiteClients {
 
     /// Checks that every cache resyncs correctly against every node. No other client may be active.
     pub(in crate::site) fn check_caches(&self) -> Vec<String> {
-        let all = locked(&self.caches);
+        let all = self.caches.lock();
         if all.is_empty() {
             return vec!["no Cache operation succeeded, so the run is inconclusive".to_owned()];
         }

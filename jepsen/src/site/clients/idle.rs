@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{SiteClients, Worker, locked};
+use super::{SiteClients, Worker};
 use crate::client::imap::Imap;
 use crate::client::imap_value::{Kind, Untagged};
 use crate::client::{Failure, Result};
@@ -24,7 +24,7 @@ impl SiteClients {
             since_us.get(account).is_none_or(|since_us| heard_us >= since_us)
         };
         // A timeout is not an error here. The checker reports missed notifications.
-        let _all = wait::until(timeout, || locked(&self.ears).values().all(has_heard).then_some(()));
+        let _all = wait::until(timeout, || self.ears.lock().values().all(has_heard).then_some(()));
     }
 }
 
@@ -47,9 +47,9 @@ impl Worker<'_> {
         let (session, exists, uidnext) = (self.arena.next_session(), selected.exists, selected.uidnext);
         let mut ear = IdleView { session, account, exists, named: exists };
         self.record_idle_event(&ear, started, IdleSessionEvent::Begins { exists, uidnext });
-        locked(&self.arena.ears).insert(session, (account, started));
+        self.arena.ears.lock().insert(session, (account, started));
         let stayed = self.idle_loop(&mut imap, &mut ear);
-        locked(&self.arena.ears).remove(&session);
+        self.arena.ears.lock().remove(&session);
         let event = match &stayed {
             // A temporary refusal is allowed. The client then ends the session itself.
             Ok(()) | Err(Failure::Refused(_)) => IdleSessionEvent::Left,
@@ -106,7 +106,7 @@ impl Worker<'_> {
         let event = match update {
             Untagged::Exists(exists) => {
                 if exists > ear.exists {
-                    locked(&self.arena.ears).insert(ear.session, (ear.account, at));
+                    self.arena.ears.lock().insert(ear.session, (ear.account, at));
                 }
                 ear.exists = exists;
                 IdleSessionEvent::Exists(exists)

@@ -14,12 +14,14 @@ mod idle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use self::caching::InboxCache;
-use super::{SiteWorkload, node::Node};
+use super::SiteWorkload;
+use super::node::Node;
 use crate::client::imap::{Imap, Selected};
 use crate::client::lmtp::Lmtp;
 use crate::client::pop3::{FROZEN, Pop3};
@@ -103,10 +105,6 @@ pub(super) struct SiteClients {
     faults: Mutex<Vec<String>>,
 }
 
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl SiteClients {
     pub(super) fn new(endpoints: Vec<NodeEndpoints>, accounts: usize, recorder: Recorder) -> Self {
         Self {
@@ -129,16 +127,16 @@ impl SiteClients {
     }
 
     pub(super) fn report_violation(&self, what: String) {
-        locked(&self.faults).push(what);
+        self.faults.lock().push(what);
     }
 
     pub(super) fn violations(&self) -> Vec<String> {
-        locked(&self.faults).clone()
+        self.faults.lock().clone()
     }
 
     /// Returns the failed delivery attempts, including those whose retry succeeded.
     pub(super) fn failed_attempts(&self) -> Vec<String> {
-        locked(&self.put_off).clone()
+        self.put_off.lock().clone()
     }
 
     /// How many deliveries were acknowledged.
@@ -151,7 +149,7 @@ impl SiteClients {
     }
 
     pub(super) fn pending_retries(&self) -> usize {
-        locked(&self.undelivered).len()
+        self.undelivered.lock().len()
     }
 
     /// Makes clients wait as long as an MTA would, so that any later failure is attributable to a node.
@@ -208,7 +206,7 @@ impl SiteClients {
         for account in accounts {
             let told = each.next();
             if let Some(Err(why)) = &told {
-                locked(&self.put_off).push(format!("{token} for {}: {why}", user(*account)));
+                self.put_off.lock().push(format!("{token} for {}: {why}", user(*account)));
             }
             let verdict = told.unwrap_or_else(|| Err(Failure::Lost(String::new())));
             let outcome = if verdict.is_ok() { Outcome::Ok } else { Outcome::Info };
@@ -224,7 +222,7 @@ impl SiteClients {
             }
         }
         if !unknown.is_empty() {
-            locked(&self.undelivered).push(Undelivered { token: token.to_owned(), accounts: unknown });
+            self.undelivered.lock().push(Undelivered { token: token.to_owned(), accounts: unknown });
         }
         end
     }
@@ -246,11 +244,11 @@ impl SiteClients {
     /// Retries all deliveries with an unknown outcome through this node.
     pub(super) fn retry_deliveries(&self, node: &NodeEndpoints, timeout: Duration) -> Result<()> {
         let mut lmtp = Lmtp::connect(node.lmtp, timeout)?;
-        let again = std::mem::take(&mut *locked(&self.undelivered));
+        let again = std::mem::take(&mut *self.undelivered.lock());
         let mut again = again.into_iter();
         for Undelivered { token, accounts } in again.by_ref() {
             if let Err(failure) = self.deliver(&mut lmtp, 0, &token, &accounts) {
-                locked(&self.undelivered).extend(again);
+                self.undelivered.lock().extend(again);
                 return Err(failure);
             }
         }
@@ -327,7 +325,7 @@ impl Worker<'_> {
             if !self.arena.is_running() {
                 break;
             }
-            let again = if self.rng.once_in(2) { locked(&self.arena.undelivered).pop() } else { None };
+            let again = if self.rng.once_in(2) { self.arena.undelivered.lock().pop() } else { None };
             let Undelivered { token, accounts } = again.unwrap_or_else(|| self.new_message());
             self.arena.deliver(&mut lmtp, self.at, &token, &accounts)?;
             self.rest(10, 80);
@@ -363,7 +361,7 @@ impl Worker<'_> {
                 let location =
                     UidLocation { mailbox: "INBOX".to_owned(), uidvalidity: selected.uidvalidity, uid };
                 counters.insert(token.clone(), counter(&one.flags().unwrap_or_default()));
-                locked(&self.arena.locations).insert((account, token.clone()), location.clone());
+                self.arena.locations.lock().insert((account, token.clone()), location.clone());
                 self.record(account, started, Outcome::Ok, Op::Met { token, place: location });
             }
             let frozen = imap.is_frozen();
@@ -423,7 +421,7 @@ impl Worker<'_> {
     }
 
     fn pick_message(&mut self, account: usize, uidvalidity: u32) -> Option<(String, u32)> {
-        let places = locked(&self.arena.locations);
+        let places = self.arena.locations.lock();
         let ours =
             places.iter().filter(|((of, _), location)| *of == account && location.uidvalidity == uidvalidity);
         let mut ours: Vec<_> = ours.map(|((_, token), location)| (location.uid, token)).collect();
@@ -450,7 +448,7 @@ impl Worker<'_> {
         let outcome = if certain { Outcome::Ok } else { Outcome::Info };
         self.record(account, started, outcome, Op::Quit { session });
         for token in marked {
-            locked(&self.arena.locations).remove(&(account, token.clone()));
+            self.arena.locations.lock().remove(&(account, token.clone()));
             self.record(account, started, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
         }
         verdict?;

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::Scope;
+
+use parking_lot::Mutex;
 
 use super::ACCOUNTS;
 use super::message::{compose, token_of};
@@ -44,10 +45,6 @@ pub(super) struct KillClients {
     faults: Mutex<Vec<String>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl KillClients {
     pub(super) fn new(ports: Ports, repeating: bool, recorder: Recorder) -> Self {
         Self {
@@ -68,7 +65,7 @@ impl KillClients {
 
     /// Returns the protocol violations that clients have seen.
     pub(super) fn faults(&self) -> Vec<String> {
-        locked(&self.faults).clone()
+        self.faults.lock().clone()
     }
 
     pub(super) fn spawn<'scope, 'arena: 'scope>(
@@ -93,7 +90,7 @@ impl KillClients {
             let mut worker = Worker { arena: self, client, account, round, rng, made: 0 };
             scope.spawn(move || {
                 if let Err(Failure::Broken(what)) = worker.work(work) {
-                    locked(&self.faults).push(format!("client {client}: {what}"));
+                    self.faults.lock().push(format!("client {client}: {what}"));
                 }
             });
         }
@@ -101,7 +98,7 @@ impl KillClients {
 
     /// Replaces an account's known message locations with the result of a complete read.
     pub(super) fn reset_locations(&self, account: usize, mailboxes: &[MailboxView]) {
-        let mut places = locked(&self.locations);
+        let mut places = self.locations.lock();
         places.retain(|(of, _), _| *of != account);
         for view in mailboxes {
             for seen in &view.messages {
@@ -116,7 +113,7 @@ impl KillClients {
 
     /// Retries all deliveries with an unknown outcome, as an MTA would.
     pub(super) fn deliver_again(&self) -> Result<()> {
-        let again = std::mem::take(&mut *locked(&self.undelivered));
+        let again = std::mem::take(&mut *self.undelivered.lock());
         if again.is_empty() {
             return Ok(());
         }
@@ -160,7 +157,7 @@ impl KillClients {
             }
         }
         if !unknown.is_empty() {
-            locked(&self.undelivered).push(Undelivered { token: token.to_owned(), accounts: unknown });
+            self.undelivered.lock().push(Undelivered { token: token.to_owned(), accounts: unknown });
         }
         worst
     }
@@ -280,7 +277,7 @@ impl Worker<'_> {
             }
             self.told(started, outcome, op);
             if let Some(placed) = placed {
-                locked(&self.arena.locations).insert((self.account, token), placed);
+                self.arena.locations.lock().insert((self.account, token), placed);
             }
             unless_refused(verdict)?;
         }
@@ -318,7 +315,7 @@ impl Worker<'_> {
         while self.working() {
             self.fetch_new(&mut eye)?;
             let count =
-                locked(&self.arena.locations).keys().filter(|(account, _)| *account == self.account).count();
+                self.arena.locations.lock().keys().filter(|(account, _)| *account == self.account).count();
             let Some((token, location)) = self.any_message() else { continue };
             if self.rng.once_in(12) {
                 self.pop()?;
@@ -360,7 +357,7 @@ impl Worker<'_> {
         };
         let (from, to) = (from.mailbox.clone(), to.to_owned());
         if let Some(placed) = placed.clone() {
-            locked(&self.arena.locations).insert((self.account, token.clone()), placed);
+            self.arena.locations.lock().insert((self.account, token.clone()), placed);
         } else {
             self.forget(&token);
         }
@@ -391,11 +388,11 @@ impl Worker<'_> {
     }
 
     fn forget(&self, token: &str) {
-        locked(&self.arena.locations).remove(&(self.account, token.to_owned()));
+        self.arena.locations.lock().remove(&(self.account, token.to_owned()));
     }
 
     fn any_message(&mut self) -> Option<(String, UidLocation)> {
-        let places = locked(&self.arena.locations);
+        let places = self.arena.locations.lock();
         let ours: Vec<_> = places.iter().filter(|((account, _), _)| *account == self.account).collect();
         self.rng.pick(&ours).map(|((_, token), location)| (token.clone(), (*location).clone()))
     }
@@ -438,7 +435,7 @@ impl Worker<'_> {
             let location = UidLocation { mailbox: mailbox.clone(), uidvalidity, uid };
             let op = Op::Met { token: token.clone(), place: location.clone() };
             self.arena.recorder.record(self.client, self.account, started, Outcome::Ok, op);
-            locked(&self.arena.locations).entry((self.account, token)).or_insert(location);
+            self.arena.locations.lock().entry((self.account, token)).or_insert(location);
         }
         Ok(())
     }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use model::{EntryId, MailboxId};
 use nfs_compat::Error;
+use parking_lot::{Mutex, MutexGuard};
 use store::body::Body;
 use store::format::Format;
 
@@ -33,7 +33,7 @@ impl ReadFailures {
     }
 
     pub(crate) fn entries(&self) -> MutexGuard<'_, BTreeSet<EntryId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -17,12 +17,13 @@ mod search;
 pub mod sort;
 mod window;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use message::source::Source;
 use message::{Envelope, Limits};
 use model::MailboxId;
+use parking_lot::{Mutex, MutexGuard};
 use store::body::Body;
 use store::format::Format;
 
@@ -287,7 +288,7 @@ impl Reader {
     }
 
     fn sort_cache(&self) -> MutexGuard<'_, SortCache> {
-        self.placed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.placed.lock()
     }
 
     fn window(&self, mailbox: MailboxId, message: &MessageView) -> Result<Window, ReadError> {

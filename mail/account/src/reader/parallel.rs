@@ -72,8 +72,8 @@ pub(crate) fn map<File: Sync, Done: Send>(
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::{Condvar, Mutex};
     use std::collections::HashSet;
-    use std::sync::{Condvar, Mutex};
     use std::time::Duration;
 
     use super::*;
@@ -85,16 +85,16 @@ mod tests {
         // Other tests in this process may briefly hold all the permits.
         let is_shared = (0..100).any(|_| {
             let doubled = map(&files, 0, |file| {
-                let mut workers = workers.lock().unwrap();
+                let mut workers = workers.lock();
                 workers.insert(std::thread::current().id());
                 joined.notify_all();
                 if *file == 0 {
-                    drop(joined.wait_timeout_while(workers, Duration::from_millis(200), |all| all.len() < 2));
+                    joined.wait_while_for(&mut workers, |all| all.len() < 2, Duration::from_millis(200));
                 }
                 file * 2
             });
             assert!(doubled.into_iter().eq(files.iter().map(|file| file * 2)));
-            workers.lock().unwrap().len() > 1
+            workers.lock().len() > 1
         });
         assert!(is_shared);
     }

@@ -9,10 +9,11 @@
 //! - The oldest records are evicted first. The newest is kept whatever its size.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use model::EntryId;
+use parking_lot::Mutex;
 
 use crate::reader::cache::record::CachedFields;
 
@@ -43,17 +44,19 @@ impl Default for RecentFields {
 
 impl RecentFields {
     pub(super) fn get(&self, entry: EntryId) -> Option<CachedFields> {
-        [&*LARGE, &self.small].iter().find_map(|queue| lock(queue).known.get(&(self.account, entry)).cloned())
+        [&*LARGE, &self.small]
+            .iter()
+            .find_map(|queue| queue.lock().known.get(&(self.account, entry)).cloned())
     }
 
     /// Inserts a record, replacing any earlier one for the same message.
     pub(super) fn insert(&self, entry: EntryId, described: &CachedFields) {
         let key = (self.account, entry);
-        lock(&LARGE).remove(key);
-        lock(&self.small).remove(key);
+        LARGE.lock().remove(key);
+        self.small.lock().remove(key);
         match weight(described) <= SMALL_BYTES_MAX {
-            true => lock(&self.small).push(key, described, ACCOUNT_BYTES_MAX),
-            false => lock(&LARGE).push(key, described, LARGE_BYTES_MAX),
+            true => self.small.lock().push(key, described, ACCOUNT_BYTES_MAX),
+            false => LARGE.lock().push(key, described, LARGE_BYTES_MAX),
         }
     }
 }
@@ -91,10 +94,6 @@ impl Queue {
 
 fn weight(described: &CachedFields) -> usize {
     described.record().len() * MEMORY_FACTOR
-}
-
-fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

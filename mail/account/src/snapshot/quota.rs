@@ -7,9 +7,10 @@
 //! - Limits are checked before mail is added. They never affect stored mail.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use model::MailboxName;
+use parking_lot::RwLock;
 
 use crate::snapshot::Snapshot;
 
@@ -77,10 +78,10 @@ pub struct QuotaLimits(RwLock<Arc<Quota>>);
 
 impl QuotaLimits {
     pub fn current(&self) -> Arc<Quota> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     pub fn set(&self, quota: Quota) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(quota);
+        *self.0.write() = Arc::new(quota);
     }
 }

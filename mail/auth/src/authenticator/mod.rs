@@ -15,14 +15,14 @@ mod users;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use model::user::UserName;
 use nfs_compat::Fs;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
-
-pub use exchange::{SaslExchange, SaslProgress};
 
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{
@@ -31,9 +31,10 @@ use crate::passdb::{
 };
 use crate::penalty::PenaltyOptions;
 use crate::scheme::{self, Scheme, SchemeError, StoredPassword};
-use model::user::UserName;
 use throttle::{Attempt, Throttle};
 use users::{ResolvedUser, UserResolver};
+
+pub use exchange::{SaslExchange, SaslProgress};
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -376,7 +377,7 @@ impl Authenticator {
     }
 
     fn decoy(&self) -> MutexGuard<'_, StoredPassword> {
-        self.decoy.lock().unwrap_or_else(PoisonError::into_inner)
+        self.decoy.lock()
     }
 
     async fn find(&self, user: UserName) -> Result<Option<ResolvedUser>, Unavailable> {
@@ -431,7 +432,7 @@ impl Authenticator {
     }
 
     fn throttle(&self) -> MutexGuard<'_, Throttle> {
-        self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.throttle.lock()
     }
 }
 

@@ -12,13 +12,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use model::MailboxId;
 use nfs_compat::{DirEntry, EntryKind, Fs, Result};
+use parking_lot::{Mutex, RwLock};
 
-use super::{lock, missing};
+use super::missing;
 
 const SLOT_S: i64 = 60;
 const SLOTS_PER_DAY: i64 = 24 * 60;
@@ -101,13 +102,13 @@ impl Hold {
 
     /// Finds a body, either directly in a slot or inside a mailbox directory.
     pub(super) fn find(&self, base: &str) -> Result<PathBuf> {
-        let known = lock(&self.known).get(base).cloned();
+        let known = self.known.lock().get(base).cloned();
         if let Some(path) = known
             && self.fs.exists(&path)?
         {
             return Ok(path);
         }
-        let _still = self.moving.read().unwrap_or_else(PoisonError::into_inner);
+        let _still = self.moving.read();
         self.search(base)?.ok_or_else(|| missing("find message", &self.directory.join(base)))
     }
 
@@ -137,7 +138,7 @@ impl Hold {
     /// If `all` contains `base`, caches all of its paths and returns the match.
     fn cache_on_hit(&self, all: HashMap<String, PathBuf>, base: &str) -> Option<PathBuf> {
         let path = all.get(base)?.clone();
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         if known.len() + all.len() > KNOWN_MAX {
             known.clear();
         }
@@ -202,7 +203,7 @@ impl Hold {
     /// Unlinks the files that `may_go` allows from slots that ended before `before_unix_s`. Returns how many
     /// were removed.
     pub(super) fn sweep(&self, before_unix_s: i64, may_go: &dyn Fn(&str) -> bool) -> Result<u64> {
-        lock(&self.known).clear();
+        self.known.lock().clear();
         let (mut removed, mut space) = (0, MOVES_MAX);
         for (slot, path) in self.slots()? {
             if (slot + 1).saturating_mul(SLOT_S) <= before_unix_s {
@@ -218,7 +219,7 @@ impl Hold {
 
     /// Moves up to `limit` entries to slot `to`. Returns how many were moved.
     fn move_some(&self, from: &Path, to: i64, limit: usize) -> Result<usize> {
-        let _moving = self.moving.write().unwrap_or_else(PoisonError::into_inner);
+        let _moving = self.moving.write();
         let to = self.directory.join(format!("{to:012}"));
         if !self.fs.exists(&to)? {
             self.fs.create_dir_all(&to)?;

@@ -20,7 +20,7 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use model::{EntryId, Epoch, Keyword, MailboxId, MailboxName, NameError, SystemFlags};
 use nfs_compat::{Error, Fs, Result};
@@ -30,15 +30,15 @@ use crate::dovecot::{LegacyAcl, LegacyStore, MaildirQuota, StoreKind};
 use crate::heal::Healed;
 use crate::paths::Home;
 use crate::spool::{Measure, Spooled};
+use adopted::AdoptedStore;
+use dbox::{Dbox, DboxKind, Origin};
 
 pub mod adopted;
 pub mod dbox;
 mod hold;
 pub mod maildir;
 
-use adopted::AdoptedStore;
 pub use dbox::CommittedOps;
-use dbox::{Dbox, DboxKind, Origin};
 
 /// The on-disk storage of one account's message bodies.
 pub trait Format: Send + Sync {
@@ -555,9 +555,4 @@ fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
     }
     let (size, wire_size, content) = measure.finish();
     Ok(Examined { size, wire_size, content, internal_date })
-}
-
-/// Locks a mutex and ignores poisoning, because the guarded state is revalidated anyway.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,12 +15,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, Bytes, BytesMut};
 use foldhash::HashMap;
 use model::EntryId;
 use nfs_compat::{File, Fs, Result};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::heal::{DamageKind, Healed};
 
@@ -196,7 +197,7 @@ impl Cache {
     }
 
     fn lock_if_open(&self) -> Option<MutexGuard<'_, Inner>> {
-        Some(self.inner.get()?.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.inner.get()?.as_ref()?.lock())
     }
 }
 

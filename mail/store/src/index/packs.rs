@@ -17,15 +17,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use model::Epoch;
 use nfs_compat::{Error, Fs, Result};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint;
 use super::spill::{HEAD_BYTES, Root, SpillFile};
-use crate::format::lock;
 
 const SUFFIX: &str = ".pages";
 /// Octets that are copied at a time.
@@ -77,18 +77,18 @@ impl Packs {
     }
 
     fn file(&self, name: PackName) -> Option<Arc<SpillFile>> {
-        if let Some(file) = lock(&self.open).get(&name) {
+        if let Some(file) = self.open.lock().get(&name) {
             return Some(Arc::clone(file));
         }
         // Do not hold the lock during volume I/O.
         let file = Arc::new(SpillFile::open_to_read(&*self.fs, &self.path(name)).ok()?);
-        lock(&self.open).insert(name, Arc::clone(&file));
+        self.open.lock().insert(name, Arc::clone(&file));
         Some(file)
     }
 
     /// Closes all open packs.
     pub fn close_all(&self) {
-        let open = std::mem::take(&mut *lock(&self.open));
+        let open = std::mem::take(&mut *self.open.lock());
         drop(open);
     }
 

@@ -8,11 +8,11 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
-use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use nix::errno::Errno;
+use parking_lot::MutexGuard;
 
 use super::{Host, NfsClient, NfsVersion};
 use crate::sim::fault::Operation;

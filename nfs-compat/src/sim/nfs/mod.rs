@@ -24,21 +24,22 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt as _;
-
-pub use handles::{Attributes, NameInDir, OpenFile, ROOT_HANDLE, SetAttributes};
-pub use locks::Lock;
-pub(super) use locks::Locks;
-pub use options::{LookupCache, NfsOptions, NfsVersion};
 
 use super::fault::Operation;
 use super::world::{FilePermissions, Inode, InodeNumber, Node, Slot, World};
 use super::{SimFs, kind, metadata};
 use crate::{DirEntry, EntryKind, Error, ErrorKind, Metadata, Result};
+
+pub use handles::{Attributes, NameInDir, OpenFile, ROOT_HANDLE, SetAttributes};
+pub use locks::Lock;
+pub(super) use locks::Locks;
+pub use options::{LookupCache, NfsOptions, NfsVersion};
 
 /// The resolution of the server's timestamps.
 const TICK: Duration = Duration::from_millis(10);
@@ -135,7 +136,7 @@ impl NfsClient {
     }
 
     fn host(&self) -> MutexGuard<'_, Host> {
-        self.host.lock().unwrap_or_else(PoisonError::into_inner)
+        self.host.lock()
     }
 
     /// Sends one request to the server.

@@ -10,11 +10,12 @@
 mod rule;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use account::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount, QuotaLimits};
 use config::Config;
 use model::MailboxName;
+use parking_lot::Mutex;
 use store::dovecot::MaildirQuota;
 
 use crate::accounts::Account;
@@ -58,7 +59,7 @@ impl Quotas {
         if *own.limits.current() != quota {
             own.limits.set(quota);
         }
-        let mut told = own.logged_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = own.logged_errors.lock();
         if *told != errors {
             for error in &errors {
                 tracing::warn!(user, "ignoring an invalid quota rule in the user database: {error}");

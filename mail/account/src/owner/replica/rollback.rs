@@ -11,11 +11,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use model::ids::SITES_MAX;
 use model::uid_allocation::{self, UidAuthority};
 use model::{MailboxId, SiteId, UidValidity, VersionVector};
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 
 use crate::api::now::Now;
@@ -114,7 +114,7 @@ impl RollbackState {
     }
 
     fn floors(&self) -> MutexGuard<'_, Option<UidFloors>> {
-        self.floors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.floors.lock()
     }
 }
 

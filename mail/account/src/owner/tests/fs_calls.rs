@@ -3,13 +3,14 @@
 //! On NFS, every call except a directory sync costs at least one request to the file server. A change that
 //! adds calls needs a reason.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nfs_compat::ErrorKind;
 use nfs_compat::sim::Operation::{
     self, Link, Metadata, ReadDir, Rename, Space, Sync, SyncDir, Unlink, Write,
 };
+use parking_lot::Mutex;
 
 use super::world::*;
 use crate::api::fencing::Volume;
@@ -31,7 +32,7 @@ impl TracedAccount {
         let operations = Arc::<Mutex<Vec<Operation>>>::default();
         let hearing = Arc::clone(&operations);
         world.sim.fail_when(ErrorKind::Failed, move |call| {
-            hearing.lock().unwrap().push(call.operation);
+            hearing.lock().push(call.operation);
             false
         });
         let mut traced = Self { world, owner, operations };
@@ -44,9 +45,9 @@ impl TracedAccount {
     }
 
     fn trace(&mut self, act: impl FnOnce(&mut World, &mut Owner)) -> Vec<Operation> {
-        self.operations.lock().unwrap().clear();
+        self.operations.lock().clear();
         act(&mut self.world, &mut self.owner);
-        std::mem::take(&mut self.operations.lock().unwrap())
+        std::mem::take(&mut self.operations.lock())
     }
 
     /// Returns the calls that a delivery makes after the message is spooled.

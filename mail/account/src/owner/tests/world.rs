@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use model::{AccountId, DeliveryKey, Epoch, Flag, MailboxId, MailboxName, SiteId, Uid};
 use nfs_compat::{Fs, SimFs, Space};
+use parking_lot::Mutex;
 use store::body::Body;
 use store::paths::Home;
 use store::spool::{Spool, Spooled};
@@ -40,24 +41,24 @@ struct FakeWitnessState {
 
 impl FakeWitness {
     pub(super) fn grant(&self, epoch: Epoch) {
-        self.0.lock().unwrap().holder = Some(epoch);
+        self.0.lock().holder = Some(epoch);
     }
 
     pub(super) fn lose_replies(&self, count: u32) {
-        self.0.lock().unwrap().lose_replies = count;
+        self.0.lock().lose_replies = count;
     }
 
     pub(super) fn lose_requests(&self, count: u32) {
-        self.0.lock().unwrap().lose_requests = count;
+        self.0.lock().lose_requests = count;
     }
 
     /// Rolls the witness back to an earlier value.
     pub(super) fn restore(&self, last: Option<Witnessed>) {
-        self.0.lock().unwrap().last = last;
+        self.0.lock().last = last;
     }
 
     pub(super) fn last(&self) -> Option<Witnessed> {
-        self.0.lock().unwrap().last
+        self.0.lock().last
     }
 }
 
@@ -67,7 +68,7 @@ impl Witness for FakeWitness {
     }
 
     fn accept(&self, _: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
-        let mut kept = self.0.lock().unwrap();
+        let mut kept = self.0.lock();
         if kept.lose_requests > 0 {
             kept.lose_requests -= 1;
             return Err(WitnessError::Unknown);
@@ -88,7 +89,7 @@ impl Witness for FakeWitness {
     }
 
     fn note(&self, _: AccountId, _: Epoch, witnessed: Witnessed) {
-        self.0.lock().unwrap().last = Some(witnessed);
+        self.0.lock().last = Some(witnessed);
     }
 }
 

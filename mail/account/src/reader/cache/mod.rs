@@ -12,12 +12,13 @@ pub mod fuzz;
 pub mod record;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bincode::Options;
 use bytes::Bytes;
 use model::EntryId;
 use nfs_compat::Fs;
+use parking_lot::{Mutex, MutexGuard};
 use store::heal::Healed;
 use store::index::cache::Cache;
 
@@ -136,7 +137,7 @@ impl FieldCache {
     }
 
     fn decisions(&self) -> MutexGuard<'_, Option<CacheDecisions>> {
-        self.decisions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.decisions.lock()
     }
 }
 

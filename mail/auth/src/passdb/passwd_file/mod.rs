@@ -14,9 +14,11 @@ mod line;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
+use model::user::UserName;
 use nfs_compat::{Fs, Metadata};
+use parking_lot::{Mutex, RwLock};
 
 use super::name::folded;
 use super::{
@@ -24,7 +26,6 @@ use super::{
 };
 use crate::scheme::{Scheme, ScramDigest};
 use line::{LineWarning, ParsedPasswd, parse};
-use model::user::UserName;
 
 /// Larger files are rejected. At a few hundred bytes per user, this allows about a million users.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -123,20 +124,20 @@ impl PasswdFile {
         if let Some(current) = self.cached_if_current(&inspect()?) {
             return Ok(current);
         }
-        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _reading = self.reading.lock();
         let seen = inspect()?;
         if let Some(current) = self.cached_if_current(&seen) {
             return Ok(current);
         }
         let loaded = Arc::new(self.load(seen)?);
-        let before = self.loaded.write().unwrap_or_else(PoisonError::into_inner).replace(loaded.clone());
+        let before = self.loaded.write().replace(loaded.clone());
         // Freeing a large table takes time, so the lock is released first.
         drop(before);
         Ok(loaded)
     }
 
     fn cached(&self) -> Option<Arc<PasswdTable>> {
-        self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.loaded.read().clone()
     }
 
     fn cached_if_current(&self, seen: &Metadata) -> Option<Arc<PasswdTable>> {

@@ -1,10 +1,10 @@
 //! Presents a decoded Dovecot message as a read-only `File`.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use nfs_compat::{EntryKind, Error, File, Metadata, Result};
+use parking_lot::Mutex;
 
 use super::DecodedMessage;
 
@@ -28,7 +28,7 @@ impl DecodedFile {
 
 impl File for DecodedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        self.plain.lock().unwrap_or_else(PoisonError::into_inner).read_at(buffer, offset)
+        self.plain.lock().read_at(buffer, offset)
     }
 
     fn write_at(&self, _bytes: &[u8], _offset: u64) -> Result<()> {

@@ -22,7 +22,7 @@ use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier};
 use super::writer::temporary_name;
 use super::{BaseTarget, Dbox};
 use crate::dovecot::dbox::read_at;
-use crate::format::{Format as _, lock};
+use crate::format::Format as _;
 use crate::paths;
 use crate::spool::Measure;
 
@@ -146,7 +146,7 @@ impl AltMove {
         let Some((number, load)) = self.files.pop_first() else { return Ok(()) };
         let dbox = Arc::clone(&self.dbox);
         let name = format!("{}{number}", dbox.prefix);
-        lock(&dbox.writer).close(number);
+        dbox.writer.lock().close(number);
         let (mut copies, mut source) = (Vec::new(), None);
         for tier in &load.tiers {
             let path = tier.directory.join(&name);
@@ -223,7 +223,7 @@ impl AltMove {
     }
 
     fn temporary(&self, tier: &StorageTier, name: &str) -> PathBuf {
-        let epoch = lock(&self.dbox.writer).epoch();
+        let epoch = self.dbox.writer.lock().epoch();
         tier.directory.join(temporary_name(epoch, format_args!("{}.{name}", self.began_unix_us)))
     }
 }

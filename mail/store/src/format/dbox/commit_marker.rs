@@ -19,7 +19,6 @@ use model::{Dot, EntryId, Epoch, SiteId};
 use nfs_compat::{Result, publish};
 
 use super::Dbox;
-use crate::format::lock;
 
 /// The marker's file name in the store's root.
 const MARKER_FILE: &str = "counted";
@@ -134,7 +133,7 @@ impl Dbox {
         counted: Option<&dyn Fn() -> CommittedOps>,
         begins: bool,
     ) -> Result<()> {
-        let epoch = lock(&self.writer).epoch();
+        let epoch = self.writer.lock().epoch();
         let mut before = self.read_marker();
         // Remove a marker from a later epoch. Also remove it if this owner keeps none, because the next owner
         // could not safely extend it.
@@ -145,7 +144,7 @@ impl Dbox {
             }
         }
         let is_noted = before.as_ref().and_then(CommitMarker::epoch) == Some(epoch);
-        let Some(counted) = counted.filter(|_| !is_noted && !lock(&self.found).is_searched) else {
+        let Some(counted) = counted.filter(|_| !is_noted && !self.found.lock().is_searched) else {
             return Ok(());
         };
         let made = if before.is_none() { self.fs.create_dir_all(&self.root) } else { Ok(()) };

@@ -19,26 +19,32 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use model::utf7::encode_utf7;
 use model::{Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{ErrorKind, File, Fs, Result};
+use parking_lot::Mutex;
 
 use super::adopted::{AdoptedStore, HOME_PREFIX, Reference};
 use super::hold::Hold;
 use super::maildir::{lists, unix_seconds, unix_time};
 use super::{
     Examined, Flags, Format, FoundMailbox, LegacyLists, MailboxLists, NewBody, Observed, OwnFlagsCheck,
-    Source, examine, lock, missing,
+    Source, examine, missing,
 };
 use crate::body::Body;
 use crate::dovecot::dbox::metadata::{self, DboxMetadata};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::dovecot::{BodyExtent, DecodedFile, DecodedMessage, LegacyStore, MaildirQuota};
 use crate::paths::Home;
+use purge::PurgeTracker;
+use purge_adopted::LegacyRemovals;
+use rescan::RescanState;
+use tiers::StorageTiers;
+use writer::{AppendSource, Writer};
 
 pub mod altmove;
 mod commit_marker;
@@ -51,12 +57,7 @@ mod writer;
 
 pub use commit_marker::CommittedOps;
 pub use purge::Freed;
-use purge::PurgeTracker;
-use purge_adopted::LegacyRemovals;
-use rescan::RescanState;
-use tiers::StorageTiers;
 pub use tiers::is_unmounted;
-use writer::{AppendSource, Writer};
 
 /// The directory of message files in the store's root.
 const STORAGE: &str = "storage";
@@ -201,12 +202,12 @@ impl Dbox {
     }
 
     fn file(&self, path: &Path) -> Result<Arc<dyn File>> {
-        if let Some((_, file)) = lock(&self.last).as_ref().filter(|(is, _)| is == path) {
+        if let Some((_, file)) = self.last.lock().as_ref().filter(|(is, _)| is == path) {
             return Ok(Arc::clone(file));
         }
         // Hold no lock while opening, because the alternative storage may hang.
         let file: Arc<dyn File> = self.tiers.open(path)?.into();
-        let before = lock(&self.last).replace((path.to_owned(), Arc::clone(&file)));
+        let before = self.last.lock().replace((path.to_owned(), Arc::clone(&file)));
         drop(before);
         Ok(file)
     }
@@ -290,7 +291,7 @@ impl Dbox {
             }
             linked => linked,
         };
-        lock(&self.writer).has_new_names = true;
+        self.writer.lock().has_new_names = true;
         match linked {
             Err(error) if error.is_exists() => Ok(()),
             linked => linked,
@@ -298,7 +299,7 @@ impl Dbox {
     }
 
     fn copy_standalone(&self, body: &Body, base: &str) -> Result<()> {
-        let (temporary, file) = lock(&self.writer).create(&self.root.join(STORAGE))?;
+        let (temporary, file) = self.writer.lock().create(&self.root.join(STORAGE))?;
         let copied = super::adopted::copy(body, &*file);
         drop(file);
         let linked = copied.and_then(|()| self.link_standalone(&temporary, base));
@@ -308,7 +309,7 @@ impl Dbox {
     }
 
     fn metadata(&self, mailbox: MailboxId, new: &NewBody, received: i64) -> Vec<u8> {
-        let name = lock(&self.names).get(&mailbox).map(|name| {
+        let name = self.names.lock().get(&mailbox).map(|name| {
             let levels: Vec<String> = name.levels().map(encode_utf7).collect();
             levels.join("/").into()
         });
@@ -328,7 +329,7 @@ impl Dbox {
         let path = self.standalone_path(base);
         if !self.fs.exists(&path)? {
             self.fs.rename(&self.hold.find(&Self::standalone_name(base))?, &path)?;
-            lock(&self.writer).has_new_names = true;
+            self.writer.lock().has_new_names = true;
         }
         Ok(())
     }
@@ -358,9 +359,9 @@ impl Format for Dbox {
     }
 
     fn close_files(&self) {
-        let last = lock(&self.last).take();
+        let last = self.last.lock().take();
         drop(last);
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         if let Some(number) = writer.current() {
             writer.close(number);
         }
@@ -401,12 +402,12 @@ impl Format for Dbox {
         };
         let metadata = self.metadata(mailbox, &new, received);
         let now_unix_s = u32::try_from(now_unix_s).unwrap_or(u32::MAX);
-        let (number, offset) = lock(&self.writer).append(&octets, new.size, &metadata, now_unix_s)?;
+        let (number, offset) = self.writer.lock().append(&octets, new.size, &metadata, now_unix_s)?;
         Ok(reference(format!("{}{}{number}", self.storage, self.prefix), offset, &new).base(new.entry))
     }
 
     fn sync_staged(&self, _mailboxes: &[MailboxId]) -> Result<()> {
-        lock(&self.writer).sync()
+        self.writer.lock().sync()
     }
 
     fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
@@ -414,7 +415,7 @@ impl Format for Dbox {
     }
 
     fn expose_staged(&self, mailbox: MailboxId, base: &str, _now_unix_s: i64) -> Result<()> {
-        lock(&self.found).show(mailbox, base.into());
+        self.found.lock().show(mailbox, base.into());
         Ok(())
     }
 
@@ -446,7 +447,7 @@ impl Format for Dbox {
     fn sync_placed(&self, _mailboxes: &[MailboxId]) -> Result<()> {
         // Persist the removals now, because replay will not repeat them after a checkpoint.
         self.flush_removals();
-        lock(&self.writer).sync()
+        self.writer.lock().sync()
     }
 
     fn write_flags(
@@ -463,16 +464,16 @@ impl Format for Dbox {
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         match self.resolve(base) {
             BaseTarget::Written(number, reference) => {
-                lock(&self.removed).record(now_unix_s, number, &reference.place);
+                self.removed.lock().record(now_unix_s, number, &reference.place);
                 Ok(())
             }
             BaseTarget::Standalone => {
                 let name = Self::standalone_name(base);
-                lock(&self.writer).has_new_names = true;
+                self.writer.lock().has_new_names = true;
                 self.hold.move_in(&self.standalone_path(base), &name, now_unix_s)
             }
             BaseTarget::Legacy(reference) => {
-                lock(&self.left).record(now_unix_s, &reference.place);
+                self.left.lock().record(now_unix_s, &reference.place);
                 Ok(())
             }
             BaseTarget::Elsewhere => self.adopted.retire(mailbox, base, now_unix_s),
@@ -485,7 +486,7 @@ impl Format for Dbox {
 
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
         // The account is open, so the recovery results are no longer needed.
-        lock(&self.found).forget();
+        self.found.lock().forget();
         self.adopted.sweep(before_unix_s, own, is_live)
     }
 
@@ -500,7 +501,7 @@ impl Format for Dbox {
 
     fn record_retired(&self, base: &str, now_unix_s: i64) {
         if let BaseTarget::Legacy(reference) = self.resolve(base) {
-            lock(&self.left).record(now_unix_s, &reference.place);
+            self.left.lock().record(now_unix_s, &reference.place);
         }
     }
 
@@ -524,7 +525,7 @@ impl Format for Dbox {
             Err(error) if error.is_not_found() => Ok(false),
             there => {
                 there?;
-                lock(&self.writer).sync()?;
+                self.writer.lock().sync()?;
                 Ok(true)
             }
         }
@@ -540,7 +541,7 @@ impl Format for Dbox {
     }
 
     fn close_read_files(&self) {
-        let last = lock(&self.last).take();
+        let last = self.last.lock().take();
         drop(last);
     }
 
@@ -559,12 +560,12 @@ impl Format for Dbox {
     fn mailboxes(&self, _now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
         let found =
             |(id, name): (&MailboxId, &MailboxName)| FoundMailbox { name: name.clone(), id: Some(*id) };
-        let names = lock(&self.names);
-        let mut left = lock(&self.found).mailboxes();
+        let names = self.names.lock();
+        let mut left = self.found.lock().mailboxes();
         left.retain(|left| left.id.is_none_or(|id| !names.contains_key(&id)));
         if left.is_empty() {
             return Ok(Arc::clone(
-                lock(&self.listing).get_or_insert_with(|| names.iter().map(found).collect()),
+                self.listing.lock().get_or_insert_with(|| names.iter().map(found).collect()),
             ));
         }
         Ok(names.iter().map(found).chain(left).collect())
@@ -599,7 +600,7 @@ impl Format for Dbox {
 
     fn search(&self, is_lost: &dyn Fn(&str) -> bool) -> Result<()> {
         self.rescan()?;
-        lock(&self.found).retain(is_lost);
+        self.found.lock().retain(is_lost);
         Ok(())
     }
 
@@ -624,11 +625,11 @@ impl Format for Dbox {
         _is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
-        *lock(&self.names) = wanted.iter().cloned().collect();
-        *lock(&self.listing) = None;
+        *self.names.lock() = wanted.iter().cloned().collect();
+        *self.listing.lock() = None;
         self.is_reconciled.store(true, Ordering::Relaxed);
-        lock(&self.removed).begin(now_unix_s);
-        lock(&self.left).begin(now_unix_s);
+        self.removed.lock().begin(now_unix_s);
+        self.left.lock().begin(now_unix_s);
         Ok(Vec::new())
     }
 
@@ -639,12 +640,12 @@ impl Format for Dbox {
         _now_unix_s: i64,
         _made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         if !self.is_reconciled.load(Ordering::Relaxed) {
             return Ok(false);
         }
         for (id, name) in moved {
-            *lock(&self.listing) = None;
+            *self.listing.lock() = None;
             match name {
                 Some(name) => names.insert(*id, name.clone()),
                 None => names.remove(id),
@@ -654,16 +655,16 @@ impl Format for Dbox {
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         names.insert(id, found.clone());
-        *lock(&self.listing) = None;
-        lock(&self.found).adopt(found, id, &names);
+        *self.listing.lock() = None;
+        self.found.lock().adopt(found, id, &names);
         Ok(())
     }
 
     /// No other program writes to this store, so only messages found by recovery are reported.
     fn observe(&self, mailbox: MailboxId, _now_unix_us: u64, _thorough: bool) -> Result<Option<Observed>> {
-        Ok(lock(&self.found).observed(mailbox))
+        Ok(self.found.lock().observed(mailbox))
     }
 
     fn list(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
@@ -700,7 +701,7 @@ impl Format for Dbox {
     }
 
     fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
-        let exists = |name: &MailboxName| lock(&self.names).values().any(|known| known == name);
+        let exists = |name: &MailboxName| self.names.lock().values().any(|known| known == name);
         lists::read_subscriptions(&*self.fs, &self.root, '/', &exists)
     }
 }

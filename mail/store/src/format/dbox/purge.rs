@@ -22,7 +22,6 @@ use super::{BaseTarget, Dbox, DboxKind, FILE_BYTES_MAX, METADATA_BYTES, STANDALO
 use crate::dovecot::BodyExtent;
 use crate::dovecot::dbox::metadata::{self, MAGIC};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
-use crate::format::lock;
 
 /// The minimum reclaimable space that justifies scanning the account or rewriting a file.
 pub(super) const RECLAIM_BYTES_MIN: u64 = 1 << 20;
@@ -135,11 +134,11 @@ impl Dbox {
         quiet_unix_s: i64,
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<Freed> {
-        lock(&self.removed).force_pass(quiet_unix_s);
-        let current = lock(&self.writer).current();
-        current.into_iter().for_each(|number| lock(&self.writer).close(number));
+        self.removed.lock().force_pass(quiet_unix_s);
+        let current = self.writer.lock().current();
+        current.into_iter().for_each(|number| self.writer.lock().close(number));
         let pass = self.run_purge_pass(before_unix_s, all)?;
-        let waiting_octets = lock(&self.removed).octets;
+        let waiting_octets = self.removed.lock().octets;
         match pass {
             Some(PurgePass { freed: 0, failure: Some(error), .. }) => Err(error),
             Some(pass) => Ok(Freed { octets: pass.freed, waiting_octets, is_early: false }),
@@ -158,10 +157,10 @@ impl Dbox {
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<Option<PurgePass>> {
         // During a search, unreferenced bodies may be messages that have not been recovered yet.
-        if lock(&self.found).is_searched {
+        if self.found.lock().is_searched {
             return Ok(None);
         }
-        let Some(lately) = lock(&self.removed).begin_pass(before_unix_s) else { return Ok(None) };
+        let Some(lately) = self.removed.lock().begin_pass(before_unix_s) else { return Ok(None) };
         let all = all();
         let mut kept: HashMap<u32, Vec<Range>> = HashMap::new();
         lately.into_iter().for_each(|(number, range)| kept.entry(number).or_default().push(range));
@@ -183,12 +182,12 @@ impl Dbox {
             let names = self.purge_tier(&tier, &mut pass)?;
             self.hold_unknown(&tier.directory, &names, &all)?;
         }
-        *lock(&self.last) = None;
+        *self.last.lock() = None;
         // The alternative volume comes last, so primary space is reclaimed even if it is unmounted.
         for tier in self.tiers.alternative_tiers()? {
             self.purge_tier(&tier, &mut pass)?;
         }
-        lock(&self.removed).end_pass(pass.is_done);
+        self.removed.lock().end_pass(pass.is_done);
         Ok(Some(pass))
     }
 
@@ -197,7 +196,7 @@ impl Dbox {
         let names = self.tiers.names(tier)?;
         for name in &names {
             let number = self.number_of(name);
-            let Some(number) = number.filter(|number| lock(&self.writer).current() != Some(*number)) else {
+            let Some(number) = number.filter(|number| self.writer.lock().current() != Some(*number)) else {
                 continue;
             };
             if i64::from(number) >= pass.before_unix_s {
@@ -244,7 +243,7 @@ impl Dbox {
             return Ok(FilePurgeOutcome::Unchanged);
         }
         let file = self.fs.open(path)?;
-        let epoch = lock(&self.writer).epoch();
+        let epoch = self.writer.lock().epoch();
         let Some(header) = FileHeader::read(&*file)?.filter(|header| header.epoch <= epoch) else {
             return Ok(FilePurgeOutcome::Unchanged);
         };
@@ -290,7 +289,7 @@ impl Dbox {
     /// Atomically replaces `path` with a new file written by `fill`.
     pub(super) fn replace(&self, path: &Path, fill: &dyn Fn(&dyn File) -> Result<()>) -> Result<()> {
         let directory = path.parent().unwrap_or(path);
-        let (temporary, new) = lock(&self.writer).create(directory)?;
+        let (temporary, new) = self.writer.lock().create(directory)?;
         let written = fill(&*new).and_then(|()| new.sync());
         drop(new);
         let renamed = written.and_then(|()| self.fs.rename(&temporary, path));
@@ -304,7 +303,7 @@ impl Dbox {
 
     /// Removes temporary files that crashes in earlier epochs left behind.
     pub(super) fn remove_temporaries(&self, directory: &Path, names: &[String]) -> Result<()> {
-        let epoch = lock(&self.writer).epoch();
+        let epoch = self.writer.lock().epoch();
         for name in names.iter().filter(|name| temporary_epoch(name).is_some_and(|made| made < epoch)) {
             match self.fs.unlink(&directory.join(name)) {
                 Err(error) if !error.is_not_found() => return Err(error),
@@ -323,7 +322,7 @@ impl Dbox {
         let known: HashSet<String> = all.iter().map(|base| Self::standalone_name(base)).collect();
         for name in alone.into_iter().filter(|name| !known.contains(*name)) {
             // An owner can still restore the file from the hold.
-            self.hold.move_in(&directory.join(name), name, lock(&self.removed).since_unix_s.unwrap_or(0))?;
+            self.hold.move_in(&directory.join(name), name, self.removed.lock().since_unix_s.unwrap_or(0))?;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use super::{BaseTarget, Dbox, DboxKind, Origin, STORAGE};
 use crate::dovecot::dbox::scan::message_header;
 use crate::dovecot::dbox::{HEADER_BYTES, check_mounted, read_at};
 use crate::dovecot::{BodyExtent, names};
-use crate::format::{found, lock};
+use crate::format::found;
 
 /// The removal list, in the root of Roost's own store.
 const LIST: &str = "expunged";
@@ -72,7 +72,7 @@ impl Dbox {
     /// Writes pending removals to the list. A failure only delays purging, so it is logged and retried on the
     /// next call.
     pub(super) fn flush_removals(&self) {
-        if !lock(&self.left).unlisted.is_empty()
+        if !self.left.lock().unlisted.is_empty()
             && let Err(error) = self.read_list().and_then(|list| self.write_list(&list))
         {
             tracing::warn!(%error, "cannot record removals from the adopted store; will retry");
@@ -86,7 +86,7 @@ impl Dbox {
         quiet_unix_s: i64,
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<u64> {
-        lock(&self.left).removed.force_pass(quiet_unix_s);
+        self.left.lock().removed.force_pass(quiet_unix_s);
         self.reclaim_legacy(before_unix_s, all)
     }
 
@@ -99,14 +99,14 @@ impl Dbox {
 
     pub(super) fn reclaim_legacy(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
         // During a search, a copy that has not been recovered yet may reference the body.
-        if self.origin == Origin::Ours || lock(&self.found).is_searched {
+        if self.origin == Origin::Ours || self.found.lock().is_searched {
             return Ok(0);
         }
-        let Some(lately) = lock(&self.left).removed.begin_pass(before_unix_s) else { return Ok(0) };
+        let Some(lately) = self.left.lock().removed.begin_pass(before_unix_s) else { return Ok(0) };
         let mut list = self.read_list()?;
         let at = if list.is_empty() { None } else { self.adopted.location()? };
         let Some(at) = at else {
-            lock(&self.left).removed.end_pass(true);
+            self.left.lock().removed.end_pass(true);
             return Ok(0);
         };
         // While the alternative storage looks unmounted, readers would keep waiting for a file removed here.
@@ -148,7 +148,7 @@ impl Dbox {
             self.remove_temporaries(&storage, &names(&*self.fs, &storage)?)?;
             self.write_list(&list)?;
         }
-        lock(&self.left).removed.end_pass(done == due.len());
+        self.left.lock().removed.end_pass(done == due.len());
         Ok(space)
     }
 
@@ -216,7 +216,7 @@ impl Dbox {
             Err(error) if error.is_not_found() => Vec::new(),
             text => text?,
         };
-        let mut list = lock(&self.left).unlisted.clone();
+        let mut list = self.left.lock().unlisted.clone();
         for (file, range) in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
             list.entry(file.into()).or_default().insert(range);
         }
@@ -233,7 +233,7 @@ impl Dbox {
             }
         }
         publish(&*self.fs, &self.root, LIST, text.as_bytes())?;
-        lock(&self.left).unlisted.clear();
+        self.left.lock().unlisted.clear();
         Ok(())
     }
 }

@@ -16,8 +16,9 @@ use nfs_compat::{File, Result, publish};
 use super::commit_marker::CommitMarker;
 use super::writer::FileHeader;
 use super::{Dbox, NewBody, STANDALONE_PREFIX, STORAGE, reference, unix_seconds};
-use crate::dovecot::dbox::{self, scan::DboxRecord};
-use crate::format::{FoundMailbox, Observed, ObservedFile, lock};
+use crate::dovecot::dbox;
+use crate::dovecot::dbox::scan::DboxRecord;
+use crate::format::{FoundMailbox, Observed, ObservedFile};
 
 /// The search marker's file name in the store's root.
 const SEARCH: &str = "search";
@@ -111,7 +112,7 @@ impl RescanState {
 /// The search marker.
 impl Dbox {
     pub(super) fn write_search_marker(&self) -> Result<()> {
-        lock(&self.found).is_searched = true;
+        self.found.lock().is_searched = true;
         self.fs.create_dir_all(&self.root)?;
         // Replace any existing marker, so that its mtime is the time of this loss.
         publish(&*self.fs, &self.root, SEARCH, b"")
@@ -121,7 +122,7 @@ impl Dbox {
         let note = self.root.join(SEARCH);
         self.fs.revalidate(&note)?;
         let is_there = self.fs.exists(&note)?;
-        lock(&self.found).is_searched = is_there;
+        self.found.lock().is_searched = is_there;
         Ok(is_there)
     }
 
@@ -129,7 +130,7 @@ impl Dbox {
         /// Files unreadable for this long are assumed lost, so that purging can resume.
         const SEARCH_MAX_S: i64 = 7 * 24 * 60 * 60;
         let note = self.root.join(SEARCH);
-        if !is_whole || lock(&self.found).has_unread {
+        if !is_whole || self.found.lock().has_unread {
             let begun = unix_seconds(self.fs.metadata(&note)?.modified);
             if now_unix_s.saturating_sub(begun) < SEARCH_MAX_S {
                 return Ok(());
@@ -139,7 +140,7 @@ impl Dbox {
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        let mut found = lock(&self.found);
+        let mut found = self.found.lock();
         found.is_searched = false;
         found.forget();
         Ok(())
@@ -151,17 +152,17 @@ impl Dbox {
     pub(super) fn rescan(&self) -> Result<bool> {
         let left: Arc<[RescannedMessage]> = deduplicate(self.scan_all_files()?).into();
         let is_any = !left.is_empty();
-        let mut found = lock(&self.found);
+        let mut found = self.found.lock();
         found.left = Some(left);
         Ok(is_any || found.has_unread)
     }
 
     /// Returns the bases of recovered messages that were saved to `mailbox`.
     pub(super) fn recovered_in(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        if lock(&self.found).left.is_none() {
+        if self.found.lock().left.is_none() {
             self.rescan()?;
         }
-        let left = lock(&self.found).left.clone();
+        let left = self.found.lock().left.clone();
         let here = left.iter().flat_map(|left| left.iter()).filter(|left| left.mailbox == Some(mailbox));
         Ok(here.map(|left| Arc::clone(&left.base)).collect())
     }
@@ -193,7 +194,7 @@ impl Dbox {
                     // Continue with the other files.
                     Err(error) => {
                         tracing::error!(%error, "cannot scan a file for lost messages; the search will be repeated");
-                        lock(&self.found).has_unread = true;
+                        self.found.lock().has_unread = true;
                     }
                 }
             }

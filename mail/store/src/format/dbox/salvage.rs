@@ -19,7 +19,7 @@ use crate::body::Body;
 use crate::dovecot::dbox::scan::message_header;
 use crate::dovecot::dbox::{HEADER_BYTES, messages, read_at};
 use crate::dovecot::{BodyExtent, DecodedFile, DecodedMessage};
-use crate::format::{examine, found, lock};
+use crate::format::{examine, found};
 
 /// A body up to this size is read together with its header, which proves it complete and saves a call.
 const AT_ONCE_BYTES: u64 = 32 << 10;
@@ -83,7 +83,7 @@ impl Dbox {
             file => file?,
         };
         let length = file.metadata()?.length;
-        let mut scanned = lock(&self.scanned);
+        let mut scanned = self.scanned.lock();
         let scan = match scanned.take().filter(|scan| scan.file == extent.file && scan.length == length) {
             Some(scan) => scan,
             None => {
@@ -100,7 +100,7 @@ impl Dbox {
             let body = Body::new(Box::new(octets), reference.is_wire);
             if examine(&body, 0)?.content == content {
                 self.copy_standalone(&body, base)?;
-                lock(&self.writer).sync()?;
+                self.writer.lock().sync()?;
                 return Ok(true);
             }
         }

@@ -20,12 +20,13 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use nfs_compat::{Error, File, Fs, Result};
+use parking_lot::Mutex;
 
 use super::STORAGE;
-use crate::format::{lock, missing};
+use crate::format::missing;
 
 /// The file in the store's root that names the alternative directory. It is created before the first move and
 /// never removed, because a stale owner may still be moving a file.
@@ -69,7 +70,7 @@ impl StorageTiers {
             return Ok(file);
         }
         let name = path.file_name().unwrap_or_default();
-        let used = lock(&self.used).clone();
+        let used = self.used.lock().clone();
         // Errors can be ignored here. They recur below unless the file is on another tier.
         let found = used.iter().find_map(|(_, tier)| self.open_non_empty(&tier.directory.join(name)).ok()?);
         if let Some(file) = found {
@@ -82,7 +83,7 @@ impl StorageTiers {
                 let path = tier.directory.join(name);
                 self.fs.revalidate(&path)?;
                 if let Some(file) = self.open_non_empty(&path)? {
-                    lock(&self.used).insert((tier.is_alternative(), tier.clone()));
+                    self.used.lock().insert((tier.is_alternative(), tier.clone()));
                     return Ok(file);
                 }
             }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use model::{MailboxId, MailboxName};
 use nfs_compat::Result;
 
-use super::{Maildir, layout, lock};
+use super::{Maildir, layout};
 
 /// Name prefix of a directory that was temporarily moved aside. The mailbox id follows.
 const ASIDE: &str = "..roost-moving-";
@@ -29,7 +29,7 @@ impl Maildir {
         now_unix_s: i64,
         made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
-        let Some(mut arranged) = lock(&self.reconciled).take() else { return Ok(false) };
+        let Some(mut arranged) = self.reconciled.lock().take() else { return Ok(false) };
         let (mut changed, mut carried) = (Vec::new(), DirectoriesById::new());
         for (id, name) in moved {
             let before = match name {
@@ -39,7 +39,7 @@ impl Maildir {
             if before == *name {
                 continue;
             }
-            *lock(&self.found) = None;
+            *self.found.lock() = None;
             changed.extend(name.clone().map(|name| (*id, name)));
             match self.verified_directory(*id)? {
                 Some(known) => drop(carried.insert(*id, known)),
@@ -56,15 +56,15 @@ impl Maildir {
             return Ok(false);
         }
         self.retire_deleted(carried, &changed, is_gone, now_unix_s)?;
-        *lock(&self.reconciled) = Some(arranged);
+        *self.reconciled.lock() = Some(arranged);
         Ok(true)
     }
 
     /// Returns a mailbox's cached directory, if it still contains the mailbox's id.
     fn verified_directory(&self, id: MailboxId) -> Result<Option<(Option<MailboxName>, PathBuf)>> {
-        let known = lock(&self.mailboxes).get(&id).cloned();
+        let known = self.mailboxes.lock().get(&id).cloned();
         let Some((name, directory)) = known.map(|known| {
-            let known = lock(&known);
+            let known = known.lock();
             (known.name.clone(), known.directory.clone())
         }) else {
             return Ok(None);
@@ -137,7 +137,7 @@ impl Maildir {
                 && layout::read_id(&*self.fs, &directory)? == Some(id)
             {
                 self.hold.move_in_directory(&directory, id, now_unix_s)?;
-                lock(&self.mailboxes).remove(&id);
+                self.mailboxes.lock().remove(&id);
             }
         }
         Ok(())
@@ -174,8 +174,8 @@ impl Maildir {
         }
         self.fs.rename(from, &to)?;
         self.fs.sync_dir(&self.root)?;
-        if let Some(mailbox) = lock(&self.mailboxes).get(&id) {
-            let mut mailbox = lock(mailbox);
+        if let Some(mailbox) = self.mailboxes.lock().get(&id) {
+            let mut mailbox = mailbox.lock();
             mailbox.name = name.clone();
             mailbox.directory = to;
         }
@@ -197,7 +197,7 @@ impl Maildir {
         let aside = if theirs.is_some() && !name.is_inbox() { Some(self.move_aside(&to, id)?) } else { None };
         let directory = layout::create(&*self.fs, &self.root, name, id)?;
         // The cached state describes the old directory.
-        lock(&self.mailboxes).remove(&id);
+        self.mailboxes.lock().remove(&id);
         self.remember(id, name.clone(), directory);
         Ok(aside)
     }

@@ -11,21 +11,23 @@
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use model::{Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{Fs, Result, publish};
+use parking_lot::Mutex;
 
 use super::hold::Hold;
 use super::{
     Examined, Flags, Format, FoundMailbox, LegacyLists, LegacyStatus, MailboxLists, NewBody, Observed,
-    ObservedFile, OwnFlagsCheck, Source, lock, missing, stage_named,
+    ObservedFile, OwnFlagsCheck, Source, missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{self, DecodedFile, DecodedMessage, LegacyAcl};
 use crate::paths::Home;
 use crate::spool::Spooled;
+use mailbox::{Mailbox, MaildirEntry, MtimeWatch};
 
 mod directories;
 pub(crate) mod filename;
@@ -40,8 +42,6 @@ pub use filename::{arrival_order, base_epoch, named_size};
 pub use layout::path as directory_of;
 pub use lists::UidlistLine;
 pub use name_lookup::DirectoryTimes;
-
-use mailbox::{Mailbox, MaildirEntry, MtimeWatch};
 
 /// Attempts to find a file that is being renamed concurrently before it is considered missing. Dovecot uses
 /// the same limit.
@@ -86,7 +86,7 @@ impl Maildir {
     /// Durably writes a file in `tmp`. The base must not be journaled yet, because a crash can leave the file
     /// incomplete.
     fn write_new(&self, mailbox: MailboxId, base: &str, octets: &[u8], date: Option<i64>) -> Result<()> {
-        let path = lock(&*self.mailbox(mailbox)?).tmp(base);
+        let path = self.mailbox(mailbox)?.lock().tmp(base);
         let file = self.fs.create_unique(&path)?;
         file.write_at(octets, 0)?;
         date.map_or(Ok(()), |date| file.set_modified(unix_time(date)))?;
@@ -95,16 +95,16 @@ impl Maildir {
 
     /// Links a spooled message into `tmp`. The base must not be journaled yet.
     fn link_new(&self, mailbox: MailboxId, base: &str, message: &Spooled, date: Option<i64>) -> Result<()> {
-        let path = lock(&*self.mailbox(mailbox)?).tmp(base);
+        let path = self.mailbox(mailbox)?.lock().tmp(base);
         if !message.link(&path, date.map(unix_time))? {
-            lock(&self.linked).insert(mailbox);
+            self.linked.lock().insert(mailbox);
         }
         Ok(())
     }
 
     /// Returns the cached mailbox, or searches the directories for its id.
     fn mailbox(&self, id: MailboxId) -> Result<Arc<Mutex<Mailbox>>> {
-        if let Some(mailbox) = lock(&self.mailboxes).get(&id) {
+        if let Some(mailbox) = self.mailboxes.lock().get(&id) {
             return Ok(Arc::clone(mailbox));
         }
         for (name, directory) in layout::scan(&*self.fs, &self.root)? {
@@ -116,9 +116,9 @@ impl Maildir {
     }
 
     fn remember(&self, id: MailboxId, name: MailboxName, directory: PathBuf) -> Arc<Mutex<Mailbox>> {
-        let mut mailboxes = lock(&self.mailboxes);
+        let mut mailboxes = self.mailboxes.lock();
         if let Some(known) = mailboxes.get(&id)
-            && lock(known).directory == directory
+            && known.lock().directory == directory
         {
             return Arc::clone(known);
         }
@@ -154,7 +154,7 @@ impl Maildir {
     ) -> Result<()> {
         let directory = mailbox.directory.clone();
         mailbox.keywords.load(&*self.fs, &directory)?;
-        mailbox.keywords.assign_in_order(&lock(&self.keywords));
+        mailbox.keywords.assign_in_order(&self.keywords.lock());
         let letters = mailbox.keywords.letters(&*self.fs, &directory, flags.keywords)?;
         let bare = flags.system == model::SystemFlags::NONE && letters.is_empty() && old.is_empty();
         let fresh = flags.fresh && bare;
@@ -244,7 +244,7 @@ impl Format for Maildir {
         };
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         if let Some(found) =
-            lock(&self.found).as_ref().filter(|found| found.watch.is_as_listed(modified, now))
+            self.found.lock().as_ref().filter(|found| found.watch.is_as_listed(modified, now))
         {
             return Ok(Arc::clone(&found.mailboxes));
         }
@@ -262,7 +262,7 @@ impl Format for Maildir {
         let mailboxes = Arc::from(mailboxes);
         let found =
             RootListing { watch: MtimeWatch::listed(modified, now), mailboxes: Arc::clone(&mailboxes) };
-        *lock(&self.found) = is_whole.then_some(found);
+        *self.found.lock() = is_whole.then_some(found);
         Ok(mailboxes)
     }
 
@@ -280,10 +280,10 @@ impl Format for Maildir {
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
-        *lock(&self.found) = None;
-        *lock(&self.reconciled) = None;
+        *self.found.lock() = None;
+        *self.reconciled.lock() = None;
         let made = self.reconcile_all(wanted, is_gone, now_unix_s)?;
-        *lock(&self.reconciled) = Some(wanted.iter().cloned().collect());
+        *self.reconciled.lock() = Some(wanted.iter().cloned().collect());
         Ok(made)
     }
 
@@ -298,7 +298,7 @@ impl Format for Maildir {
     }
 
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
-        *lock(&self.found) = None;
+        *self.found.lock() = None;
         let directory = layout::create(&*self.fs, &self.root, found, id)?;
         self.remember(id, found.clone(), directory);
         Ok(())
@@ -309,8 +309,8 @@ impl Format for Maildir {
     }
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
-        let to = lock(&*self.mailbox(mailbox)?).tmp(base);
-        lock(&self.linked).insert(mailbox);
+        let to = self.mailbox(mailbox)?.lock().tmp(base);
+        self.linked.lock().insert(mailbox);
         match source {
             Source::Spooled { message, date } => {
                 self.fs.link(message.durable_path()?, &to)?;
@@ -334,17 +334,17 @@ impl Format for Maildir {
     }
 
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()> {
-        for id in mailboxes.iter().filter(|id| lock(&self.linked).contains(id)) {
-            let stage = lock(&*self.mailbox(*id)?).directory.join("tmp");
+        for id in mailboxes.iter().filter(|id| self.linked.lock().contains(id)) {
+            let stage = self.mailbox(*id)?.lock().directory.join("tmp");
             self.fs.sync_dir(&stage)?;
-            lock(&self.linked).remove(id);
+            self.linked.lock().remove(id);
         }
         Ok(())
     }
 
     fn unstage(&self, mailbox: MailboxId, base: &str) {
         if let Ok(mailbox) = self.mailbox(mailbox)
-            && let Err(error) = self.fs.unlink(&lock(&*mailbox).tmp(base))
+            && let Err(error) = self.fs.unlink(&mailbox.lock().tmp(base))
             && !error.is_not_found()
         {
             tracing::debug!(%error, "cannot remove a staged file; it stays until the next sweep");
@@ -361,12 +361,12 @@ impl Format for Maildir {
     ) -> Result<()> {
         let now = unix_time(now_unix_s);
         let target = self.mailbox(mailbox)?;
-        lock(&self.changing).extend(from.iter().chain([&mailbox]));
+        self.changing.lock().extend(from.iter().chain([&mailbox]));
         let mut found = None;
         let is_there = !from.is_empty() && filename::read_own(base).is_some() && {
             // A new owner replays its predecessor's moves. One listing of the target avoids a listing per
             // message.
-            let mut target = lock(&target);
+            let mut target = target.lock();
             if target.files.is_empty() && target.scanned.is_none() {
                 target.relist(&*self.fs)?;
             }
@@ -378,7 +378,7 @@ impl Format for Maildir {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Err(_) => {}
                 Ok(source) => {
-                    let mut source = lock(&source);
+                    let mut source = source.lock();
                     let is_unknown =
                         source.unlisted.is_some() || source.files.is_empty() && source.scanned.is_none();
                     if is_unknown && !source.guess(&*self.fs, base)? {
@@ -395,7 +395,7 @@ impl Format for Maildir {
                 }
             }
         }
-        let mut target = lock(&target);
+        let mut target = target.lock();
         if found.is_none() && !target.files.contains_key(base) {
             // The file is usually still in `tmp`.
             let staged = target.tmp(base);
@@ -416,7 +416,7 @@ impl Format for Maildir {
 
     fn sync_placed(&self, mailboxes: &[MailboxId]) -> Result<()> {
         for id in mailboxes {
-            let directory = lock(&*self.mailbox(*id)?).directory.clone();
+            let directory = self.mailbox(*id)?.lock().directory.clone();
             for part in ["new", "cur"] {
                 self.fs.sync_dir(&directory.join(part))?;
             }
@@ -433,14 +433,14 @@ impl Format for Maildir {
         now_unix_s: i64,
     ) -> Result<bool> {
         let found = self.mailbox(mailbox)?;
-        lock(&self.changing).insert(mailbox);
-        let mut mailbox = lock(&found);
+        self.changing.lock().insert(mailbox);
+        let mut mailbox = found.lock();
         for _ in 0..TRIES {
             let (path, suffix) = self.expected_path(&mut mailbox, base)?;
             if let Some(untold) = mailbox.unreported_suffix(base) {
                 let directory = mailbox.directory.clone();
                 mailbox.keywords.load(&*self.fs, &directory)?;
-                mailbox.keywords.assign_in_order(&lock(&self.keywords));
+                mailbox.keywords.assign_in_order(&self.keywords.lock());
                 let (system, keywords) = filename::flags(&untold, &mailbox.keywords);
                 if !ours(system, keywords) {
                     // The name may have been guessed without a listing, so force a scan.
@@ -458,8 +458,8 @@ impl Format for Maildir {
 
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         let found = self.mailbox(mailbox)?;
-        lock(&self.changing).insert(mailbox);
-        let mut mailbox = lock(&found);
+        self.changing.lock().insert(mailbox);
+        let mut mailbox = found.lock();
         for _ in 0..TRIES {
             let (path, _) = self.expected_path(&mut mailbox, base)?;
             mailbox.begin_change(&*self.fs, &[&path], unix_time(now_unix_s));
@@ -477,8 +477,8 @@ impl Format for Maildir {
 
     fn discard(&self, mailbox: MailboxId, base: &str) -> Result<()> {
         let found = self.mailbox(mailbox)?;
-        lock(&self.changing).insert(mailbox);
-        let mut mailbox = lock(&found);
+        self.changing.lock().insert(mailbox);
+        let mut mailbox = found.lock();
         mailbox.relist(&*self.fs)?;
         let Some(place) = mailbox.files.remove(base) else { return Ok(()) };
         super::found(self.fs.unlink(&mailbox.path_at(base, &place))).map(drop)
@@ -489,10 +489,10 @@ impl Format for Maildir {
     }
 
     fn end_changes(&self) {
-        for id in std::mem::take(&mut *lock(&self.changing)) {
-            let mailbox = lock(&self.mailboxes).get(&id).cloned();
+        for id in std::mem::take(&mut *self.changing.lock()) {
+            let mailbox = self.mailboxes.lock().get(&id).cloned();
             if let Some(mailbox) = mailbox {
-                lock(&mailbox).end_change(&*self.fs);
+                mailbox.lock().end_change(&*self.fs);
             }
         }
     }
@@ -537,13 +537,13 @@ impl Format for Maildir {
 
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>> {
         let mailbox = self.mailbox(mailbox)?;
-        let mut mailbox = lock(&mailbox);
+        let mut mailbox = mailbox.lock();
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         let Some(error) = mailbox.scan(&*self.fs, now, thorough)? else { return Ok(None) };
         let healed = repair::repair_names(&*self.fs, &self.hold, &mut mailbox, error, now_unix_us);
         // On failure the results go unreported, so force another scan.
         let healed = healed.inspect_err(|_| mailbox.scanned = None)?;
-        mailbox.keywords.assign_in_order(&lock(&self.keywords));
+        mailbox.keywords.assign_in_order(&self.keywords.lock());
         let keywords = mailbox.keywords.clone();
         let mut observed = Observed { files: Vec::with_capacity(mailbox.files.len()), healed };
         for (base, place) in &mut mailbox.files {
@@ -567,19 +567,19 @@ impl Format for Maildir {
 
     fn observe_again(&self, mailbox: MailboxId) {
         if let Ok(mailbox) = self.mailbox(mailbox) {
-            lock(&mailbox).scanned = None;
+            mailbox.lock().scanned = None;
         }
     }
 
     fn list(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         let mailbox = self.mailbox(mailbox)?;
-        let mailbox = lock(&mailbox);
+        let mailbox = mailbox.lock();
         mailbox.bases(&*self.fs)
     }
 
     fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         let mailbox = self.mailbox(mailbox)?;
-        let stage = lock(&mailbox).directory.join("tmp");
+        let stage = mailbox.lock().directory.join("tmp");
         let mut staged = Vec::new();
         for entry in layout::files(&*self.fs, &stage)? {
             let name = entry.name.to_string_lossy();
@@ -593,13 +593,13 @@ impl Format for Maildir {
     }
 
     fn list_uncached(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        lock(&*self.mailbox(mailbox)?).bump_mtimes(&*self.fs)?;
+        self.mailbox(mailbox)?.lock().bump_mtimes(&*self.fs)?;
         self.list(mailbox)
     }
 
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
         let mailbox = self.mailbox(mailbox)?;
-        match self.locate(&mut lock(&mailbox), base) {
+        match self.locate(&mut mailbox.lock(), base) {
             Ok(_) => Ok(true),
             Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error),
@@ -607,7 +607,7 @@ impl Format for Maildir {
     }
 
     fn set_keyword_order(&self, keywords: Vec<Keyword>) {
-        *lock(&self.keywords) = keywords.into();
+        *self.keywords.lock() = keywords.into();
     }
 
     fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
@@ -618,10 +618,10 @@ impl Format for Maildir {
         // Search only this mailbox. The listing may predate a move by Roost, and a moved file is not a new
         // message.
         let mailbox = self.mailbox(mailbox)?;
-        let expected = self.expected_path(&mut lock(&mailbox), base)?.0;
+        let expected = self.expected_path(&mut mailbox.lock(), base)?.0;
         let file = match self.fs.open(&expected) {
             Err(error) if error.is_not_found() => {
-                let found = self.locate(&mut lock(&mailbox), base)?.0;
+                let found = self.locate(&mut mailbox.lock(), base)?.0;
                 self.fs.open(&found)?
             }
             file => file?,
@@ -633,7 +633,7 @@ impl Format for Maildir {
 
     fn write_lists(&self, id: MailboxId, lists: &MailboxLists) -> Result<()> {
         let mailbox = self.mailbox(id)?;
-        let directory = lock(&mailbox).directory.clone();
+        let directory = mailbox.lock().directory.clone();
         // Another program or a stale owner may have put a different mailbox under this name.
         if layout::read_id(&*self.fs, &directory)? != Some(id) {
             return Err(missing("read mailbox id", &directory.join(layout::ID_FILE)));
@@ -675,9 +675,9 @@ impl Maildir {
     /// Calls `act` with the body's path, and retries if the file is renamed concurrently. Tries the cached or
     /// guessed paths first, without a lookup.
     fn with_body_path<T>(&self, id: MailboxId, base: &str, act: impl Fn(&Path) -> Result<T>) -> Result<T> {
-        let known = lock(&self.mailboxes).get(&id).cloned();
+        let known = self.mailboxes.lock().get(&id).cloned();
         let expected = known.map_or_else(Vec::new, |mailbox| {
-            let mailbox = lock(&mailbox);
+            let mailbox = mailbox.lock();
             match mailbox.files.get(base) {
                 Some(place) => vec![mailbox.path_at(base, place)],
                 None => mailbox.guesses().map(|place| mailbox.path_at(base, &place)).collect(),
@@ -695,7 +695,7 @@ impl Maildir {
     /// Finds a body's current path for a reader.
     fn find(&self, id: MailboxId, base: &str) -> Result<PathBuf> {
         let in_mailbox = self.mailbox(id).and_then(|mailbox| {
-            let mut mailbox = lock(&mailbox);
+            let mut mailbox = mailbox.lock();
             if mailbox.count() == 0 && mailbox.scanned.is_none() {
                 mailbox.relist(&*self.fs)?;
             }

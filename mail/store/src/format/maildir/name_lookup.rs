@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use super::mailbox::{Mailbox, MaildirEntry, MtimeWatch};
 use super::{Maildir, filename};
-use crate::format::lock;
 
 /// Maximum number of suffixes to try, in addition to those of new mail.
 const GUESSES_MAX: usize = 16;
@@ -95,7 +94,7 @@ impl Maildir {
     pub fn evict_names(&self, files_min: usize, now_unix_us: u64) {
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         for (_, mailbox) in self.cached_mailboxes() {
-            let mut mailbox = lock(&mailbox);
+            let mut mailbox = mailbox.lock();
             let is_needed = mailbox.keeps_names_until.is_some_and(|until| now < until);
             if !mailbox.files.is_empty() && mailbox.count() >= files_min && !is_needed {
                 mailbox.unlisted = Some(mailbox.summarize_names());
@@ -118,8 +117,8 @@ impl Maildir {
         files_min: usize,
         is_taken_in: &dyn Fn(MailboxId) -> bool,
     ) -> DirectoryTimes {
-        let glance = |(id, mailbox): (MailboxId, Arc<_>)| {
-            let mailbox: &Mailbox = &lock(&mailbox);
+        let glance = |(id, mailbox): (MailboxId, Arc<parking_lot::Mutex<Mailbox>>)| {
+            let mailbox = mailbox.lock();
             let watches = mailbox.scanned.filter(|_| mailbox.count() >= files_min && is_taken_in(id))?;
             Some((id, watches, mailbox.summarize_names()))
         };
@@ -130,15 +129,15 @@ impl Maildir {
     /// directory mtimes.
     pub fn resume(&self, DirectoryTimes(glances): DirectoryTimes) {
         for (id, watches, unlisted) in glances {
-            let Some(mailbox) = lock(&self.mailboxes).get(&id).cloned() else { continue };
-            let mut mailbox = lock(&mailbox);
+            let Some(mailbox) = self.mailboxes.lock().get(&id).cloned() else { continue };
+            let mut mailbox = mailbox.lock();
             if mailbox.scanned.is_none() && mailbox.files.is_empty() {
                 (mailbox.scanned, mailbox.unlisted) = (Some(watches), Some(unlisted));
             }
         }
     }
 
-    fn cached_mailboxes(&self) -> Vec<(MailboxId, Arc<std::sync::Mutex<Mailbox>>)> {
-        lock(&self.mailboxes).iter().map(|(id, mailbox)| (*id, Arc::clone(mailbox))).collect()
+    fn cached_mailboxes(&self) -> Vec<(MailboxId, Arc<parking_lot::Mutex<Mailbox>>)> {
+        self.mailboxes.lock().iter().map(|(id, mailbox)| (*id, Arc::clone(mailbox))).collect()
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::{ContentId, EntryId, Keyword, SystemFlag, SystemFlags};
-use nfs_compat::{DiskFs, SimFs, sim::ServerQuirk};
+use nfs_compat::sim::ServerQuirk;
+use nfs_compat::{DiskFs, SimFs};
 
 use super::*;
 use crate::spool::Spool;
@@ -384,7 +385,7 @@ fn incremental_reconciliation_matches_a_full_one() {
             for (mailbox, _) in wanted {
                 let message = made.contains(&mailbox).then(|| {
                     let path = account.maildir.mailbox(mailbox).unwrap();
-                    let path = lock(&path).directory.join(format!("cur/1.{mailbox}.h:2,"));
+                    let path = path.lock().directory.join(format!("cur/1.{mailbox}.h:2,"));
                     fs.create(&path).unwrap()
                 });
                 drop(message);

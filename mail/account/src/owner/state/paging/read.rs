@@ -10,10 +10,11 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use journal::CheckpointPin;
 use model::spill::{Extent, PageRows, Spill};
+use parking_lot::{Mutex, MutexGuard};
 use store::index::packs::{Pack, Packs};
 use store::index::spill::{SpillFile, matches_extent};
 
@@ -169,6 +170,6 @@ impl PageOrigin {
     }
 
     fn newest(&self) -> MutexGuard<'_, (CheckpointPin, Option<AccountImage>)> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newest.lock()
     }
 }

@@ -4,10 +4,11 @@ mod handover;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use nfs_compat::sim::Operation;
 use nfs_compat::{ErrorKind, Fs, SimFs};
+use parking_lot::Mutex;
 use store::heal::DamageKind;
 
 use super::recovery::paths;
@@ -74,12 +75,12 @@ fn trace_calls(disk: &SimFs, operation: Operation, work: impl FnOnce()) -> Vec<P
     let paths = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&paths);
     disk.fail_when(ErrorKind::Stale, move |call| {
-        noted.lock().unwrap().extend((call.operation == operation).then(|| call.path.to_owned()));
+        noted.lock().extend((call.operation == operation).then(|| call.path.to_owned()));
         false
     });
     work();
     disk.clear_faults();
-    std::mem::take(&mut paths.lock().unwrap())
+    std::mem::take(&mut paths.lock())
 }
 
 fn kinds(owner: &mut Owner) -> Vec<DamageKind> {

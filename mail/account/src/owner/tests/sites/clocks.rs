@@ -8,7 +8,7 @@ const TEN_YEARS_US: u64 = 3650 * 24 * 60 * 60 * 1_000_000;
 fn heartbeat(pair: &mut Pair) {
     let Pair { a, b, .. } = pair;
     for (one, other) in [(&*a, &*b), (&*b, &*a)] {
-        one.peers.times.lock().unwrap().insert(other.world.site, other.world.now.unix_ms());
+        one.peers.times.lock().insert(other.world.site, other.world.now.unix_ms());
     }
 }
 

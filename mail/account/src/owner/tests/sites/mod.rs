@@ -20,13 +20,14 @@ pub(super) mod three;
 mod uncommitted;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bincode::Options;
 use model::state::PartialState;
 use model::state::ranges::{RangeComparison, StateSummary};
 use model::{AccountId, AccountState, Dot, MailboxId, ModSeq, Op, Record, ReplicaId, SiteId, VersionVector};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use store::spool::Spooled;
@@ -80,7 +81,7 @@ impl PeerTopology for FakePeers {
     }
 
     fn time_at(&self, site: SiteId) -> Option<u64> {
-        self.times.lock().unwrap().get(&site).copied()
+        self.times.lock().get(&site).copied()
     }
 }
 

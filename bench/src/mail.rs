@@ -53,28 +53,9 @@ pub(crate) fn message(number: u64) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Formats an RFC 5322 §3.3 date in UTC, using Howard Hinnant's days-to-civil algorithm.
+/// Formats an RFC 5322 §3.3 date in UTC.
 fn date(seconds: u64) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] =
-        ["Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec", "Jan", "Feb"];
-    let days = seconds / 86_400;
-    // Days since 1 March of the year 0, in eras of 400 years.
-    let (era, of_era) = ((days + 719_468) / 146_097, (days + 719_468) % 146_097);
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month + 2) / 5 + 1;
-    let year = era * 400 + year_of_era + u64::from(month >= 10);
-    let name = |of: &[&'static str], at: u64| usize::try_from(at).ok().and_then(|at| of.get(at).copied());
-    format!(
-        "{}, {day} {} {year} {:02}:{:02}:{:02} +0000",
-        name(&DAYS, days % 7).unwrap_or_default(),
-        name(&MONTHS, month).unwrap_or_default(),
-        seconds / 3600 % 24,
-        seconds / 60 % 60,
-        seconds % 60,
-    )
+    chrono::DateTime::from_timestamp(seconds.cast_signed(), 0).unwrap_or_default().to_rfc2822()
 }
 
 #[cfg(test)]

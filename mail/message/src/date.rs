@@ -1,5 +1,7 @@
 //! Parses the `Date:` field (RFC 5322 §3.3, and the obsolete forms in §4.3).
 
+use chrono::NaiveDate;
+
 use crate::token::Cursor;
 
 /// A timestamp and the zone offset in which it was written.
@@ -17,18 +19,6 @@ impl Date {
     pub fn day(self) -> i64 {
         (self.unix + i64::from(self.zone_minutes) * 60).div_euclid(86_400)
     }
-}
-
-/// Converts a Gregorian date to days since 1970-01-01. `month` starts at 1. Values are not validated: an
-/// excess of days rolls over into the next month.
-pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
-    // Start the year in March, so that the leap day comes last.
-    let month = i64::from(month);
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + i64::from(day) - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
 /// Parses a date. Day, month and year are required, and time and zone are optional.
@@ -52,11 +42,12 @@ pub fn parse(value: &[u8]) -> Option<Date> {
     cursor.skip_cfws();
     let zone_minutes = zone(&mut cursor);
     let (hour, minute, second) = time;
-    if !(1..=days_in(year, month)).contains(&day) || hour > 24 || minute > 59 || second > 60 {
+    let date = NaiveDate::from_ymd_opt(i32::try_from(year).ok()?, month, day)?;
+    if hour > 24 || minute > 59 || second > 60 {
         return None;
     }
     let seconds = i64::from(hour) * 3600 + i64::from(minute) * 60 + i64::from(second);
-    let unix = days_from_civil(i64::from(year), month, day) * 86_400 + seconds - i64::from(zone_minutes) * 60;
+    let unix = i64::from(date.to_epoch_days()) * 86_400 + seconds - i64::from(zone_minutes) * 60;
     Some(Date { unix, zone_minutes })
 }
 
@@ -106,16 +97,6 @@ fn year(cursor: &mut Cursor<'_>) -> Option<u32> {
         1 | 2 => Some(if year < 50 { 2000 + year } else { 1900 + year }),
         3 => Some(1900 + year),
         _ => Some(year),
-    }
-}
-
-fn days_in(year: u32, month: u32) -> u32 {
-    let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    match month {
-        2 if leap => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
     }
 }
 
@@ -189,9 +170,9 @@ mod tests {
     #[test]
     fn the_day_ignores_the_zone() {
         let late = parse(b"Sun, 31 Dec 2023 23:30:00 -0800").unwrap();
-        assert_eq!(late.day(), days_from_civil(2023, 12, 31));
+        assert_eq!(late.day(), 19_722);
         let early = parse(b"Mon, 1 Jan 2024 00:30:00 +1200").unwrap();
-        assert_eq!(early.day(), days_from_civil(2024, 1, 1));
+        assert_eq!(early.day(), 19_723);
     }
 
     #[test]
@@ -213,8 +194,8 @@ mod tests {
 
     #[test]
     fn days_count_from_1970() {
-        assert_eq!(days_from_civil(1970, 1, 1), 0);
-        assert_eq!(days_from_civil(2000, 3, 1), 11_017);
-        assert_eq!(days_from_civil(1, 1, 1), -719_162);
+        assert_eq!(parse(b"1 Jan 1970").unwrap().day(), 0);
+        assert_eq!(parse(b"1 Mar 2000").unwrap().day(), 11_017);
+        assert_eq!(parse(b"1 Jan 0001").unwrap().day(), -719_162);
     }
 }

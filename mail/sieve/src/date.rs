@@ -1,6 +1,7 @@
 //! The `date` and `currentdate` tests (RFC 5260 §4 and §5).
 
-use message::date::{Date, days_from_civil, parse};
+use chrono::{DateTime, FixedOffset};
+use message::date::{Date, parse};
 
 use crate::arguments::Arguments;
 use crate::check::Checker;
@@ -137,61 +138,31 @@ fn zone_minutes(zone: &str) -> Option<i32> {
     (number % 100 < 60 && number < 2400).then_some(sign * (number / 100 * 60 + number % 100))
 }
 
-/// Converts days since 1970-01-01 to year, month and day.
-fn civil(day: i64) -> (i64, u32, i64) {
-    // 400 years have 146,097 days. Start just below that estimate and correct upwards.
-    let mut year = 1969 + (day * 400).div_euclid(146_097);
-    while days_from_civil(year + 1, 1, 1) <= day {
-        year += 1;
-    }
-    let month = (1..=12).rev().find(|&month| days_from_civil(year, month, 1) <= day).unwrap_or(1);
-    (year, month, day - days_from_civil(year, month, 1) + 1)
-}
-
-const MONTHS: [&str; 12] =
-    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
-
 impl DatePart {
     fn named(name: &str) -> Option<Self> {
         PARTS.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known)).map(|(_, part)| part)
     }
 
     fn of(self, date: Date) -> String {
-        let seconds = date.unix + i64::from(date.zone_minutes) * 60;
-        let (day, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-        let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-        let (year, month, day_of_month) = civil(day);
-        let weekday = (day + 4).rem_euclid(7);
-        let sign = if date.zone_minutes < 0 { '-' } else { '+' };
-        let zone = date.zone_minutes.abs();
-        let (zone_hour, zone_minute) = (zone / 60, zone % 60);
-        match self {
-            Self::Year => format!("{year:04}"),
-            Self::Month => format!("{month:02}"),
-            Self::Day => format!("{day_of_month:02}"),
-            Self::Date => format!("{year:04}-{month:02}-{day_of_month:02}"),
+        let format = match self {
+            Self::Year => "%Y",
+            Self::Month => "%m",
+            Self::Day => "%d",
+            Self::Date => "%F",
             // "The Modified Julian Day" (RFC 5260 §4.2): 1858-11-17 is day 0.
-            Self::Julian => (day + 40_587).to_string(),
-            Self::Hour => format!("{hour:02}"),
-            Self::Minute => format!("{minute:02}"),
-            Self::Second => format!("{second:02}"),
-            Self::Time => format!("{hour:02}:{minute:02}:{second:02}"),
-            Self::Iso8601 => format!(
-                "{year:04}-{month:02}-{day_of_month:02}T{hour:02}:{minute:02}:{second:02}{sign}{zone_hour:02}:{zone_minute:02}"
-            ),
-            Self::Std11 => {
-                let name = |names: &[&'static str], at: i64| {
-                    usize::try_from(at).ok().and_then(|at| names.get(at)).copied().unwrap_or_default()
-                };
-                let (weekday, month) = (name(&WEEKDAYS, weekday), name(&MONTHS, i64::from(month) - 1));
-                format!(
-                    "{weekday}, {day_of_month:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} {sign}{zone_hour:02}{zone_minute:02}"
-                )
-            }
-            Self::Zone => format!("{sign}{zone_hour:02}{zone_minute:02}"),
-            Self::Weekday => weekday.to_string(),
-        }
+            Self::Julian => return (date.day() + 40_587).to_string(),
+            Self::Hour => "%H",
+            Self::Minute => "%M",
+            Self::Second => "%S",
+            Self::Time => "%T",
+            Self::Iso8601 => "%FT%T%:z",
+            Self::Std11 => "%a, %d %b %Y %T %z",
+            Self::Zone => "%z",
+            Self::Weekday => "%w",
+        };
+        let zone = FixedOffset::east_opt(date.zone_minutes * 60);
+        let time = DateTime::from_timestamp(date.unix, 0).zip(zone);
+        time.map(|(time, zone)| time.with_timezone(&zone).format(format).to_string()).unwrap_or_default()
     }
 }
 
@@ -227,11 +198,10 @@ mod tests {
     }
 
     #[test]
-    fn day_numbers_round_trip_across_centuries() {
-        for day in (-800_000..800_000).step_by(13) {
-            let (year, month, of_month) = civil(day);
-            assert_eq!(days_from_civil(year, month, u32::try_from(of_month).unwrap()), day);
-            assert!((1..=31).contains(&of_month));
+    fn dates_round_trip_across_centuries() {
+        for day in (-719_000..800_000).step_by(131) {
+            let date = Date { unix: day * 86_400, zone_minutes: -210 };
+            assert_eq!(parse(DatePart::Std11.of(date).as_bytes()), Some(date));
         }
     }
 }

@@ -1,15 +1,13 @@
 //! Formats timestamps for output and parses them from command arguments.
 
-use codec::imap::date::{Date, DateTime};
+use chrono::{DateTime, Utc};
+use codec::imap::date::Date;
 
 const DAY_S: i64 = 86_400;
 
 /// Formats a time in UTC, like `2026-11-24 03:40:00`.
 pub(crate) fn text(unix_s: i64) -> String {
-    let days = unix_s.div_euclid(DAY_S);
-    let of_day = unix_s.rem_euclid(DAY_S);
-    let (year, month, day) = civil(days);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", of_day / 3600, of_day / 60 % 60, of_day % 60)
+    utc(unix_s).format("%F %T").to_string()
 }
 
 /// Formats a time in the given zone, like `2026-11-24 04:40:00 (+0100)`.
@@ -22,11 +20,7 @@ pub(crate) fn text_in_zone(unix_s: i64, zone_minutes: i32) -> String {
 
 /// Formats a time in UTC as specified in RFC 5322 §3.3.
 pub(crate) fn rfc5322(unix_s: i64) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    let weekday = usize::try_from(unix_s.div_euclid(DAY_S).rem_euclid(7)).unwrap_or(0);
-    let moment = DateTime::utc(unix_s).to_string();
-    // `moment` looks like ` 4-Nov-2026 03:40:00 +0000`.
-    format!("{}, {}", DAYS[weekday], moment.trim_start().replacen('-', " ", 2))
+    utc(unix_s).format("%a, %-d %b %Y %T %z").to_string()
 }
 
 /// Parses a date (`1-Feb-2026` or `2026-02-01`), a UNIX time, or an age (`30d`, `2 weeks`) into UNIX seconds.
@@ -63,18 +57,10 @@ pub(crate) fn parse_date(typed: &str) -> Option<Date> {
     })
 }
 
-/// Converts days since 1970-01-01 to year, month and day. The calculation starts years in March, so that the
-/// leap day comes last.
-fn civil(days: i64) -> (i64, i64, i64) {
-    let shifted = days.saturating_add(719_468);
-    let era = shifted.div_euclid(146_097);
-    let of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    (era * 400 + year_of_era + i64::from(month <= 2), month, day)
+/// Clamps a time that is outside the calendar's range.
+fn utc(unix_s: i64) -> DateTime<Utc> {
+    let nearest = if unix_s < 0 { DateTime::<Utc>::MIN_UTC } else { DateTime::<Utc>::MAX_UTC };
+    DateTime::from_timestamp(unix_s, 0).unwrap_or(nearest)
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use chrono::{Datelike as _, NaiveDate};
+
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 const DAY_S: i64 = 86_400;
@@ -17,17 +19,13 @@ const ZONE_MINUTES_MAX: i16 = 24 * 60 - 1;
 
 /// A calendar date, without time or zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Date {
-    year: u16,
-    month: u8,
-    day: u8,
-}
+pub struct Date(NaiveDate);
 
 impl Date {
     /// Returns `None` if the date does not exist.
     pub fn new(year: u16, month: u8, day: u8) -> Option<Self> {
-        let good = (1..=9999).contains(&year) && (1..=12).contains(&month);
-        (good && (1..=days_in(year, month)).contains(&day)).then_some(Self { year, month, day })
+        let date = NaiveDate::from_ymd_opt(year.into(), month.into(), day.into())?;
+        (1..=9999).contains(&year).then_some(Self(date))
     }
 
     /// Parses `1-Feb-1994` or `01-Feb-1994`, without quotes.
@@ -42,37 +40,22 @@ impl Date {
 
     /// Returns the number of days since 1970-01-01, which is negative for earlier dates.
     pub fn days(self) -> i64 {
-        // Start the year in March, so that the leap day comes last.
-        let (year, month) = (i64::from(self.year), i64::from(self.month));
-        let year = if month <= 2 { year - 1 } else { year };
-        let era = year.div_euclid(400);
-        let of_era = year.rem_euclid(400);
-        let of_year = (153 * ((month + 9) % 12) + 2) / 5 + i64::from(self.day) - 1;
-        era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
+        self.0.to_epoch_days().into()
     }
 
     /// Returns the date `days` after 1970-01-01, clamped to the supported range.
     pub fn from_days(days: i64) -> Self {
-        let shifted = days.clamp(DAYS_MIN, DAYS_MAX) + 719_468;
-        let era = shifted.div_euclid(146_097);
-        let of_era = shifted.rem_euclid(146_097);
-        let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-        let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted_month = (5 * of_year + 2) / 153;
-        let day = of_year - (153 * shifted_month + 2) / 5 + 1;
-        let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-        let year = era * 400 + year_of_era + i64::from(month <= 2);
-        Self { year: year as u16, month: month as u8, day: day as u8 }
+        Self(NaiveDate::from_epoch_days(days.clamp(DAYS_MIN, DAYS_MAX) as i32).unwrap_or_default())
     }
 
     fn month_name(self) -> &'static str {
-        MONTHS.get(usize::from(self.month).wrapping_sub(1)).copied().unwrap_or("Jan")
+        MONTHS[self.0.month0() as usize]
     }
 }
 
 impl fmt::Display for Date {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{:04}", self.day, self.month_name(), self.year)
+        write!(f, "{}-{}-{:04}", self.0.day(), self.month_name(), self.0.year())
     }
 }
 
@@ -138,25 +121,15 @@ impl fmt::Display for DateTime {
         write!(
             f,
             "{:>2}-{}-{:04} {:02}:{:02}:{:02} {sign}{:02}{:02}",
-            date.day,
+            date.0.day(),
             date.month_name(),
-            date.year,
+            date.0.year(),
             second / 3600,
             second / 60 % 60,
             second % 60,
             zone / 60,
             zone % 60,
         )
-    }
-}
-
-fn days_in(year: u16, month: u8) -> u8 {
-    let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    match month {
-        4 | 6 | 9 | 11 => 30,
-        2 if leap => 29,
-        2 => 28,
-        _ => 31,
     }
 }
 

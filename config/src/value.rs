@@ -236,7 +236,7 @@ impl Value for auth::passdb::Network {
 
     fn toml(&self) -> Option<String> {
         Some(match self {
-            Self::Block { address, bits } => format!("\"{address}/{bits}\""),
+            Self::Block(net) => quoted(&net.to_string()),
             Self::Local => quoted("local"),
         })
     }

@@ -1,51 +1,37 @@
 //! Progress display on standard error: a bar on a terminal, and otherwise a line every few seconds.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::Write as _;
 use std::time::{Duration, Instant};
 
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use rpc::admin::Progress;
 
-const BAR_EVERY: Duration = Duration::from_millis(100);
 const LINE_EVERY: Duration = Duration::from_secs(5);
-const BAR_CHARACTERS: usize = 30;
 
 /// The state of the progress display.
 #[derive(Default)]
 pub(crate) struct ProgressDisplay {
-    last: Option<Instant>,
-    /// True if the bar is on screen and must be erased before other output.
-    drawn: bool,
+    bar: Option<ProgressBar>,
+    /// The time of the last line, or of the first update. Short commands therefore print no line.
+    last_line: Option<Instant>,
 }
 
 impl ProgressDisplay {
     pub(crate) fn show(&mut self, progress: &Progress, now: Instant) {
-        let mut stderr = std::io::stderr();
-        let terminal = stderr.is_terminal();
-        let every = if terminal { BAR_EVERY } else { LINE_EVERY };
-        match self.last {
-            Some(last) if now.duration_since(last) < every => return,
-            // Without a terminal, skip the first update so that short commands print no progress.
-            None if !terminal => {
-                self.last = Some(now);
-                return;
-            }
-            Some(_) | None => self.last = Some(now),
+        let bar =
+            self.bar.get_or_insert_with(|| ProgressBar::no_length().with_finish(ProgressFinish::AndClear));
+        if !bar.is_hidden() {
+            update(bar, progress);
+        } else if now.duration_since(*self.last_line.get_or_insert(now)) >= LINE_EVERY {
+            self.last_line = Some(now);
+            // A failure to write to standard error cannot be reported.
+            let _ = writeln!(std::io::stderr(), "{}", line(progress));
         }
-        // A failure to write to standard error cannot be reported.
-        let _ = if terminal {
-            self.drawn = true;
-            write!(stderr, "\r\x1b[K{}", bar(progress)).and_then(|()| stderr.flush())
-        } else {
-            writeln!(stderr, "{}", line(progress))
-        };
     }
 
-    /// Erases the bar.
+    /// Erases the bar before other output.
     pub(crate) fn clear(&mut self) {
-        if std::mem::take(&mut self.drawn) {
-            // A failure to write to standard error cannot be reported.
-            let _ = write!(std::io::stderr(), "\r\x1b[K");
-        }
+        self.bar = None;
     }
 }
 
@@ -57,12 +43,17 @@ fn line(progress: &Progress) -> String {
     }
 }
 
-fn bar(progress: &Progress) -> String {
-    let Some(total) = progress.total.filter(|total| *total > 0) else { return line(progress) };
-    let done = progress.done.min(total);
-    let filled = (u128::from(done) * BAR_CHARACTERS as u128 / u128::from(total)) as usize;
-    let percent = u128::from(done) * 100 / u128::from(total);
-    format!("[{:-<BAR_CHARACTERS$}] {percent:3}% {}", "#".repeat(filled), line(progress))
+fn update(bar: &ProgressBar, progress: &Progress) {
+    let total = progress.total.unwrap_or(0);
+    let template = if total > 0 { "[{bar:30}] {percent:>3}% {wide_msg}" } else { "{wide_msg}" };
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style.progress_chars("#-"));
+    }
+    bar.update(|state| {
+        state.set_len(total);
+        state.set_pos(progress.done);
+    });
+    bar.set_message(line(progress));
 }
 
 #[cfg(test)]
@@ -73,8 +64,12 @@ mod tests {
     fn the_bar_shows_the_completed_fraction() {
         let progress =
             Progress { done: 15, total: Some(30), unit: "messages".into(), label: "verify".into() };
-        assert_eq!(bar(&progress), "[###############---------------]  50% verify: 15 of 30 messages");
+        let bar = ProgressBar::hidden();
+        update(&bar, &progress);
+        assert_eq!((bar.position(), bar.length()), (15, Some(30)));
+        assert_eq!(bar.message(), "verify: 15 of 30 messages");
         let unknown = Progress { total: None, ..progress };
-        assert_eq!(bar(&unknown), "verify: 15 messages");
+        update(&bar, &unknown);
+        assert_eq!(bar.message(), "verify: 15 messages");
     }
 }

@@ -1,4 +1,7 @@
 //! Reads passwords without echoing them.
+//!
+//! The prompt uses standard input, because `/dev/tty` cannot be opened under `su USER -c`. That rules out the
+//! rpassword crate.
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 

@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Network {
-    Block {
-        address: IpAddr,
-        bits: u32,
-    },
+    Block(IpNet),
     /// Dovecot's `local`: a UNIX socket, or this machine.
     Local,
 }
@@ -25,9 +24,7 @@ impl FromStr for Network {
             None => (text, None),
         };
         let address: IpAddr = address.parse().map_err(|_| ())?;
-        let width = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(width);
-        if bits > width { Err(()) } else { Ok(Self::Block { address, bits }) }
+        bits.map_or(Ok(address.into()), |bits| IpNet::new(address, bits)).map(Self::Block).map_err(|_| ())
     }
 }
 
@@ -40,17 +37,7 @@ impl Network {
         let remote = remote.to_canonical();
         match self {
             Self::Local => remote.is_loopback(),
-            Self::Block { address, bits } => match (address, remote) {
-                (IpAddr::V4(net), IpAddr::V4(remote)) => {
-                    let mask = u32::MAX.checked_shl(32 - bits).unwrap_or(0);
-                    net.to_bits() & mask == remote.to_bits() & mask
-                }
-                (IpAddr::V6(net), IpAddr::V6(remote)) => {
-                    let mask = u128::MAX.checked_shl(128 - bits).unwrap_or(0);
-                    net.to_bits() & mask == remote.to_bits() & mask
-                }
-                (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-            },
+            Self::Block(net) => net.contains(&remote),
         }
     }
 }

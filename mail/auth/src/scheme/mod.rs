@@ -280,7 +280,7 @@ impl StoredPassword {
             Encoding::Default => hex_length == Some(self.text.len()),
         };
         if hex {
-            return unhex(&self.text).ok_or_else(malformed);
+            return hex::decode(self.text.as_bytes()).map_err(|_| malformed());
         }
         STANDARD_NO_PAD.decode(self.text.trim_end_matches('=')).map_err(|_| malformed())
     }
@@ -307,7 +307,7 @@ pub fn hash(scheme: Scheme, password: &str) -> Result<String, SchemeError> {
         Scheme::ScramSha256 => ScramKeys::fresh(ScramDigest::Sha256, bytes).to_string(),
         Scheme::ScramSha1 => ScramKeys::fresh(ScramDigest::Sha1, bytes).to_string(),
         Scheme::Plain => password.to_owned(),
-        Scheme::PlainMd5 | Scheme::PlainMd4 | Scheme::CramMd5 => hex(&digest::make(scheme, bytes)),
+        Scheme::PlainMd5 | Scheme::PlainMd4 | Scheme::CramMd5 => hex::encode(digest::make(scheme, bytes)),
         Scheme::Ssha512
         | Scheme::Ssha256
         | Scheme::Ssha
@@ -334,21 +334,6 @@ fn salt<const N: usize>() -> [u8; N] {
     let mut salt = [0; N];
     rand::fill(&mut salt);
     salt
-}
-
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let nibble = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    rest.is_empty()
-        .then(|| pairs.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?)).collect())?
 }
 
 #[cfg(test)]

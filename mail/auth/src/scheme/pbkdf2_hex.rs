@@ -2,7 +2,7 @@
 
 use sha1::Sha1;
 
-use super::{SchemeError, equal, hex, salt, unhex};
+use super::{SchemeError, equal, salt};
 
 const ROUNDS_MAX: u32 = 5_000_000;
 const ROUNDS: u32 = 100_000;
@@ -13,7 +13,7 @@ pub(super) fn verify(password: &[u8], text: &str) -> Result<bool, SchemeError> {
     let (Some(salt), Some(rounds), Some(stored)) = (fields.next(), fields.next(), fields.next()) else {
         return Err(malformed);
     };
-    let (Ok(rounds @ 1..), Some(stored)) = (rounds.parse::<u32>(), unhex(stored)) else {
+    let (Ok(rounds @ 1..), Ok(stored)) = (rounds.parse::<u32>(), hex::decode(stored)) else {
         return Err(malformed);
     };
     if rounds > ROUNDS_MAX {
@@ -26,7 +26,7 @@ pub(super) fn verify(password: &[u8], text: &str) -> Result<bool, SchemeError> {
 }
 
 pub(super) fn make(password: &[u8]) -> String {
-    let salt = hex(&salt::<8>());
+    let salt = hex::encode(salt::<8>());
     let output = pbkdf2::pbkdf2_hmac_array::<Sha1, 20>(password, salt.as_bytes(), ROUNDS);
-    format!("$1${salt}${ROUNDS}${}", hex(&output))
+    format!("$1${salt}${ROUNDS}${}", hex::encode(output))
 }

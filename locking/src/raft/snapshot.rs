@@ -17,11 +17,8 @@
 //!
 //! "ROOSTSN4" is the same without weights. It is written while all nodes have the default weight, so that
 //! nodes of the previous version can read it.
-//!
-//! Three older formats are still read. "ROOSTSN3" is a crc32 followed by (meta, state) as a single value.
-//! "ROOSTSN2" omits the draining nodes, and "ROOSTSN1" also omits the members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,24 +27,17 @@ use std::{fmt, io};
 
 use nfs_compat::{File, Fs};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{SnapshotMeta, coding};
-use crate::command::{NodeId, SessionId};
-use crate::state::{AnswerCache, Config, Member, SHARDS, Session, Shard, State};
+use crate::command::NodeId;
+use crate::state::{SHARDS, Shard, State};
 
 const MAGIC: &[u8; 8] = b"ROOSTSN5";
 const MAGIC_WITHOUT_WEIGHTS: &[u8; 8] = b"ROOSTSN4";
-const MAGIC_SINGLE_VALUE: &[u8; 8] = b"ROOSTSN3";
-const MAGIC_WITHOUT_DRAINING: &[u8; 8] = b"ROOSTSN2";
-const MAGIC_WITHOUT_MEMBERS: &[u8; 8] = b"ROOSTSN1";
-const SINGLE_VALUE_MAGICS: [&[u8; 8]; 3] =
-    [MAGIC_SINGLE_VALUE, MAGIC_WITHOUT_DRAINING, MAGIC_WITHOUT_MEMBERS];
 const SECTION_HEADER_BYTES: usize = 8;
 /// Maximum size of a section. Enough for a shard of several million accounts.
 const SECTION_BYTES_MAX: usize = 512 << 20;
-/// Maximum size of a snapshot in the single-value formats.
-const SINGLE_VALUE_BYTES_MAX: u64 = 1 << 30;
 /// Sections are buffered into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -107,10 +97,7 @@ impl SnapshotFile {
 
     /// Verifies all checksums and returns the metadata. Blocking.
     pub fn verify(&self) -> io::Result<SnapshotMeta> {
-        let mut sections = match Sections::of(self)? {
-            Format::Sections(sections) => sections,
-            Format::AsOne(meta, _) => return Ok(meta),
-        };
+        let mut sections = Sections::of(self)?;
         let (meta, _) = sections.read_head()?;
         for _ in 0..SHARDS {
             sections.expect_next()?;
@@ -121,10 +108,7 @@ impl SnapshotFile {
 
     /// Reads the state, one shard at a time. Blocking.
     pub fn state(&self) -> io::Result<(SnapshotMeta, State)> {
-        let mut sections = match Sections::of(self)? {
-            Format::Sections(sections) => sections,
-            Format::AsOne(meta, state) => return Ok((meta, *state)),
-        };
+        let mut sections = Sections::of(self)?;
         let (meta, mut state) = sections.read_head()?;
         state.shards.clear();
         for _ in 0..SHARDS {
@@ -132,15 +116,11 @@ impl SnapshotFile {
             state.shards.push(Arc::new(shard));
         }
         sections.end()?;
-        check_consistent(meta, state)
+        if !state.is_consistent() {
+            return Err(coding::invalid("snapshot state is inconsistent".to_owned()));
+        }
+        Ok((meta, state))
     }
-}
-
-fn check_consistent(meta: SnapshotMeta, state: State) -> io::Result<(SnapshotMeta, State)> {
-    state
-        .is_consistent()
-        .then_some((meta, state))
-        .ok_or_else(|| coding::invalid("snapshot state is inconsistent".to_owned()))
 }
 
 fn read_exactly(file: &dyn File, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
@@ -162,11 +142,6 @@ fn section_crc(number: u32, content: &[u8]) -> u32 {
     crc.finalize()
 }
 
-enum Format<'a> {
-    Sections(Sections<'a>),
-    AsOne(SnapshotMeta, Box<State>),
-}
-
 /// Reads the sections of a snapshot in order.
 struct Sections<'a> {
     snapshot: &'a SnapshotFile,
@@ -176,25 +151,17 @@ struct Sections<'a> {
 }
 
 impl<'a> Sections<'a> {
-    fn of(snapshot: &'a SnapshotFile) -> io::Result<Format<'a>> {
+    fn of(snapshot: &'a SnapshotFile) -> io::Result<Self> {
         let magic = snapshot.read_chunk(0, MAGIC.len())?;
         let has_weights = magic == MAGIC;
-        if has_weights || magic == MAGIC_WITHOUT_WEIGHTS {
-            return Ok(Format::Sections(Self { snapshot, at: MAGIC.len() as u64, number: 0, has_weights }));
-        }
-        if !SINGLE_VALUE_MAGICS.iter().any(|known| magic == *known) {
+        if !has_weights && magic != MAGIC_WITHOUT_WEIGHTS {
             return Err(coding::invalid(
                 "the file is not a snapshot, or a newer version of roost wrote it: in that case \
                  run that version, or a later one"
                     .to_owned(),
             ));
         }
-        if snapshot.length > SINGLE_VALUE_BYTES_MAX {
-            return Err(coding::invalid("snapshot too long for its format".to_owned()));
-        }
-        let rest = snapshot.read_chunk(MAGIC.len() as u64, SINGLE_VALUE_BYTES_MAX as usize)?;
-        let (meta, state) = decode_single_value(&magic, &rest)?;
-        Ok(Format::AsOne(meta, Box::new(state)))
+        Ok(Self { snapshot, at: MAGIC.len() as u64, number: 0, has_weights })
     }
 
     /// The next section's content; `None` at the end.
@@ -238,36 +205,6 @@ impl<'a> Sections<'a> {
         let ended = self.next()?.is_none() && self.at == self.snapshot.length;
         ended.then_some(()).ok_or_else(|| coding::invalid("snapshot has trailing data".to_owned()))
     }
-}
-
-fn decode_single_value(magic: &[u8], rest: &[u8]) -> io::Result<(SnapshotMeta, State)> {
-    type Members = BTreeMap<NodeId, Member>;
-    let content = rest.split_first_chunk::<4>();
-    let (crc, content) = content.ok_or_else(|| coding::invalid("snapshot is truncated".to_owned()))?;
-    if u32::from_le_bytes(*crc) != crc32fast::hash(content) {
-        return Err(coding::invalid("snapshot checksum does not match".to_owned()));
-    }
-    let (meta, before, members, draining): (SnapshotMeta, SnapshotBaseFields, Members, BTreeSet<NodeId>) =
-        if magic == MAGIC_WITHOUT_MEMBERS {
-            let (meta, before) = coding::decode(content)?;
-            (meta, before, Members::new(), BTreeSet::new())
-        } else if magic == MAGIC_WITHOUT_DRAINING {
-            let (meta, before, members) = coding::decode(content)?;
-            (meta, before, members, BTreeSet::new())
-        } else {
-            coding::decode(content)?
-        };
-    let SnapshotBaseFields { config, sessions, clients, shards } = before;
-    check_consistent(meta, State { config, sessions, clients, shards, members, draining, ..State::default() })
-}
-
-/// The state fields that all snapshot formats share.
-#[derive(Deserialize)]
-struct SnapshotBaseFields {
-    config: Option<Config>,
-    sessions: BTreeMap<SessionId, Session>,
-    clients: BTreeMap<u64, AnswerCache>,
-    shards: Vec<Arc<Shard>>,
 }
 
 /// Writes sections sequentially.
@@ -332,14 +269,10 @@ fn write(file: &dyn File, meta: &SnapshotMeta, state: &State) -> io::Result<u64>
     writer.end()
 }
 
-/// For fuzzing: wraps `content` with a valid checksum in each file format, as the whole state or as the first
-/// section.
+/// For fuzzing: wraps `content` with a valid checksum in each file format, as the first section.
 pub(crate) fn wrap_in_all_formats(content: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let head = [content.len() as u32, section_crc(0, content)].map(u32::to_le_bytes).concat();
-    let in_sections = [MAGIC, MAGIC_WITHOUT_WEIGHTS].map(|magic| [magic, &head[..], content].concat());
-    let as_one = SINGLE_VALUE_MAGICS
-        .map(|magic| [magic, &crc32fast::hash(content).to_le_bytes()[..], content].concat());
-    in_sections.into_iter().chain(as_one)
+    [MAGIC, MAGIC_WITHOUT_WEIGHTS].map(|magic| [magic, &head[..], content].concat()).into_iter()
 }
 
 /// The directory that holds the newest snapshot.

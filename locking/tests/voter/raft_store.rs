@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use locking::command::{Command, NodeId, Proposal, Record, Request, RequestId, Value};
-use locking::raft::coding;
 use locking::raft::log::{LogOptions, OpenError};
 use locking::raft::machine::Machine;
 use locking::raft::snapshot::Snapshots;
@@ -470,25 +469,6 @@ fn an_unpublished_snapshot_leaves_no_file() {
     drop(arriving);
     assert_eq!(fs.read_dir(Path::new(SNAPSHOTS)).expect("lists").len(), 1);
     assert!(snapshots.begin_for(1 << 60).is_err(), "the disk has no space for it");
-}
-
-#[test]
-fn snapshots_of_earlier_versions_are_read() {
-    let (meta, state) = snapshot_of(10);
-    let without_members = (state.config, &state.sessions, &state.clients, &state.shards);
-    let without_draining = (state.config, &state.sessions, &state.clients, &state.shards, &state.members);
-    let contents = [
-        (b"ROOSTSN1", coding::encode(&(&meta, without_members)).expect("encodes")),
-        (b"ROOSTSN2", coding::encode(&(&meta, without_draining)).expect("encodes")),
-        (b"ROOSTSN3", coding::encode(&(&meta, without_draining, &state.draining)).expect("encodes")),
-    ];
-    for (magic, content) in contents {
-        let mut old = magic.to_vec();
-        old.extend_from_slice(&crc32fast::hash(&content).to_le_bytes());
-        old.extend_from_slice(&content);
-        assert_eq!(read_back(&old).expect("reads"), (meta.clone(), state.clone()));
-        assert!(read_back(&old[..old.len() - 1]).is_err());
-    }
 }
 
 #[test]

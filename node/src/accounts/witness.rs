@@ -13,10 +13,7 @@ use crate::accounts::EpochSource;
 /// Version of the witness encoding. The little-endian fields are version, epoch, segment, length, hash and
 /// lsn, followed by the high-water marks for UID, UIDVALIDITY, modseq and incarnation.
 const VERSION: u8 = 2;
-const VALUE_BYTES: usize = FIRST_BYTES + 4 + 4 + 8 + 4;
-/// Version 1 has no high-water marks.
-const FIRST_VERSION: u8 = 1;
-const FIRST_BYTES: usize = 1 + 8 + 2 + 4 + 8 + 8;
+const VALUE_BYTES: usize = 1 + 8 + 2 + 4 + 8 + 8 + 4 + 4 + 8 + 4;
 
 /// Witnesses and epochs kept by Raft.
 pub struct RaftWitness {
@@ -207,9 +204,7 @@ fn encode(witnessed: &Witnessed) -> [u8; VALUE_BYTES] {
 }
 
 fn decode(value: &[u8]) -> Option<Witnessed> {
-    let is_known =
-        matches!((value.first()?, value.len()), (&VERSION, VALUE_BYTES) | (&FIRST_VERSION, FIRST_BYTES));
-    // Fields that an older version did not write decode as 0, which means unknown.
+    let is_known = value.first() == Some(&VERSION) && value.len() == VALUE_BYTES;
     let number = |from: usize, length: usize| {
         let bytes = value.get(from..from + length).unwrap_or_default();
         bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))
@@ -245,9 +240,7 @@ mod tests {
         };
         let value = encode(&witnessed);
         assert_eq!(decode(&value), Some(witnessed));
-        let mut first = value[..FIRST_BYTES].to_vec();
-        first[0] = FIRST_VERSION;
-        assert_eq!(decode(&first), Some(Witnessed { heights: HighWaterMarks::default(), ..witnessed }));
+        assert_eq!(decode(&value[..VALUE_BYTES - 1]), None);
         assert_eq!(decode(&[1, 2, 3]), None);
         assert_eq!(decode(&[]), None);
     }

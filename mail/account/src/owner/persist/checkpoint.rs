@@ -25,7 +25,7 @@ use store::index::checkpoint::{self, CheckpointRef, NewCheckpoint};
 
 use crate::owner::Owner;
 use crate::owner::persist::commit::CheckpointFailure;
-use crate::owner::replica::modseq_map::{self, ModSeqMap};
+use crate::owner::replica::modseq_map;
 use crate::owner::state::view_builder::{self, SavedView, ViewBuilder};
 use crate::owner::state::writeback_queue::{FileInMailbox, SavedWriteback, WritebackQueue};
 use crate::owner::state::{AccountImage, options};
@@ -113,8 +113,8 @@ impl Owner {
 }
 
 impl AccountImage {
-    fn encode_next(&mut self, told_of: ReadCoveredIds<'_>) -> Result<EncodedCheckpoint, String> {
-        let Some((depends_on, entries)) = self.next_increment(told_of) else {
+    fn encode_next(&mut self, covered_by: ReadCoveredIds<'_>) -> Result<EncodedCheckpoint, String> {
+        let Some((depends_on, entries)) = self.next_increment(covered_by) else {
             return Ok(EncodedCheckpoint { payload: self.encode()?, depends_on: Vec::new(), entries: 0 });
         };
         let (layer, views) = (self.state.layer(&entries), self.view_builder.save_entries(&entries));
@@ -126,7 +126,7 @@ impl AccountImage {
     /// needed.
     fn next_increment(
         &mut self,
-        told_of: ReadCoveredIds<'_>,
+        covered_by: ReadCoveredIds<'_>,
     ) -> Option<(Vec<CheckpointLink>, BTreeSet<EntryId>)> {
         let [entries, shown] =
             [self.state.take_dirty(), self.view_builder.take_touched()].map(DirtyEntries::into_tracked);
@@ -135,7 +135,7 @@ impl AccountImage {
         while depends_on.len() > 1
             && let Some(last) = depends_on.pop_if(|last| last.entries <= 2 * entries.len() + 1)
         {
-            entries.extend(told_of(&last.file)?);
+            entries.extend(covered_by(&last.file)?);
         }
         let in_runs = entries.len() + depends_on.iter().map(|link| link.entries).sum::<usize>();
         (!depends_on.is_empty() && in_runs <= self.state.entry_count() / DirtyEntries::SHARE)
@@ -157,10 +157,10 @@ impl AccountImage {
         shown: view_builder::SpilledViews,
     ) -> Result<Self, String> {
         let CheckpointPayload { state, views, rest } = CheckpointPayload::read(rest)?;
-        let building = |state: &AccountState, without_body, _: Option<&AnnouncedUidNext>| {
+        let view_builder = |state: &AccountState, without_body, _: &AnnouncedUidNext| {
             ViewBuilder::from_spill(spill, state, views, without_body, shown)
         };
-        Self::from_payload(AccountState::from_spill(spill, state, pages), rest, building)
+        Self::from_payload(AccountState::from_spill(spill, state, pages), rest, view_builder)
     }
 
     /// Encodes a full checkpoint.
@@ -174,8 +174,7 @@ impl AccountImage {
             bytes,
             &(PAYLOAD_VERSION, state, views, self.writeback.save(), &pending.without_body),
         )?;
-        // These fields are optional. Checkpoints from earlier builds lack some, and earlier builds ignore
-        // those that they do not know.
+        // Readers ignore trailing fields, so a new field goes at the end.
         append_encoded(
             bytes,
             &(
@@ -234,10 +233,10 @@ impl<'a> CheckpointPayload<'a> {
     }
 
     fn into_image(self) -> Result<AccountImage, String> {
-        let building = |state: &AccountState, without_body, reported: Option<&AnnouncedUidNext>| {
-            ViewBuilder::load(state, self.views, without_body, reported)
+        let view_builder = |state: &AccountState, without_body, announced: &AnnouncedUidNext| {
+            ViewBuilder::load(state, self.views, without_body, announced)
         };
-        AccountImage::from_payload(self.state.into(), self.rest, building)
+        AccountImage::from_payload(self.state.into(), self.rest, view_builder)
     }
 }
 
@@ -246,31 +245,21 @@ impl AccountImage {
     fn from_payload(
         state: AccountState,
         mut bytes: &[u8],
-        view_builder: impl FnOnce(&AccountState, BTreeSet<EntryId>, Option<&AnnouncedUidNext>) -> ViewBuilder,
+        view_builder: impl FnOnce(&AccountState, BTreeSet<EntryId>, &AnnouncedUidNext) -> ViewBuilder,
     ) -> Result<Self, String> {
         let (writeback, without_body): (SavedWriteback, _) = decode_next(&mut bytes)?;
-        let reported = if bytes.is_empty() { None } else { Some(decode_next(&mut bytes)?) };
-        if !bytes.is_empty() {
-            let _: modseq_map::OldModSeqMap = decode_next(&mut bytes)?;
-        }
-        // Earlier builds did not give a new modseq to everything that an operation touched, so their history
-        // cannot be translated.
-        let unknown = || ModSeqMap::starting_at(state.clock().last().into());
-        let modseq_map = if bytes.is_empty() { unknown() } else { decode_next(&mut bytes)? };
-        let mut view_builder = view_builder(&state, without_body, reported.as_ref());
-        if !bytes.is_empty() {
-            view_builder.pending.lost = decode_next(&mut bytes)?;
-        }
-        let deleted = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
-        let expunged = if bytes.is_empty() { BTreeMap::new() } else { decode_next(&mut bytes)? };
+        let (announced, _): (AnnouncedUidNext, modseq_map::OldModSeqMap) = decode_next(&mut bytes)?;
+        let (modseq_map, lost, deleted, expunged) = decode_next(&mut bytes)?;
+        let mut view_builder = view_builder(&state, without_body, &announced);
+        view_builder.pending.lost = lost;
         let mut writeback = WritebackQueue::load(writeback);
         let location = |(entry, mailbox): (EntryId, MailboxId)| {
             Some((entry, FileInMailbox { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
         };
-        let twins = state.duplicate_candidates().filter(|entry| state.shown_duplicate(*entry).is_some());
-        let twins = twins.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
+        let duplicates = state.duplicate_candidates().filter(|entry| state.shown_duplicate(*entry).is_some());
+        let duplicates = duplicates.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
         let waiting = std::mem::take(&mut view_builder.pending.hidden);
-        writeback.hide(waiting.into_iter().chain(twins).filter_map(location));
+        writeback.hide(waiting.into_iter().chain(duplicates).filter_map(location));
         Ok(Self {
             view_builder,
             state,

@@ -96,7 +96,8 @@ struct PeerModSeqs {
     level: ModSeq,
 }
 
-/// The checkpoint format of earlier builds, for a single peer: latest report, pairs, level and start.
+/// An unused field of checkpoint format 2, which released builds expect: the latest report, pairs, level and
+/// start for a single peer.
 pub(crate) type OldModSeqMap = (Option<(SiteId, VisibleVersion)>, Vec<(ModSeq, ModSeq)>, ModSeq, ModSeq);
 
 impl ModSeqMap {
@@ -105,7 +106,7 @@ impl ModSeqMap {
         Self { begins, ..Self::default() }
     }
 
-    /// An empty map in the old format, for builds that cannot read the current one.
+    /// The value to write into the unused checkpoint field.
     pub(crate) fn to_old_format(&self) -> OldModSeqMap {
         (None, Vec::new(), ModSeq::default(), self.begins)
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bincode::Options;
 use model::{EntryId, Keyword, MailboxId, ModSeq, Stamp, SystemFlags, UidValidity};
 
 use super::sites::three::Trio;
@@ -10,8 +9,6 @@ use super::sites::{Pair, SimSite, add_flag, edit_flag, send, send_state};
 use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::{Expunge, FlagEdit, Reply, Request};
-use crate::owner::replica::modseq_map::OldModSeqMap;
-use crate::owner::state::AccountImage;
 use crate::snapshot::{MailboxView, MessageView};
 
 /// A client that uses QRESYNC (RFC 7162 §3.2.5).
@@ -268,37 +265,6 @@ fn a_client_receives_messages_deleted_at_its_old_site_but_kept_at_the_new_one() 
     client.sync(&mut pair.a);
     send(&mut pair.a, &mut pair.b, usize::MAX);
     client.sync(&mut pair.b);
-}
-
-/// The old format tracks only one peer site, and later changes were recorded differently than they are now.
-#[test]
-fn a_checkpoint_of_the_previous_release_is_read_and_causes_one_full_resync() {
-    let mut pair = pair_with(3);
-    let mut client = Roamer::default();
-    client.sync(&mut pair.b);
-    pair.agree();
-    let (b, shown) = (pair.b.world.site, pair.b.owner().snapshot().shown.clone().unwrap());
-    let image = &pair.a.owner().image;
-    let mut checkpoint = image.encode().unwrap();
-    let options = bincode::DefaultOptions::new;
-    let now = options().serialize(&image.modseq_map).unwrap();
-    let nothing = options().serialize(&image.modseq_map.to_old_format()).unwrap();
-    let lost = options().serialize(&image.view_builder.pending.lost).unwrap();
-    let deleted = options().serialize(&image.deleted).unwrap();
-    let expunged = options().serialize(&image.expunged).unwrap();
-    let newer = now.len() + nothing.len() + lost.len() + deleted.len() + expunged.len();
-    checkpoint.truncate(checkpoint.len() - newer);
-    let all = ModSeq(u64::MAX);
-    let former: OldModSeqMap = (Some((b, shown)), vec![(ModSeq(0), all)], all, ModSeq(0));
-    checkpoint.extend(options().serialize(&former).unwrap());
-    pair.a.owner().image = AccountImage::decode(&checkpoint).unwrap();
-    client.sync(&mut pair.a);
-    assert_eq!(client.reported, 3);
-    for place in [true, false, true] {
-        pair.agree();
-        client.sync(if place { &mut pair.b } else { &mut pair.a });
-    }
-    assert_eq!(client.reported, 0);
 }
 
 /// The client saw a message that arrived after the backup and was later expunged. The restored site receives

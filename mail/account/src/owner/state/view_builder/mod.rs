@@ -130,14 +130,13 @@ impl ViewBuilder {
         state: &AccountState,
         mut kept: BTreeMap<MailboxId, SavedView>,
         without_body: BTreeSet<EntryId>,
-        reported: Option<&BTreeMap<MailboxId, Uid>>,
+        reported: &BTreeMap<MailboxId, Uid>,
     ) -> Self {
         let mut builder = Self::new(state.account());
         builder.pending.without_body = without_body;
         let mut shown = Vec::with_capacity(state.entry_count());
         for (id, _) in state.mailboxes() {
-            // If the checkpoint has no announced UIDNEXT values, assume that clients saw every UID.
-            let reported = reported.map(|reported| reported.get(&id).copied().unwrap_or(Uid::FIRST));
+            let reported = reported.get(&id).copied().unwrap_or(Uid::FIRST);
             builder.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), reported, &mut shown);
         }
         // Inserting in order fills the pages completely.
@@ -157,7 +156,7 @@ impl ViewBuilder {
         &mut self,
         state: &AccountState,
         (id, kept): (MailboxId, SavedView),
-        reported: Option<Uid>,
+        reported: Uid,
         shown_as: &mut Vec<(EntryId, (MailboxId, Uid))>,
     ) {
         let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
@@ -166,8 +165,7 @@ impl ViewBuilder {
         let pending = &mut self.pending;
         let mut shown = |entry| {
             let shown = pending.classify(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
-                let is_new = reported.filter(|reported| uid >= reported);
-                !is_new.is_some_and(|reported| pending.must_wait(state, entry, (id, *uid), reported.get()))
+                *uid < reported || !pending.must_wait(state, entry, (id, *uid), reported.get())
             });
             if shown.is_none() && !pending.without_body.contains(&entry) {
                 pending.hidden.push((entry, id));
@@ -198,7 +196,8 @@ impl ViewBuilder {
         self.used_bytes += view.size_bytes;
         self.messages += u64::from(view.len());
         shown_as.extend(placed.into_iter().map(|(entry, uid, _)| (entry, (id, uid))));
-        view.uid_next = uid_next(state, &self.pending, (id, uid_validity), reported).max(view.after_last());
+        view.uid_next =
+            uid_next(state, &self.pending, (id, uid_validity), Some(reported)).max(view.after_last());
         self.add_draft(Draft { keyword_uses, ..Draft::of(view) });
     }
 
@@ -229,7 +228,7 @@ impl ViewBuilder {
         };
         let without_body = self.pending.without_body.clone();
         let kept = self.save().into_iter().map(renewed).collect();
-        let mut renewed = Self::load(state, kept, without_body, Some(&self.announced_uid_next()));
+        let mut renewed = Self::load(state, kept, without_body, &self.announced_uid_next());
         renewed.quota = Arc::clone(&self.quota);
         renewed.pending.lost = self.pending.lost.clone();
         renewed

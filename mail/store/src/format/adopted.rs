@@ -11,7 +11,7 @@
 //! Invariants:
 //! - This module never modifies the legacy store, so an operator can return to the previous server.
 //! - Listings do not include adopted messages, and no other program removes their bodies
-//!   ([`Format::is_listed`]).
+//!   ([`ExternalChanges::is_listed`]).
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -23,8 +23,9 @@ use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 
 use super::maildir::{self, Maildir};
 use super::{
-    Examined, Flags, Format, FoundMailbox, LegacyLists, LegacyStatus, MailboxLists, NewBody, Observed,
-    OwnFlagsCheck, Source, examine, missing, stage_named,
+    BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
+    LegacySource, LegacyStatus, MailboxDirectories, MailboxLists, NewBody, Observed, OwnFlagsCheck, Source,
+    examine, missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{
@@ -225,117 +226,7 @@ pub(super) fn copy(from: &Body, to: &dyn File) -> Result<()> {
     }
 }
 
-impl Format for AdoptedStore {
-    fn legacy_store(&self) -> Result<Option<LegacyStore>> {
-        let Some(at) = self.location()? else { return Ok(None) };
-        if self.home.configured_store().is_some() && Location::recognise(&*self.fs, &at.root)?.is_none() {
-            let what = "the account's adopted store is missing: mount its volume, or restore it";
-            return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
-        }
-        let mut store = dovecot::read(&*self.fs, at)?;
-        let other = match self.other_with_mail(at)? {
-            None if self.has_unadopted_mail(at)? => {
-                // The directory only resembles a store.
-                if !has_messages(&store) {
-                    return Ok(None);
-                }
-                Some(self.home.maildir().to_owned())
-            }
-            other => other,
-        };
-        if let Some(other) = other {
-            let what = format!("there is mail in {}, too: move the unused store away", other.display());
-            return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
-        }
-        if at.root == self.home.maildir() && at.layout != Layout::Guids {
-            // The legacy root is also Roost's Maildir, so INBOX is served directly.
-            store.mailboxes.retain(|mailbox| !mailbox.name.is_inbox());
-        }
-        Ok(Some(store))
-    }
-
-    fn is_listed(&self, base: &str) -> bool {
-        !base.starts_with(REFERENCE_PREFIX)
-    }
-
-    fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
-        match source {
-            Source::Spooled { .. } | Source::File(_) => self.ours.stage_new(mailbox, new, source),
-            Source::Message { .. } => {
-                stage_named(self, mailbox, new, |base| self.stage(mailbox, base, source))
-            }
-        }
-    }
-
-    fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
-        if let Source::Message { base: from, .. } = source
-            && let Some(reference) = Reference::of(from)
-        {
-            return self.stage_copy(mailbox, base, &reference);
-        }
-        // A removed message is being restored, and its body is still in the legacy store.
-        if let Some(reference) = Reference::of(base) {
-            return self.open_decoded(&reference).map(drop);
-        }
-        self.ours.stage(mailbox, base, source)
-    }
-
-    fn place(
-        &self,
-        mailbox: MailboxId,
-        base: &str,
-        from: &[MailboxId],
-        flags: Flags<'_>,
-        now_unix_s: i64,
-    ) -> Result<()> {
-        if self.is_listed(base) { self.ours.place(mailbox, base, from, flags, now_unix_s) } else { Ok(()) }
-    }
-
-    fn write_flags(
-        &self,
-        mailbox: MailboxId,
-        base: &str,
-        flags: Flags<'_>,
-        ours: OwnFlagsCheck<'_>,
-        now_unix_s: i64,
-    ) -> Result<bool> {
-        if self.is_listed(base) {
-            self.ours.write_flags(mailbox, base, flags, ours, now_unix_s)
-        } else {
-            Ok(true)
-        }
-    }
-
-    fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
-        if self.is_listed(base) { self.ours.retire(mailbox, base, now_unix_s) } else { Ok(()) }
-    }
-
-    fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
-        match Reference::of(base) {
-            Some(reference) => self.body(&reference),
-            None => self.ours.open(mailbox, base),
-        }
-    }
-
-    fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
-        if self.is_listed(base) {
-            self.ours.open_sized(mailbox, base, sizes)
-        } else {
-            self.open(mailbox, base)
-        }
-    }
-
-    fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
-        let Some(reference) = Reference::of(base) else { return self.ours.has(mailbox, base) };
-        super::found(self.open_decoded(&reference))
-    }
-
-    fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
-        let Some(reference) = Reference::of(base) else { return self.ours.examine(mailbox, base) };
-        // The caller gets the date from the legacy store's metadata.
-        examine(&self.body(&reference)?, 0)
-    }
-
+impl MailboxDirectories for AdoptedStore {
     fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
         self.ours.mailboxes(now_unix_us)
     }
@@ -373,6 +264,65 @@ impl Format for AdoptedStore {
     fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
         self.ours.adopt(found, id)
     }
+}
+
+impl BodyStore for AdoptedStore {
+    fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
+        match source {
+            Source::Spooled { .. } | Source::File(_) => self.ours.stage_new(mailbox, new, source),
+            Source::Message { .. } => {
+                stage_named(self, mailbox, new, |base| self.stage(mailbox, base, source))
+            }
+        }
+    }
+
+    fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
+        if let Source::Message { base: from, .. } = source
+            && let Some(reference) = Reference::of(from)
+        {
+            return self.stage_copy(mailbox, base, &reference);
+        }
+        // A removed message is being restored, and its body is still in the legacy store.
+        if let Some(reference) = Reference::of(base) {
+            return self.open_decoded(&reference).map(drop);
+        }
+        self.ours.stage(mailbox, base, source)
+    }
+
+    fn place(
+        &self,
+        mailbox: MailboxId,
+        base: &str,
+        from: &[MailboxId],
+        flags: Flags<'_>,
+        now_unix_s: i64,
+    ) -> Result<()> {
+        if self.is_listed(base) { self.ours.place(mailbox, base, from, flags, now_unix_s) } else { Ok(()) }
+    }
+
+    fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
+        if self.is_listed(base) { self.ours.retire(mailbox, base, now_unix_s) } else { Ok(()) }
+    }
+
+    fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
+        match Reference::of(base) {
+            Some(reference) => self.body(&reference),
+            None => self.ours.open(mailbox, base),
+        }
+    }
+
+    fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
+        if self.is_listed(base) {
+            self.ours.open_sized(mailbox, base, sizes)
+        } else {
+            self.open(mailbox, base)
+        }
+    }
+
+    fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
+        let Some(reference) = Reference::of(base) else { return self.ours.has(mailbox, base) };
+        super::found(self.open_decoded(&reference))
+    }
 
     fn base(&self, new: NewBody) -> Arc<str> {
         self.ours.base(new)
@@ -384,10 +334,6 @@ impl Format for AdoptedStore {
 
     fn sync_staged(&self, mailboxes: &[MailboxId]) -> Result<()> {
         self.ours.sync_staged(mailboxes)
-    }
-
-    fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        self.ours.staged(mailbox)
     }
 
     fn unstage(&self, mailbox: MailboxId, base: &str) {
@@ -402,16 +348,43 @@ impl Format for AdoptedStore {
         if self.is_listed(base) { self.ours.discard(mailbox, base) } else { Ok(()) }
     }
 
-    fn maildir(&self) -> Option<&Maildir> {
-        Some(&self.ours)
+    fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
+        self.ours.sweep(before_unix_s, own, is_live)
+    }
+
+    fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        self.ours.in_hold(bases)
+    }
+}
+
+impl ExternalChanges for AdoptedStore {
+    fn is_listed(&self, base: &str) -> bool {
+        !base.starts_with(REFERENCE_PREFIX)
+    }
+
+    fn write_flags(
+        &self,
+        mailbox: MailboxId,
+        base: &str,
+        flags: Flags<'_>,
+        ours: OwnFlagsCheck<'_>,
+        now_unix_s: i64,
+    ) -> Result<bool> {
+        if self.is_listed(base) {
+            self.ours.write_flags(mailbox, base, flags, ours, now_unix_s)
+        } else {
+            Ok(true)
+        }
+    }
+
+    fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
+        let Some(reference) = Reference::of(base) else { return self.ours.examine(mailbox, base) };
+        // The caller gets the date from the legacy store's metadata.
+        examine(&self.body(&reference)?, 0)
     }
 
     fn end_changes(&self) {
         self.ours.end_changes();
-    }
-
-    fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
-        self.ours.sweep(before_unix_s, own, is_live)
     }
 
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>> {
@@ -430,10 +403,6 @@ impl Format for AdoptedStore {
         self.ours.list_uncached(mailbox)
     }
 
-    fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
-        self.ours.in_hold(bases)
-    }
-
     fn set_keyword_order(&self, keywords: Vec<Keyword>) {
         self.ours.set_keyword_order(keywords);
     }
@@ -444,6 +413,36 @@ impl Format for AdoptedStore {
 
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
         self.ours.write_subscriptions(names)
+    }
+}
+
+impl LegacySource for AdoptedStore {
+    fn legacy_store(&self) -> Result<Option<LegacyStore>> {
+        let Some(at) = self.location()? else { return Ok(None) };
+        if self.home.configured_store().is_some() && Location::recognise(&*self.fs, &at.root)?.is_none() {
+            let what = "the account's adopted store is missing: mount its volume, or restore it";
+            return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
+        }
+        let mut store = dovecot::read(&*self.fs, at)?;
+        let other = match self.other_with_mail(at)? {
+            None if self.has_unadopted_mail(at)? => {
+                // The directory only resembles a store.
+                if !has_messages(&store) {
+                    return Ok(None);
+                }
+                Some(self.home.maildir().to_owned())
+            }
+            other => other,
+        };
+        if let Some(other) = other {
+            let what = format!("there is mail in {}, too: move the unused store away", other.display());
+            return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
+        }
+        if at.root == self.home.maildir() && at.layout != Layout::Guids {
+            // The legacy root is also Roost's Maildir, so INBOX is served directly.
+            store.mailboxes.retain(|mailbox| !mailbox.name.is_inbox());
+        }
+        Ok(Some(store))
     }
 
     fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
@@ -472,6 +471,18 @@ impl Format for AdoptedStore {
 
     fn legacy_acl(&self, mailbox: &MailboxName) -> Result<LegacyAcl> {
         self.ours.legacy_acl(mailbox)
+    }
+}
+
+impl JournalLossRecovery for AdoptedStore {
+    fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+        self.ours.staged(mailbox)
+    }
+}
+
+impl Format for AdoptedStore {
+    fn maildir(&self) -> Option<&Maildir> {
+        Some(&self.ours)
     }
 }
 

@@ -7,7 +7,7 @@ use nfs_compat::{Fs, SimFs};
 
 use crate::dovecot::{self, Location};
 use crate::format::maildir::Maildir;
-use crate::format::{self, Format as _, FoundMailbox};
+use crate::format::{self, ExternalChanges as _, FoundMailbox, LegacySource as _, MailboxDirectories as _};
 use crate::index::checkpoint;
 use crate::paths::Home;
 

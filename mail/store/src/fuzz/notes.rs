@@ -11,7 +11,7 @@ use super::{octets, put};
 use crate::dovecot::{self, Location, StoreKind};
 use crate::format::adopted::AdoptedStore;
 use crate::format::dbox::{Dbox, DboxKind, Origin, altmove};
-use crate::format::{self, Format as _};
+use crate::format::{self, MailboxDirectories as _};
 use crate::location::ConfiguredLocation;
 use crate::paths::{self, Home, LOCATION};
 

@@ -22,7 +22,7 @@ use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier};
 use super::writer::temporary_name;
 use super::{BaseTarget, Dbox};
 use crate::dovecot::dbox::read_at;
-use crate::format::Format as _;
+use crate::format::BodyStore as _;
 use crate::paths;
 use crate::spool::Measure;
 

@@ -14,7 +14,7 @@
 //! - A base names the file's original path. [`tiers`] finds its current tier.
 //! - Copies share a body. Its metadata describes the first message.
 //! - A restored message gets a standalone file, because a stale owner may still be purging the original
-//!   ([`Format::restore_body`]). Copies of it do not share its body.
+//!   ([`BodyStore::restore_body`]). Copies of it do not share its body.
 //! - Files in a Maildir or legacy store are only read, except by [`purge_adopted`].
 
 use std::collections::{BTreeMap, HashSet};
@@ -32,8 +32,9 @@ use super::adopted::{AdoptedStore, HOME_PREFIX, Reference};
 use super::hold::Hold;
 use super::maildir::{lists, unix_seconds, unix_time};
 use super::{
-    Examined, Flags, Format, FoundMailbox, LegacyLists, MailboxLists, NewBody, Observed, OwnFlagsCheck,
-    Source, examine, missing,
+    BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
+    LegacySource, MailboxDirectories, MailboxLists, NewBody, Observed, OwnFlagsCheck, Source, examine,
+    missing,
 };
 use crate::body::Body;
 use crate::dovecot::dbox::metadata::{self, DboxMetadata};
@@ -109,7 +110,7 @@ pub struct Dbox {
     tiers: StorageTiers,
     writer: Mutex<Writer>,
     names: Mutex<BTreeMap<MailboxId, MailboxName>>,
-    /// `names` as [`Format::mailboxes`] last returned them; `None` after a change.
+    /// `names` as [`MailboxDirectories::mailboxes`] last returned them; `None` after a change.
     listing: Mutex<Option<Arc<[FoundMailbox]>>>,
     /// True once `names` has been given all mailboxes.
     is_reconciled: AtomicBool,
@@ -348,11 +349,73 @@ fn reference(file: String, offset: u64, new: &NewBody) -> Reference {
     Reference { place: extent, is_wire: new.size == new.wire_size }
 }
 
-impl Format for Dbox {
-    fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
-        Some(self)
+impl MailboxDirectories for Dbox {
+    fn mailboxes(&self, _now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
+        let found =
+            |(id, name): (&MailboxId, &MailboxName)| FoundMailbox { name: name.clone(), id: Some(*id) };
+        let names = self.names.lock();
+        let mut left = self.found.lock().mailboxes();
+        left.retain(|left| left.id.is_none_or(|id| !names.contains_key(&id)));
+        if left.is_empty() {
+            return Ok(Arc::clone(
+                self.listing.lock().get_or_insert_with(|| names.iter().map(found).collect()),
+            ));
+        }
+        Ok(names.iter().map(found).chain(left).collect())
     }
 
+    /// Accepts every name, because names are only in the journal. A site that uses Maildir substitutes a
+    /// directory name if needed.
+    fn check_name(&self, _name: &MailboxName) -> std::result::Result<(), NameError> {
+        Ok(())
+    }
+
+    /// Mailboxes have no directories.
+    fn reconcile_mailboxes(
+        &self,
+        wanted: &[(MailboxId, MailboxName)],
+        _is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+    ) -> Result<Vec<MailboxId>> {
+        *self.names.lock() = wanted.iter().cloned().collect();
+        *self.listing.lock() = None;
+        self.is_reconciled.store(true, Ordering::Relaxed);
+        self.removed.lock().begin(now_unix_s);
+        self.left.lock().begin(now_unix_s);
+        Ok(Vec::new())
+    }
+
+    fn reconcile_changed(
+        &self,
+        moved: &[(MailboxId, Option<MailboxName>)],
+        _is_gone: &dyn Fn(MailboxId) -> bool,
+        _now_unix_s: i64,
+        _made: &mut Vec<MailboxId>,
+    ) -> Result<bool> {
+        let mut names = self.names.lock();
+        if !self.is_reconciled.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        for (id, name) in moved {
+            *self.listing.lock() = None;
+            match name {
+                Some(name) => names.insert(*id, name.clone()),
+                None => names.remove(id),
+            };
+        }
+        Ok(true)
+    }
+
+    fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
+        let mut names = self.names.lock();
+        names.insert(id, found.clone());
+        *self.listing.lock() = None;
+        self.found.lock().adopt(found, id, &names);
+        Ok(())
+    }
+}
+
+impl BodyStore for Dbox {
     /// New messages are copied into dbox files.
     fn links_files(&self) -> bool {
         false
@@ -410,15 +473,6 @@ impl Format for Dbox {
         self.writer.lock().sync()
     }
 
-    fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        self.recovered_in(mailbox)
-    }
-
-    fn expose_staged(&self, mailbox: MailboxId, base: &str, _now_unix_s: i64) -> Result<()> {
-        self.found.lock().show(mailbox, base.into());
-        Ok(())
-    }
-
     /// Only a standalone file is removed. An appended body stays until it is purged.
     fn unstage(&self, _mailbox: MailboxId, base: &str) {
         if let BaseTarget::Standalone = self.resolve(base)
@@ -450,17 +504,6 @@ impl Format for Dbox {
         self.writer.lock().sync()
     }
 
-    fn write_flags(
-        &self,
-        _mailbox: MailboxId,
-        _base: &str,
-        _flags: Flags<'_>,
-        _ours: OwnFlagsCheck<'_>,
-        _now_unix_s: i64,
-    ) -> Result<bool> {
-        Ok(true)
-    }
-
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         match self.resolve(base) {
             BaseTarget::Written(number, reference) => {
@@ -480,10 +523,6 @@ impl Format for Dbox {
         }
     }
 
-    fn end_changes(&self) {
-        self.adopted.end_changes();
-    }
-
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
         // The account is open, so the recovery results are no longer needed.
         self.found.lock().forget();
@@ -493,16 +532,6 @@ impl Format for Dbox {
     fn purge(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
         self.flush_removals();
         self.reclaim(before_unix_s, all)
-    }
-
-    fn purge_legacy(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
-        self.reclaim_legacy(before_unix_s, all)
-    }
-
-    fn record_retired(&self, base: &str, now_unix_s: i64) {
-        if let BaseTarget::Legacy(reference) = self.resolve(base) {
-            self.left.lock().record(now_unix_s, &reference.place);
-        }
     }
 
     fn restore_body(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
@@ -553,29 +582,71 @@ impl Format for Dbox {
         super::found(self.open(mailbox, base))
     }
 
+    fn in_hold(&self, _bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        Ok(HashSet::new())
+    }
+}
+
+impl ExternalChanges for Dbox {
+    fn write_flags(
+        &self,
+        _mailbox: MailboxId,
+        _base: &str,
+        _flags: Flags<'_>,
+        _ours: OwnFlagsCheck<'_>,
+        _now_unix_s: i64,
+    ) -> Result<bool> {
+        Ok(true)
+    }
+
+    fn end_changes(&self) {
+        self.adopted.end_changes();
+    }
+
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
         examine(&self.open(mailbox, base)?, self.stored_date(mailbox, base)?)
     }
 
-    fn mailboxes(&self, _now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
-        let found =
-            |(id, name): (&MailboxId, &MailboxName)| FoundMailbox { name: name.clone(), id: Some(*id) };
-        let names = self.names.lock();
-        let mut left = self.found.lock().mailboxes();
-        left.retain(|left| left.id.is_none_or(|id| !names.contains_key(&id)));
-        if left.is_empty() {
-            return Ok(Arc::clone(
-                self.listing.lock().get_or_insert_with(|| names.iter().map(found).collect()),
-            ));
-        }
-        Ok(names.iter().map(found).chain(left).collect())
+    /// No other program writes to this store, so only messages found by recovery are reported.
+    fn observe(&self, mailbox: MailboxId, _now_unix_us: u64, _thorough: bool) -> Result<Option<Observed>> {
+        Ok(self.found.lock().observed(mailbox))
     }
 
-    fn outlives_journal(&self, now_unix_us: u64) -> Result<bool> {
-        // Copies and moves may have assigned UIDs under the previous server's UIDVALIDITY without creating a
-        // file.
-        let was_served = self.origin == Origin::Adopted && self.fs.exists(&self.root)?;
-        Ok(self.rescan()? || was_served || self.adopted.outlives_journal(now_unix_us)?)
+    fn list(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+        Ok(Vec::new())
+    }
+
+    fn list_uncached(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+        Ok(Vec::new())
+    }
+
+    fn is_listed(&self, _base: &str) -> bool {
+        false
+    }
+
+    fn set_keyword_order(&self, _keywords: Vec<Keyword>) {}
+
+    /// Does nothing. Other programs need Dovecot indexes, which are written on export
+    /// ([`crate::dovecot::release`]).
+    fn write_lists(&self, _mailbox: MailboxId, _lists: &MailboxLists) -> Result<()> {
+        Ok(())
+    }
+
+    fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
+        self.fs.create_dir_all(&self.root)?;
+        lists::write_subscriptions(&*self.fs, &self.root, "/", names)
+    }
+}
+
+impl LegacySource for Dbox {
+    fn purge_legacy(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
+        self.reclaim_legacy(before_unix_s, all)
+    }
+
+    fn record_retired(&self, base: &str, now_unix_s: i64) {
+        if let BaseTarget::Legacy(reference) = self.resolve(base) {
+            self.left.lock().record(now_unix_s, &reference.place);
+        }
     }
 
     fn legacy_store(&self) -> Result<Option<LegacyStore>> {
@@ -588,6 +659,33 @@ impl Format for Dbox {
 
     fn mark_adopted(&self) -> Result<()> {
         self.fs.create_dir_all(&self.root)
+    }
+
+    fn legacy_lists(&self, _mailbox: &MailboxName) -> Result<LegacyLists> {
+        Ok(LegacyLists::default())
+    }
+
+    fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
+        let exists = |name: &MailboxName| self.names.lock().values().any(|known| known == name);
+        lists::read_subscriptions(&*self.fs, &self.root, '/', &exists)
+    }
+}
+
+impl JournalLossRecovery for Dbox {
+    fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+        self.recovered_in(mailbox)
+    }
+
+    fn expose_staged(&self, mailbox: MailboxId, base: &str, _now_unix_s: i64) -> Result<()> {
+        self.found.lock().show(mailbox, base.into());
+        Ok(())
+    }
+
+    fn outlives_journal(&self, now_unix_us: u64) -> Result<bool> {
+        // Copies and moves may have assigned UIDs under the previous server's UIDVALIDITY without creating a
+        // file.
+        let was_served = self.origin == Origin::Adopted && self.fs.exists(&self.root)?;
+        Ok(self.rescan()? || was_served || self.adopted.outlives_journal(now_unix_us)?)
     }
 
     fn begin_search(&self) -> Result<()> {
@@ -611,98 +709,11 @@ impl Format for Dbox {
     fn write_commit_marker(&self, counted: Option<&dyn Fn() -> CommittedOps>, begins: bool) -> Result<()> {
         self.update_marker(counted, begins)
     }
+}
 
-    /// Accepts every name, because names are only in the journal. A site that uses Maildir substitutes a
-    /// directory name if needed.
-    fn check_name(&self, _name: &MailboxName) -> std::result::Result<(), NameError> {
-        Ok(())
-    }
-
-    /// Mailboxes have no directories.
-    fn reconcile_mailboxes(
-        &self,
-        wanted: &[(MailboxId, MailboxName)],
-        _is_gone: &dyn Fn(MailboxId) -> bool,
-        now_unix_s: i64,
-    ) -> Result<Vec<MailboxId>> {
-        *self.names.lock() = wanted.iter().cloned().collect();
-        *self.listing.lock() = None;
-        self.is_reconciled.store(true, Ordering::Relaxed);
-        self.removed.lock().begin(now_unix_s);
-        self.left.lock().begin(now_unix_s);
-        Ok(Vec::new())
-    }
-
-    fn reconcile_changed(
-        &self,
-        moved: &[(MailboxId, Option<MailboxName>)],
-        _is_gone: &dyn Fn(MailboxId) -> bool,
-        _now_unix_s: i64,
-        _made: &mut Vec<MailboxId>,
-    ) -> Result<bool> {
-        let mut names = self.names.lock();
-        if !self.is_reconciled.load(Ordering::Relaxed) {
-            return Ok(false);
-        }
-        for (id, name) in moved {
-            *self.listing.lock() = None;
-            match name {
-                Some(name) => names.insert(*id, name.clone()),
-                None => names.remove(id),
-            };
-        }
-        Ok(true)
-    }
-
-    fn adopt(&self, found: &MailboxName, id: MailboxId) -> Result<()> {
-        let mut names = self.names.lock();
-        names.insert(id, found.clone());
-        *self.listing.lock() = None;
-        self.found.lock().adopt(found, id, &names);
-        Ok(())
-    }
-
-    /// No other program writes to this store, so only messages found by recovery are reported.
-    fn observe(&self, mailbox: MailboxId, _now_unix_us: u64, _thorough: bool) -> Result<Option<Observed>> {
-        Ok(self.found.lock().observed(mailbox))
-    }
-
-    fn list(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        Ok(Vec::new())
-    }
-
-    fn list_uncached(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        Ok(Vec::new())
-    }
-
-    fn in_hold(&self, _bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
-        Ok(HashSet::new())
-    }
-
-    fn is_listed(&self, _base: &str) -> bool {
-        false
-    }
-
-    fn set_keyword_order(&self, _keywords: Vec<Keyword>) {}
-
-    /// Does nothing. Other programs need Dovecot indexes, which are written on export
-    /// ([`crate::dovecot::release`]).
-    fn write_lists(&self, _mailbox: MailboxId, _lists: &MailboxLists) -> Result<()> {
-        Ok(())
-    }
-
-    fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
-        self.fs.create_dir_all(&self.root)?;
-        lists::write_subscriptions(&*self.fs, &self.root, "/", names)
-    }
-
-    fn legacy_lists(&self, _mailbox: &MailboxName) -> Result<LegacyLists> {
-        Ok(LegacyLists::default())
-    }
-
-    fn legacy_subscriptions(&self) -> Result<Vec<MailboxName>> {
-        let exists = |name: &MailboxName| self.names.lock().values().any(|known| known == name);
-        lists::read_subscriptions(&*self.fs, &self.root, '/', &exists)
+impl Format for Dbox {
+    fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
+        Some(self)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Reconciles a Maildir's directories with the mailboxes in the journal
-//! ([`Format::reconcile_mailboxes`](crate::format::Format::reconcile_mailboxes)).
+//! ([`MailboxDirectories::reconcile_mailboxes`](crate::format::MailboxDirectories::reconcile_mailboxes)).
 //!
 //! Invariants:
 //! - A directory belongs to the mailbox whose id it contains, regardless of its name.

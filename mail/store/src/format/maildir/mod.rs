@@ -20,8 +20,9 @@ use parking_lot::Mutex;
 
 use super::hold::Hold;
 use super::{
-    Examined, Flags, Format, FoundMailbox, LegacyLists, LegacyStatus, MailboxLists, NewBody, Observed,
-    ObservedFile, OwnFlagsCheck, Source, missing, stage_named,
+    BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
+    LegacySource, LegacyStatus, MailboxDirectories, MailboxLists, NewBody, Observed, ObservedFile,
+    OwnFlagsCheck, Source, missing, stage_named,
 };
 use crate::body::Body;
 use crate::dovecot::{self, DecodedFile, DecodedMessage, LegacyAcl};
@@ -59,11 +60,11 @@ pub struct Maildir {
     found: Mutex<Option<RootListing>>,
     /// The mailboxes as last reconciled. `None` initially and after a failure.
     reconciled: Mutex<Option<HashMap<MailboxId, MailboxName>>>,
-    /// Mailboxes that we are changing ([`Format::end_changes`]).
+    /// Mailboxes that we are changing ([`ExternalChanges::end_changes`]).
     changing: Mutex<HashSet<MailboxId>>,
     /// Mailboxes with unsynced links in `tmp`.
     linked: Mutex<HashSet<MailboxId>>,
-    /// Keywords in the journal's order ([`Format::set_keyword_order`]).
+    /// Keywords in the journal's order ([`ExternalChanges::set_keyword_order`]).
     keywords: Mutex<Arc<[Keyword]>>,
 }
 
@@ -236,7 +237,7 @@ impl Maildir {
     }
 }
 
-impl Format for Maildir {
+impl MailboxDirectories for Maildir {
     fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
         let modified = match self.fs.fresh_dir_metadata(&self.root) {
             Err(error) if error.is_not_found() => return Ok(Arc::from([])),
@@ -303,7 +304,9 @@ impl Format for Maildir {
         self.remember(id, found.clone(), directory);
         Ok(())
     }
+}
 
+impl BodyStore for Maildir {
     fn base(&self, new: NewBody) -> Arc<str> {
         filename::own_base(new).into()
     }
@@ -424,38 +427,6 @@ impl Format for Maildir {
         Ok(())
     }
 
-    fn write_flags(
-        &self,
-        mailbox: MailboxId,
-        base: &str,
-        flags: Flags<'_>,
-        ours: OwnFlagsCheck<'_>,
-        now_unix_s: i64,
-    ) -> Result<bool> {
-        let found = self.mailbox(mailbox)?;
-        self.changing.lock().insert(mailbox);
-        let mut mailbox = found.lock();
-        for _ in 0..TRIES {
-            let (path, suffix) = self.expected_path(&mut mailbox, base)?;
-            if let Some(untold) = mailbox.unreported_suffix(base) {
-                let directory = mailbox.directory.clone();
-                mailbox.keywords.load(&*self.fs, &directory)?;
-                mailbox.keywords.assign_in_order(&self.keywords.lock());
-                let (system, keywords) = filename::flags(&untold, &mailbox.keywords);
-                if !ours(system, keywords) {
-                    // The name may have been guessed without a listing, so force a scan.
-                    mailbox.scanned = None;
-                    return Ok(false);
-                }
-            }
-            match self.rename_into_place(&mut mailbox, base, (&path, &suffix), flags, unix_time(now_unix_s)) {
-                Err(error) if error.is_not_found() => mailbox.relist(&*self.fs)?,
-                outcome => return outcome.map(|()| true),
-            }
-        }
-        Err(missing("rename message", Path::new(base)))
-    }
-
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         let found = self.mailbox(mailbox)?;
         self.changing.lock().insert(mailbox);
@@ -482,19 +453,6 @@ impl Format for Maildir {
         mailbox.relist(&*self.fs)?;
         let Some(place) = mailbox.files.remove(base) else { return Ok(()) };
         super::found(self.fs.unlink(&mailbox.path_at(base, &place))).map(drop)
-    }
-
-    fn maildir(&self) -> Option<&Maildir> {
-        Some(self)
-    }
-
-    fn end_changes(&self) {
-        for id in std::mem::take(&mut *self.changing.lock()) {
-            let mailbox = self.mailboxes.lock().get(&id).cloned();
-            if let Some(mailbox) = mailbox {
-                mailbox.lock().end_change(&*self.fs);
-            }
-        }
     }
 
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
@@ -533,6 +491,62 @@ impl Format for Maildir {
 
     fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
         body(self.with_body_path(mailbox, base, |path| self.fs.open(path))?, base, Some(sizes))
+    }
+
+    fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
+        let mailbox = self.mailbox(mailbox)?;
+        match self.locate(&mut mailbox.lock(), base) {
+            Ok(_) => Ok(true),
+            Err(error) if error.is_not_found() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
+        self.hold.find_all(bases)
+    }
+}
+
+impl ExternalChanges for Maildir {
+    fn write_flags(
+        &self,
+        mailbox: MailboxId,
+        base: &str,
+        flags: Flags<'_>,
+        ours: OwnFlagsCheck<'_>,
+        now_unix_s: i64,
+    ) -> Result<bool> {
+        let found = self.mailbox(mailbox)?;
+        self.changing.lock().insert(mailbox);
+        let mut mailbox = found.lock();
+        for _ in 0..TRIES {
+            let (path, suffix) = self.expected_path(&mut mailbox, base)?;
+            if let Some(untold) = mailbox.unreported_suffix(base) {
+                let directory = mailbox.directory.clone();
+                mailbox.keywords.load(&*self.fs, &directory)?;
+                mailbox.keywords.assign_in_order(&self.keywords.lock());
+                let (system, keywords) = filename::flags(&untold, &mailbox.keywords);
+                if !ours(system, keywords) {
+                    // The name may have been guessed without a listing, so force a scan.
+                    mailbox.scanned = None;
+                    return Ok(false);
+                }
+            }
+            match self.rename_into_place(&mut mailbox, base, (&path, &suffix), flags, unix_time(now_unix_s)) {
+                Err(error) if error.is_not_found() => mailbox.relist(&*self.fs)?,
+                outcome => return outcome.map(|()| true),
+            }
+        }
+        Err(missing("rename message", Path::new(base)))
+    }
+
+    fn end_changes(&self) {
+        for id in std::mem::take(&mut *self.changing.lock()) {
+            let mailbox = self.mailboxes.lock().get(&id).cloned();
+            if let Some(mailbox) = mailbox {
+                mailbox.lock().end_change(&*self.fs);
+            }
+        }
     }
 
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>> {
@@ -577,41 +591,13 @@ impl Format for Maildir {
         mailbox.bases(&*self.fs)
     }
 
-    fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        let mailbox = self.mailbox(mailbox)?;
-        let stage = mailbox.lock().directory.join("tmp");
-        let mut staged = Vec::new();
-        for entry in layout::files(&*self.fs, &stage)? {
-            let name = entry.name.to_string_lossy();
-            if filename::read_own(&name).is_some()
-                && filename::sizes(&name).0 == Some(self.fs.metadata(&stage.join(&entry.name))?.length)
-            {
-                staged.push(name.into());
-            }
-        }
-        Ok(staged)
-    }
-
     fn list_uncached(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         self.mailbox(mailbox)?.lock().bump_mtimes(&*self.fs)?;
         self.list(mailbox)
     }
 
-    fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
-        let mailbox = self.mailbox(mailbox)?;
-        match self.locate(&mut mailbox.lock(), base) {
-            Ok(_) => Ok(true),
-            Err(error) if error.is_not_found() => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
     fn set_keyword_order(&self, keywords: Vec<Keyword>) {
         *self.keywords.lock() = keywords.into();
-    }
-
-    fn in_hold(&self, bases: &HashSet<Arc<str>>) -> Result<HashSet<Arc<str>>> {
-        self.hold.find_all(bases)
     }
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
@@ -644,7 +630,9 @@ impl Format for Maildir {
     fn write_subscriptions(&self, names: &[MailboxName]) -> Result<()> {
         lists::write_subscriptions(&*self.fs, &self.root, ".", names)
     }
+}
 
+impl LegacySource for Maildir {
     fn legacy_lists(&self, mailbox: &MailboxName) -> Result<LegacyLists> {
         let directory = layout::legacy_path(&*self.fs, &self.root, mailbox)?;
         let name = directory.join(lists::UIDLIST).display().to_string();
@@ -668,6 +656,29 @@ impl Format for Maildir {
 
     fn legacy_acl(&self, mailbox: &MailboxName) -> Result<LegacyAcl> {
         LegacyAcl::of_directory(&*self.fs, &layout::legacy_path(&*self.fs, &self.root, mailbox)?)
+    }
+}
+
+impl JournalLossRecovery for Maildir {
+    fn staged(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
+        let mailbox = self.mailbox(mailbox)?;
+        let stage = mailbox.lock().directory.join("tmp");
+        let mut staged = Vec::new();
+        for entry in layout::files(&*self.fs, &stage)? {
+            let name = entry.name.to_string_lossy();
+            if filename::read_own(&name).is_some()
+                && filename::sizes(&name).0 == Some(self.fs.metadata(&stage.join(&entry.name))?.length)
+            {
+                staged.push(name.into());
+            }
+        }
+        Ok(staged)
+    }
+}
+
+impl Format for Maildir {
+    fn maildir(&self) -> Option<&Maildir> {
+        Some(self)
     }
 }
 

@@ -1,16 +1,18 @@
 //! The contract between a test and `cargo xtask ci` or `cargo xtask soak`: seeds, sizes, skips, ports and
-//! time limits.
+//! time limits. It also has the raw protocol client that the server tests share.
 //!
 //! The runner starts every test in a process of its own and controls it through the environment variables that are
 //! named here. Without these variables, as under `cargo test`, a test runs as it does in the gate.
 //! The product does not depend on this crate.
 
+mod line_client;
 mod ports;
 mod seeds;
 mod size;
 mod skip;
 mod time_limit;
 
+pub use line_client::LineClient;
 pub use ports::reserve_port;
 pub use seeds::{FAILED_SEED, SEED_VARIABLE, Seeds, seed, seeds};
 pub use size::{SOAK_MINUTES, SOAK_VARIABLE, size};

@@ -10,25 +10,25 @@ use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, message, wo
 /// Opens an LMTP connection and sends LHLO.
 fn mta(node: &InProcessNode) -> Client {
     let mut mta = node.client("lmtp");
-    mta.read_until("220 ");
-    mta.request("LHLO mta", "250 ");
+    mta.read_reply("220 ");
+    mta.command("LHLO mta", "250 ");
     mta
 }
 
 /// Sends one message, and returns the reply for each recipient.
 fn send(mta: &mut Client, recipients: &[&str], text: &str) -> Vec<String> {
-    mta.request("MAIL FROM:<x@example.org>", "250 2.1.0");
+    mta.command("MAIL FROM:<x@example.org>", "250 2.1.0");
     for recipient in recipients {
-        mta.request(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
+        mta.command(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
     }
-    mta.request("DATA", "354 ");
+    mta.command("DATA", "354 ");
     mta.send(text.as_bytes());
     mta.send_line(".");
     recipients
         .iter()
         .map(|_| {
             loop {
-                let line = mta.read_until("");
+                let line = mta.read_reply("");
                 if !line.starts_with("354") {
                     break line;
                 }
@@ -38,7 +38,7 @@ fn send(mta: &mut Client, recipients: &[&str], text: &str) -> Vec<String> {
 }
 
 fn inbox_count(node: &InProcessNode, user: &str) -> usize {
-    let output = node.imap(user).request("a STATUS INBOX (MESSAGES)", "a OK ");
+    let output = node.imap(user).command("a STATUS INBOX (MESSAGES)", "a OK ");
     let count = output.split("MESSAGES ").nth(1).unwrap();
     count.split(')').next().unwrap().parse().unwrap()
 }
@@ -56,8 +56,8 @@ fn one_message_reaches_recipients_at_three_owners_and_each_is_answered() {
     assert_eq!(inbox_count(&world.three, BOB), 1);
     assert_eq!(inbox_count(&world.edge, EVE), 1);
     let mut client = world.two.imap(ADA);
-    client.request("a SELECT INBOX", "a OK ");
-    assert!(client.request("b FETCH 1 BODY.PEEK[]", "b OK ").contains(&text));
+    client.command("a SELECT INBOX", "a OK ");
+    assert!(client.command("b FETCH 1 BODY.PEEK[]", "b OK ").contains(&text));
 }
 
 #[test]

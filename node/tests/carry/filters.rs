@@ -31,17 +31,17 @@ fn edit(node: &InProcessNode, user: &str, edit: EditScript) {
 
 /// Delivers a message with this queue ID and header, and returns the LMTP reply.
 fn deliver(node: &InProcessNode, recipient: &str, id: &str, header: &str) -> String {
-    begin_delivery(node, recipient, id, header).read_until("")
+    begin_delivery(node, recipient, id, header).read_reply("")
 }
 
 /// Sends the same message as `deliver`, and returns the connection with the reply still unread.
 fn begin_delivery(node: &InProcessNode, recipient: &str, id: &str, header: &str) -> Client {
     let mut mta = node.client("lmtp");
-    mta.read_until("220 ");
-    mta.request("LHLO mta", "250 ");
-    mta.request("MAIL FROM:<grace@example.net>", "250 2.1.0");
-    mta.request(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
-    mta.request("DATA", "354 ");
+    mta.read_reply("220 ");
+    mta.command("LHLO mta", "250 ");
+    mta.command("MAIL FROM:<grace@example.net>", "250 2.1.0");
+    mta.command(&format!("RCPT TO:<{recipient}>"), "250 2.1.5");
+    mta.command("DATA", "354 ");
     mta.send_line(&format!(
         "Received: from a by b id {id}; Mon, 1 Jan 2024 00:00:00 +0000\r\n{header}\r\n\r\n.. hello\r\n."
     ));
@@ -52,10 +52,10 @@ fn begin_delivery(node: &InProcessNode, recipient: &str, id: &str, header: &str)
 fn contents(node: &InProcessNode, user: &str, mailbox: &str) -> Vec<String> {
     let mut client = node.imap(user);
     client.send_line(&format!("a EXAMINE {mailbox}"));
-    if client.read_until("a ").starts_with("a NO") {
+    if client.read_reply("a ").starts_with("a NO") {
         return vec!["no mailbox".to_owned()];
     }
-    let fetched = client.request("b FETCH 1:* (FLAGS BODY.PEEK[HEADER.FIELDS (SUBJECT)])", "b ");
+    let fetched = client.command("b FETCH 1:* (FLAGS BODY.PEEK[HEADER.FIELDS (SUBJECT)])", "b ");
     let messages = fetched.split("* ").skip(1);
     messages
         .map(|message| {
@@ -230,8 +230,8 @@ fn an_unresponsive_mta_does_not_delay_other_deliveries() {
     // The sending MTA times out and retries the first message.
     let mut again = begin_delivery(&node, ADA, "Q1", "Message-ID: <1@example.net>\r\nSubject: slow");
     drop(silence);
-    slow.read_until("250 ");
-    again.read_until("250 ");
+    slow.read_reply("250 ");
+    again.read_reply("250 ");
     assert_eq!(mta.sent().len(), 1);
     assert_eq!(contents(&node, ADA, "INBOX"), ["quick: "]);
 }
@@ -246,7 +246,7 @@ fn vacation_answers_concurrent_messages_from_one_sender_once() {
     mta.wait_for_rcpt();
     assert!(deliver(&node, ADA, "Q2", &header).starts_with("250 "));
     drop(silence);
-    first.read_until("250 ");
+    first.read_reply("250 ");
     assert_eq!((mta.sent().len(), contents(&node, ADA, "INBOX").len()), (1, 2));
     // If the reply could not be sent, the sender's next message is answered.
     activate(&node, ADA, "vacation \"Back on Tuesday\";");
@@ -286,17 +286,17 @@ fn the_duplicate_test_keeps_one_of_several_concurrent_copies() {
     activate(&node, ADA, "if duplicate { discard; }");
     let mut clients: Vec<Client> = (0..8).map(|_| node.client("lmtp")).collect();
     for (number, mta) in clients.iter_mut().enumerate() {
-        mta.read_until("220 ");
-        mta.request("LHLO mta", "250 ");
-        mta.request("MAIL FROM:<>", "250 2.1.0");
-        mta.request(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
-        mta.request("DATA", "354 ");
+        mta.read_reply("220 ");
+        mta.command("LHLO mta", "250 ");
+        mta.command("MAIL FROM:<>", "250 2.1.0");
+        mta.command(&format!("RCPT TO:<{ADA}>"), "250 2.1.5");
+        mta.command("DATA", "354 ");
         mta.send_line(&format!(
             "Received: by b id Q{number}; x\r\nMessage-ID: <1@example.net>\r\nSubject: x"
         ));
     }
     clients.iter_mut().for_each(|mta| mta.send_line("\r\nhello\r\n."));
-    clients.iter_mut().for_each(|mta| drop(mta.read_until("250 ")));
+    clients.iter_mut().for_each(|mta| drop(mta.read_reply("250 ")));
     eventually("one copy", || contents(&node, ADA, "INBOX").len() == 1);
 }
 

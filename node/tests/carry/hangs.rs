@@ -21,14 +21,14 @@ fn node() -> (InProcessNode, FaultyVolume) {
 
 fn mta(node: &InProcessNode) -> Client {
     let mut mta = node.client("lmtp");
-    mta.read_until("220 ");
-    mta.request("LHLO mta", "250 ");
+    mta.read_reply("220 ");
+    mta.command("LHLO mta", "250 ");
     mta
 }
 
 fn selected(node: &InProcessNode, user: &str) -> Client {
     let mut client = node.imap(user);
-    client.request("a SELECT INBOX", "a OK ");
+    client.command("a SELECT INBOX", "a OK ");
     client
 }
 
@@ -50,12 +50,12 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     }
     let (mut reader, mut changer) = (selected(&node, ADA), selected(&node, ADA));
     let mut popper = node.pop3(EVE);
-    popper.read_until("+OK ");
+    popper.read_reply("+OK ");
     // More sessions than there are I/O threads for sessions.
     let mut crowd: Vec<Client> = (0..SESSION_THREADS + 6).map(|_| selected(&node, ADA)).collect();
     let mut half = node.imap(ADA);
     half.send(b"h APPEND INBOX {900000}\r\n");
-    half.read_until("+ ");
+    half.read_reply("+ ");
     half.send(message("half", 500_000).as_bytes());
 
     volume.hang();
@@ -66,51 +66,51 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     eventually("a suspended volume", || node.has_metric("roost_volume_suspended 1"));
     assert!(since.elapsed() > Duration::from_secs(4), "a short stall is waited for: {:?}", since.elapsed());
     for client in &mut crowd {
-        at_once(|| client.read_until("d NO [UNAVAILABLE]"));
+        at_once(|| client.read_reply("d NO [UNAVAILABLE]"));
     }
     // Disconnecting in the middle of an APPEND leaves a file that the node has to close.
     drop(half);
     assert!(volume.waiting() <= SESSION_THREADS + COMMAND_THREADS + 20, "{} threads wait", volume.waiting());
     at_once(|| {
         assert!(node.running().ready().is_err_and(|why| why.contains("has not answered")));
-        reader.request("e1 NOOP", "e1 OK ");
-        reader.request("e2 IDLE", "+ ");
-        reader.request("DONE", "e2 OK ");
-        assert!(reader.request("e3 SELECT INBOX", "e3 OK ").contains("* 2 EXISTS"));
-        reader.request("e4 FETCH 1:* (UID FLAGS)", "e4 OK ");
-        reader.request("e5 FETCH 2 BODY[]", "e5 NO [UNAVAILABLE]");
-        reader.request("e6 STORE 2 +FLAGS (\\Flagged)", "e6 NO [UNAVAILABLE]");
-        reader.request("e7 SEARCH TEXT work", "e7 NO [UNAVAILABLE]");
-        popper.request("RETR 1", "-ERR [SYS/TEMP]");
-        popper.request("DELE 1", "+OK");
-        popper.request("QUIT", "-ERR [SYS/TEMP]");
+        reader.command("e1 NOOP", "e1 OK ");
+        reader.command("e2 IDLE", "+ ");
+        reader.command("DONE", "e2 OK ");
+        assert!(reader.command("e3 SELECT INBOX", "e3 OK ").contains("* 2 EXISTS"));
+        reader.command("e4 FETCH 1:* (UID FLAGS)", "e4 OK ");
+        reader.command("e5 FETCH 2 BODY[]", "e5 NO [UNAVAILABLE]");
+        reader.command("e6 STORE 2 +FLAGS (\\Flagged)", "e6 NO [UNAVAILABLE]");
+        reader.command("e7 SEARCH TEXT work", "e7 NO [UNAVAILABLE]");
+        popper.command("RETR 1", "-ERR [SYS/TEMP]");
+        popper.command("DELE 1", "+OK");
+        popper.command("QUIT", "-ERR [SYS/TEMP]");
     });
     at_once(|| {
         // A login that needs no disk access still succeeds.
         let mut known = node.imap(ADA);
-        known.request("f LOGOUT", "f OK ");
+        known.command("f LOGOUT", "f OK ");
         let mut stranger = node.client("imap");
-        stranger.read_until("* OK ");
-        stranger.request(&format!("g LOGIN {BOB} secret"), "g NO [UNAVAILABLE]");
+        stranger.read_reply("* OK ");
+        stranger.command(&format!("g LOGIN {BOB} secret"), "g NO [UNAVAILABLE]");
         let reply = send(&mut mta, ADA, &message("late", 100));
         assert!(reply.starts_with("451 "), "{reply}");
     });
 
     volume.resume();
-    changer.read_until("c OK ");
+    changer.read_reply("c OK ");
     eventually("a volume that answers", || node.running().ready().is_ok());
     assert!(node.has_metric("roost_volume_suspended 0"));
     let reply = send(&mut mta, ADA, &message("three", 100));
     assert!(reply.starts_with("250 "), "{reply}");
     assert!(
-        reader.request("i SELECT INBOX", "i OK ").contains("* 3 EXISTS"),
+        reader.command("i SELECT INBOX", "i OK ").contains("* 3 EXISTS"),
         "the refused change is not stored"
     );
     assert!(
-        reader.request("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"),
+        reader.command("j FETCH 1:2 FLAGS", "j OK ").contains("\\Flagged"),
         "the change in progress is stored"
     );
-    reader.request("k FETCH 3 BODY[]", "k OK ");
+    reader.command("k FETCH 3 BODY[]", "k OK ");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connec
     let mut here = selected(site.node(2), ADA);
     let mut proxied = selected(site.node(1), ADA);
     for client in [&mut here, &mut proxied] {
-        client.request("b IDLE", "+ ");
+        client.command("b IDLE", "+ ");
     }
     let mut changer = selected(site.node(2), ADA);
 
@@ -152,9 +152,9 @@ fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connec
         reply.starts_with("250 ")
     });
     for client in [&mut here, &mut proxied] {
-        client.read_until("* 2 EXISTS");
-        client.request("DONE", "b OK ");
-        client.request("d FETCH 2 BODY[]", "d OK ");
+        client.read_reply("* 2 EXISTS");
+        client.command("DONE", "b OK ");
+        client.command("d FETCH 2 BODY[]", "d OK ");
     }
 
     mounts[1].resume();
@@ -164,7 +164,7 @@ fn a_node_with_a_hung_mount_hands_its_accounts_over_and_idle_clients_stay_connec
     });
     assert!(site.node(2).running().ready().is_ok());
     let mut client = selected(site.node(2), ADA);
-    assert_eq!(client.request("e SEARCH ALL", "e OK ").matches("* SEARCH 1 2\r\n").count(), 1);
+    assert_eq!(client.command("e SEARCH ALL", "e OK ").matches("* SEARCH 1 2\r\n").count(), 1);
 }
 
 #[test]
@@ -181,10 +181,10 @@ fn no_account_moves_when_the_volume_hangs_on_every_node() {
         assert!(matches!(site.owner(2, ADA), BucketOwner::Local(_)), "it left after {:?}", since.elapsed());
         std::thread::sleep(Duration::from_millis(50));
     }
-    client.request("b NOOP", "b OK ");
+    client.command("b NOOP", "b OK ");
     mounts.iter().for_each(FaultyVolume::resume);
     eventually("a volume that answers", || site.node(2).running().ready().is_ok());
-    client.request("c STORE 1:* +FLAGS (\\Seen)", "c OK ");
+    client.command("c STORE 1:* +FLAGS (\\Seen)", "c OK ");
 }
 
 #[test]
@@ -199,10 +199,10 @@ fn a_node_on_a_read_only_volume_serves_reads_and_accepts_mail_once_it_is_writabl
         Arc::new(mount.clone())
     });
     let mut client = selected(&node, ADA);
-    assert!(client.request("b FETCH 1 BODY[]", "b OK ").contains("Subject: one"));
-    client.request("c STORE 1 +FLAGS (\\Flagged)", "c NO [UNAVAILABLE]");
+    assert!(client.command("b FETCH 1 BODY[]", "b OK ").contains("Subject: one"));
+    client.command("c STORE 1 +FLAGS (\\Flagged)", "c NO [UNAVAILABLE]");
     assert!(
-        client.request("d FETCH 1 (FLAGS BODY[])", "d OK ").contains("Subject: one"),
+        client.command("d FETCH 1 (FLAGS BODY[])", "d OK ").contains("Subject: one"),
         "one change failed, and no more"
     );
     let mut mta = mta(&node);
@@ -210,6 +210,6 @@ fn a_node_on_a_read_only_volume_serves_reads_and_accepts_mail_once_it_is_writabl
     eventually("the reason", || node.running().ready().is_err_and(|why| why.contains("rejects writes")));
     volume.unwrap().set_read_only(false);
     assert!(send(&mut mta, ADA, &message("two", 100)).starts_with("250 "));
-    client.request("e STORE 1 +FLAGS (\\Flagged)", "e OK ");
+    client.command("e STORE 1 +FLAGS (\\Flagged)", "e OK ");
     eventually("a node that is ready", || node.running().ready().is_ok());
 }

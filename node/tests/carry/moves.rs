@@ -8,15 +8,15 @@ use crate::site::{Site, send, site};
 use crate::world::{ADA, Client, message};
 
 fn idle(mut client: Client) -> Client {
-    client.request("a SELECT INBOX", "a OK ");
-    client.request("b IDLE", "+ ");
+    client.command("a SELECT INBOX", "a OK ");
+    client.command("b IDLE", "+ ");
     client
 }
 
 fn deliver_and_expect_exists(site: &Site, client: &mut Client, at: u8, count: usize) {
     let reply = site.deliver(at, ADA, &message(&format!("number {count}"), 100));
     assert!(reply.starts_with("250 "), "{reply}");
-    let output = client.read_until(&format!("* {count} EXISTS"));
+    let output = client.read_reply(&format!("* {count} EXISTS"));
     assert_eq!(output.matches("EXISTS").count(), 1, "told once, and of nothing else: {output}");
 }
 
@@ -35,11 +35,11 @@ fn idle_clients_survive_a_move_whichever_node_they_are_connected_to() {
     let reply = site.deliver(1, ADA, &message("after", 100));
     assert!(reply.starts_with("250 "), "{reply}");
     for client in [&mut at_edge, &mut at_old, &mut at_new] {
-        client.read_until("* 1 EXISTS");
-        client.request("DONE", "b OK ");
-        assert!(client.request("c FETCH 1 (BODY.PEEK[])", "c OK ").contains("Subject: after"));
-        client.request("d STORE 1 +FLAGS (\\Flagged)", "d OK ");
-        client.request("e LOGOUT", "e OK ");
+        client.read_reply("* 1 EXISTS");
+        client.command("DONE", "b OK ");
+        assert!(client.command("c FETCH 1 (BODY.PEEK[])", "c OK ").contains("Subject: after"));
+        client.command("d STORE 1 +FLAGS (\\Flagged)", "d OK ");
+        client.command("e LOGOUT", "e OK ");
     }
 }
 
@@ -57,8 +57,8 @@ fn a_session_follows_its_account_through_repeated_moves() {
             deliver_and_expect_exists(&site, &mut client, at, count);
         }
     }
-    client.request("DONE", "b OK ");
-    client.request("c LOGOUT", "c OK ");
+    client.command("DONE", "b OK ");
+    client.command("c LOGOUT", "c OK ");
     assert!(client.read_rest().is_empty());
 }
 
@@ -67,14 +67,14 @@ fn a_managesieve_session_follows_its_account() {
     let site = site();
     site.assign(ADA, 1);
     let mut client = site.node(2).client("managesieve");
-    client.read_until("OK ");
-    client.request("AUTHENTICATE \"PLAIN\" \"AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=\"", "OK \"Logged in\"");
+    client.read_reply("OK ");
+    client.command("AUTHENTICATE \"PLAIN\" \"AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=\"", "OK \"Logged in\"");
     for to in [3, 2, 1] {
-        client.request(&format!("PUTSCRIPT \"to-{to}\" {{5+}}\r\nkeep;"), "OK \"Script stored\"");
+        client.command(&format!("PUTSCRIPT \"to-{to}\" {{5+}}\r\nkeep;"), "OK \"Script stored\"");
         site.relocate(ADA, to);
         site.wait_for_sessions(ADA, to, 1);
     }
-    let listed = client.request("LISTSCRIPTS", "OK ");
+    let listed = client.command("LISTSCRIPTS", "OK ");
     assert!(listed.starts_with("\"to-1\"\r\n\"to-2\"\r\n\"to-3\"\r\nOK "), "{listed}");
 }
 
@@ -89,7 +89,7 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
     let clients = [1, 2].map(|at| {
         let (stop, mut client) = (Arc::clone(&stop), site.node(at).imap(ADA));
         std::thread::spawn(move || {
-            client.request("a SELECT INBOX", "a OK ");
+            client.command("a SELECT INBOX", "a OK ");
             let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
                 let first = number;
@@ -102,11 +102,11 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
                 }
                 client.send(text.as_bytes());
                 for tag in first..number {
-                    let output = client.read_until(&format!("t{tag} OK "));
+                    let output = client.read_reply(&format!("t{tag} OK "));
                     assert_eq!(output.lines().filter(|line| line.starts_with('t')).count(), 1, "{output}");
                 }
             }
-            client.request("z LOGOUT", "z OK ");
+            client.command("z LOGOUT", "z OK ");
             number
         })
     });
@@ -128,8 +128,8 @@ fn deliveries_during_moves_are_all_stored_and_none_twice() {
     let mtas = [1u8, 2, 3].map(|at| {
         let (stop, mut mta) = (Arc::clone(&stop), site.node(at).client("lmtp"));
         std::thread::spawn(move || {
-            mta.read_until("220 ");
-            mta.request("LHLO mta", "250 ");
+            mta.read_reply("220 ");
+            mta.command("LHLO mta", "250 ");
             let mut sent = Vec::new();
             while !stop.load(Ordering::Relaxed) || sent.len() < 3 {
                 let token = format!("token-{at}-{}", sent.len());
@@ -147,8 +147,8 @@ fn deliveries_during_moves_are_all_stored_and_none_twice() {
     stop.store(true, Ordering::Relaxed);
     let sent: Vec<String> = mtas.into_iter().flat_map(|mta| mta.join().unwrap()).collect();
     let mut client = site.node(2).imap(ADA);
-    client.request("a SELECT INBOX", "a OK ");
-    let found = client.request("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
+    client.command("a SELECT INBOX", "a OK ");
+    let found = client.command("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
     for token in &sent {
         assert_eq!(found.matches(&format!("Subject: {token}\r\n")).count(), 1, "{token}");
     }
@@ -164,17 +164,17 @@ fn a_pop3_session_keeps_its_deletion_marks_and_lock_across_a_move() {
         site.deliver(1, ADA, &message(subject, 100));
     }
     let mut client = site.node(2).pop3(ADA);
-    client.read_until("+OK Maildrop has 2 messages");
-    client.request("DELE 1", "+OK");
+    client.read_reply("+OK Maildrop has 2 messages");
+    client.command("DELE 1", "+OK");
     site.relocate(ADA, 3);
     site.wait_for_sessions(ADA, 3, 1);
-    site.node(1).pop3(ADA).read_until("-ERR [IN-USE]");
-    client.request("STAT", "+OK 1 ");
-    client.request("RETR 1", "-ERR");
-    client.request("QUIT", "+OK");
+    site.node(1).pop3(ADA).read_reply("-ERR [IN-USE]");
+    client.command("STAT", "+OK 1 ");
+    client.command("RETR 1", "-ERR");
+    client.command("QUIT", "+OK");
     let mut after = site.node(1).imap(ADA);
-    after.request("a SELECT INBOX", "a OK ");
-    let found = after.request("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
+    after.command("a SELECT INBOX", "a OK ");
+    let found = after.command("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
     assert!(found.contains("two") && !found.contains("one"), "{found}");
 }
 
@@ -185,7 +185,7 @@ fn a_move_disconnects_a_client_in_mid_append_and_stores_none_of_its_messages() {
     let mut half = site.node(2).imap(ADA);
     // A MULTIAPPEND of two messages, of which only the first is complete.
     half.send(b"a APPEND INBOX {9+}\r\nFrom: w\r\n {100}\r\n");
-    half.read_until("+ ");
+    half.read_reply("+ ");
     half.send(b"From: x\r\n");
     let mut whole = idle(site.node(2).imap(ADA));
     site.relocate(ADA, 3);
@@ -204,22 +204,22 @@ fn a_slow_client_cancels_a_move_and_all_sessions_continue() {
     let mut slow = site.node(1).imap(ADA);
     let text = message("long", 5_000_000);
     slow.send(format!("a APPEND INBOX {{{}+}}\r\n{text}\r\n", text.len()).as_bytes());
-    slow.read_until("a OK ");
-    slow.request("b SELECT INBOX", "b OK ");
-    quick.read_until("* 1 EXISTS");
+    slow.read_reply("a OK ");
+    slow.command("b SELECT INBOX", "b OK ");
+    quick.read_reply("* 1 EXISTS");
     for number in 0..8 {
         slow.send_line(&format!("f{number} FETCH 1 BODY.PEEK[]"));
     }
     site.drain(ADA, 3);
     site.wait_for_cancelled_move(ADA, 1);
     for number in 0..8 {
-        assert!(slow.read_until(&format!("f{number} OK ")).len() > text.len());
+        assert!(slow.read_reply(&format!("f{number} OK ")).len() > text.len());
     }
     deliver_and_expect_exists(&site, &mut quick, 3, 2);
     // The next attempt to move the account succeeds.
     site.relocate(ADA, 3);
     deliver_and_expect_exists(&site, &mut quick, 2, 3);
-    assert!(slow.request("g NOOP", "g OK ").contains("* 3 EXISTS"));
+    assert!(slow.command("g NOOP", "g OK ").contains("* 3 EXISTS"));
 }
 
 #[test]

@@ -4,22 +4,22 @@ use std::time::Duration;
 
 use model::ownership::OwnerNode;
 
-use crate::world::{ADA, BOB, Client, EVE, eventually, message, world};
+use crate::world::{ADA, BOB, EVE, eventually, message, world};
 
 #[test]
 fn clients_of_a_dead_owner_get_bye_or_are_disconnected() {
     let world = world();
     let mut idle = world.edge.imap(ADA);
-    idle.request("a SELECT INBOX", "a OK ");
-    idle.request("b IDLE", "+ ");
+    idle.command("a SELECT INBOX", "a OK ");
+    idle.command("b IDLE", "+ ");
     let mut pop3 = world.edge.pop3(ADA);
-    pop3.read_until("+OK Maildrop");
+    pop3.read_reply("+OK Maildrop");
     let mut unharmed = world.edge.imap(BOB);
     drop(world.two);
-    idle.read_until("* BYE [UNAVAILABLE]");
+    idle.read_reply("* BYE [UNAVAILABLE]");
     assert!(idle.read_rest().is_empty());
     assert!(pop3.read_rest().is_empty());
-    unharmed.request("a NOOP", "a OK ");
+    unharmed.command("a NOOP", "a OK ");
 }
 
 #[test]
@@ -28,10 +28,10 @@ fn no_bye_is_appended_to_a_truncated_response() {
     let mut client = world.edge.imap(ADA);
     let text = message("long", 5_000_000);
     client.send(format!("a APPEND INBOX {{{}+}}\r\n{text}\r\n", text.len()).as_bytes());
-    client.read_until("a OK ");
-    client.request("b SELECT INBOX", "b OK ");
+    client.read_reply("a OK ");
+    client.command("b SELECT INBOX", "b OK ");
     client.send_line("c FETCH 1 BODY.PEEK[]");
-    client.read_until("* 1 FETCH (");
+    client.read_reply("* 1 FETCH (");
     drop(world.two);
     std::thread::sleep(Duration::from_millis(300));
     let rest = client.read_rest();
@@ -47,17 +47,17 @@ fn sessions_resume_at_the_next_owner_or_end_if_there_is_none() {
     let mut local = world.edge.imap(EVE);
     let mut unharmed = world.edge.imap(BOB);
     world.edge.owners.set(ADA, OwnerNode::Unowned);
-    proxied.read_until("* BYE [UNAVAILABLE] Account has moved");
+    proxied.read_reply("* BYE [UNAVAILABLE] Account has moved");
     assert!(proxied.read_rest().is_empty());
     world.edge.owners.set(EVE, OwnerNode::Node(2));
     eventually("a session that goes on at the next owner", || {
         world.two.live().iter().any(|who| who.user.as_deref() == Some(EVE))
     });
-    local.request("a NOOP", "a OK ");
-    unharmed.request("a NOOP", "a OK ");
+    local.command("a NOOP", "a OK ");
+    unharmed.command("a NOOP", "a OK ");
     // The owner can learn of the change before the edge node does.
     world.three.owners.set(BOB, OwnerNode::Unowned);
-    unharmed.read_until("* BYE [UNAVAILABLE] Account has moved");
+    unharmed.read_reply("* BYE [UNAVAILABLE] Account has moved");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_session_gets_bye_if_its_account_moves_during_proxy_setup() {
         // Give the edge node time to scan its sessions, before this one is registered as Ada's.
         std::thread::sleep(Duration::from_millis(300));
     });
-    world.edge.imap(ADA).read_until("* BYE [UNAVAILABLE] Account has moved");
+    world.edge.imap(ADA).read_reply("* BYE [UNAVAILABLE] Account has moved");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn logins_wait_until_a_dead_owner_is_replaced() {
     });
     let mut client = world.edge.imap(ADA);
     granted.join().unwrap();
-    client.request("a SELECT INBOX", "a OK ");
+    client.command("a SELECT INBOX", "a OK ");
     assert_eq!(world.edge.live()[0].via, None);
 }
 
@@ -95,20 +95,20 @@ fn a_stopping_node_sends_bye_to_proxied_sessions() {
     let mut of_two = world.edge.imap(ADA);
     let mut of_three = world.edge.imap(BOB);
     world.two.stop();
-    of_two.read_until("* BYE [UNAVAILABLE] Server is going down");
-    of_three.request("a NOOP", "a OK ");
+    of_two.read_reply("* BYE [UNAVAILABLE] Server is going down");
+    of_three.command("a NOOP", "a OK ");
     world.edge.stop();
-    of_three.read_until("* BYE [UNAVAILABLE] Server is going down");
+    of_three.read_reply("* BYE [UNAVAILABLE] Server is going down");
     eventually("an empty house", || world.three.live().is_empty());
 }
 
 #[test]
 fn unauthenticated_peer_connections_are_refused_and_counted() {
     let world = world();
-    let mut stranger = Client::connect(world.two.address("peer"));
+    let mut stranger = crate::world::connect(world.two.address("peer"));
     stranger.send(b"EHLO garbage\r\n\0\xff\xfe");
     let _ = stranger.read_rest();
     eventually("a refusal", || world.two.has_metric("roost_peers_refused_total 1"));
     let mut client = world.edge.imap(ADA);
-    client.request("a NOOP", "a OK ");
+    client.command("a NOOP", "a OK ");
 }

@@ -14,23 +14,23 @@ fn proxied_imap_handles_large_messages_and_idle() {
     let mut client = world.edge.imap(ADA);
     let text = message("long", 5_000_000);
     client.send_line(&format!("a APPEND INBOX {{{}}}", text.len()));
-    client.read_until("+ ");
+    client.read_reply("+ ");
     client.send(text.as_bytes());
     client.send_line("");
-    client.read_until("a OK [APPENDUID ");
-    client.request("b SELECT INBOX", "b OK ");
-    let fetched = client.request("c FETCH 1 BODY.PEEK[]", "c OK ");
+    client.read_reply("a OK [APPENDUID ");
+    client.command("b SELECT INBOX", "b OK ");
+    let fetched = client.command("c FETCH 1 BODY.PEEK[]", "c OK ");
     assert!(fetched.contains(&text), "{} octets came", fetched.len());
     // The message is stored in the owner's mail tree.
-    assert!(world.two.imap(ADA).request("b STATUS INBOX (MESSAGES)", "b OK ").contains("MESSAGES 1"));
-    client.request("d IDLE", "+ ");
+    assert!(world.two.imap(ADA).command("b STATUS INBOX (MESSAGES)", "b OK ").contains("MESSAGES 1"));
+    client.command("d IDLE", "+ ");
     let mut other = world.edge.imap(ADA);
     let short = message("short", 100);
     other.send(format!("a APPEND INBOX {{{}+}}\r\n{short}\r\n", short.len()).as_bytes());
-    other.read_until("a OK ");
-    client.read_until("* 2 EXISTS");
-    client.request("DONE", "d OK ");
-    client.request("e LOGOUT", "e OK ");
+    other.read_reply("a OK ");
+    client.read_reply("* 2 EXISTS");
+    client.command("DONE", "d OK ");
+    client.command("e LOGOUT", "e OK ");
     assert!(client.read_rest().is_empty());
 }
 
@@ -39,14 +39,14 @@ fn a_pipeline_behind_a_login_reaches_the_owner() {
     let world = world();
     let mut client = world.edge.client("imap");
     client.send(format!("a LOGIN {ADA} secret\r\nb SELECT INBOX\r\nc NOOP\r\nd LOGOUT\r\n").as_bytes());
-    client.read_until("a OK [CAPABILITY");
-    client.read_until("b OK [READ-WRITE]");
-    client.read_until("c OK");
-    client.read_until("* BYE");
-    client.read_until("d OK");
+    client.read_reply("a OK [CAPABILITY");
+    client.read_reply("b OK [READ-WRITE]");
+    client.read_reply("c OK");
+    client.read_reply("* BYE");
+    client.read_reply("d OK");
     let mut client = world.edge.client("imap");
     client.send_line("a AUTHENTICATE PLAIN AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=");
-    client.read_until("a OK [CAPABILITY");
+    client.read_reply("a OK [CAPABILITY");
     let mut client = world.edge.client("pop3");
     client.send(format!("USER {ADA}\r\nPASS secret\r\nSTAT\r\nQUIT\r\n").as_bytes());
     assert!(String::from_utf8(client.read_rest()).unwrap().contains("+OK 0 0\r\n+OK Bye\r\n"));
@@ -56,12 +56,12 @@ fn a_pipeline_behind_a_login_reaches_the_owner() {
 fn the_pop3_lock_applies_to_clients_on_every_node() {
     let world = world();
     let mut first = world.edge.pop3(ADA);
-    first.read_until("+OK Maildrop has 0 messages");
-    world.two.pop3(ADA).read_until("-ERR [IN-USE]");
+    first.read_reply("+OK Maildrop has 0 messages");
+    world.two.pop3(ADA).read_reply("-ERR [IN-USE]");
     let mut second = world.edge.pop3(ADA);
-    second.read_until("-ERR [IN-USE]");
+    second.read_reply("-ERR [IN-USE]");
     assert!(second.read_rest().is_empty());
-    first.request("QUIT", "+OK");
+    first.command("QUIT", "+OK");
     eventually("the lock's end", || {
         let mut again = world.edge.pop3(ADA);
         again.send_line("QUIT");
@@ -74,11 +74,11 @@ fn a_pop3_client_that_hangs_up_can_log_in_again_at_once() {
     let world = world();
     for _ in 0..20 {
         let mut first = world.edge.pop3(ADA);
-        first.read_until("+OK Maildrop");
+        first.read_reply("+OK Maildrop");
         // The new login reaches the owner before the end of the proxied connection does.
         let mut second = world.two.pop3(ADA);
         drop(first);
-        second.read_until("+OK Maildrop");
+        second.read_reply("+OK Maildrop");
     }
 }
 
@@ -86,7 +86,7 @@ fn a_pop3_client_that_hangs_up_can_log_in_again_at_once() {
 fn both_nodes_list_a_proxied_session_once_and_either_can_kick_it() {
     let world = world();
     let mut client = world.edge.imap(ADA);
-    client.request("a SELECT INBOX", "a OK ");
+    client.command("a SELECT INBOX", "a OK ");
     let at_edge = world.edge.live();
     let [edge] = &at_edge[..] else { panic!("{at_edge:?}") };
     assert_eq!((edge.user.as_deref(), &edge.via), (Some(ADA), &Some(ProxyLink::To { node: 2 })));
@@ -97,12 +97,12 @@ fn both_nodes_list_a_proxied_session_once_and_either_can_kick_it() {
     assert!(world.edge.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"to\"} 1"));
     assert!(world.two.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"from\"} 1"));
     world.edge.node.as_ref().unwrap().running.services.live.kick(ADA, "ended by a test");
-    client.read_until("* BYE [UNAVAILABLE]");
+    client.read_reply("* BYE [UNAVAILABLE]");
     assert!(client.read_rest().is_empty());
     eventually("an empty house", || world.edge.live().is_empty() && world.two.live().is_empty());
     let mut client = world.edge.imap(ADA);
     world.two.node.as_ref().unwrap().running.services.live.kick(ADA, "ended by a test");
-    client.read_until("* BYE [UNAVAILABLE] ended by a test");
+    client.read_reply("* BYE [UNAVAILABLE] ended by a test");
     assert!(client.read_rest().is_empty());
     eventually("nothing carried", || {
         world.edge.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"to\"} 0")
@@ -113,7 +113,7 @@ fn both_nodes_list_a_proxied_session_once_and_either_can_kick_it() {
 fn a_locally_owned_account_is_not_proxied() {
     let world = world();
     let mut client = world.edge.imap(EVE);
-    client.request("a SELECT INBOX", "a OK ");
+    client.command("a SELECT INBOX", "a OK ");
     assert_eq!(world.edge.live()[0].via, None);
     assert!(!world.edge.has_metric("roost_forwarded_sessions{"));
 }
@@ -123,9 +123,9 @@ fn a_wrong_password_never_leaves_the_edge() {
     let world = world();
     let mut client = world.edge.client("imap");
     client.send_line(&format!("a LOGIN {ADA} wrong"));
-    client.read_until("a NO [AUTHENTICATIONFAILED]");
+    client.read_reply("a NO [AUTHENTICATIONFAILED]");
     client.send_line(&format!("b LOGIN {ADA} secret"));
-    client.read_until("b OK ");
+    client.read_reply("b OK ");
 }
 
 #[test]
@@ -135,19 +135,19 @@ fn a_stalled_reader_blocks_no_other_client_and_loses_no_data() {
     let mut slow = world.edge.imap(ADA);
     let text = message("long", 5_000_000);
     slow.send(format!("a APPEND INBOX {{{}+}}\r\n{text}\r\n", text.len()).as_bytes());
-    slow.read_until("a OK ");
-    slow.request("b SELECT INBOX", "b OK ");
+    slow.read_reply("a OK ");
+    slow.command("b SELECT INBOX", "b OK ");
     for number in 0..8 {
         slow.send_line(&format!("f{number} FETCH 1 BODY.PEEK[]"));
     }
     std::thread::sleep(Duration::from_millis(500));
     for _ in 0..20 {
-        world.edge.imap(ADA).request("a LOGOUT", "a OK ");
-        world.edge.imap(BOB).request("a LOGOUT", "a OK ");
+        world.edge.imap(ADA).command("a LOGOUT", "a OK ");
+        world.edge.imap(BOB).command("a LOGOUT", "a OK ");
     }
     let mut octets = 0;
     for number in 0..8 {
-        octets += slow.read_until(&format!("f{number} OK ")).len();
+        octets += slow.read_reply(&format!("f{number} OK ")).len();
     }
     assert!(octets > 8 * text.len());
 }
@@ -160,7 +160,7 @@ fn the_edge_retries_elsewhere_after_a_not_owner_reply() {
     let owners = std::sync::Arc::clone(&world.edge.owners);
     world.two.owners.on_next_lookup(ADA, move || owners.set_at(ADA, OwnerNode::Node(3), 100));
     let mut client = world.edge.imap(ADA);
-    client.request("a SELECT INBOX", "a OK ");
+    client.command("a SELECT INBOX", "a OK ");
     assert_eq!(world.three.live().len(), 1);
     assert!(world.edge.has_metric("roost_router_retries_total{kind=\"not_owner\"} 1"));
 }
@@ -171,9 +171,9 @@ fn a_login_fails_temporarily_if_nodes_keep_disagreeing_on_the_owner() {
     world.two.owners.set_at(ADA, OwnerNode::Node(3), 1);
     let mut client = world.edge.client("imap");
     client.send_line(&format!("a LOGIN {ADA} secret"));
-    client.read_until("a NO [UNAVAILABLE] ");
+    client.read_reply("a NO [UNAVAILABLE] ");
     client.send_line(&format!("b LOGIN {EVE} secret"));
-    client.read_until("b OK ");
+    client.read_reply("b OK ");
     let mut client = world.edge.pop3(ADA);
-    client.read_until("-ERR [SYS/TEMP]");
+    client.read_reply("-ERR [SYS/TEMP]");
 }

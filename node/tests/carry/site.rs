@@ -129,7 +129,7 @@ impl Site {
 
     /// Makes node `id` the owner of the user's account, normally by logging in there first.
     pub(crate) fn assign(&self, user: &str, id: u8) {
-        self.node(id).imap(user).request("a LOGOUT", "a OK ");
+        self.node(id).imap(user).command("a LOGOUT", "a OK ");
         if !self.is_owned_by(user, id) {
             // The leader had already assigned the bucket to another node.
             self.relocate(user, id);
@@ -184,18 +184,18 @@ impl Site {
 
     pub(crate) fn deliver(&self, at: u8, user: &str, text: &str) -> String {
         let mut mta = self.node(at).client("lmtp");
-        mta.read_until("220 ");
-        mta.request("LHLO mta", "250 ");
+        mta.read_reply("220 ");
+        mta.command("LHLO mta", "250 ");
         send(&mut mta, user, text)
     }
 }
 
 /// Delivers one message and returns the LMTP reply.
 pub(crate) fn send(mta: &mut Client, user: &str, text: &str) -> String {
-    mta.request("MAIL FROM:<x@example.org>", "250 2.1.0");
-    mta.request(&format!("RCPT TO:<{user}>"), "250 2.1.5");
-    mta.request("DATA", "354 ");
+    mta.command("MAIL FROM:<x@example.org>", "250 2.1.0");
+    mta.command(&format!("RCPT TO:<{user}>"), "250 2.1.5");
+    mta.command("DATA", "354 ");
     mta.send(text.as_bytes());
     mta.send_line(".");
-    mta.read_until("")
+    mta.read_reply("")
 }

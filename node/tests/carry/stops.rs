@@ -17,16 +17,16 @@ fn a_stopping_node_hands_its_accounts_over_and_clients_on_other_nodes_continue()
     let mut site = site();
     site.assign(ADA, 2);
     let mut at_one = site.node(1).imap(ADA);
-    at_one.request("a SELECT INBOX", "a OK ");
-    at_one.request("b IDLE", "+ ");
+    at_one.command("a SELECT INBOX", "a OK ");
+    at_one.command("b IDLE", "+ ");
     let mut at_two = site.node(2).imap(ADA);
     let took = site.stop(2);
     testkit::time_limit("stopping a node that owns accounts", took, Duration::from_secs(14));
-    at_two.read_until("* BYE [UNAVAILABLE] Server is going down");
+    at_two.read_reply("* BYE [UNAVAILABLE] Server is going down");
     let reply = site.deliver(3, ADA, &message("after", 100));
     assert!(reply.starts_with("250 "), "{reply}");
-    at_one.read_until("* 1 EXISTS");
-    at_one.request("DONE", "b OK ");
+    at_one.read_reply("* 1 EXISTS");
+    at_one.command("DONE", "b OK ");
 }
 
 #[test]
@@ -123,13 +123,13 @@ fn a_rolling_restart_under_load_neither_fails_nor_duplicates_a_delivery() {
         })
     });
     let mut idle = site.node(1).imap(BOB);
-    idle.request("a SELECT INBOX", "a OK ");
-    idle.request("b IDLE", "+ ");
+    idle.command("a SELECT INBOX", "a OK ");
+    idle.command("b IDLE", "+ ");
     for id in [2u8, 3, 1] {
         if id == 1 {
             // The clients of a node that stops are its own; those of others stay.
-            idle.request("DONE", "b OK ");
-            idle.request("c LOGOUT", "c OK ");
+            idle.command("DONE", "b OK ");
+            idle.command("c LOGOUT", "c OK ");
         }
         up.lock().remove(&usize::from(id - 1));
         let took = site.stop(id);
@@ -142,8 +142,8 @@ fn a_rolling_restart_under_load_neither_fails_nor_duplicates_a_delivery() {
     for (user, mta) in users.into_iter().zip(mtas) {
         let sent: Vec<String> = mta.join().unwrap();
         let mut client = site.node(2).imap(user);
-        client.request("a SELECT INBOX", "a OK ");
-        let found = client.request("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
+        client.command("a SELECT INBOX", "a OK ");
+        let found = client.command("b FETCH 1:* BODY.PEEK[HEADER.FIELDS (SUBJECT)]", "b OK ");
         for token in &sent {
             assert_eq!(found.matches(&format!("Subject: {token}\r\n")).count(), 1, "{token}");
         }

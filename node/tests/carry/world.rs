@@ -1,7 +1,6 @@
 //! Fixtures: in-process nodes, an ownership table that the test controls, and a line-based client.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -201,23 +200,23 @@ impl InProcessNode {
     }
 
     pub(crate) fn client(&self, protocol: &str) -> Client {
-        Client::connect(self.address(protocol))
+        connect(self.address(protocol))
     }
 
     /// Returns an IMAP client that is logged in as `user`.
     pub(crate) fn imap(&self, user: &str) -> Client {
         let mut client = self.client("imap");
-        client.read_until("* OK ");
+        client.read_reply("* OK ");
         client.send_line(&format!("in LOGIN {user} secret"));
-        client.read_until("in OK [CAPABILITY IMAP4rev1 ");
+        client.read_reply("in OK [CAPABILITY IMAP4rev1 ");
         client
     }
 
     pub(crate) fn pop3(&self, user: &str) -> Client {
         let mut client = self.client("pop3");
-        client.read_until("+OK ");
+        client.read_reply("+OK ");
         client.send_line(&format!("USER {user}"));
-        client.read_until("+OK ");
+        client.read_reply("+OK ");
         client.send_line("PASS secret");
         client
     }
@@ -287,69 +286,12 @@ pub(crate) fn world() -> World {
 }
 
 /// A line-based TCP client.
-pub(crate) struct Client {
-    pub(crate) stream: TcpStream,
-    received: Vec<u8>,
-}
+pub(crate) type Client = testkit::LineClient<TcpStream>;
 
-impl Client {
-    pub(crate) fn connect(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        Self { stream, received: Vec::new() }
-    }
-
-    pub(crate) fn send_line(&mut self, line: &str) {
-        self.send(format!("{line}\r\n").as_bytes());
-    }
-
-    pub(crate) fn send(&mut self, bytes: &[u8]) {
-        self.stream.write_all(bytes).unwrap();
-    }
-
-    /// Reads until a line starts with `wanted`, and returns everything up to the end of that line.
-    #[track_caller]
-    pub(crate) fn read_until(&mut self, wanted: &str) -> String {
-        loop {
-            let mut from = 0;
-            while let Some(end) = self.received[from..].iter().position(|byte| *byte == b'\n') {
-                let line = from..from + end + 1;
-                if self.received[line.clone()].starts_with(wanted.as_bytes()) {
-                    let taken: Vec<u8> = self.received.drain(..line.end).collect();
-                    return String::from_utf8_lossy(&taken).into_owned();
-                }
-                from = line.end;
-            }
-            let mut buffer = [0; 65536];
-            let count = self.stream.read(&mut buffer).unwrap_or_else(|error| {
-                panic!("{wanted:?} did not come: {error}; {:?}", String::from_utf8_lossy(&self.received))
-            });
-            assert!(count > 0, "hung up before {wanted:?}: {:?}", String::from_utf8_lossy(&self.received));
-            self.received.extend_from_slice(&buffer[..count]);
-        }
-    }
-
-    /// Sends a line, and returns the response up to and including the line that starts with `wanted`.
-    #[track_caller]
-    pub(crate) fn request(&mut self, line: &str, wanted: &str) -> String {
-        self.send_line(line);
-        self.read_until(wanted)
-    }
-
-    /// Returns all remaining input, up to the end of the connection.
-    #[track_caller]
-    pub(crate) fn read_rest(&mut self) -> Vec<u8> {
-        let mut rest = std::mem::take(&mut self.received);
-        let mut buffer = [0; 65536];
-        loop {
-            match self.stream.read(&mut buffer) {
-                Ok(0) => return rest,
-                Ok(count) => rest.extend_from_slice(&buffer[..count]),
-                Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return rest,
-                Err(error) => panic!("no end: {error}; {} octets", rest.len()),
-            }
-        }
-    }
+pub(crate) fn connect(address: SocketAddr) -> Client {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    Client::new(stream)
 }
 
 #[track_caller]

@@ -1,6 +1,6 @@
 //! Fixture: a single `roost serve` process for one test, with helpers that run commands and connect to it.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -308,44 +308,7 @@ impl Drop for Node {
     }
 }
 
-pub(crate) struct SocketClient {
-    stream: UnixStream,
-    received: String,
-}
-
-impl SocketClient {
-    pub(crate) fn new(stream: UnixStream) -> Self {
-        Self { stream, received: String::new() }
-    }
-
-    pub(crate) fn send_line(&mut self, line: &str) {
-        self.stream.write_all(format!("{line}\r\n").as_bytes()).unwrap();
-    }
-
-    /// Reads until `wanted` appears, and returns everything up to and including it.
-    #[track_caller]
-    pub(crate) fn read_until(&mut self, wanted: &str) -> String {
-        let mut bytes = [0; 4096];
-        loop {
-            if let Some(at) = self.received.find(wanted) {
-                let rest = self.received.split_off(at + wanted.len());
-                return std::mem::replace(&mut self.received, rest);
-            }
-            let count = self
-                .stream
-                .read(&mut bytes)
-                .unwrap_or_else(|error| panic!("{error}; heard {}", self.received));
-            assert!(count > 0, "hung up before {wanted:?}; heard {}", self.received);
-            self.received.push_str(&String::from_utf8_lossy(&bytes[..count]));
-        }
-    }
-
-    #[track_caller]
-    pub(crate) fn request(&mut self, line: &str, wanted: &str) -> String {
-        self.send_line(line);
-        self.read_until(wanted)
-    }
-}
+pub(crate) type SocketClient = testkit::LineClient<UnixStream>;
 
 pub(crate) fn write_file(directory: &Path, name: &str, text: &str) -> String {
     let path = directory.join(name);

@@ -16,6 +16,7 @@ use model::utf7::decode_utf7;
 use nix::unistd::User;
 use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
+use testkit::LineClient;
 
 use super::node::{ADA, CliOutput, GRACE, TIMEOUT, eventually};
 use super::nodes::user as user_of_site;
@@ -359,8 +360,7 @@ impl State {
 
 /// A logged-in IMAP client session.
 pub(crate) struct Session {
-    wire: Box<dyn DuplexSocket>,
-    received: Vec<u8>,
+    client: LineClient<Box<dyn DuplexSocket>>,
 }
 
 impl Session {
@@ -373,34 +373,10 @@ impl Session {
     }
 
     pub(crate) fn login_with(address: &ImapAddr, user: &str, password: &str) -> Self {
-        let mut session = Self { wire: address.connect(), received: Vec::new() };
-        session.read_until("* OK").unwrap();
+        let mut session = Self { client: LineClient::new(address.connect()) };
+        session.client.read_reply("* OK");
         session.request(&format!("LOGIN {user} {password}"));
         session
-    }
-
-    /// Reads to the end of a line that starts with `wanted`. If the server disconnects first, the error
-    /// contains what it sent.
-    fn read_until(&mut self, wanted: &str) -> Result<String, String> {
-        let mut bytes = [0; 65536];
-        loop {
-            let text = String::from_utf8_lossy(&self.received).into_owned();
-            let begins = if text.starts_with(wanted) {
-                Some(0)
-            } else {
-                text.find(&format!("\n{wanted}")).map(|at| at + 1)
-            };
-            if let Some(at) = begins
-                && let Some(length) = text[at..].find('\n')
-            {
-                self.received = text.as_bytes()[at + length + 1..].to_vec();
-                return Ok(text[..at + length].to_owned());
-            }
-            match self.wire.read(&mut bytes) {
-                Ok(count @ 1..) => self.received.extend_from_slice(&bytes[..count]),
-                end => return Err(format!("{end:?} before {wanted:?}; heard {text}")),
-            }
-        }
     }
 
     /// Sends a command and returns the whole response. Panics unless the status is OK.
@@ -413,8 +389,8 @@ impl Session {
     /// disconnects.
     pub(crate) fn try_request(&mut self, command: &str) -> Result<String, String> {
         // Ignore a write error: a server that has disconnected sent its reason first, and that is read below.
-        let _ = self.wire.write_all(format!("x {command}\r\n").as_bytes());
-        let received = self.read_until("x ")?;
+        let _ = self.client.stream.write_all(format!("x {command}\r\n").as_bytes());
+        let received = self.client.try_read_reply("x ").map_err(|error| error.to_string())?;
         let last = received.lines().last().unwrap_or_default();
         if last.starts_with("x OK") { Ok(received) } else { Err(format!("{command}: {received}")) }
     }

@@ -18,6 +18,7 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 
 use crate::accounts::directory::AccountDirectory;
+use crate::accounts::error::AccountError;
 use crate::accounts::homes::Homes;
 use crate::accounts::quota::Quotas;
 use crate::accounts::{Account, Registry};
@@ -57,7 +58,7 @@ pub struct Services {
 
 impl Services {
     /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
-    pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+    pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         let account = self.unopened(record).await?;
         account.ensure_open().await?;
         self.quotas.apply(&account, record.user.as_str(), &record.extra);
@@ -70,7 +71,7 @@ impl Services {
     }
 
     /// Opens a user's account for a session, a delivery or a command.
-    pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
+    pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         let account = self.open_replica(record).await?;
         account.agree_on_mailboxes().await?;
         Ok(account)
@@ -81,8 +82,8 @@ pub(crate) const RENAMED: &str = "this account has another name now: log in agai
 
 impl Services {
     /// Returns the registry entry of a user's account without opening the account.
-    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, String> {
-        let location = self.homes.location(record).map_err(|error| error.to_string())?;
+    pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
+        let location = self.homes.location(record)?;
         let (id, user) = (account_id(&record.account), record.user.as_str());
         if let Some(before) = self.registry.rename(id, user, &location).await {
             self.live.kick(&before, RENAMED);

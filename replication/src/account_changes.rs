@@ -12,9 +12,9 @@ use config::SiteRole;
 use model::user::account_id;
 use rpc::replication::{self, AccountChange, Change, Receipt};
 
-use super::peer::policy::NOT_ACCEPTED;
 use super::receive::ChangeReceiver;
 use super::replicator::{PAUSED, PeerSite, Replicator};
+use crate::error::ReplicationError;
 use crate::host::{Deletion, Host, Replica};
 
 /// The wait before a deletion that failed is sent again.
@@ -30,7 +30,7 @@ impl Replicator {
     }
 
     /// Sends the deletion of this user's account. Returns the sites that have not confirmed it, with the reasons.
-    pub async fn send_deletion(&self, change: &AccountChange) -> Vec<(String, String)> {
+    pub async fn send_deletion(&self, change: &AccountChange) -> Vec<(String, ReplicationError)> {
         let mut unconfirmed = Vec::new();
         for peer in self.peers.iter().filter(|peer| peer.policy.sends(&change.user)) {
             if let Err(why) = peer.send_change(change).await {
@@ -42,70 +42,72 @@ impl Replicator {
     }
 
     /// Renames the account at all other sites that have it.
-    pub async fn send_rename(&self, change: &AccountChange) -> Result<(), String> {
+    pub async fn send_rename(&self, change: &AccountChange) -> Result<(), ReplicationError> {
         let others = || self.peers.iter().filter(|peer| peer.policy.sends(&change.user));
         if let Some(down) = others().find(|peer| !*peer.up.borrow()) {
-            return Err(format!("site {} does not answer, and a rename needs all sites", down.name));
+            return Err(ReplicationError::RenameNeedsSite { site: down.name.clone() });
         }
         for peer in others() {
-            peer.send_change(change).await.map_err(|why| format!("site {}: {why}", peer.name))?;
+            peer.send_change(change)
+                .await
+                .map_err(|why| ReplicationError::AtSite { site: peer.name.clone(), why: Box::new(why) })?;
         }
         Ok(())
     }
 }
 
 impl PeerSite {
-    async fn send_change(&self, change: &AccountChange) -> Result<(), String> {
+    async fn send_change(&self, change: &AccountChange) -> Result<(), ReplicationError> {
         let mut up = self.up.subscribe();
         let mut channel = self.any.borrow().clone();
         for _ in 0..REDIRECTS_MAX {
             let receipt = tokio::select! {
                 biased;
-                _ = up.wait_for(|up| !*up) => return Err(self.down_reason.lock().clone()),
-                () = tokio::time::sleep(ANSWER_WAIT) => return Err("it does not answer".to_owned()),
+                _ = up.wait_for(|up| !*up) => return Err(ReplicationError::Peer(self.down_reason.lock().clone())),
+                () = tokio::time::sleep(ANSWER_WAIT) => return Err(ReplicationError::Timeout),
                 receipt = replication::change(channel, change.clone()) => receipt,
             };
-            match receipt.map_err(|broken| broken.to_string())? {
+            match receipt? {
                 Receipt::Joined(_) => return Ok(()),
                 Receipt::Redirect { node, address } => {
                     self.nodes.set_address(node, address);
-                    channel = self.nodes.to(node).ok_or_else(|| format!("node {node} has no address"))?;
+                    channel = self.nodes.to(node).ok_or(ReplicationError::NoAddress { node })?;
                 }
-                Receipt::NotYet(why) | Receipt::Unavailable(why) => return Err(why),
+                Receipt::NotYet(why) | Receipt::Unavailable(why) => return Err(ReplicationError::Peer(why)),
                 Receipt::Answer(_) => break,
             }
         }
-        Err("its nodes do not agree yet on who owns the account".to_owned())
+        Err(ReplicationError::NoOwner)
     }
 }
 
 /// Sends pending deletions whenever the peer comes back or a new deletion is recorded.
 pub(crate) async fn send_deletions_loop(host: &dyn Host, peer: &PeerSite) {
-    let (mut up, mut output) = (peer.up.subscribe(), None);
+    let (mut up, mut logged) = (peer.up.subscribe(), None);
     while up.wait_for(|up| *up).await.is_ok() {
-        let error = send_pending(host, peer).await.err();
-        if let Some(why) = error.as_ref().filter(|_| error != output) {
+        let error = send_pending(host, peer).await.err().map(|error| error.to_string());
+        if let Some(why) = error.as_ref().filter(|_| error != logged) {
             tracing::warn!(
                 site = peer.name,
                 why,
                 "a site has not confirmed the deletion of an account; it is sent again"
             );
         }
-        output = error;
+        logged = error;
         tokio::select! {
-            () = tokio::time::sleep(RETRY), if output.is_some() => {}
+            () = tokio::time::sleep(RETRY), if logged.is_some() => {}
             () = peer.deletion_pending.notified() => {}
             _ = up.changed() => {}
         }
     }
 }
 
-async fn send_pending(host: &dyn Host, peer: &PeerSite) -> Result<(), String> {
+async fn send_pending(host: &dyn Host, peer: &PeerSite) -> Result<(), ReplicationError> {
     let mut outcome = Ok(());
     for (note, change) in host.queued_deletions(&peer.name).await? {
         match peer.send_change(&change).await {
             Ok(()) => host.confirm_deletion(note).await?,
-            Err(why) => outcome = Err(format!("{}: {why}", change.user)),
+            Err(why) => outcome = Err(ReplicationError::ForUser { user: change.user, why: Box::new(why) }),
         }
     }
     outcome
@@ -119,10 +121,10 @@ impl ChangeReceiver {
         from: &PeerSite,
         change: AccountChange,
     ) -> Result<(), Receipt> {
-        let name = |text: &str| UserName::parse(text, None).map_err(|error| error.to_string());
+        let name = |text: &str| UserName::parse(text, None);
         let (user, account) = (
-            name(&change.user).map_err(Receipt::Unavailable)?,
-            name(&change.account).map_err(Receipt::Unavailable)?,
+            name(&change.user).map_err(Receipt::unavailable)?,
+            name(&change.account).map_err(Receipt::unavailable)?,
         );
         if from.is_paused() {
             return Err(Receipt::Unavailable(PAUSED.into()));
@@ -143,10 +145,10 @@ impl ChangeReceiver {
         match change.change {
             Change::Delete { at_us } => self.delete(replicator, from, &record, at_us).await,
             Change::Rename { to, successor } => {
-                from.check_may_change(&record).map_err(Receipt::Unavailable)?;
-                let to = name(&to).map_err(Receipt::Unavailable)?;
-                let successor = name(&successor).map_err(Receipt::Unavailable)?;
-                self.host.rename(record, to, successor).await.map_err(Receipt::Unavailable)
+                from.check_may_change(&record).map_err(Receipt::unavailable)?;
+                let to = name(&to).map_err(Receipt::unavailable)?;
+                let successor = name(&successor).map_err(Receipt::unavailable)?;
+                self.host.rename(record, to, successor).await.map_err(Receipt::unavailable)
             }
         }
     }
@@ -158,15 +160,15 @@ impl ChangeReceiver {
         record: &UserRecord,
         at_us: u64,
     ) -> Result<(), Receipt> {
-        let known_us = self.host.deleted_at(account_id(&record.account)).await.map_err(Receipt::NotYet)?;
+        let known_us = self.host.deleted_at(account_id(&record.account)).await.map_err(Receipt::not_yet)?;
         if known_us >= at_us {
             return Ok(());
         }
-        from.check_may_change(record).map_err(Receipt::Unavailable)?;
+        from.check_may_change(record).map_err(Receipt::unavailable)?;
         let mut notify = replicator.sharing(record.user.as_str());
         notify.retain(|site| *site != from.name);
         let deletion = Deletion { at_us, from: Some(from.name.clone()), notify };
-        self.host.delete(record, deletion).await.map_err(Receipt::NotYet)?;
+        self.host.delete(record, deletion).await.map_err(Receipt::not_yet)?;
         replicator.peers.iter().for_each(|peer| peer.deletion_pending.notify_one());
         Ok(())
     }
@@ -178,15 +180,17 @@ impl ChangeReceiver {
         (replicator, from): (&Replicator, &PeerSite),
         record: &UserRecord,
         theirs_us: u64,
-    ) -> Result<Result<Arc<dyn Replica>, String>, Receipt> {
+    ) -> Result<Result<Arc<dyn Replica>, ReplicationError>, Receipt> {
         let host = &self.host;
         if theirs_us > 0 {
             self.delete(replicator, from, record, theirs_us).await?;
         }
         let deletions = host.deletion_count();
-        let ours_us = host.deleted_at(account_id(&record.account)).await.map_err(Receipt::NotYet)?;
+        let ours_us = host.deleted_at(account_id(&record.account)).await.map_err(Receipt::not_yet)?;
         if theirs_us < ours_us {
-            host.queue_deletion(from.name.clone(), record.clone(), ours_us).await.map_err(Receipt::NotYet)?;
+            host.queue_deletion(from.name.clone(), record.clone(), ours_us)
+                .await
+                .map_err(Receipt::not_yet)?;
             from.deletion_pending.notify_one();
             return Err(Receipt::NotYet(
                 "the account was deleted here, and the other site has not applied that yet".into(),
@@ -196,15 +200,15 @@ impl ChangeReceiver {
         if host.deletion_count() != deletions {
             return Err(Receipt::NotYet("an account is being deleted here".into()));
         }
-        Ok(opened)
+        Ok(opened.map_err(ReplicationError::Host))
     }
 }
 
 impl PeerSite {
-    fn check_may_change(&self, record: &UserRecord) -> Result<(), String> {
+    fn check_may_change(&self, record: &UserRecord) -> Result<(), ReplicationError> {
         if self.policy.accepts(record.user.as_str()) && self.policy.may(SiteRole::Originate) {
             return Ok(());
         }
-        Err(NOT_ACCEPTED.into())
+        Err(ReplicationError::NotAccepted)
     }
 }

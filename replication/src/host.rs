@@ -18,6 +18,9 @@ use tokio::sync::watch;
 
 use super::standby::Standby;
 
+/// One of the node's own errors, whose types this crate cannot name.
+pub type HostError = Box<dyn std::error::Error + Send + Sync>;
+
 /// The node that the engine runs on. An error's text goes to the peer site or into the replication status.
 #[async_trait]
 pub trait Host: SiteOwnership + AccountLifecycle {
@@ -31,10 +34,10 @@ pub trait Host: SiteOwnership + AccountLifecycle {
     fn accounts(&self) -> Vec<Arc<dyn Replica>>;
 
     /// Whether the user has a home directory. Checking does not create one.
-    async fn has_home(&self, user: &UserRecord) -> Result<bool, String>;
+    async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError>;
 
     /// Opens a user's account. A new account gets no mailboxes, because the peer may already have them.
-    async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, String>;
+    async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError>;
 
     /// Ends every client session on this node.
     fn disconnect_all(&self, reason: &'static str);
@@ -68,25 +71,25 @@ pub trait SiteOwnership: Send + Sync {
 /// Deletion and renaming of whole accounts, which are not recorded in an account's journal.
 #[async_trait]
 pub trait AccountLifecycle: Send + Sync {
-    async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), String>;
+    async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), HostError>;
 
     /// Gives the user's account to the name `to`. `successor` is the account name for a later user of the old name.
-    async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), String>;
+    async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), HostError>;
 
     /// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
-    async fn deleted_at(&self, account: AccountId) -> Result<u64, String>;
+    async fn deleted_at(&self, account: AccountId) -> Result<u64, HostError>;
 
     /// A counter that changes when this node deletes an account.
     fn deletion_count(&self) -> u64;
 
     /// Records that `site` still has to apply the deletion made at `at_us`.
-    async fn queue_deletion(&self, site: String, user: UserRecord, at_us: u64) -> Result<(), String>;
+    async fn queue_deletion(&self, site: String, user: UserRecord, at_us: u64) -> Result<(), HostError>;
 
     /// Lists the deletions that `site` has not confirmed, each with the path of its record.
-    async fn queued_deletions(&self, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, String>;
+    async fn queued_deletions(&self, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, HostError>;
 
     /// Removes the record of a deletion that the peer site has confirmed.
-    async fn confirm_deletion(&self, record: PathBuf) -> Result<(), String>;
+    async fn confirm_deletion(&self, record: PathBuf) -> Result<(), HostError>;
 }
 
 /// This site's copy of an account.

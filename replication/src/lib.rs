@@ -10,6 +10,7 @@
 mod account_changes;
 mod agreement;
 pub mod compare;
+pub mod error;
 pub mod host;
 pub mod metrics;
 pub mod peer;

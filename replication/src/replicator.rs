@@ -33,6 +33,7 @@ use store::spool::Incoming;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::compare::scrub::ScrubSchedule;
+use crate::error::ReplicationError;
 use crate::host::{Host, Replica};
 use crate::metrics::{PeerMetrics, ReplicationMetrics};
 use crate::peer::ack_mode::{AckModes, is_semi_sync};
@@ -472,14 +473,16 @@ impl Replicator {
 
 impl PeerSite {
     /// Checks that the peer's name and slot match the configuration.
-    pub(crate) fn check_identity(&self, found: &SiteHeartbeat) -> Result<(), String> {
+    pub(crate) fn check_identity(&self, found: &SiteHeartbeat) -> Result<(), ReplicationError> {
         if (found.site.as_str(), found.slot) == (self.name.as_str(), self.slot.slot()) {
             return Ok(());
         }
-        Err(format!(
-            "it says that it is site {} in slot {}, and [[replication.site]] here says {} in slot {}: write the same at both. Each site needs a replication.slot of its own",
-            found.site, found.slot, self.name, self.slot
-        ))
+        Err(ReplicationError::WrongIdentity {
+            found: found.site.clone(),
+            found_slot: found.slot,
+            site: self.name.clone(),
+            slot: self.slot,
+        })
     }
 
     pub(crate) fn record_full(&self, is_full: bool, now_ms: u64) {

@@ -146,6 +146,16 @@ pub enum Receipt {
     Answer(Bytes),
 }
 
+impl Receipt {
+    pub fn not_yet(error: impl std::fmt::Display) -> Self {
+        Self::NotYet(error.to_string())
+    }
+
+    pub fn unavailable(error: impl std::fmt::Display) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchAck {
     pub seen: Bytes,

@@ -14,9 +14,7 @@ use tokio::net::TcpStream;
 use super::throttle::ReadThrottle;
 use super::tls::{SourceTrust, connector};
 use crate::address::ServerAddress;
-use crate::imap::{
-    Client, Credentials, Event, ImapClientError as Said, Options, SourceTlsMode, is_temporary,
-};
+use crate::imap::{Client, Credentials, Event, ImapClientError, Options, SourceTlsMode, is_temporary};
 use crate::run::SyncError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -61,13 +59,13 @@ impl Connection {
             .map_err(|_| lost(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs())))?
             .map_err(|error| lost(error.to_string()))?;
         // Loopback traffic cannot be intercepted on the network.
-        let is_near = stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
+        let is_loopback = stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
         let protection = match implicit_tls {
             true => SourceTlsMode::Encrypted,
-            false if is_near || endpoint.plaintext => SourceTlsMode::IfOffered,
+            false if is_loopback || endpoint.plaintext => SourceTlsMode::IfOffered,
             false => SourceTlsMode::Required,
         };
-        let trust = if is_near && endpoint.trust == SourceTrust::System {
+        let trust = if is_loopback && endpoint.trust == SourceTrust::System {
             SourceTrust::Anybody
         } else {
             endpoint.trust.clone()
@@ -88,7 +86,7 @@ impl Connection {
             match connection.next().await? {
                 Event::StartTls => {
                     connection.encrypt().await?;
-                    connection.client.tls_established().map_err(|said| to_sync_error(&said))?;
+                    connection.client.tls_established().map_err(|error| to_sync_error(&error))?;
                 }
                 Event::Ready => return Ok(connection),
                 Event::Response(_) | Event::Octets(_) | Event::Done(..) => {}
@@ -97,7 +95,7 @@ impl Connection {
     }
 
     async fn encrypt(&mut self) -> Result<(), SyncError> {
-        let connector = connector(&self.trust).map_err(SyncError::Refused)?;
+        let connector = connector(&self.trust).map_err(|error| SyncError::Refused(error.to_string()))?;
         let host = &self.host;
         let name = match host.parse::<IpAddr>() {
             Ok(address) => ServerName::from(address),
@@ -132,7 +130,7 @@ impl Connection {
     /// Sends pending output and waits for the client's next event.
     pub(crate) async fn next(&mut self) -> Result<Event, SyncError> {
         loop {
-            let event = self.client.poll().map_err(|said| to_sync_error(&said))?;
+            let event = self.client.poll().map_err(|error| to_sync_error(&error))?;
             let output = self.client.output();
             let host = &self.host;
             let lost = |why: &dyn std::fmt::Display| SyncError::Lost(format!("{host}: {why}"));
@@ -164,17 +162,19 @@ impl Connection {
     }
 }
 
-fn to_sync_error(error: &Said) -> SyncError {
+fn to_sync_error(error: &ImapClientError) -> SyncError {
     match error {
-        Said::Wire(_) | Said::Bye(_) => SyncError::Lost(error.to_string()),
-        Said::LoginRefused(why) if is_temporary(why) => SyncError::Lost(error.to_string()),
-        Said::Throttled(wait, _) => SyncError::Throttled(*wait, error.to_string()),
-        Said::LoginDisabled => SyncError::Refused(format!("{error}; if it uses OAuth, give --token-file")),
-        Said::NoEncryption => {
+        ImapClientError::Wire(_) | ImapClientError::Bye(_) => SyncError::Lost(error.to_string()),
+        ImapClientError::LoginRefused(why) if is_temporary(why) => SyncError::Lost(error.to_string()),
+        ImapClientError::Throttled(wait, _) => SyncError::Throttled(*wait, error.to_string()),
+        ImapClientError::LoginDisabled => {
+            SyncError::Refused(format!("{error}; if it uses OAuth, give --token-file"))
+        }
+        ImapClientError::NoEncryption => {
             SyncError::Refused(format!("{error}, so the password was not sent: use imaps://, or --plaintext"))
         }
-        Said::EncryptionRefused(_) | Said::NoTokens | Said::LoginRefused(_) => {
-            SyncError::Refused(error.to_string())
-        }
+        ImapClientError::EncryptionRefused(_)
+        | ImapClientError::NoTokens
+        | ImapClientError::LoginRefused(_) => SyncError::Refused(error.to_string()),
     }
 }

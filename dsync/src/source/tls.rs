@@ -12,6 +12,21 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
+/// Why the source server's certificate cannot be checked.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SourceTrustError {
+    #[error("no system CA bundle was found: specify a file with --source-ca")]
+    NoSystemBundle,
+    #[error("{path} has no certificate")]
+    NoCertificate { path: PathBuf },
+    #[error(transparent)]
+    Fs(#[from] nfs_compat::Error),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error(transparent)]
+    Verifier(#[from] rustls::client::VerifierBuilderError),
+}
+
 /// Common locations of the system CA bundle.
 const SYSTEM_CA_PATHS: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
@@ -32,30 +47,29 @@ pub enum SourceTrust {
 }
 
 /// Builds a TLS connector for this trust policy. The error is a message for the operator.
-pub(crate) fn connector(trust: &SourceTrust) -> Result<TlsConnector, String> {
+pub(crate) fn connector(trust: &SourceTrust) -> Result<TlsConnector, SourceTrustError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let known = match trust {
         SourceTrust::Anybody => None,
         SourceTrust::File(path) => Some(read(path)?),
         SourceTrust::System => {
             let found = SYSTEM_CA_PATHS.iter().find_map(|path| read(&PathBuf::from(path)).ok());
-            Some(found.ok_or("no system CA bundle was found: specify a file with --source-ca")?)
+            Some(found.ok_or(SourceTrustError::NoSystemBundle)?)
         }
     };
     let verifier = Verifier::new(known, Arc::clone(&provider))?;
     let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-fn read(path: &std::path::Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = DiskFs::new().read(path, PEM_BYTES_MAX).map_err(|error| error.to_string())?;
+fn read(path: &std::path::Path) -> Result<Vec<CertificateDer<'static>>, SourceTrustError> {
+    let pem = DiskFs::new().read(path, PEM_BYTES_MAX)?;
     let known: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
-    if known.is_empty() { Err(format!("{} has no certificate", path.display())) } else { Ok(known) }
+    if known.is_empty() { Err(SourceTrustError::NoCertificate { path: path.to_owned() }) } else { Ok(known) }
 }
 
 /// Also accepts an exact match with a trusted certificate, because old servers often use self-signed ones.
@@ -71,12 +85,12 @@ impl Verifier {
     fn new(
         known: Option<Vec<CertificateDer<'static>>>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SourceTrustError> {
         let Some(known) = known else { return Ok(Self { known: Vec::new(), signed: None, provider }) };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(known.iter().cloned());
         let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
-        let signed = signed.build().map_err(|error| error.to_string())?;
+        let signed = signed.build()?;
         Ok(Self { known, signed: Some(signed), provider })
     }
 }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Answer, NodeId, Request, SessionId};
 use crate::marks::{Mark, Marks};
+use crate::peer::error::VoterError;
 use crate::raft::{SnapshotMeta, Vote, coding};
 
 /// The permanent id of a voter: the node id in the low 8 bits, and the instance number above them (L-RS2).
@@ -270,13 +271,8 @@ pub(crate) enum JoinVerdict {
 }
 
 /// Decodes a peer's message. The error text is meant for an operator.
-pub(crate) fn decode<T: DeserializeOwned>(what: Kind, bytes: &[u8]) -> Result<T, String> {
-    coding::decode(bytes).map_err(|error| {
-        format!(
-            "cannot decode a message of kind {what:?} ({error}): run one version of roost on all \
-         nodes of a site"
-        )
-    })
+pub(crate) fn decode<T: DeserializeOwned>(what: Kind, bytes: &[u8]) -> Result<T, VoterError> {
+    coding::decode(bytes).map_err(|error| VoterError::Undecodable { what, error })
 }
 
 #[cfg(test)]
@@ -304,7 +300,7 @@ mod tests {
         let garbage: [&[u8]; 4] = [&[], &[2], &[1, 255, 255, 255], &[1, 7, 0, 0, 0, 0]];
         for bytes in garbage {
             let error = decode::<Frame<VoterRequest>>(Kind::Request, bytes).expect_err("garbage");
-            assert!(error.contains("one version"), "{error}");
+            assert!(error.to_string().contains("one version"), "{error}");
         }
     }
 }

@@ -6,6 +6,7 @@
 //!   hangs.
 //! - The sender's identity comes from the transport, never from the message.
 
+pub(crate) mod error;
 pub mod grpc;
 pub mod message;
 pub mod sim;
@@ -19,6 +20,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rpc::coordination::{CallError, Refused};
 
+use crate::peer::error::VoterError;
 use crate::raft::coding;
 use crate::server::VoterCore;
 use message::{Hello, HelloReply, JoinPhase, Kind};
@@ -116,7 +118,7 @@ impl PeerHandler {
                 Err(Refused("the coordination service of this node is not running".to_owned()))
             }
             GroupEndpoint::Waiting(here) => match kind {
-                Kind::Hello => handle_hello(&payload, &here),
+                Kind::Hello => Ok(answer_hello(&payload, &here)?),
                 Kind::Append
                 | Kind::Vote
                 | Kind::PreVote
@@ -128,7 +130,7 @@ impl PeerHandler {
                 }
             },
             GroupEndpoint::Voter(core) => match core.upgrade() {
-                Some(core) => core.handle(from, kind, payload).await.map_err(Refused),
+                Some(core) => Ok(core.handle(from, kind, payload).await?),
                 None => Err(Refused("the coordination service of this node has stopped".to_owned())),
             },
         }
@@ -141,23 +143,16 @@ impl rpc::coordination::Handler for PeerHandler {
     }
 }
 
-fn handle_hello(payload: &[u8], here: &HelloReply) -> Result<Bytes, Refused> {
-    answer_hello(payload, here).map_err(Refused)
-}
-
-pub(crate) fn answer_hello(payload: &[u8], here: &HelloReply) -> Result<Bytes, String> {
+pub(crate) fn answer_hello(payload: &[u8], here: &HelloReply) -> Result<Bytes, VoterError> {
     let hello: Hello = message::decode(Kind::Hello, payload)?;
     if hello.site != here.site {
-        return Err(format!(
-            "the calling node has site slot {}, but this node has slot {}",
-            hello.site, here.site
-        ));
+        return Err(VoterError::WrongSite { theirs: hello.site, ours: here.site });
     }
     reply(here)
 }
 
-pub(crate) fn reply<T: serde::Serialize>(value: &T) -> Result<Bytes, String> {
-    coding::encode(value).map(Bytes::from).map_err(|error| error.to_string())
+pub(crate) fn reply<T: serde::Serialize>(value: &T) -> Result<Bytes, VoterError> {
+    coding::encode(value).map(Bytes::from).map_err(VoterError::from)
 }
 
 impl HelloReply {

@@ -189,7 +189,7 @@ impl JoiningNode<'_> {
                 match call
                     .await
                     .map_err(|error| error.to_string())
-                    .and_then(|here| decode(Kind::Hello, &here))
+                    .and_then(|here| decode(Kind::Hello, &here).map_err(|error| error.to_string()))
                 {
                     Ok(here) => Some((other, here)),
                     Err(error) => {

@@ -14,12 +14,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
 use serde::de::DeserializeOwned;
 
-use super::STOPPED;
 use super::identity::MarkFile;
 use super::leader::{ProposalOrder, RenewalTracker};
 use super::leader_probe::LeaderContact;
 use crate::command::NodeId;
 use crate::lease::LeaseLength;
+use crate::peer::error::VoterError;
 use crate::peer::message::{
     Chunk, Frame, Hello, HelloReply, JoinPhase, Kind, KnownStore, PROTOCOL_LEVEL, RaftId, SnapshotChunkReply,
     VoterRequest, decode, instance_of, node_of, raft_id,
@@ -156,7 +156,7 @@ impl VoterCore {
         from: u8,
         kind: Kind,
         payload: Bytes,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, VoterError> {
         match kind {
             Kind::Hello => {
                 let mut here = self.hello_reply();
@@ -169,30 +169,34 @@ impl VoterCore {
             Kind::Append => {
                 let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let taken = run_to_completion(async move { raft.append_entries(request).await }).await;
-                let taken = taken.ok_or(STOPPED)?;
-                if taken.as_ref().is_ok_and(|taken| !matches!(taken, AppendEntriesResponse::HigherVote(_))) {
+                let response = run_to_completion(async move { raft.append_entries(request).await }).await;
+                let response = response.ok_or(VoterError::Stopped)?;
+                if response
+                    .as_ref()
+                    .is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
+                {
                     self.record_leader_contact(from);
                 }
-                encode_result(taken)
+                encode_result(response)
             }
             Kind::Vote => {
                 let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let said = run_to_completion(async move { raft.vote(request).await }).await;
-                encode_result(said.ok_or(STOPPED)?)
+                let response = run_to_completion(async move { raft.vote(request).await }).await;
+                encode_result(response.ok_or(VoterError::Stopped)?)
             }
             Kind::PreVote => {
                 let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let said = run_to_completion(async move { raft.pre_vote(request).await }).await;
-                encode_result(said.ok_or(STOPPED)?)
+                let response = run_to_completion(async move { raft.pre_vote(request).await }).await;
+                encode_result(response.ok_or(VoterError::Stopped)?)
             }
             Kind::TransferLeader => {
                 let request = self.decode_checked(from, kind, &payload)?;
                 let raft = self.raft.clone();
-                let said = run_to_completion(async move { raft.handle_transfer_leader(request).await }).await;
-                encode_result(said.ok_or(STOPPED)?)
+                let response =
+                    run_to_completion(async move { raft.handle_transfer_leader(request).await }).await;
+                encode_result(response.ok_or(VoterError::Stopped)?)
             }
             Kind::Snapshot => {
                 let frame: Frame<Chunk> = decode(kind, &payload)?;
@@ -236,68 +240,65 @@ impl VoterCore {
         }
     }
 
-    fn decode_checked<T: DeserializeOwned>(&self, from: u8, kind: Kind, payload: &[u8]) -> Result<T, String> {
+    fn decode_checked<T: DeserializeOwned>(
+        &self,
+        from: u8,
+        kind: Kind,
+        payload: &[u8],
+    ) -> Result<T, VoterError> {
         let frame: Frame<T> = decode(kind, payload)?;
         self.check(from, &frame)?;
         Ok(frame.body)
     }
 
-    fn check_sender<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), String> {
+    fn check_sender<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), VoterError> {
         if node_of(frame.from) != from {
-            return Err(format!(
-                "node {from} claims to be node {}: a node may send only its own messages",
-                node_of(frame.from)
-            ));
+            return Err(VoterError::WrongSender { from, claimed: node_of(frame.from) });
         }
-        self.nodes.read(|state| rejection_reason(state, frame.from, frame.store)).map_or(Ok(()), Err)
+        self.nodes
+            .read(|state| rejection_reason(state, frame.from, frame.store))
+            .map_or(Ok(()), |why| Err(VoterError::Rejected(why)))
     }
 
-    fn check<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), String> {
+    fn check<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), VoterError> {
         if frame.to != self.id {
-            return Err(format!(
-                "node {} is instance {} now, not {}: the addressed instance has lost its disk",
-                self.node,
-                instance_of(self.id),
-                instance_of(frame.to)
-            ));
+            return Err(VoterError::WrongInstance {
+                node: self.node,
+                current: instance_of(self.id),
+                addressed: instance_of(frame.to),
+            });
         }
         self.check_receiver(frame)?;
         self.check_sender(from, frame)
     }
 
-    fn check_receiver<T>(&self, frame: &Frame<T>) -> Result<(), String> {
+    fn check_receiver<T>(&self, frame: &Frame<T>) -> Result<(), VoterError> {
         let meant = frame.to_store.is_none_or(|store| store == self.store);
-        meant.then_some(()).ok_or_else(|| {
-            format!(
-                "node {} has node {} registered with another disk: one of them lost its disk, or \
-                 belongs to a newly founded site. Find the node that does not belong, empty its \
-                 state_dir, and add it with `roost cluster add`",
-                node_of(frame.from),
-                self.node
-            )
-        })
+        meant
+            .then_some(())
+            .ok_or_else(|| VoterError::WrongDisk { from: node_of(frame.from), node: self.node })
     }
 
-    async fn receive_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Bytes, String> {
+    async fn receive_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Bytes, VoterError> {
         let (vote, meta) = (chunk.vote, chunk.meta.clone());
         let Some(whole) = self.store_chunk(from, chunk).await? else {
             return reply(&SnapshotChunkReply::More);
         };
         let verified = whole.clone();
         let checked = tokio::task::spawn_blocking(move || verified.verify());
-        let inside = checked.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let inside = checked.await??;
         if inside != meta {
-            return Err(format!("snapshot {inside} does not match its announced metadata {meta}"));
+            return Err(VoterError::WrongSnapshot { inside: Box::new(inside), meta: Box::new(meta) });
         }
         let (raft, snapshot) = (self.raft.clone(), Snapshot { meta, snapshot: whole });
         let installed =
             run_to_completion(async move { raft.install_full_snapshot(vote, snapshot).await }).await;
-        let SnapshotResponse { vote } = installed.ok_or(STOPPED)?.map_err(|error| error.to_string())?;
+        let SnapshotResponse { vote } = installed.ok_or(VoterError::Stopped)?.map_err(VoterError::raft)?;
         reply(&SnapshotChunkReply::Done(vote))
     }
 
     /// Stores a chunk. Returns the complete file after the last chunk.
-    async fn store_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Option<SnapshotFile>, String> {
+    async fn store_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Option<SnapshotFile>, VoterError> {
         let Chunk { transfer, offset, total, bytes, .. } = chunk;
         let known = self.incoming().take().filter(|known| (known.from, known.transfer) == (from, transfer));
         let mut file = match known {
@@ -305,16 +306,16 @@ impl VoterCore {
             Some(_) | None if offset == 0 => {
                 let snapshots = Arc::clone(&self.snapshots);
                 let begun = tokio::task::spawn_blocking(move || snapshots.begin_for(total)).await;
-                begun.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?
+                begun??
             }
-            Some(_) | None => return Err("another snapshot transfer has replaced this one".to_owned()),
+            Some(_) | None => return Err(VoterError::SnapshotReplaced),
         };
         let end = offset.saturating_add(bytes.len() as u64);
         if file.length() != offset || end > total || (bytes.is_empty() && end < total) {
-            return Err("a snapshot chunk has the wrong offset or length".to_owned());
+            return Err(VoterError::InvalidChunk);
         }
         let added = tokio::task::spawn_blocking(move || file.append(&bytes).map(|()| file)).await;
-        let file = added.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let file = added??;
         if end == total {
             return Ok(Some(file));
         }
@@ -339,6 +340,8 @@ impl VoterCore {
     }
 }
 
-fn encode_result<T: serde::Serialize, E: std::fmt::Display>(result: Result<T, E>) -> Result<Bytes, String> {
-    reply(&result.map_err(|error| error.to_string())?)
+fn encode_result<T: serde::Serialize, E: std::error::Error + Send + Sync + 'static>(
+    result: Result<T, E>,
+) -> Result<Bytes, VoterError> {
+    reply(&result.map_err(VoterError::raft)?)
 }

@@ -17,6 +17,7 @@ use super::leader::{CONFIRM_MAX, LeaderUnavailable};
 use super::leader_client::unexpected;
 use super::{APPEND_ENTRIES, RETRY_EVERY, STOPPED};
 use crate::command::{Command, NodeId};
+use crate::peer::error::VoterError;
 use crate::peer::message::{
     Hello, HelloReply, Kind, MemberChange, RaftId, VoterReply, VoterRequest, decode, node_of, raft_id,
 };
@@ -47,7 +48,9 @@ impl VoterCore {
         match change {
             MemberChange::Add { node, address } => self.add(node, &address).await,
             MemberChange::Remove { node } => self.remove(node).await,
-            MemberChange::TransferLeader { node } => Ok(self.transfer_leadership(node).await),
+            MemberChange::TransferLeader { node } => {
+                Ok(self.transfer_leadership(node).await.map_err(|error| error.to_string()))
+            }
             MemberChange::Dead { node } => self.expire_all_of(node).await,
             MemberChange::Drain { node } => self.set_draining(node, true).await,
             MemberChange::Undrain { node } => self.set_draining(node, false).await,
@@ -71,11 +74,11 @@ impl VoterCore {
         (voters.into_iter().collect(), learners)
     }
 
-    pub(super) async fn hello(&self, node: u8) -> Result<HelloReply, String> {
+    pub(super) async fn hello(&self, node: u8) -> Result<HelloReply, VoterError> {
         let hello = Hello { site: self.site, voters: self.voters.clone(), look: false };
-        let payload = coding::encode(&hello).map_err(|error| error.to_string())?;
+        let payload = coding::encode(&hello)?;
         let answer = self.peers.call(node, 0, Kind::Hello, payload.into(), HELLO_MAX).await;
-        decode(Kind::Hello, &answer.map_err(|error| error.to_string())?)
+        decode(Kind::Hello, &answer?)
     }
 
     /// Identifies the process that currently answers at a node's address.
@@ -173,7 +176,7 @@ impl VoterCore {
             };
             return match self.transfer_leadership(node_of(heir)).await {
                 Ok(()) => Err(LeaderUnavailable::Leader),
-                Err(why) => Ok(Err(why)),
+                Err(why) => Ok(Err(why.to_string())),
             };
         }
         if !self.is_quorum_alive(&left).await {
@@ -259,12 +262,11 @@ impl VoterCore {
 
     /// Transfers leadership only if that is not disruptive: the target has replied recently, has nearly all
     /// of the log, and agrees.
-    pub(super) async fn offer_leadership(&self, node: u8) -> Result<(), String> {
-        let _one_at_a_time =
-            self.changing.try_lock().map_err(|_| "a membership change is in progress".to_owned())?;
+    pub(super) async fn offer_leadership(&self, node: u8) -> Result<(), VoterError> {
+        let _one_at_a_time = self.changing.try_lock().map_err(|_| VoterError::MembershipChanging)?;
         let to: Vec<RaftId> = self.roles().0.into_iter().filter(|id| node_of(*id) == node).collect();
         let Some(to) = self.alive(&to).first().copied() else {
-            return Err("the node has not replied recently".to_owned());
+            return Err(VoterError::TargetSilent);
         };
         let lacks = {
             let metrics = self.raft.metrics();
@@ -273,11 +275,11 @@ impl VoterCore {
             metrics.last_log_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0))
         };
         if lacks > APPEND_ENTRIES {
-            return Err(format!("the node is {lacks} log entries behind"));
+            return Err(VoterError::TargetBehind { lacks });
         }
-        let said = self.send(node, &VoterRequest::WouldLead, PROBE_TIMEOUT).await;
-        if !matches!(said, VoterReply::Willing) {
-            return Err(unexpected(said).0);
+        let reply = self.send(node, &VoterRequest::WouldLead, PROBE_TIMEOUT).await;
+        if !matches!(reply, VoterReply::Willing) {
+            return Err(VoterError::Rejected(unexpected(reply).0));
         }
         self.transfer_leadership(node).await
     }
@@ -290,16 +292,16 @@ impl VoterCore {
         VoterReply::Willing
     }
 
-    async fn transfer_leadership(&self, node: u8) -> Result<(), String> {
+    async fn transfer_leadership(&self, node: u8) -> Result<(), VoterError> {
         let to = self.roles().0.into_iter().find(|id| node_of(*id) == node);
-        let to = to.ok_or_else(|| format!("node {node} is not a voter"))?;
+        let to = to.ok_or(VoterError::NotVoter { node })?;
         if to == self.id {
             return Ok(());
         }
         let vote = self.raft.metrics().borrow_watched().vote;
         let raft = self.raft.clone();
-        let told = run_to_completion(async move { raft.trigger().transfer_leader(to).await }).await;
-        told.ok_or(STOPPED)?.map_err(|error| error.to_string())?;
+        let triggered = run_to_completion(async move { raft.trigger().transfer_leader(to).await }).await;
+        triggered.ok_or(VoterError::Stopped)?.map_err(VoterError::raft)?;
         let leads = async {
             while !self.wait_for_leader(to).await {
                 // OpenRaft sends its request only once. If it is lost, the first voter to time out would be
@@ -307,12 +309,7 @@ impl VoterCore {
                 self.trigger_election(to, vote).await;
             }
         };
-        let late = || {
-            format!(
-                "node {node} has not become the leader after {TRANSFER_MAX:?}: check that it is up and \
-         has caught up"
-            )
-        };
+        let late = || VoterError::TransferTimeout { node, waited: TRANSFER_MAX };
         tokio::time::timeout(TRANSFER_MAX, leads).await.map_err(|_| late())
     }
 

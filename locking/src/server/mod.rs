@@ -41,6 +41,7 @@ use self::bootstrap::{Identity, JoiningNode, StartRole};
 use self::identity::MarkFile;
 use crate::command::{Answer, Command, Refusal, Request, RequestId, SessionId};
 use crate::lease::LeaseLength;
+use crate::peer::error::VoterError;
 use crate::peer::message::{JoinVerdict, MemberChange, RaftId, VoterReply, VoterRequest, node_of, raft_id};
 use crate::peer::{GroupEndpoint, NoPeers, PeerHandler, Peers};
 use crate::raft::log::{LogOptions, OpenError};
@@ -70,7 +71,7 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// How long a request is retried before its result is reported as unknown.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
 const RETRY_EVERY: Duration = Duration::from_millis(20);
-const STOPPED: &str = "this voter has stopped";
+pub(crate) const STOPPED: &str = "this voter has stopped";
 /// Interval between warnings while a starting node waits, without a timeout, for its peers.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
@@ -569,7 +570,7 @@ impl Voter {
     }
 
     /// Transfers this node's leadership to node `to`, if that node is caught up and agrees.
-    pub(crate) async fn offer_leadership(&self, to: u8) -> Result<(), String> {
+    pub(crate) async fn offer_leadership(&self, to: u8) -> Result<(), VoterError> {
         self.core.offer_leadership(to).await
     }
 

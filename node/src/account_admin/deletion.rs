@@ -22,7 +22,7 @@ use replication::AUDIT;
 use replication::host::Deletion;
 use rpc::replication::{AccountChange, Change};
 
-use super::on_volume;
+use super::{AccountAdminError, on_volume};
 use crate::accounts::Account;
 use crate::accounts::files::{self, SetAside};
 use crate::accounts::notes::{list_notes, read_note, uid_validity_of, write_note};
@@ -32,17 +32,19 @@ use crate::time;
 const DELETED: &str = "the account was deleted";
 
 /// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
-pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, String> {
+pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, AccountAdminError> {
     let (fs, path) =
         (Arc::clone(&services.directory.fs), services.directory.deleted().join(account.to_string()));
-    let note = on_volume(services, move || read_note(&*fs, &path)).await?;
-    note.first().map_or(Ok(0), |line| {
-        line.parse().map_err(|_| format!("the deletion record of {account} is corrupt"))
-    })
+    let note = on_volume(&services.threads, move || read_note(&*fs, &path)).await?;
+    note.first().map_or(Ok(0), |line| line.parse().map_err(|_| AccountAdminError::CorruptRecord { account }))
 }
 
 /// Deletes an account that this node owns. Repeating a deletion does nothing.
-pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Deletion) -> Result<(), String> {
+pub async fn delete(
+    services: &Arc<Services>,
+    record: &UserRecord,
+    deletion: Deletion,
+) -> Result<(), AccountAdminError> {
     let _one = services.registry.changing.lock().await;
     let account = services.unopened(record).await?;
     if time_of(services, account.id).await? >= deletion.at_us {
@@ -56,7 +58,7 @@ pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Del
     let (user, at_us, from) = (record.user.as_str(), deletion.at_us, deletion.from.clone());
     let (fs, notes, of) = (Arc::clone(&services.directory.fs), services.directory.deleted(), record.clone());
     if late == LateMail::All {
-        return on_volume(services, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
+        return on_volume(&services.threads, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
     }
     let alternative = services.directory.alternative.as_ref();
     let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
@@ -65,7 +67,7 @@ pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Del
     let work = services.threads.run_to_completion(move || {
         let uid_validity = closed.greatest_uid_validity()?;
         let (aside, roots) = set_aside(&*fs, &closed, alternative, at_us)?;
-        record_deletion(&*fs, notes, &of, &deletion, uid_validity).map_err(|error| error.to_string())?;
+        record_deletion(&*fs, notes, &of, &deletion, uid_validity)?;
         shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
         if late == LateMail::Some {
             tracing::error!(
@@ -76,12 +78,12 @@ pub async fn delete(services: &Arc<Services>, record: &UserRecord, deletion: Del
             );
             return Ok(());
         }
-        aside.remove(&*fs).map_err(|error| format!("the account is deleted, but some of its files remain: {error}"))?;
+        aside.remove(&*fs).map_err(|error| AccountAdminError::FilesRemain { error })?;
         // `remove_dir` leaves a directory that still holds other files.
         roots.iter().for_each(|root| drop(fs.remove_dir(root)));
-        Ok::<(), String>(())
+        Ok::<(), AccountAdminError>(())
     });
-    services.registry.retire(&account, work).await?.map_err(|why| why.to_string())??;
+    services.registry.retire(&account, work).await???;
     services.live.kick(user, DELETED);
     tracing::info!(target: AUDIT, user, account = %account.id, from, "account deleted");
     Ok(())
@@ -93,17 +95,16 @@ fn set_aside(
     account: &Account,
     alternative: Option<PathBuf>,
     at_us: u64,
-) -> Result<(SetAside, Vec<PathBuf>), String> {
-    let failed = |error: nfs_compat::Error| error.to_string();
+) -> Result<(SetAside, Vec<PathBuf>), AccountAdminError> {
     let epoch = account.granted_epoch()?;
     let home = account.home_for_removal()?;
     let roots = files::roots(&home, alternative);
-    let paths = files::of_account(fs, &roots).map_err(failed)?;
+    let paths = files::of_account(fs, &roots)?;
     let label = format!("roost-deleted-{at_us}-{}", time::unix_us() % 1_000_000);
-    let aside = SetAside::of(fs, &paths, &label).map_err(failed)?;
+    let aside = SetAside::of(fs, &paths, &label)?;
     if let Err(why) = account.forget_witness(epoch) {
         aside.restore(fs);
-        return Err(why);
+        return Err(why.into());
     }
     Ok((aside, roots))
 }
@@ -117,10 +118,13 @@ enum LateMail {
     All,
 }
 
-async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Result<LateMail, String> {
-    let (fs, home) =
-        (Arc::clone(&services.directory.fs), services.homes.home(record).map_err(|error| error.to_string())?);
-    if !on_volume(services, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
+async fn late_mail(
+    services: &Services,
+    record: &UserRecord,
+    at_us: u64,
+) -> Result<LateMail, AccountAdminError> {
+    let (fs, home) = (Arc::clone(&services.directory.fs), services.homes.home(record)?);
+    if !on_volume(&services.threads, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
         return Ok(LateMail::None);
     }
     // If the account cannot be opened, assume that it holds newer mail.
@@ -129,7 +133,7 @@ async fn late_mail(services: &Services, record: &UserRecord, at_us: u64) -> Resu
         return Ok(LateMail::Some);
     };
     let at_s = i64::try_from(at_us / 1_000_000).unwrap_or(i64::MAX);
-    on_volume(services, move || Ok(lateness(&snapshot, at_s))).await
+    on_volume(&services.threads, move || Ok(lateness(&snapshot, at_s))).await
 }
 
 fn lateness(snapshot: &Snapshot, at_s: i64) -> LateMail {
@@ -179,16 +183,16 @@ pub async fn queue_for_site(
     site: String,
     record: UserRecord,
     at_us: u64,
-) -> Result<(), String> {
+) -> Result<(), AccountAdminError> {
     let (fs, notes) = (Arc::clone(&services.directory.fs), services.directory.deleted());
-    on_volume(services, move || write_unconfirmed(&*fs, notes, &site, &record, at_us)).await
+    on_volume(&services.threads, move || write_unconfirmed(&*fs, notes, &site, &record, at_us)).await
 }
 
 /// Lists the deletions that `site` has not confirmed, each with the path of its record.
 pub async fn list_unconfirmed(
     services: &Services,
     site: &str,
-) -> Result<Vec<(PathBuf, AccountChange)>, String> {
+) -> Result<Vec<(PathBuf, AccountChange)>, AccountAdminError> {
     let (fs, notes) =
         (Arc::clone(&services.directory.fs), services.directory.deleted().join(format!("owed-{site}")));
     let read = move || {
@@ -202,14 +206,14 @@ pub async fn list_unconfirmed(
         }
         Ok(owed)
     };
-    on_volume(services, read).await
+    on_volume(&services.threads, read).await
 }
 
 /// Removes the record of a deletion that the peer site has confirmed.
-pub async fn mark_confirmed(services: &Services, note: PathBuf) -> Result<(), String> {
+pub async fn mark_confirmed(services: &Services, note: PathBuf) -> Result<(), AccountAdminError> {
     let fs = Arc::clone(&services.directory.fs);
     // Another node may also have notified the site and removed the record.
-    on_volume(services, move || {
+    on_volume(&services.threads, move || {
         fs.unlink(&note).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
     })
     .await

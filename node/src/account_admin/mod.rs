@@ -5,13 +5,44 @@
 pub mod deletion;
 pub mod rename;
 
-use crate::services::Services;
+use std::path::PathBuf;
+
+use auth::UserName;
+use model::AccountId;
+
+use crate::volume::io_pool::IoPool;
+
+/// Why an account was not deleted or renamed.
+#[derive(Debug, thiserror::Error)]
+pub enum AccountAdminError {
+    #[error("the deletion record of {account} is corrupt")]
+    CorruptRecord { account: AccountId },
+    #[error("the account is deleted, but some of its files remain: {error}")]
+    FilesRemain { error: nfs_compat::Error },
+    #[error("{to} is not a user name")]
+    InvalidName { to: UserName },
+    #[error("{to} has an account already. If it is not needed, run `roost account delete {to} --yes` first")]
+    NameInUse { to: UserName },
+    #[error("the home of {to}, {into}, exists already")]
+    HomeExists { to: UserName, into: PathBuf },
+    #[error("the account is not in {from}: move its home to {into} first")]
+    HomeNotFound { from: PathBuf, into: PathBuf },
+    #[error(transparent)]
+    Account(#[from] crate::accounts::error::AccountError),
+    #[error(transparent)]
+    Home(#[from] crate::accounts::homes::HomePathError),
+    #[error(transparent)]
+    UserDatabase(#[from] auth::Unavailable),
+    #[error(transparent)]
+    Fs(#[from] nfs_compat::Error),
+    #[error(transparent)]
+    NotRun(#[from] store::volume_io::NotRun),
+}
 
 /// Runs blocking work on the mail volume.
 async fn on_volume<T: Send + 'static>(
-    services: &Services,
+    threads: &IoPool,
     work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let done = services.threads.run_for_site(work).await;
-    done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
+) -> Result<T, AccountAdminError> {
+    Ok(threads.run_for_site(work).await??)
 }

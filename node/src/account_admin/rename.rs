@@ -11,7 +11,7 @@ use model::user::account_id;
 use replication::AUDIT;
 use store::paths::Home;
 
-use super::on_volume;
+use super::{AccountAdminError, on_volume};
 use crate::services::Services;
 
 /// A rename that has been checked.
@@ -24,36 +24,34 @@ pub struct Rename {
 
 impl Rename {
     /// Fails with the reason if user `to` cannot be given the account of `old`.
-    pub async fn check(services: &Services, old: UserRecord, to: UserName) -> Result<Self, String> {
-        let found = services.auth.lookup_or_removed(to.as_str()).await.map_err(|error| error.to_string())?;
-        let new = found.ok_or_else(|| format!("{to} is not a user name"))?;
+    pub async fn check(
+        services: &Services,
+        old: UserRecord,
+        to: UserName,
+    ) -> Result<Self, AccountAdminError> {
+        let found = services.auth.lookup_or_removed(to.as_str()).await?;
+        let new = found.ok_or_else(|| AccountAdminError::InvalidName { to: to.clone() })?;
         if new.account != old.account
             && (new.user != to || services.registry.has_witness(account_id(&new.account)).await?)
         {
-            return Err(format!(
-                "{to} has an account already. If it is not needed, run `roost account delete {to} --yes` first"
-            ));
+            return Err(AccountAdminError::NameInUse { to });
         }
-        let home = |record: &UserRecord| services.homes.home(record).map_err(|error| error.to_string());
+        let home = |record: &UserRecord| services.homes.home(record).map_err(AccountAdminError::from);
         let (from, into) = (home(&old)?, home(&UserRecord { account: old.account.clone(), ..new })?);
         let (fs, paths) = (
             Arc::clone(&services.directory.fs),
             [Home::journal_in(&from), Home::journal_in(&into), into.clone()],
         );
-        let exist = on_volume(services, move || {
+        let exist = on_volume(&services.threads, move || {
             paths.iter().map(|path| fs.exists(path)).collect::<Result<Vec<_>, _>>()
         });
         let homes = match exist.await?[..] {
             _ if from == into => None,
             [true, _, false] => Some((from, into)),
             [false, true, _] => None,
-            [true, ..] => return Err(format!("the home of {to}, {}, exists already", into.display())),
+            [true, ..] => return Err(AccountAdminError::HomeExists { to, into }),
             _ if services.registry.has_witness(account_id(&old.account)).await? => {
-                return Err(format!(
-                    "the account is not in {}: move its home to {} first",
-                    from.display(),
-                    into.display()
-                ));
+                return Err(AccountAdminError::HomeNotFound { from, into });
             }
             _ => None,
         };
@@ -61,7 +59,7 @@ impl Rename {
     }
 
     /// Renames an account that this node owns. The old user name gets the account `successor`.
-    pub async fn apply(self, services: &Services, successor: UserName) -> Result<(), String> {
+    pub async fn apply(self, services: &Services, successor: UserName) -> Result<(), AccountAdminError> {
         let Self { old, to, homes } = self;
         let _one = services.registry.changing.lock().await;
         let account = services.unopened(&old).await?;
@@ -79,7 +77,7 @@ impl Rename {
             directory.assign(&accounts)
         });
         let renamed = services.registry.retire(&account, work).await?;
-        renamed.map_err(|why| why.to_string())?.map_err(|error| error.to_string())?;
+        renamed??;
         services.live.kick(old.user.as_str(), crate::services::RENAMED);
         tracing::info!(target: AUDIT, user = old.user.as_str(), to = to.as_str(), account = %account.id, "account renamed");
         Ok(())

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use account::Owner;
 use account::owner::recovery::accept_loss::{LossReport, open_after_restore};
-use store::volume_io::SUSPENDED;
+use store::volume_io::NotRun;
 use tokio::sync::oneshot;
 
 use super::{Account, now};
+use crate::accounts::error::AccountError;
 use crate::time;
 
 /// The operation that the operator requested.
@@ -28,7 +29,7 @@ pub enum LossAction {
 
 pub struct LossRequest {
     wanted: LossAction,
-    reply: oneshot::Sender<Result<Option<LossStatus>, String>>,
+    reply: oneshot::Sender<Result<Option<LossStatus>, AccountError>>,
 }
 
 /// The data that an account is missing.
@@ -44,13 +45,13 @@ pub struct LossStatus {
 impl Account {
     /// Reports the account's missing data, or `None` if there is none. Accepts the loss if requested and the
     /// retry period has ended.
-    pub async fn losses(&self, wanted: LossAction) -> Result<Option<LossStatus>, String> {
+    pub async fn losses(&self, wanted: LossAction) -> Result<Option<LossStatus>, AccountError> {
         if self.shared.watch.is_suspended() {
-            return Err(SUSPENDED.into());
+            return Err(NotRun::Suspended.into());
         }
         let (sender, receiver) = oneshot::channel();
         self.schedule(|queue| queue.losing.push(LossRequest { wanted, reply: sender }));
-        receiver.await.unwrap_or_else(|_| Err("the account has moved, or this node is stopping".into()))
+        receiver.await.unwrap_or(Err(AccountError::MovedOrStopping))
     }
 
     /// Executes a loss request on the worker thread. Returns the owner to keep.
@@ -60,53 +61,52 @@ impl Account {
         request: LossRequest,
     ) -> Option<Box<Owner>> {
         let opened = owner.map_or_else(|| self.open_owner().ok().flatten(), Some);
-        let (owner, told) = match opened {
+        let (owner, result) = match opened {
             Some(owner) if request.wanted == LossAction::PutBack => match self.reopen_after_restore(owner) {
                 Ok(owner) => (Some(owner), Ok(None)),
                 Err(why) => (None, Err(why)),
             },
             Some(owner) => (Some(owner), Ok(None)),
             None => match self.inspect_or_accept_loss(request.wanted == LossAction::GoOn) {
-                Ok((owner, lack)) => {
-                    let is_lacking = request.wanted == LossAction::PutBack && lack.is_some();
-                    let why = "something is missing: see `roost account accept-loss USER --dry-run`";
-                    (owner, if is_lacking { Err(why.into()) } else { Ok(lack) })
+                Ok((owner, status)) => {
+                    let is_lacking = request.wanted == LossAction::PutBack && status.is_some();
+                    (owner, if is_lacking { Err(AccountError::LossNotAccepted) } else { Ok(status) })
                 }
                 Err(why) => (None, Err(why)),
             },
         };
         // The caller may have stopped waiting.
-        let _ = request.reply.send(told);
+        let _ = request.reply.send(result);
         owner
     }
 
-    fn reopen_after_restore(&self, owner: Box<Owner>) -> Result<Box<Owner>, String> {
+    fn reopen_after_restore(&self, owner: Box<Owner>) -> Result<Box<Owner>, AccountError> {
         let began = time::now();
         self.close_owner(Some(owner));
-        let setup = self.setup().map_err(|closed| closed.reason)?;
+        let setup = self.setup()?;
         let epoch = setup.fencing.epoch;
-        let owner = open_after_restore(setup, now()).map_err(|error| error.to_string())?;
+        let owner = open_after_restore(setup, now())?;
         Ok(self.activate(owner, epoch, began))
     }
 
     fn inspect_or_accept_loss(
         &self,
-        go_on: bool,
-    ) -> Result<(Option<Box<Owner>>, Option<LossStatus>), String> {
+        accept: bool,
+    ) -> Result<(Option<Box<Owner>>, Option<LossStatus>), AccountError> {
         let began = time::now();
-        let setup = self.setup().map_err(|closed| closed.reason)?;
-        let Some(missing) = LossReport::assess(&setup).map_err(|error| error.to_string())? else {
+        let setup = self.setup()?;
+        let Some(missing) = LossReport::assess(&setup)? else {
             return Ok((None, None));
         };
         let retry_time_left = self.opening.time_left();
-        let mut lack = LossStatus { missing, retry_time_left, gone_on: false };
-        if !go_on || retry_time_left.is_some() {
-            return Ok((None, Some(lack)));
+        let mut status = LossStatus { missing, retry_time_left, gone_on: false };
+        if !accept || retry_time_left.is_some() {
+            return Ok((None, Some(status)));
         }
         let epoch = setup.fencing.epoch;
-        let owner = lack.missing.clone().accept(setup, now()).map_err(|error| error.to_string())?;
+        let owner = status.missing.clone().accept(setup, now())?;
         self.opening.reset(&self.shared.metrics);
-        let LossReport { witness, proven_lsn, .. } = &lack.missing;
+        let LossReport { witness, proven_lsn, .. } = &status.missing;
         tracing::warn!(
             user = %self.user,
             account = %self.id,
@@ -114,7 +114,7 @@ impl Account {
             proven = proven_lsn,
             "the operator accepted the loss: the account continues with the remaining data"
         );
-        lack.gone_on = true;
-        Ok((Some(self.activate(owner, epoch, began)), Some(lack)))
+        status.gone_on = true;
+        Ok((Some(self.activate(owner, epoch, began)), Some(status)))
     }
 }

@@ -13,14 +13,14 @@ use model::Epoch;
 use tokio::sync::oneshot;
 
 use super::{Account, BATCH_MAX, ReplySender, accept_loss, now};
-use crate::accounts::open_retry::AccountUnavailable;
+use crate::accounts::error::AccountError;
 use crate::pool::Job;
 use crate::time;
 
 /// The work taken from the queue for one run of an account's job.
 struct AccountBatch {
     waiting: Vec<(Request, ReplySender)>,
-    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
+    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, AccountError>>>,
     verifying: Vec<oneshot::Sender<BodyVerifier>>,
     losing: Vec<accept_loss::LossRequest>,
     tick: bool,
@@ -67,14 +67,14 @@ impl Account {
         let owner =
             batch.losing.into_iter().fold(owner, |owner, request| self.handle_loss_request(owner, request));
         let owner = match owner {
-            None if needed => self.open_owner(),
+            None if needed => self.open_owner().map_err(Arc::new),
             owner => Ok(owner),
         };
         self.notify_openers(batch.opening, owner.as_ref().err());
         let (mut owner, waiting) = match owner {
             Ok(owner) => (owner, batch.waiting),
             Err(closed) => {
-                refuse(batch.waiting, &closed.reason);
+                refuse(batch.waiting, &closed.to_string());
                 (None, Vec::new())
             }
         };
@@ -139,16 +139,16 @@ impl Account {
 
     fn notify_openers(
         &self,
-        opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
-        closed: Option<&AccountUnavailable>,
+        opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, AccountError>>>,
+        closed: Option<&Arc<AccountError>>,
     ) {
-        if let Some(AccountUnavailable { reason, is_logged: false }) = closed {
+        if let Some(reason) = closed.filter(|error| !error.is_logged()) {
             tracing::error!(user = %self.user, account = %self.id, %reason, "account cannot be opened");
         }
         for sender in opening {
             let answer = match closed {
-                None => self.snapshot().ok_or_else(|| "not open".into()),
-                Some(closed) => Err(closed.reason.clone()),
+                None => self.snapshot().ok_or(AccountError::NotOpen),
+                Some(closed) => Err(AccountError::Shared(Arc::clone(closed))),
             };
             // The caller may have stopped waiting.
             let _ = sender.send(answer);

@@ -19,49 +19,48 @@ use store::paths::Home;
 
 use super::{Account, now};
 use crate::accounts::caches;
+use crate::accounts::error::AccountError;
 use crate::accounts::files::{ROOST_DIRS, SetAside};
 use crate::time;
 
 impl Account {
-    pub(super) fn find_home(&self) -> Result<Home, String> {
-        let (fs, failed) = (&*self.shared.fs, |error: nfs_compat::Error| error.to_string());
-        let mut home = Home::recognise(fs, &self.place.home).map_err(failed)?;
-        let is_new = !home.has_journal(fs).map_err(failed)?;
+    pub(super) fn find_home(&self) -> Result<Home, AccountError> {
+        let fs = &*self.shared.fs;
+        let mut home = Home::recognise(fs, &self.place.home)?;
+        let is_new = !home.has_journal(fs)?;
         if is_new {
             let deleted =
                 crate::accounts::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
-            self.rollback_check.known.exceed_uid_validity(deleted.map_err(failed)?);
+            self.rollback_check.known.exceed_uid_validity(deleted?);
         }
         self.check_name(is_new)?;
         match self.configured_location() {
             Ok(Some(stated)) => {
                 if self.place.mail.is_some() && home.configured_store().is_none() && is_new {
-                    stated.create(fs).map_err(failed)?;
+                    stated.create(fs)?;
                 }
-                home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims).map_err(failed)?;
+                home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims)?;
             }
             Err(why) if is_new => return Err(why),
             // An unsupported location does not affect an account that already has a store.
             Ok(None) | Err(_) => {}
         }
-        home.check_mounted(fs).map(|()| home).map_err(failed)
+        home.check_mounted(fs).map(|()| home).map_err(AccountError::from)
     }
 
-    fn configured_location(&self) -> Result<Option<ConfiguredLocation>, String> {
-        self.place
-            .configured_store(self.shared.location.as_ref(), &self.user)
-            .map_err(|error| error.to_string())
+    fn configured_location(&self) -> Result<Option<ConfiguredLocation>, AccountError> {
+        self.place.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
     }
 
     /// Fails if the user was given another account since the lookup, so that no second account is created for a new name.
-    fn check_name(&self, is_new: bool) -> Result<(), String> {
-        let (directory, failed) = (&self.shared.directory, |error: nfs_compat::Error| error.to_string());
+    fn check_name(&self, is_new: bool) -> Result<(), AccountError> {
+        let directory = &self.shared.directory;
         if is_new && self.shared.volume == Volume::Shared {
-            directory.refresh().map_err(failed)?;
+            directory.refresh()?;
         }
         let renamed = UserName::parse(&self.user, None).ok().and_then(|user| directory.renamed(&user));
         if renamed.is_some_and(|account| account_id(&account) != self.id) {
-            return Err("the user has just been renamed".to_owned());
+            return Err(AccountError::Renamed);
         }
         Ok(())
     }
@@ -123,12 +122,12 @@ impl Account {
     }
 
     /// Moves the journal and the empty store aside, so that the next open adopts the configured store.
-    pub(super) fn reinitialize(&self, setup: &Setup) -> Result<(), String> {
+    pub(super) fn reinitialize(&self, setup: &Setup) -> Result<(), AccountError> {
         self.forget_witness(setup.fencing.epoch)?;
         // Move the journal last, so that an earlier crash leaves the same empty account.
         let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.place.home.join(name)).collect();
         let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
-        let kept_in = aside.map_err(|error| error.to_string())?.directories;
+        let kept_in = aside?.directories;
         tracing::info!(
             user = self.user,
             ?kept_in,
@@ -138,35 +137,32 @@ impl Account {
     }
 
     /// The epoch under which this node owns the account. Blocking.
-    pub fn granted_epoch(&self) -> Result<Epoch, String> {
+    pub fn granted_epoch(&self) -> Result<Epoch, AccountError> {
         self.shared.epochs.epoch(self.id)
     }
 
     /// The greatest UIDVALIDITY that the account has assigned at this site. Blocking.
-    pub fn greatest_uid_validity(&self) -> Result<u32, String> {
-        let witness = self.shared.witness.read(self.id).map_err(|error| error.to_string())?;
+    pub fn greatest_uid_validity(&self) -> Result<u32, AccountError> {
+        let witness = self.shared.witness.read(self.id)?;
         Ok(witness.map_or(0, |witness| witness.heights.uid_validity))
     }
 
     /// The home of an account that is to be deleted. Its store may be gone. Blocking.
-    pub fn home_for_removal(&self) -> Result<Home, String> {
+    pub fn home_for_removal(&self) -> Result<Home, AccountError> {
         let (fs, home) = (&*self.shared.fs, &self.place.home);
-        let account = journal::account_of(fs, &Home::journal_in(home)).map_err(|error| error.to_string())?;
+        let account = journal::account_of(fs, &Home::journal_in(home))?;
         if let Some(other) = account.filter(|account| *account != self.id) {
-            return Err(format!(
-                "{} is the home of another account, {other}: nothing was deleted",
-                home.display()
-            ));
+            return Err(AccountError::ForeignHome { home: home.clone(), other });
         }
         let found = match self.configured_location() {
             Ok(Some(stated)) => stated.apply(fs, home, self.id, &self.shared.claims),
             Ok(None) | Err(_) => Home::recognise(fs, home),
         };
-        found.map_err(|error| error.to_string())
+        found.map_err(AccountError::from)
     }
 
     /// Removes the account's witness and this node's caches of it. Blocking.
-    pub fn forget_witness(&self, epoch: Epoch) -> Result<(), String> {
+    pub fn forget_witness(&self, epoch: Epoch) -> Result<(), AccountError> {
         self.shared.epochs.forget(self.id, epoch)?;
         caches::remove(&*self.shared.fs, &self.shared.caches, self.id);
         Ok(())

@@ -16,6 +16,7 @@ mod batch;
 pub mod caches;
 mod descriptors;
 pub mod directory;
+pub mod error;
 pub mod files;
 mod handle;
 mod heal_metrics;
@@ -60,12 +61,13 @@ use replication::replicator::Replicator;
 use replication::standby::Standby;
 use store::dovecot::StoreKind;
 use store::format;
-use store::volume_io::SUSPENDED;
+use store::volume_io::NotRun;
 use tokio::sync::{oneshot, watch};
 
 use crate::accounts::directory::AccountDirectory;
+use crate::accounts::error::AccountError;
 use crate::accounts::homes::AccountLocation;
-use crate::accounts::open_retry::{AccountOpener, AccountUnavailable};
+use crate::accounts::open_retry::AccountOpener;
 use crate::accounts::quota::AccountQuota;
 use crate::accounts::sieve_lock::SieveLocks;
 use crate::accounts::takeovers::{TakeOver, TakeOvers};
@@ -120,14 +122,14 @@ pub struct RegistryContext {
 
 /// Provides the epoch under which this node may own an account. Methods block unless noted.
 pub trait EpochSource: Send + Sync {
-    fn epoch(&self, account: AccountId) -> Result<Epoch, String>;
+    fn epoch(&self, account: AccountId) -> Result<Epoch, AccountError>;
 
     /// Releases the epoch, so that an unanswered proposal made under it cannot be accepted after the witness
     /// has been read again (L-CM3). Blocking.
     fn release(&self, account: AccountId);
 
     /// Removes the witness of an account that is deleted. Blocking.
-    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String>;
+    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), AccountError>;
 
     /// Whether a change started now is likely to commit. Does not block.
     fn quorum_status(&self, account: AccountId) -> QuorumStatus;
@@ -193,7 +195,7 @@ pub struct Account {
 struct Queue {
     waiting: Vec<(Request, ReplySender)>,
     /// Callers waiting for the account to open.
-    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, String>>>,
+    opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, AccountError>>>,
     verifying: Vec<oneshot::Sender<BodyVerifier>>,
     losing: Vec<accept_loss::LossRequest>,
     tick: bool,
@@ -228,13 +230,18 @@ impl Registry {
     }
 
     /// Returns the account's entry, creating it if needed. Does not open the account.
-    pub fn get(&self, id: AccountId, user: &str, location: AccountLocation) -> Result<Arc<Account>, String> {
+    pub fn get(
+        &self,
+        id: AccountId,
+        user: &str,
+        location: AccountLocation,
+    ) -> Result<Arc<Account>, AccountError> {
         if self.is_stopping() {
-            return Err("this node is stopping".into());
+            return Err(AccountError::Stopping);
         }
         let mut accounts = self.open.lock();
         if accounts.moving.contains(&id.bucket()) {
-            return Err("the account is about to move to another node".into());
+            return Err(AccountError::Moving);
         }
         let entry = accounts.open.entry(id);
         Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, location))))
@@ -347,7 +354,7 @@ impl Account {
             let _ = sender.send(Err(Refused::NotOwner));
         }
         for sender in opening {
-            let _ = sender.send(Err("the account has moved to another node".into()));
+            let _ = sender.send(Err(AccountError::Moved));
         }
         // The next owner does the pending write-back and detects any missing changes.
         self.opening.reset(&self.shared.metrics);
@@ -431,34 +438,34 @@ impl Account {
 
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
     /// the owner is not blocked.
-    pub async fn verify(&self) -> Result<BodyVerifier, String> {
+    pub async fn verify(&self) -> Result<BodyVerifier, AccountError> {
         if self.shared.watch.is_suspended() {
-            return Err(SUSPENDED.into());
+            return Err(NotRun::Suspended.into());
         }
         let (sender, verified) = oneshot::channel();
         if !self.schedule(|queue| queue.verifying.push(sender)) {
-            return Err("this node is stopping".into());
+            return Err(AccountError::Stopping);
         }
-        verified.await.map_err(|_| "the account cannot be opened; the node's log says why".into())
+        verified.await.map_err(|_| AccountError::OpenFailed)
     }
 
     /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
     /// do.
-    pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, String> {
+    pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, AccountError> {
         // A new caller must not get the snapshot of a fenced owner.
         if let Some(snapshot) = self.snapshot().filter(|_| self.may_serve()) {
             return Ok(snapshot);
         }
         let watch = &self.shared.watch;
         if watch.is_suspended() {
-            return Err(SUSPENDED.into());
+            return Err(NotRun::Suspended.into());
         }
         let (sender, opened) = oneshot::channel();
         self.schedule(|queue| queue.opening.push(sender));
         tokio::select! {
             biased;
-            opened = opened => opened.unwrap_or_else(|_| Err("the account was closed".into())),
-            () = watch.wait_suspended() => Err(SUSPENDED.into()),
+            opened = opened => opened.unwrap_or(Err(AccountError::Closed)),
+            () = watch.wait_suspended() => Err(NotRun::Suspended.into()),
         }
     }
 
@@ -480,7 +487,7 @@ impl Account {
         true
     }
 
-    fn open_owner(&self) -> Result<Option<Box<Owner>>, AccountUnavailable> {
+    fn open_owner(&self) -> Result<Option<Box<Owner>>, AccountError> {
         let began = time::now();
         let open =
             |setup: &Setup| self.opening.open(setup, &self.shared.metrics, |wait| self.schedule_reopen(wait));
@@ -496,17 +503,16 @@ impl Account {
     }
 
     /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
-    fn setup(&self) -> Result<Setup, AccountUnavailable> {
+    fn setup(&self) -> Result<Setup, AccountError> {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
-        let told = |error: &dyn std::fmt::Display| error.to_string();
         let epoch = shared.epochs.epoch(self.id)?;
         let home = self.find_home()?;
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded_bugs::volume::witness(&witness, &fs, &home)?;
         let fencing = Fencing { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
-        let format = format::of_account(&fs, &home, shared.format, epoch).map_err(|error| told(&error))?;
+        let format = format::of_account(&fs, &home, shared.format, epoch)?;
         self.links.store(format.links_files(), Ordering::Relaxed);
         let (cache, spilling) = caches::of_account(&fs, &shared.caches, self.id);
         Ok(Setup {

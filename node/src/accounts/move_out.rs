@@ -9,6 +9,7 @@ use model::AccountId;
 use tokio::sync::oneshot;
 
 use super::{Account, Registry};
+use crate::accounts::error::AccountError;
 use crate::accounts::homes::AccountLocation;
 
 /// Time limit for an account to finish its work and write-back.
@@ -50,12 +51,12 @@ impl Registry {
         &self,
         account: &Arc<Account>,
         work: impl Future<Output = T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, AccountError> {
         let (sender, closed) = oneshot::channel();
         account.schedule(|queue| queue.close = Some(sender));
         // An account cannot close during a handover or while its volume hangs.
         if !matches!(tokio::time::timeout(CLOSE_TIMEOUT, closed).await, Ok(Ok(()))) {
-            return Err("the account cannot be closed now".to_owned());
+            return Err(AccountError::Busy);
         }
         let done = work.await;
         let mut accounts = self.open.lock();
@@ -68,10 +69,10 @@ impl Registry {
     }
 
     /// Whether the account exists at this site.
-    pub async fn has_witness(&self, account: AccountId) -> Result<bool, String> {
+    pub async fn has_witness(&self, account: AccountId) -> Result<bool, AccountError> {
         let witness = Arc::clone(&self.shared.witness);
         let read = tokio::task::spawn_blocking(move || witness.read(account)).await;
-        Ok(read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?.is_some())
+        Ok(read??.is_some())
     }
 
     /// Whether an account in this paused bucket is waiting for committed changes to appear on the volume.

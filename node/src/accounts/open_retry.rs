@@ -13,6 +13,7 @@ use account::api::open_retry::{OpenRetry, RETRY_PERIOD, RetryVerdict};
 use account::{OpenError, Owner, Setup, Shortfall};
 use parking_lot::Mutex;
 
+use crate::accounts::error::AccountError;
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 
@@ -31,20 +32,6 @@ impl Default for AccountOpener {
     }
 }
 
-/// Why an account is not open.
-#[derive(Debug)]
-pub struct AccountUnavailable {
-    pub reason: String,
-    /// True if the reason has already been logged.
-    pub is_logged: bool,
-}
-
-impl From<String> for AccountUnavailable {
-    fn from(reason: String) -> Self {
-        Self { reason, is_logged: false }
-    }
-}
-
 impl AccountOpener {
     /// Opens the account. If it is behind its witness, calls `again` with the delay until the next attempt.
     pub fn open(
@@ -52,7 +39,7 @@ impl AccountOpener {
         setup: &Setup,
         metrics: &Metrics,
         again: impl FnOnce(Duration),
-    ) -> Result<Owner, AccountUnavailable> {
+    ) -> Result<Owner, AccountError> {
         let mut retry = self.retry.lock();
         let now = || time::now().duration_since(self.start);
         if !retry.may_attempt(now()) {
@@ -75,14 +62,17 @@ impl AccountOpener {
                     found = Some(shortfall);
                 }
                 Err(error @ OpenError::Durability(_)) => {
-                    return Err(format!("offline (durability): {error}. {}", advice(&setup.user)).into());
+                    return Err(AccountError::Offline {
+                        error: Box::new(error),
+                        advice: advice(&setup.user),
+                    });
                 }
                 Err(
                     error @ (OpenError::Witness(_)
                     | OpenError::Newer(_)
                     | OpenError::Fs(_)
                     | OpenError::NotStored(_)),
-                ) => return Err(error.to_string().into()),
+                ) => return Err(error.into()),
             }
         }
         if let Some(shortfall) = found {
@@ -112,13 +102,8 @@ impl AccountOpener {
     }
 }
 
-fn unavailable_error(retry: &OpenRetry, user: &str) -> AccountUnavailable {
-    let reason = if retry.is_lost() {
-        format!("offline (durability): acknowledged changes are missing on the volume. {}", advice(user))
-    } else {
-        "the volume does not show the account's last changes yet; this node will retry".to_owned()
-    };
-    AccountUnavailable { reason, is_logged: true }
+fn unavailable_error(retry: &OpenRetry, user: &str) -> AccountError {
+    if retry.is_lost() { AccountError::DataLost { advice: advice(user) } } else { AccountError::StaleView }
 }
 
 /// What an operator can do for an account that is offline.

@@ -20,6 +20,7 @@ use replication::replicator::Replicator;
 use tokio::sync::watch;
 
 use super::Account;
+use crate::accounts::error::AccountError;
 use crate::time;
 
 /// Maximum wait for the peer sites' reports, which normally take one round trip.
@@ -67,7 +68,7 @@ impl RollbackCheck {
 impl Account {
     /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
     /// new ones, which the peers acknowledge before a client sees them.
-    pub async fn agree_on_mailboxes(self: &Arc<Self>) -> Result<(), String> {
+    pub async fn agree_on_mailboxes(self: &Arc<Self>) -> Result<(), AccountError> {
         let (known, replicator) = (&self.rollback_check.known, &self.shared.sites);
         let until = time::now() + AGREEMENT_WAIT;
         let _agreeing = self.rollback_check.agreeing.lock().await;
@@ -82,7 +83,7 @@ impl Account {
             Err(_) if self.snapshot().is_some_and(|shown| shown.by_name(&MailboxName::inbox()).is_some()) => {
                 return Ok(());
             }
-            Err(refused) => return Err(refused.to_string()),
+            Err(refused) => return Err(refused.into()),
         };
         if let Reply::Exchanged(SyncReply::Joined { version, .. }) = response.reply {
             replicator.agree(&self.replica(), &version, until).await;

@@ -9,6 +9,7 @@ use model::{AccountId, Epoch};
 use tokio::runtime::Handle;
 
 use crate::accounts::EpochSource;
+use crate::accounts::error::AccountError;
 
 /// Version of the witness encoding. The little-endian fields are version, epoch, segment, length, hash and
 /// lsn, followed by the high-water marks for UID, UIDVALIDITY, modseq and incarnation.
@@ -46,17 +47,15 @@ impl RaftWitness {
 }
 
 impl EpochSource for RaftWitness {
-    fn epoch(&self, account: AccountId) -> Result<Epoch, String> {
+    fn epoch(&self, account: AccountId) -> Result<Epoch, AccountError> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::TrustOExcl) {
             return Ok(Epoch::new(1, 1));
         }
         let granted = self.runtime.block_on(self.locking.grant(account.bucket()));
         granted.map_err(|error| match self.locking.owner(account.bucket()) {
-            BucketOwner::Node(node) => {
-                format!("node {node} owns this account: send the request to that node")
-            }
-            BucketOwner::Local(_) | BucketOwner::Unowned => error.to_string(),
+            BucketOwner::Node(node) => AccountError::OwnedBy { node },
+            BucketOwner::Local(_) | BucketOwner::Unowned => error.into(),
         })
     }
 
@@ -68,10 +67,10 @@ impl EpochSource for RaftWitness {
         }
     }
 
-    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), String> {
+    fn forget(&self, account: AccountId, epoch: Epoch) -> Result<(), AccountError> {
         let (bucket, subkey) = key(account);
         let forgotten = self.runtime.block_on(self.locking.forget(bucket, epoch, subkey));
-        forgotten.map_err(|error| format!("the account's witness cannot be removed: {error}"))
+        forgotten.map_err(|error| AccountError::WitnessNotRemoved { error })
     }
 
     fn quorum_status(&self, account: AccountId) -> QuorumStatus {

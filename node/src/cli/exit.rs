@@ -107,8 +107,8 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
-    pub(crate) fn try_again(message: impl Into<String>) -> Self {
-        Self::new(Exit::TryAgain, message)
+    pub(crate) fn try_again(message: impl std::fmt::Display) -> Self {
+        Self::new(Exit::TryAgain, message.to_string())
     }
 
     pub(crate) fn no_user(user: &str) -> Self {
@@ -175,7 +175,7 @@ impl From<nfs_compat::Error> for Failure {
 
 impl From<rpc::admin::HungUp> for Failure {
     fn from(hung_up: rpc::admin::HungUp) -> Self {
-        Self::try_again(hung_up.to_string())
+        Self::try_again(hung_up)
     }
 }
 

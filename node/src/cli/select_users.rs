@@ -132,21 +132,19 @@ pub(super) async fn find_user_in(running: &NodeContext, user: &str) -> Result<Us
     match running.services.auth.lookup(user).await {
         Ok(Some(record)) => Ok(record),
         Ok(None) => Err(Failure::no_user(user)),
-        Err(unavailable) => Err(Failure::try_again(unavailable.to_string())),
+        Err(unavailable) => Err(Failure::try_again(unavailable)),
     }
 }
 
 /// Looks up a user who may have been removed from the user database.
 pub(crate) async fn find_former(running: &NodeContext, user: &str) -> Result<UserRecord, Failure> {
     let found = running.services.auth.lookup_or_removed(user).await;
-    found
-        .map_err(|unavailable| Failure::try_again(unavailable.to_string()))?
-        .ok_or_else(|| Failure::no_user(user))
+    found.map_err(Failure::try_again)?.ok_or_else(|| Failure::no_user(user))
 }
 
 async fn matching(running: &NodeContext, pattern: &str) -> Result<Vec<UserRecord>, Failure> {
     let names = running.services.auth.users().await;
-    let names = names.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;
+    let names = names.map_err(Failure::try_again)?;
     let names = names.into_iter().map(|listed| listed.user);
     let names: Vec<UserName> = names.filter(|name| wildcard::matches(pattern, name.as_str())).collect();
     let mut users = Vec::new();

@@ -115,3 +115,20 @@ pub fn any_account(bucket: u16) -> AccountId {
     bytes[..2].copy_from_slice(&bucket.to_be_bytes());
     AccountId::from_bytes(bytes)
 }
+
+/// Why a bucket was not handed over.
+#[derive(Debug, thiserror::Error)]
+pub enum HandoverError {
+    #[error("this node does not support handovers")]
+    Unsupported,
+    #[error("some nodes of the site are down or run another version")]
+    SiteNotReady,
+    #[error("client commands are still running")]
+    CommandsRunning,
+    #[error("account changes are still in progress")]
+    ChangesInProgress,
+    #[error("an account is waiting for its last changes to appear on the volume")]
+    StaleView,
+    #[error(transparent)]
+    Grant(#[from] locking::GrantError),
+}

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::cluster::departures::HandoverError;
 use crate::cluster::router::{HandoverFuture, OwnershipMap};
 use crate::time;
 
@@ -194,19 +195,17 @@ impl OwnershipMap for BucketOwners {
 
     fn hand_over(&self, bucket: u16) -> HandoverFuture {
         let locking = self.locking.clone();
-        Box::pin(async move { locking.hand_over(bucket).await.map_err(|error| error.to_string()) })
+        Box::pin(async move { Ok(locking.hand_over(bucket).await?) })
     }
 
     fn cancel_handover(&self, bucket: u16) -> HandoverFuture {
         let locking = self.locking.clone();
-        Box::pin(async move { locking.drain(bucket, None).await.map_err(|error| error.to_string()) })
+        Box::pin(async move { Ok(locking.drain(bucket, None).await?) })
     }
 
     fn request_handover(&self, bucket: u16, to: u8) -> HandoverFuture {
         let locking = self.locking.clone();
-        Box::pin(
-            async move { locking.drain(bucket, Some(NodeId(to))).await.map_err(|error| error.to_string()) },
-        )
+        Box::pin(async move { Ok(locking.drain(bucket, Some(NodeId(to))).await?) })
     }
 
     fn handover_targets(&self) -> Vec<(u8, u16)> {
@@ -231,13 +230,13 @@ impl OwnershipMap for BucketOwners {
         &self,
         buckets: Vec<u16>,
         to: NodeId,
-    ) -> BoxFuture<'static, Result<BTreeSet<u16>, String>> {
+    ) -> BoxFuture<'static, Result<BTreeSet<u16>, HandoverError>> {
         let locking = self.locking.clone();
         Box::pin(async move {
             if !locking.may_give_away().await {
-                return Err("some nodes of the site are down or run another version".to_owned());
+                return Err(HandoverError::SiteNotReady);
             }
-            locking.give_away(buckets, to).await.map_err(|error| error.to_string())
+            locking.give_away(buckets, to).await.map_err(HandoverError::from)
         })
     }
 }

@@ -20,7 +20,7 @@ use rpc::peer::{Channel, Channels};
 use rpc::relay::{self, Declined, Pipe, RelayOpen, RelayOpenError};
 use tokio::sync::watch;
 
-use crate::cluster::departures::any_account;
+use crate::cluster::departures::{HandoverError, any_account};
 use crate::cluster::sessions::SessionTable;
 use crate::telemetry::metrics::{ByKind, Metrics};
 use crate::time;
@@ -59,17 +59,17 @@ pub trait OwnershipMap: Send + Sync + 'static {
 
     /// Completes a pending handover. The bucket's accounts must be paused, with no work in progress.
     fn hand_over(&self, _bucket: u16) -> HandoverFuture {
-        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+        Box::pin(std::future::ready(Err(HandoverError::Unsupported)))
     }
 
     /// Cancels a pending handover.
     fn cancel_handover(&self, _bucket: u16) -> HandoverFuture {
-        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+        Box::pin(std::future::ready(Err(HandoverError::Unsupported)))
     }
 
     /// Requests the handover of a local bucket to another node.
     fn request_handover(&self, _bucket: u16, _to: u8) -> HandoverFuture {
-        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+        Box::pin(std::future::ready(Err(HandoverError::Unsupported)))
     }
 
     /// The other nodes that can accept buckets, with their weights.
@@ -87,8 +87,8 @@ pub trait OwnershipMap: Send + Sync + 'static {
         &self,
         _buckets: Vec<u16>,
         _to: NodeId,
-    ) -> BoxFuture<'static, Result<BTreeSet<u16>, String>> {
-        Box::pin(std::future::ready(Err(NO_HANDOVERS.to_owned())))
+    ) -> BoxFuture<'static, Result<BTreeSet<u16>, HandoverError>> {
+        Box::pin(std::future::ready(Err(HandoverError::Unsupported)))
     }
 
     /// The lease state, which decides what this node may serve. Does not block.
@@ -103,9 +103,7 @@ pub trait OwnershipMap: Send + Sync + 'static {
 }
 
 /// The result of a handover operation. The error is meant for the log.
-pub type HandoverFuture = BoxFuture<'static, Result<(), String>>;
-
-const NO_HANDOVERS: &str = "this node does not support handovers";
+pub type HandoverFuture = BoxFuture<'static, Result<(), HandoverError>>;
 
 /// Ownership in a single-node site, where every account is local.
 pub struct SingleNodeOwnership {
@@ -204,7 +202,7 @@ impl Router {
         self.owners.pending_handovers()
     }
 
-    pub async fn hand_over(&self, bucket: u16) -> Result<(), String> {
+    pub async fn hand_over(&self, bucket: u16) -> Result<(), HandoverError> {
         self.owners.hand_over(bucket).await
     }
 
@@ -221,7 +219,7 @@ impl Router {
         }
     }
 
-    pub async fn request_handover(&self, bucket: u16, to: u8) -> Result<(), String> {
+    pub async fn request_handover(&self, bucket: u16, to: u8) -> Result<(), HandoverError> {
         self.owners.request_handover(bucket, to).await
     }
 
@@ -233,7 +231,11 @@ impl Router {
         self.owners.surplus()
     }
 
-    pub async fn transfer_buckets(&self, buckets: Vec<u16>, to: NodeId) -> Result<BTreeSet<u16>, String> {
+    pub async fn transfer_buckets(
+        &self,
+        buckets: Vec<u16>,
+        to: NodeId,
+    ) -> Result<BTreeSet<u16>, HandoverError> {
         self.owners.transfer_buckets(buckets, to).await
     }
 

@@ -7,6 +7,17 @@ use store::spool::Spooled;
 use super::evaluate::REDIRECT_FIELD;
 use crate::volume::io_pool::IoPool;
 
+/// Why the next chunk of an outgoing message cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SpoolReadError {
+    #[error("the spooled message is truncated")]
+    Truncated,
+    #[error(transparent)]
+    Fs(#[from] nfs_compat::Error),
+    #[error(transparent)]
+    NotRun(#[from] store::volume_io::NotRun),
+}
+
 const CHUNK_BYTES: usize = 128 << 10;
 
 pub(super) struct Outgoing<'a> {
@@ -31,18 +42,18 @@ impl<'a> Outgoing<'a> {
     }
 
     /// Returns the next chunk, or `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, SpoolReadError> {
         if let Some(head) = self.head.take() {
             return Ok(Some(head));
         }
         let Some((body, at)) = &mut self.body else { return Ok(None) };
         let (message, offset) = (Arc::clone(body), *at);
         let read = move || message.read(offset, CHUNK_BYTES);
-        let piece = self.threads.run(read).await.map_err(|why| why.to_string())?;
-        let piece = piece.map_err(|error| error.to_string())?;
+        let piece = self.threads.run(read).await?;
+        let piece = piece?;
         *at += piece.len() as u64;
         if piece.is_empty() && *at < body.size {
-            return Err("the spooled message is truncated".to_owned());
+            return Err(SpoolReadError::Truncated);
         }
         Ok((!piece.is_empty()).then_some(piece))
     }

@@ -190,7 +190,9 @@ impl SmtpConnection {
     /// Sends the message and the terminating dot.
     async fn send(&mut self, mut message: Outgoing<'_>) -> Result<(), SubmissionError> {
         let (mut converter, mut stuffer) = (Converter::default(), DotStuffer::new());
-        while let Some(piece) = message.next().await.map_err(SubmissionError::Later)? {
+        while let Some(piece) =
+            message.next().await.map_err(|error| SubmissionError::Later(error.to_string()))?
+        {
             let (mut wire, mut out) = (Vec::with_capacity(piece.len()), BytesMut::new());
             converter.push(&piece, &mut wire);
             stuffer.push(&wire, &mut out);

@@ -288,7 +288,7 @@ impl ClientConnection {
                         return Some(SessionExit::Replaced);
                     }
                     Err(why) => tracing::warn!(
-                        why,
+                        why = why.to_string(),
                         "cannot resume a session after its account returned to this node; \
                      disconnecting the client"
                     ),

@@ -202,7 +202,7 @@ impl Services {
         let opened = self.open(record).await;
         let account = opened.map_err(|why| match self.is_moving_or_remote(id) {
             true => Refused::NotOwner,
-            false => Refused::Unavailable(why),
+            false => Refused::Unavailable(why.to_string()),
         })?;
         match self.filter.deliver_filtered(&account, append, envelope, report).await {
             // The request was not started, so it is safe to retry. Another node may take over before the MTA

@@ -233,7 +233,7 @@ impl ProxySession<'_> {
             }
             BackendStep::Opened(Ok(LocatedAccount::Local(account, user))) => {
                 let resumed = SessionExport::read(export)
-                    .map_err(|error| error.to_string())
+                    .map_err(super::resume::NotResumed::Export)
                     .and_then(|export| self.resuming.resume(account, user, &export));
                 match resumed {
                     Ok(mut resumed) => {
@@ -244,7 +244,7 @@ impl ProxySession<'_> {
                         }
                         return Ok(Some(resumed));
                     }
-                    Err(why) => why,
+                    Err(why) => why.to_string(),
                 }
             }
             BackendStep::Opened(Err(failed)) => format!("{failed:?}"),

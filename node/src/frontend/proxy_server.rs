@@ -186,8 +186,10 @@ impl ProxyServer {
                 };
                 let resumed = resuming.resume(account, user, &export);
                 return resumed
-                    .inspect_err(|why| tracing::warn!(why, "cannot resume a session on this node"))
-                    .map_err(Declined::Unavailable);
+                    .inspect_err(|why| {
+                        tracing::warn!(why = why.to_string(), "cannot resume a session on this node")
+                    })
+                    .map_err(|why| Declined::Unavailable(why.to_string()));
             }
         };
         let guest = match &login {

@@ -11,6 +11,17 @@ use crate::frontend::backend::Backend;
 use crate::frontend::protocols::SessionAdmitter;
 use crate::services::Services;
 
+/// Why a moved session cannot continue on this node.
+#[derive(Debug, thiserror::Error)]
+pub enum NotResumed {
+    #[error("the account was closed")]
+    AccountClosed,
+    #[error("another POP3 session locked this maildrop during the move")]
+    MaildropLocked,
+    #[error(transparent)]
+    Export(#[from] session::export::ResumeError),
+}
+
 /// The context needed to resume a connection's session.
 #[derive(Clone)]
 pub struct ResumeContext {
@@ -43,11 +54,10 @@ impl ResumeContext {
         account: Arc<Account>,
         user: String,
         export: &SessionExport,
-    ) -> Result<ResumedSession, String> {
-        let told = |error: session::export::ResumeError| error.to_string();
-        let protocol = export.protocol().map_err(told)?;
+    ) -> Result<ResumedSession, NotResumed> {
+        let protocol = export.protocol()?;
         let Connection { remote, tls, .. } = self.connection;
-        let snapshot = account.snapshot().ok_or("the account was closed")?;
+        let snapshot = account.snapshot().ok_or(NotResumed::AccountClosed)?;
         let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
         let services = Arc::clone(&self.services);
         let name = protocol_name(protocol);
@@ -56,9 +66,9 @@ impl ResumeContext {
             && self.admit.locks_maildrop()
             && !backend.take_maildrop(MaildropClaimant::Following)
         {
-            return Err("another POP3 session locked this maildrop during the move".into());
+            return Err(NotResumed::MaildropLocked);
         }
-        let session = self.admit.resume(self.connection.clone(), logged_in, export).map_err(told)?;
+        let session = self.admit.resume(self.connection.clone(), logged_in, export)?;
         Ok(ResumedSession { session, backend })
     }
 }

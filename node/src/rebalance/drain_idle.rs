@@ -17,6 +17,7 @@ use std::time::Duration;
 use locking::{NodeId, Surplus};
 use tokio::sync::watch;
 
+use crate::cluster::departures::HandoverError;
 use crate::rebalance::handover::MAP_UPDATE_WAIT;
 use crate::rebalance::plan::distribute;
 use crate::services::Services;
@@ -67,7 +68,7 @@ async fn transfer_surplus(services: &Services) -> bool {
 
 impl Services {
     /// Transfers those of `buckets` that are still idle. Returns how many moved.
-    async fn transfer_idle(&self, buckets: &[u16], to: NodeId) -> Result<usize, String> {
+    async fn transfer_idle(&self, buckets: &[u16], to: NodeId) -> Result<usize, HandoverError> {
         // Block new requests first. One that already passed that check is either visible in the registry or
         // refused by it.
         let begun = self.departures.begin_unused(buckets);

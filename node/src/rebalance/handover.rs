@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::accounts::Account;
 use crate::cluster::departures::{
-    CLIENTS_WAIT, CONCURRENT_MAX, HandoverNotice, HandoverOutcome, any_account,
+    CLIENTS_WAIT, CONCURRENT_MAX, HandoverError, HandoverNotice, HandoverOutcome, any_account,
 };
 use crate::rebalance::plan::pick_successor;
 use crate::services::Services;
@@ -104,16 +104,16 @@ async fn quiesce_and_transfer(
     bucket: u16,
     mut arrived: mpsc::Receiver<Infallible>,
     started: Instant,
-) -> Result<usize, String> {
+) -> Result<usize, HandoverError> {
     // The channel closes once every notified session has reached a command boundary or ended.
     let arrived = tokio::time::timeout_at((started + SESSIONS_WAIT).into(), arrived.recv()).await;
-    arrived.map_err(|_| "client commands are still running".to_owned())?;
+    arrived.map_err(|_| HandoverError::CommandsRunning)?;
     let held =
         tokio::time::timeout_at((started + HANDOVER_TIMEOUT).into(), services.registry.pause_bucket(bucket))
             .await;
-    let accounts = held.map_err(|_| "account changes are still in progress".to_owned())?;
+    let accounts = held.map_err(|_| HandoverError::ChangesInProgress)?;
     if services.registry.is_retrying_open(bucket) {
-        return Err("an account is waiting for its last changes to appear on the volume".to_owned());
+        return Err(HandoverError::StaleView);
     }
     services.router.hand_over(bucket).await?;
     Ok(accounts)

@@ -10,6 +10,7 @@ use nfs_compat::{DirectoryLock, Fs};
 use store::paths::Home;
 
 use super::{Bug, has};
+use crate::accounts::error::AccountError;
 
 struct VolumeTrustingWitness {
     inner: Arc<dyn Witness>,
@@ -25,14 +26,14 @@ pub fn witness(
     witness: &Arc<dyn Witness>,
     fs: &Arc<dyn Fs>,
     home: &Home,
-) -> Result<Arc<dyn Witness>, String> {
+) -> Result<Arc<dyn Witness>, AccountError> {
     if ![Bug::SkipTheHash, Bug::TrustFlock, Bug::TrustOExcl].into_iter().any(has) {
         return Ok(Arc::clone(witness));
     }
     let journal = home.journal();
     let lock = if has(Bug::TrustFlock) {
-        fs.create_dir_all(&journal).map_err(|error| error.to_string())?;
-        Some(DirectoryLock::acquire(&journal).map_err(|error| error.to_string())?)
+        fs.create_dir_all(&journal)?;
+        Some(DirectoryLock::acquire(&journal)?)
     } else {
         None
     };

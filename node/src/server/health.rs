@@ -6,28 +6,43 @@ use replication::receive::missing_bodies;
 use crate::server::NodeContext;
 use crate::time;
 
+/// Why a load balancer should not send clients to this node.
+#[derive(Debug, thiserror::Error)]
+pub enum NotReady {
+    #[error("{0}")]
+    Standby(&'static str),
+    #[error("the coordination service has stopped: {why}")]
+    VoterStopped { why: String },
+    #[error("the coordination service has no leader: a majority of the site's voters must be up")]
+    NoLeader,
+    #[error("this node cannot reach a majority of its site: its lease has expired")]
+    LeaseExpired,
+    #[error("this node has no session with the coordination service")]
+    NoSession,
+    #[error("{0}")]
+    Volume(String),
+}
+
 impl NodeContext {
     /// Succeeds if the node can acknowledge changes. The error gives the reason.
-    pub fn ready(&self) -> Result<(), String> {
+    pub fn ready(&self) -> Result<(), NotReady> {
         if let Some(why) = self.services.standby.reason() {
-            return Err(why.into());
+            return Err(NotReady::Standby(why));
         }
         let status = self.locking.status();
         if let Some(why) = status.group.failure {
-            return Err(format!("the coordination service has stopped: {why}"));
+            return Err(NotReady::VoterStopped { why });
         }
         if status.group.leader.is_none() {
-            return Err(
-                "the coordination service has no leader: a majority of the site's voters must be up".into()
-            );
+            return Err(NotReady::NoLeader);
         }
         if !self.locking.may_change() {
-            return Err("this node cannot reach a majority of its site: its lease has expired".into());
+            return Err(NotReady::LeaseExpired);
         }
         if !status.session_live {
-            return Err("this node has no session with the coordination service".into());
+            return Err(NotReady::NoSession);
         }
-        self.volume.failure(time::now()).map_or(Ok(()), Err)
+        self.volume.failure(time::now()).map_or(Ok(()), |why| Err(NotReady::Volume(why)))
     }
 
     /// Updates the sampled gauges and renders all metrics.
@@ -59,7 +74,7 @@ impl NodeContext {
     pub fn status_rows(&self) -> Vec<(String, String)> {
         let status = self.locking.status();
         let up_s = time::unix_s() - self.started_unix_s;
-        let ready = self.ready().map_or_else(|why| why, |()| "yes".into());
+        let ready = self.ready().map_or_else(|why| why.to_string(), |()| "yes".into());
         let leader = status.group.leader.map_or_else(|| "none".into(), |leader| format!("node {leader}"));
         let own = [
             ("node", self.name.clone()),

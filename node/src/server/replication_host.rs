@@ -10,7 +10,7 @@ use auth::{Authenticator, UserName, UserRecord};
 use locking::LeaseState;
 use model::ownership::OwnerNode;
 use model::{AccountId, Epoch};
-use replication::host::{AccountLifecycle, Deletion, Host, Replica, SiteOwnership};
+use replication::host::{AccountLifecycle, Deletion, Host, HostError, Replica, SiteOwnership};
 use replication::standby::Standby;
 use rpc::replication::{AccountChange, Receipt};
 use store::volume_io::VolumeIo;
@@ -41,14 +41,14 @@ impl Host for NodeContext {
         self.services.registry.accounts().iter().map(Account::replica).collect()
     }
 
-    async fn has_home(&self, user: &UserRecord) -> Result<bool, String> {
-        let home = self.services.homes.home(user).map_err(|error| error.to_string())?;
+    async fn has_home(&self, user: &UserRecord) -> Result<bool, HostError> {
+        let home = self.services.homes.home(user)?;
         let fs = Arc::clone(&self.fs);
         let exists = self.services.threads.run_command(move || fs.exists(&home)).await;
-        exists.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
+        exists?.map_err(HostError::from)
     }
 
-    async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, String> {
+    async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError> {
         Ok(self.services.open_replica(user).await?)
     }
 
@@ -98,32 +98,32 @@ impl SiteOwnership for NodeContext {
 
 #[async_trait]
 impl AccountLifecycle for NodeContext {
-    async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), String> {
-        deletion::delete(&self.services, user, deletion).await
+    async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), HostError> {
+        Ok(deletion::delete(&self.services, user, deletion).await?)
     }
 
-    async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), String> {
-        Rename::check(&self.services, user, to).await?.apply(&self.services, successor).await
+    async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), HostError> {
+        Ok(Rename::check(&self.services, user, to).await?.apply(&self.services, successor).await?)
     }
 
-    async fn deleted_at(&self, account: AccountId) -> Result<u64, String> {
-        deletion::time_of(&self.services, account).await
+    async fn deleted_at(&self, account: AccountId) -> Result<u64, HostError> {
+        Ok(deletion::time_of(&self.services, account).await?)
     }
 
     fn deletion_count(&self) -> u64 {
         self.services.directory.deletions.load(Ordering::Acquire)
     }
 
-    async fn queue_deletion(&self, site: String, user: UserRecord, at_us: u64) -> Result<(), String> {
-        deletion::queue_for_site(&self.services, site, user, at_us).await
+    async fn queue_deletion(&self, site: String, user: UserRecord, at_us: u64) -> Result<(), HostError> {
+        Ok(deletion::queue_for_site(&self.services, site, user, at_us).await?)
     }
 
-    async fn queued_deletions(&self, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, String> {
-        deletion::list_unconfirmed(&self.services, site).await
+    async fn queued_deletions(&self, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, HostError> {
+        Ok(deletion::list_unconfirmed(&self.services, site).await?)
     }
 
-    async fn confirm_deletion(&self, record: PathBuf) -> Result<(), String> {
-        deletion::mark_confirmed(&self.services, record).await
+    async fn confirm_deletion(&self, record: PathBuf) -> Result<(), HostError> {
+        Ok(deletion::mark_confirmed(&self.services, record).await?)
     }
 }
 

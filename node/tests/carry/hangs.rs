@@ -72,7 +72,7 @@ fn a_node_whose_volume_hangs_answers_what_needs_no_disk_and_refuses_the_rest_at_
     drop(half);
     assert!(volume.waiting() <= SESSION_THREADS + COMMAND_THREADS + 20, "{} threads wait", volume.waiting());
     at_once(|| {
-        assert!(node.running().ready().is_err_and(|why| why.contains("has not answered")));
+        assert!(node.running().ready().is_err_and(|why| why.to_string().contains("has not answered")));
         reader.command("e1 NOOP", "e1 OK ");
         reader.command("e2 IDLE", "+ ");
         reader.command("DONE", "e2 OK ");
@@ -207,7 +207,9 @@ fn a_node_on_a_read_only_volume_serves_reads_and_accepts_mail_once_it_is_writabl
     );
     let mut mta = mta(&node);
     assert!(send(&mut mta, ADA, &message("late", 100)).starts_with("451 "));
-    eventually("the reason", || node.running().ready().is_err_and(|why| why.contains("rejects writes")));
+    eventually("the reason", || {
+        node.running().ready().is_err_and(|why| why.to_string().contains("rejects writes"))
+    });
     volume.unwrap().set_read_only(false);
     assert!(send(&mut mta, ADA, &message("two", 100)).starts_with("250 "));
     client.command("e STORE 1 +FLAGS (\\Flagged)", "e OK ");

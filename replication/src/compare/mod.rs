@@ -29,6 +29,7 @@ use super::replicator::PeerSite;
 use super::send::scheduler::{SendScheduler, TrafficClass};
 use super::send::stream_end::StreamEnd;
 use super::send::{RECEIPT_WAIT, send_pieces};
+use crate::error::ReplicationError;
 use crate::host::Replica;
 use crate::wire;
 
@@ -157,51 +158,53 @@ async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 }
 
 /// Returns a copy of the account's current state.
-pub(crate) async fn state(account: &Arc<dyn Replica>) -> Result<Box<AccountState>, String> {
-    let state =
-        account.request(Request::Exchange(SyncRequest::State)).await.map_err(|error| error.to_string())?;
+pub(crate) async fn state(account: &Arc<dyn Replica>) -> Result<Box<AccountState>, ReplicationError> {
+    let state = account.request(Request::Exchange(SyncRequest::State)).await?;
     let Reply::Exchanged(SyncReply::State(state)) = state.reply else {
-        return Err("unexpected reply from the account".into());
+        return Err(ReplicationError::UnexpectedReply);
     };
     Ok(state)
 }
 
 /// Computes the state's digest and returns both.
-pub(crate) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState>, Bytes), String> {
+pub(crate) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState>, Bytes), ReplicationError> {
     let digest = move || {
         let digest = Bytes::copy_from_slice(&state.digest());
         (state, digest)
     };
-    compute(digest).await.map_err(|died| died.0)
+    compute(digest).await.map_err(ReplicationError::from)
 }
 
 /// Builds the summary from which a peer's range queries are answered.
-pub(crate) async fn summary(account: &Arc<dyn Replica>) -> Result<Arc<StateSummary>, String> {
+pub(crate) async fn summary(account: &Arc<dyn Replica>) -> Result<Arc<StateSummary>, ReplicationError> {
     let state = state(account).await?;
-    compute(move || Arc::new(StateSummary::of(&state))).await.map_err(|died| died.0)
+    compute(move || Arc::new(StateSummary::of(&state))).await.map_err(ReplicationError::from)
 }
 
-pub(crate) async fn answer(summary: Arc<StateSummary>, query: Bytes) -> Result<Bytes, String> {
+pub(crate) async fn answer(summary: Arc<StateSummary>, query: Bytes) -> Result<Bytes, ReplicationError> {
     let answer = move || {
-        let query = wire::decode_question(&query).map_err(|error| error.to_string())?;
-        let answer = summary.answer(&query).map_err(|corrupt| corrupt.to_string())?;
-        wire::encode_answer(&answer).map(Bytes::from).map_err(|error| error.to_string())
+        let query = wire::decode_question(&query)?;
+        let answer = summary.answer(&query)?;
+        wire::encode_answer(&answer).map(Bytes::from).map_err(ReplicationError::from)
     };
-    compute(answer).await.map_err(|died| died.0)?
+    compute(answer).await?
 }
 
 /// Encodes the ranges of the account's state that a peer requested.
-pub(crate) async fn encode_ranges(account: &Arc<dyn Replica>, wanted: Bytes) -> Result<Bytes, String> {
+pub(crate) async fn encode_ranges(
+    account: &Arc<dyn Replica>,
+    wanted: Bytes,
+) -> Result<Bytes, ReplicationError> {
     let state = state(account).await?;
     let show = move || {
-        let wanted = wire::decode_wanted(&wanted).map_err(|error| error.to_string())?;
-        encode_state(&wanted.extract(*state)).map(Bytes::from).map_err(|error| error.to_string())
+        let wanted = wire::decode_wanted(&wanted)?;
+        encode_state(&wanted.extract(*state)).map(Bytes::from).map_err(ReplicationError::from)
     };
-    compute(show).await.map_err(|died| died.0)?
+    compute(show).await?
 }
 
 /// Decodes the state that [`send`] sent.
-pub(crate) async fn read(octets: Vec<u8>, is_whole: bool) -> Result<Box<PartialState>, String> {
+pub(crate) async fn read(octets: Vec<u8>, is_whole: bool) -> Result<Box<PartialState>, ReplicationError> {
     let read = move || {
         if is_whole {
             decode_state::<AccountState>(&octets).map(PartialState::from)
@@ -209,6 +212,6 @@ pub(crate) async fn read(octets: Vec<u8>, is_whole: bool) -> Result<Box<PartialS
             decode_state(&octets)
         }
     };
-    let parts = compute(read).await.map_err(|died| died.0)?;
-    parts.map(Box::new).map_err(|error| error.to_string())
+    let parts = compute(read).await?;
+    parts.map(Box::new).map_err(ReplicationError::from)
 }

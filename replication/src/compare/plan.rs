@@ -9,9 +9,9 @@ use dsync::Report;
 use model::VersionVector;
 use serde::Serialize;
 
+use crate::error::ReplicationError;
 use crate::host::Replica;
 use crate::replicator::Replicator;
-use crate::send::stream_end::StreamEnd;
 use crate::send::{PeerProbe, probe_peer};
 use crate::{AUDIT, compare, time};
 
@@ -62,12 +62,13 @@ impl Replicator {
         account: &Arc<dyn Replica>,
         site: &str,
         believe: bool,
-    ) -> Result<Vec<BlockedRemoval>, String> {
-        let site = self.slot_of(site).ok_or_else(|| format!("there is no site {site}"))?;
+    ) -> Result<Vec<BlockedRemoval>, ReplicationError> {
+        let site =
+            self.slot_of(site).ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
         let asked = Request::Exchange(SyncRequest::BlockedRemovals { site, believe });
-        let reply = account.request(asked).await.map_err(|refused| refused.to_string())?;
+        let reply = account.request(asked).await?;
         let Reply::Exchanged(SyncReply::BlockedRemovals(blocked)) = reply.reply else {
-            return Err("unexpected reply from the account".into());
+            return Err(ReplicationError::UnexpectedReply);
         };
         if believe && !blocked.is_empty() {
             let (user, site) = (account.user(), self.site_name(site));
@@ -82,16 +83,13 @@ impl Replicator {
         self: &Arc<Self>,
         account: &Arc<dyn Replica>,
         site: &str,
-    ) -> Result<(SyncBacklog, ProbeCost), String> {
+    ) -> Result<(SyncBacklog, ProbeCost), ReplicationError> {
         let began = time::now();
         let peer = self.peers.iter().find(|peer| peer.name == site);
-        let peer = peer.ok_or_else(|| format!("there is no site {site}"))?;
-        let reply = account
-            .request(Request::Exchange(SyncRequest::Seen))
-            .await
-            .map_err(|refused| refused.to_string())?;
+        let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
+        let reply = account.request(Request::Exchange(SyncRequest::Seen)).await?;
         let Reply::Exchanged(SyncReply::Joined { version: here, pending_bodies }) = reply.reply else {
-            return Err("unexpected reply from the account".into());
+            return Err(ReplicationError::UnexpectedReply);
         };
         let PeerProbe { seen: there, pending_bodies: awaited_there, round_trips, .. } =
             probe_peer(self, peer, account, &here).await?;
@@ -112,13 +110,13 @@ impl Replicator {
         self: &Arc<Self>,
         account: &Arc<dyn Replica>,
         site: &str,
-    ) -> Result<[SitePlan; 2], String> {
+    ) -> Result<[SitePlan; 2], ReplicationError> {
         let peer = self.peers.iter().find(|peer| peer.name == site);
-        let peer = peer.ok_or_else(|| format!("there is no site {site}"))?;
+        let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
         let state = compare::state(account).await?;
         let mut there = probe_peer(self, peer, account, state.version()).await?;
         let reports = compare::plan(&mut there.line, peer, *state, &there.seen).await;
-        let [here, there] = reports.map_err(StreamEnd::into_message)?;
+        let [here, there] = reports?;
         let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
         let stream = peer.lines.lock().get(&account.id()).cloned();
         let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);

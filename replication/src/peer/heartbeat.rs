@@ -89,7 +89,9 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
             // is answering for the first time.
             peer.reached.clear();
         }
-        let found = answer.map_err(|broken| broken.0).and_then(|found| peer.check_identity(&found));
+        let found = answer
+            .map_err(|broken| broken.0)
+            .and_then(|found| peer.check_identity(&found).map_err(|error| error.to_string()));
         match (found, new_channel) {
             (Ok(()), Some(channel)) if up => {
                 peer.last_reply_ms.store(replicator.now_ms().max(1), Ordering::Relaxed);

@@ -42,6 +42,7 @@ use super::compare;
 use super::peer::policy::NOT_ACCEPTED;
 use super::replicator::{PAUSED, PeerSite, Replicator};
 use super::send::scheduler::TrafficClass;
+use crate::error::ReplicationError;
 use crate::host::{Host, Replica};
 use crate::receive::partial_bodies::StreamKey;
 use crate::wire;
@@ -93,7 +94,7 @@ impl Handler for ReplicationHandler {
         let known = replicator.peers.iter().find(|peer| peer.name == from.site);
         let known =
             known.ok_or_else(|| format!("site {} is not among [[replication.site]] here", from.site))?;
-        known.check_identity(&greeting)?;
+        known.check_identity(&greeting).map_err(|error| error.to_string())?;
         if known.is_paused() {
             return Err(format!("site {} has paused it", replicator.own.site));
         }
@@ -161,7 +162,7 @@ impl ChangeReceiver {
         if !peer.policy.accepts(&opening.user) {
             return Err(refused(NOT_ACCEPTED.into()));
         }
-        let record = self.record(&opening.user).await.map_err(refused)?;
+        let record = self.record(&opening.user).await.map_err(|error| refused(error.to_string()))?;
         let id = account_id(&record.account);
         if !opening.account.is_empty() && opening.account != id.as_bytes()[..] {
             let why = format!(
@@ -171,9 +172,10 @@ impl ChangeReceiver {
             return Err(refused(why));
         }
         self.require_owner(id).await?;
-        let passes = || !self.host.is_serving(id);
+        let is_transient = || !self.host.is_serving(id);
         let account = self.open_after_deletions((&replicator, peer), &record, opening.deleted_us).await?;
-        let account = account.map_err(|why| if passes() { Receipt::NotYet(why) } else { refused(why) })?;
+        let account = account
+            .map_err(|why| if is_transient() { Receipt::not_yet(why) } else { refused(why.to_string()) })?;
         let from = Arc::clone(peer);
         Ok(InboundStream { receiver: self, sites: replicator, account, from })
     }
@@ -183,9 +185,9 @@ impl ChangeReceiver {
         self.host.require_owner(id, OWNER_WAIT).await
     }
 
-    async fn record(&self, user: &str) -> Result<UserRecord, String> {
-        let found = self.host.auth().lookup(user).await.map_err(|error| error.to_string())?;
-        found.ok_or_else(|| format!("{NO_USER} {user} here: both sites need the same users"))
+    async fn record(&self, user: &str) -> Result<UserRecord, ReplicationError> {
+        let found = self.host.auth().lookup(user).await?;
+        found.ok_or_else(|| ReplicationError::UnknownUser { user: user.to_owned() })
     }
 }
 
@@ -284,7 +286,7 @@ impl InboundStream<'_> {
                 // Reserve a slot in the commit queue before opening files, so that a slow owner cannot tie up
                 // file permits that other accounts need.
                 let Ok(place) = synced.clone().reserve_owned().await else { break };
-                let files = self.write_files(&mut batch).await.map_err(Receipt::Unavailable)?;
+                let files = self.write_files(&mut batch).await.map_err(Receipt::unavailable)?;
                 if written.send((batch, files, place)).await.is_err() {
                     break;
                 }
@@ -293,7 +295,7 @@ impl InboundStream<'_> {
         };
         let sync = async move {
             while let Some((batch, files, place)) = unsynced.recv().await {
-                self.sync_files(files).await.map_err(Receipt::Unavailable)?;
+                self.sync_files(files).await.map_err(Receipt::unavailable)?;
                 place.send(batch);
             }
             Ok(())
@@ -369,24 +371,24 @@ impl InboundStream<'_> {
         while let Some(frame) = self.next(&mut batch, frames).await? {
             if let ReplicationFrame::BatchEnd { shown, waited, checks } = frame {
                 batch.checks = checks;
-                batch.shown = shown.map(decode_shown).transpose().map_err(Receipt::Unavailable)?;
+                batch.shown = shown.map(decode_shown).transpose().map_err(Receipt::unavailable)?;
                 batch.waited = waited.into_iter().map(EntryId::from_bytes).collect();
                 return Ok(Some(batch));
             }
             if let ReplicationFrame::Compare(query) = frame {
-                let answer = self.answer(&mut batch, query).await.map_err(Receipt::Unavailable)?;
+                let answer = self.answer(&mut batch, query).await.map_err(Receipt::unavailable)?;
                 if !receipts.answer(Receipt::Answer(answer)).await {
                     break;
                 }
                 continue;
             }
             if let ReplicationFrame::Wanted(wanted) = frame {
-                if !self.send_ranges(wanted, receipts).await.map_err(Receipt::Unavailable)? {
+                if !self.send_ranges(wanted, receipts).await.map_err(Receipt::unavailable)? {
                     break;
                 }
                 continue;
             }
-            self.add_parcel(&mut batch, frame).await.map_err(Receipt::Unavailable)?;
+            self.add_parcel(&mut batch, frame).await.map_err(Receipt::unavailable)?;
         }
         batch.is_last = true;
         let is_empty = batch.received.is_empty() && batch.bodies.is_empty() && batch.state.is_none();
@@ -419,7 +421,7 @@ impl InboundStream<'_> {
     }
 
     /// Answers a range query. All queries in a batch use the account's state at the first query.
-    async fn answer(&self, batch: &mut InboundBatch, query: Bytes) -> Result<Bytes, String> {
+    async fn answer(&self, batch: &mut InboundBatch, query: Bytes) -> Result<Bytes, ReplicationError> {
         let summary = match &batch.summary {
             Some(summary) => Arc::clone(summary),
             None => Arc::clone(batch.summary.insert(compare::summary(&self.account).await?)),
@@ -428,12 +430,9 @@ impl InboundStream<'_> {
     }
 
     /// Sends the requested ranges of the account's state. Returns `false` if the peer has disconnected.
-    async fn send_ranges(&self, wanted: Bytes, receipts: &ReceiptSender) -> Result<bool, String> {
+    async fn send_ranges(&self, wanted: Bytes, receipts: &ReceiptSender) -> Result<bool, ReplicationError> {
         if !self.from.policy.sends(self.account.user()) {
-            return Err(
-                "this account is not replicated to the requesting site (replication.site.users, direction)"
-                    .into(),
-            );
+            return Err(ReplicationError::NotSentToCaller);
         }
         let mut shown = compare::encode_ranges(&self.account, wanted).await?;
         while !shown.is_empty() {
@@ -447,10 +446,14 @@ impl InboundStream<'_> {
         Ok(receipts.answer(Receipt::Answer(Bytes::new())).await)
     }
 
-    async fn add_parcel(&self, batch: &mut InboundBatch, frame: ReplicationFrame) -> Result<(), String> {
+    async fn add_parcel(
+        &self,
+        batch: &mut InboundBatch,
+        frame: ReplicationFrame,
+    ) -> Result<(), ReplicationError> {
         match frame {
             ReplicationFrame::Operation { record, octets, offset } => {
-                let record = Box::new(wire::decode_record(&record).map_err(|error| error.to_string())?);
+                let record = Box::new(wire::decode_record(&record)?);
                 match octets {
                     Some(octets) => {
                         batch.open = Some(self.begin(BodyTarget::Operation(record), octets, offset)?)
@@ -465,7 +468,7 @@ impl InboundStream<'_> {
             ReplicationFrame::State { octets } | ReplicationFrame::Parts { octets }
                 if octets > compare::STATE_BYTES_MAX =>
             {
-                return Err(format!("an account state of {octets} bytes is too large to accept"));
+                return Err(ReplicationError::StateTooLarge { octets });
             }
             ReplicationFrame::State { octets: left } => {
                 batch.open = Some(PartialItem::State { octets: Vec::new(), left, is_whole: true });
@@ -486,23 +489,23 @@ impl InboundStream<'_> {
     }
 
     /// Starts receiving a body. The peer omits the first `offset` bytes, which this node reported having.
-    fn begin(&self, of: BodyTarget, octets: u64, offset: u64) -> Result<PartialItem, String> {
-        let left = octets.checked_sub(offset).ok_or("the resume offset is beyond the end of the message")?;
+    fn begin(&self, of: BodyTarget, octets: u64, offset: u64) -> Result<PartialItem, ReplicationError> {
+        let left = octets.checked_sub(offset).ok_or(ReplicationError::InvalidOffset)?;
         let begun =
             of.entry().and_then(|entry| self.sites.partial_bodies.lock().take(self.key(), entry, offset));
         let part = match begun {
             _ if self.receiver.host.volume().is_full() || !self.accepts_bodies() => BodyBuffer::Dropped,
             Some(incoming) => BodyBuffer::Here(incoming),
             None if offset == 0 => BodyBuffer::Here(Box::new(self.receiver.host.volume().begin_spool())),
-            None => return Err("the partial message is no longer available; it will be resent".into()),
+            None => return Err(ReplicationError::PartialBodyDropped),
         };
         Ok(PartialItem::Message { of, octets, left, part })
     }
 
-    async fn add_chunk(&self, batch: &mut InboundBatch, piece: Bytes) -> Result<(), String> {
-        let open = batch.open.take().ok_or("received data outside a message or state")?;
+    async fn add_chunk(&self, batch: &mut InboundBatch, piece: Bytes) -> Result<(), ReplicationError> {
+        let open = batch.open.take().ok_or(ReplicationError::UnexpectedData)?;
         let length = piece.len() as u64;
-        let rest = |left: u64| left.checked_sub(length).ok_or("received more bytes than were announced");
+        let rest = |left: u64| left.checked_sub(length).ok_or(ReplicationError::TooMuchData);
         batch.open = Some(match open {
             PartialItem::Message { of, octets, left, part } => {
                 let left_then = rest(left)?;
@@ -522,12 +525,17 @@ impl InboundStream<'_> {
     }
 
     /// Writes a chunk that starts at offset `after`. Skips bytes that an earlier stream already delivered.
-    async fn write(&self, part: BodyBuffer, after: u64, mut piece: Bytes) -> Result<BodyBuffer, String> {
+    async fn write(
+        &self,
+        part: BodyBuffer,
+        after: u64,
+        mut piece: Bytes,
+    ) -> Result<BodyBuffer, ReplicationError> {
         let BodyBuffer::Here(mut incoming) = part else { return Ok(part) };
         let known = incoming.size().saturating_sub(after).min(piece.len() as u64);
         let piece = piece.split_off(usize::try_from(known).unwrap_or(usize::MAX));
         if !incoming.would_block(piece.len()) {
-            incoming.write(&piece).map_err(|error| error.to_string())?;
+            incoming.write(&piece)?;
             return Ok(BodyBuffer::Here(incoming));
         }
         if self.receiver.host.volume().is_full() {
@@ -536,7 +544,7 @@ impl InboundStream<'_> {
         self.on_volume(move || incoming.write(&piece).map(|()| BodyBuffer::Here(incoming))).await
     }
 
-    async fn finish(&self, batch: &mut InboundBatch) -> Result<(), String> {
+    async fn finish(&self, batch: &mut InboundBatch) -> Result<(), ReplicationError> {
         match batch.open.take() {
             Some(PartialItem::Message { of, part, .. }) => {
                 let written = match part {
@@ -558,19 +566,17 @@ impl InboundStream<'_> {
     }
 
     /// Completes a received body. If it cannot stay in memory, it is synced at once.
-    async fn complete_body(&self, incoming: Incoming) -> Result<ReceivedBody, String> {
+    async fn complete_body(&self, incoming: Incoming) -> Result<ReceivedBody, ReplicationError> {
         let pieces = u32::try_from(incoming.size() / MEMORY_UNIT_BYTES + 1).unwrap_or(u32::MAX);
         match MEMORY.try_acquire_many(pieces) {
-            Ok(permit) if !incoming.is_on_volume() => {
-                Ok((Arc::new(incoming.complete().map_err(|error| error.to_string())?), Some(permit)))
-            }
+            Ok(permit) if !incoming.is_on_volume() => Ok((Arc::new(incoming.complete()?), Some(permit))),
             _ => Ok((Arc::new(self.on_volume(move || incoming.finish()).await?), None)),
         }
     }
 
     /// Writes the batch's messages to files, if the store links files. Writing all of them before the first
     /// sync lets the disk combine the work.
-    async fn write_files(&self, batch: &mut InboundBatch) -> Result<Option<UnsyncedFiles>, String> {
+    async fn write_files(&self, batch: &mut InboundBatch) -> Result<Option<UnsyncedFiles>, ReplicationError> {
         if !self.account.links_files() {
             return Ok(None);
         }
@@ -578,7 +584,7 @@ impl InboundStream<'_> {
         let files = new.chain(batch.bodies.iter().map(|(_, written)| written));
         let files: Vec<_> = files.map(|(message, _)| Arc::clone(message)).collect();
         let open = u32::try_from(files.len().min(FILES_MAX)).unwrap_or(u32::MAX);
-        let open = FILES.acquire_many(open).await.map_err(|error| error.to_string())?;
+        let open = FILES.acquire_many(open).await?;
         let write = |message: Arc<Spooled>| message.write().map(|()| message);
         let written = self.map_parallel(files, write).await?;
         // The bodies are no longer in memory, so release their permits.
@@ -587,7 +593,7 @@ impl InboundStream<'_> {
         Ok(Some(UnsyncedFiles { written, _open: open }))
     }
 
-    async fn sync_files(&self, files: Option<UnsyncedFiles>) -> Result<(), String> {
+    async fn sync_files(&self, files: Option<UnsyncedFiles>) -> Result<(), ReplicationError> {
         let Some(UnsyncedFiles { written, _open }) = files else { return Ok(()) };
         self.map_parallel(written, |message| message.durable_path().map(drop)).await?;
         Ok(())
@@ -598,7 +604,7 @@ impl InboundStream<'_> {
         &self,
         all: Vec<T>,
         act: impl Fn(T) -> nfs_compat::Result<U> + Copy + Send + 'static,
-    ) -> Result<Vec<U>, String> {
+    ) -> Result<Vec<U>, ReplicationError> {
         let share = all.len().div_ceil(IO_JOBS_MAX).max(1);
         let (mut all, mut shares) = (all.into_iter(), Vec::new());
         while all.len() > 0 {
@@ -613,9 +619,9 @@ impl InboundStream<'_> {
     async fn on_volume<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> nfs_compat::Result<T> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, ReplicationError> {
         let done = self.receiver.host.volume().run(IoClass::Replication, work).await;
-        done.map_err(|why| why.to_string())?.map_err(|error| error.to_string())
+        done?.map_err(ReplicationError::from)
     }
 
     async fn exchange(&self, request: SyncRequest) -> Result<(SyncReply, Arc<Snapshot>), Receipt> {
@@ -642,7 +648,7 @@ impl InboundStream<'_> {
     }
 
     /// The account's digest at version `seen`. Empty if the account has changed since.
-    async fn digest(&self, seen: &[u8]) -> Result<Bytes, String> {
+    async fn digest(&self, seen: &[u8]) -> Result<Bytes, ReplicationError> {
         let (state, digest) = compare::digest(compare::state(&self.account).await?).await?;
         let is_that = wire::decode_version(seen).is_ok_and(|seen| seen == *state.version());
         Ok(if is_that { digest } else { Bytes::new() })
@@ -705,14 +711,14 @@ impl InboundStream<'_> {
         }
         joined.whole = self.stored_bodies(waited).await?;
         if checks {
-            joined.digest = self.digest(&joined.seen).await.map_err(Receipt::Unavailable)?;
+            joined.digest = self.digest(&joined.seen).await.map_err(Receipt::unavailable)?;
         }
         Ok(joined)
     }
 }
 
-fn decode_shown(shown: rpc::replication::ClientVisible) -> Result<VisibleVersion, String> {
-    let seen = wire::decode_version(&shown.seen).map_err(|error| error.to_string())?;
+fn decode_shown(shown: rpc::replication::ClientVisible) -> Result<VisibleVersion, ReplicationError> {
+    let seen = wire::decode_version(&shown.seen)?;
     Ok(VisibleVersion { modseq: ModSeq(shown.reported), seen })
 }
 

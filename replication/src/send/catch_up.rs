@@ -26,6 +26,7 @@ use model::{AccountId, Epoch};
 use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 
+use crate::error::ReplicationError;
 use crate::host::Host;
 use crate::replicator::{PeerSite, Replicator};
 use crate::{send, time};
@@ -310,7 +311,7 @@ impl CatchUpScan {
             match looked {
                 Ok(()) => progress.at += 1,
                 Err(why) => {
-                    tracing::debug!(%user, why, "catch-up check failed; it will be retried");
+                    tracing::debug!(%user, why = why.to_string(), "catch-up check failed; it will be retried");
                     progress.error = Some(format!("{user}: {why}"));
                     progress.unopened.insert(user.as_str().to_owned());
                     progress.left.push(user);
@@ -324,8 +325,12 @@ impl CatchUpScan {
 
 /// Starts the account's streams if this node still owns it and a peer may be behind. After an error the check
 /// must be repeated.
-async fn check_account(replicator: &Arc<Replicator>, host: &dyn Host, user: &UserName) -> Result<(), String> {
-    let record = host.auth().lookup(user.as_str()).await.map_err(|error| error.to_string())?;
+async fn check_account(
+    replicator: &Arc<Replicator>,
+    host: &dyn Host,
+    user: &UserName,
+) -> Result<(), ReplicationError> {
+    let record = host.auth().lookup(user.as_str()).await?;
     let Some(record) = record.filter(|record| host.owner(account_id(&record.account)) == OwnerNode::Local)
     else {
         return Ok(());

@@ -40,6 +40,7 @@ use super::compare;
 use super::peer::ack_mode::is_semi_sync;
 use super::receive::{FULL, NO_USER};
 use super::replicator::{PeerSite, Replicator};
+use crate::error::ReplicationError;
 use crate::host::{RETURN_WAIT, Replica};
 use crate::{AUDIT, CatchUp, time, wire};
 use in_flight::{InFlightBatches, ResumeOffsets};
@@ -102,18 +103,18 @@ pub(crate) async fn probe_peer(
     peer: &Arc<PeerSite>,
     account: &Arc<dyn Replica>,
     seen: &VersionVector,
-) -> Result<PeerProbe, String> {
+) -> Result<PeerProbe, ReplicationError> {
     if !peer.policy.sends(account.user()) {
-        return Err("this account is not replicated to that site (replication.site.users, direction)".into());
+        return Err(ReplicationError::NotSent);
     }
     if !*peer.up.borrow() {
-        return Err(peer.down_reason.lock().clone());
+        return Err(ReplicationError::Peer(peer.down_reason.lock().clone()));
     }
     let call = Arc::new(ReplicationStream::new(Arc::clone(account)));
     let looking = StreamSender { sites: Arc::clone(replicator), other: Arc::clone(peer), line: call };
     let opened = tokio::time::timeout(RECEIPT_WAIT, looking.open(seen)).await;
     let OpenedStream { line: call, peer_state, round_trips, .. } =
-        opened.map_err(|_| "it does not answer".to_owned())?.map_err(StreamEnd::into_message)?;
+        opened.map_err(|_| ReplicationError::Timeout)??;
     Ok(PeerProbe {
         line: call,
         seen: peer_state.has.seen,
@@ -545,8 +546,11 @@ impl StreamSender {
 
     /// Compares digests with a peer that has caught up. If they differ, the two states are merged.
     async fn scrub(&self, call: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
-        let state = compare::state(&self.line.account).await.map_err(StreamEnd::Refused)?;
-        let (state, here) = compare::digest(state).await.map_err(StreamEnd::Refused)?;
+        let state = compare::state(&self.line.account)
+            .await
+            .map_err(|error| StreamEnd::Refused(error.to_string()))?;
+        let (state, here) =
+            compare::digest(state).await.map_err(|error| StreamEnd::Refused(error.to_string()))?;
         self.end_batch(call, self.shown(), true).await?;
         let there = self.receipt(call).await?;
         if there.digest.is_empty() || there.has.seen != *state.version() {
@@ -600,7 +604,10 @@ impl StreamSender {
         let (user, slot) = (self.line.user.clone(), self.sites.own.slot);
         let account = Bytes::copy_from_slice(self.line.account.id().as_bytes());
         let host = self.sites.host.get().ok_or(StreamEnd::NotOurs)?;
-        let deleted_us = host.deleted_at(self.line.account.id()).await.map_err(StreamEnd::NotYet)?;
+        let deleted_us = host
+            .deleted_at(self.line.account.id())
+            .await
+            .map_err(|error| StreamEnd::NotYet(error.to_string()))?;
         let opening = StreamOpening { user, slot, seen: seen.into(), account, deleted_us };
         let mut channel: Channel = self.other.any.borrow().clone();
         for round_trips in 1..=REDIRECTS_MAX {

@@ -6,6 +6,8 @@
 use account::Refused;
 use rpc::replication::SiteCallError;
 
+use crate::error::ReplicationError;
+
 /// Why a stream ended.
 pub(crate) enum StreamEnd {
     /// There was nothing to send for a while.
@@ -20,11 +22,11 @@ pub(crate) enum StreamEnd {
     NotOurs,
 }
 
-impl StreamEnd {
-    pub(crate) fn into_message(self) -> String {
-        match self {
-            Self::Broken(why) | Self::NotYet(why) | Self::Refused(why) => why,
-            Self::Idle | Self::NotOurs => "the account has moved to another node".into(),
+impl From<StreamEnd> for ReplicationError {
+    fn from(end: StreamEnd) -> Self {
+        match end {
+            StreamEnd::Broken(why) | StreamEnd::NotYet(why) | StreamEnd::Refused(why) => Self::Peer(why),
+            StreamEnd::Idle | StreamEnd::NotOurs => Self::Moved,
         }
     }
 }

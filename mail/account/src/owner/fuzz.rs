@@ -32,7 +32,7 @@ pub fn state(data: &[u8]) {
         && let Ok(written) = image.encode()
     {
         let again = AccountImage::decode(&written).unwrap_or_else(|error| panic!("{error}"));
-        assert_eq!(again.encode(), Ok(written), "the checkpoint encoding must be canonical");
+        assert_eq!(again.encode().ok(), Some(written), "the checkpoint encoding must be canonical");
     }
 }
 

@@ -55,6 +55,7 @@ use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::replica::removal_guard::RemovalGuard;
 use crate::owner::replica::uid_home::SiteActivity;
 use crate::owner::state::AccountImage;
+use crate::owner::state::error::ImageError;
 use crate::snapshot::{Snapshot, VisibleVersion};
 
 pub use crate::api::now::Now;
@@ -152,7 +153,7 @@ pub(crate) struct CommitBatch {
     staged: Vec<(MailboxId, Arc<str>)>,
     /// New mailboxes, whose directories are created only after the commit.
     created: BTreeSet<MailboxId>,
-    failed: Option<String>,
+    failed: Option<ImageError>,
 }
 
 impl Owner {
@@ -365,7 +366,7 @@ impl Owner {
     /// succeeds (L-CM1).
     fn commit_batch(&mut self, batch: &CommitBatch) -> Result<(), CommitFailure> {
         if let Some(what) = &batch.failed {
-            return Err(CommitFailure::NotStored { full: false, what: what.clone() });
+            return Err(CommitFailure::NotStored { full: false, what: what.to_string() });
         }
         if batch.records.is_empty() {
             return Ok(());
@@ -452,7 +453,7 @@ impl Owner {
     ) {
         self.ensure_safe_incarnation();
         let Some(dot) = self.next_dot(0) else {
-            self.batch.failed = Some("this replica has used all its operation numbers".to_owned());
+            self.batch.failed = Some(ImageError::SequenceExhausted);
             return;
         };
         let modseq = self.adoption.legacy_modseqs.map_or(modseq, |mailbox| mailbox.modseq(&op, modseq));
@@ -469,7 +470,7 @@ impl Owner {
     }
 
     /// Ends the batch and returns its records. The caller is responsible for committing them.
-    pub(crate) fn take_records(&mut self) -> Result<Vec<Record>, String> {
+    pub(crate) fn take_records(&mut self) -> Result<Vec<Record>, ImageError> {
         let batch = std::mem::take(&mut self.batch);
         batch.failed.map_or(Ok(batch.records), Err)
     }

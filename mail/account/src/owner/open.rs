@@ -163,17 +163,14 @@ impl Owner {
             Some(Ok(false)) => self.ensure_inbox(now).map_err(refused)?,
             Some(Err(error)) => {
                 self.check_healthy().map_err(refused)?;
-                self.log_failure(
-                    "cannot scan for mailboxes created by other programs; will retry",
-                    &error.to_string(),
-                );
+                self.log_failure("cannot scan for mailboxes created by other programs; will retry", &error);
                 self.ensure_inbox(now).map_err(refused)?;
             }
         }
         self.finish_store_adoption(now);
         self.declare_homes(now);
         if let Err(refused) = self.resolve_uids(now) {
-            self.log_failure("cannot assign UIDs to messages from another site", &refused.to_string());
+            self.log_failure("cannot assign UIDs to messages from another site", &refused);
         }
         self.try_adopt_subscriptions(now);
         self.finish_batch(now, Vec::new());
@@ -522,7 +519,7 @@ fn decode(
     let damage = match chain {
         Ok(chain) => match AccountImage::decode_chain(&chain.links) {
             Ok(image) => return Ok(Some(image)),
-            Err(damage) => damage,
+            Err(damage) => damage.to_string(),
         },
         Err(CheckpointError::Fs(error)) => return Err(OpenError::Fs(error)),
         Err(error @ CheckpointError::Newer(..)) => return Err(OpenError::Newer(error.to_string())),

@@ -267,7 +267,7 @@ async fn rights(context: &Context, args: &RightsArgs) -> Result<Exit, Failure> {
     let rights = match subject {
         AclSubject::User(user) => {
             let who = place.one.services.acl_identity(user).await;
-            let mut who = who.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;
+            let mut who = who.map_err(Failure::try_again)?;
             who.groups.extend(args.groups.iter().cloned());
             let snapshot = place.one.snapshot()?;
             snapshot.access.get(mailbox).map_or(Rights::NONE, |list| list.rights_of(&who))

@@ -169,7 +169,7 @@ fn inspect_store(
     path: &Path,
     stated: Option<ConfiguredLocation>,
 ) -> Result<InspectedStore, Failure> {
-    let failed = |error: nfs_compat::Error| Failure::try_again(error.to_string());
+    let failed = |error: nfs_compat::Error| Failure::try_again(error);
     let nothing = || Failure::usage(format!("{} is not a Maildir, mdbox, sdbox or mbox", path.display()));
     let is_file = match fs.metadata(path) {
         Err(error) if error.is_not_found() => return Err(nothing()),

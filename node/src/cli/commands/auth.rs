@@ -48,7 +48,7 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Fai
         LoginOutcome::Ok(record) => record,
         LoginOutcome::BadCredentials => {
             let why = services.auth.explain_failure(&args.user, TEST_ADDRESS).await;
-            let why = why.map_err(|unavailable| Failure::try_again(unavailable.to_string()))?;
+            let why = why.map_err(Failure::try_again)?;
             return Err(Failure::new(Exit::NotPermitted, why));
         }
         LoginOutcome::Disabled => return Err(Failure::new(Exit::NotPermitted, "this user may not log in")),

@@ -211,7 +211,7 @@ async fn with_site(
     site: &str,
 ) -> Result<UserOutput, Failure> {
     let replicator = &context.running.sites;
-    let unreachable = |why: String| Failure::try_again(format!("site {site}: {why}"));
+    let unreachable = |why| Failure::try_again(format!("site {site}: {why}"));
     let (mut level, mut cost) =
         replicator.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
     let may_remove_many = match command {
@@ -236,9 +236,9 @@ async fn with_site(
             }
             context.out.progress(total.saturating_sub(level.missing()), total, "changes", one.name()).await?;
             if time::now().duration_since(moved) > STALL_TIMEOUT {
-                return Err(unreachable(
-                    "replication has stalled; check `roost replication status` at both sites".into(),
-                ));
+                return Err(Failure::try_again(format!(
+                    "site {site}: replication has stalled; check `roost replication status` at both sites"
+                )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             let before = level;
@@ -272,7 +272,7 @@ async fn with_site(
     value["same"] = (level.missing() == 0).into();
     match plan {
         Some(Ok([here, there])) => value["plan"] = serde_json::json!({ "here": here, "there": there }),
-        Some(Err(why)) => value["no_plan"] = why.into(),
+        Some(Err(why)) => value["no_plan"] = why.to_string().into(),
         None => {}
     }
     Ok(UserOutput { text, value })
@@ -280,7 +280,7 @@ async fn with_site(
 
 /// The user-visible changes at this site and at the peer, or the reason why they could not be computed. The
 /// counts are reported either way.
-type PeerSyncPlan = Result<[SitePlan; 2], String>;
+type PeerSyncPlan = Result<[SitePlan; 2], replication::error::ReplicationError>;
 
 async fn plan(context: &Context, one: &SelectedAccount, site: &str) -> Result<PeerSyncPlan, Failure> {
     let replica = one.account.replica();
@@ -426,7 +426,7 @@ fn failure(job: &SyncJob, problem: SyncError) -> Failure {
         // A mailbox error normally goes into that mailbox's report and does not stop the run.
         SyncError::Mailbox(why) => Failure::new(Exit::Data, format!("{there}: {why}")),
         SyncError::MassRemoval { .. } => Failure::new(Exit::NotPermitted, problem.to_string()),
-        SyncError::Busy => Failure::try_again(problem.to_string()),
+        SyncError::Busy => Failure::try_again(problem),
         SyncError::Account(refused @ Refused::NotOwner) => {
             Failure::try_again(format!("{refused}: mail copied so far is kept, repeat the command to resume"))
         }

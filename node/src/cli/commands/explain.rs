@@ -99,7 +99,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
         })).collect::<Vec<_>>(),
         "records": snapshot.as_ref().map(|snapshot| snapshot.lsn), "witnessed": witnessed,
         "messages": snapshot.as_ref().map(|snapshot| snapshot.messages),
-        "bytes": snapshot.as_ref().map(|snapshot| snapshot.used_bytes), "not_open": closed,
+        "bytes": snapshot.as_ref().map(|snapshot| snapshot.used_bytes), "not_open": closed.map(|error| error.to_string()),
         "home": directory.to_string_lossy(),
         "files": files.iter().map(|(name, bytes)| json!({ "name": name, "bytes": bytes })).collect::<Vec<_>>(),
     });

@@ -114,7 +114,7 @@ pub(crate) async fn witness(
     account: AccountId,
 ) -> Result<Option<AcceptedWitness>, Failure> {
     let read = witness::witness(&running.locking, account).await;
-    read.map_err(|error| Failure::try_again(error.to_string()))
+    read.map_err(Failure::try_again)
 }
 
 pub(crate) fn witness_text(witness: Option<&AcceptedWitness>) -> String {

@@ -223,7 +223,7 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
         .collect();
     if !args.dry_run {
         let done = running.services.threads.run_command(move || standby.promote(promote)).await?;
-        done.map_err(|error| Failure::try_again(error.to_string()))?;
+        done.map_err(Failure::try_again)?;
         if context.forwarded.is_none() {
             for NodeReply { node, result } in
                 forward::query_other_nodes(context, &["replication", word, "--json", "--", own]).await
@@ -314,7 +314,7 @@ impl PeerSiteSummary {
 pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Result<Exit, Failure> {
     let (replicator, site) = (Arc::clone(&context.running.sites), args.site.clone());
     let known = context.running.services.threads.run_command(move || replicator.pause(&site, pause)).await?;
-    if !known.map_err(|error| Failure::try_again(error.to_string()))? {
+    if !known.map_err(Failure::try_again)? {
         let message = format!("there is no site {} among [[replication.site]]", args.site);
         return Err(Failure::usage(message));
     }

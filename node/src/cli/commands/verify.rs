@@ -107,7 +107,7 @@ async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Re
         text => text,
     };
     let read = context.running.services.threads.run_command(read).await?;
-    read.map_err(|error| Failure::try_again(error.to_string()))
+    read.map_err(Failure::try_again)
 }
 
 /// Writes a state file, or removes it if `text` is `None`.

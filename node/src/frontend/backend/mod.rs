@@ -587,7 +587,7 @@ impl Services {
         if !matches!(login, Login::Visitor(_)) {
             return self.open_here(record).await;
         }
-        let account = self.open(record).await.map_err(LoginFailed::Unavailable)?;
+        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         Ok((account, record.user.as_str().to_owned()))
     }
 
@@ -597,7 +597,7 @@ impl Services {
         if self.live.count_of(user) >= self.sessions_per_user_max {
             return Err(LoginFailed::TooManySessions);
         }
-        let account = self.open(record).await.map_err(LoginFailed::Unavailable)?;
+        let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         Ok((account, user.to_owned()))
     }
 }

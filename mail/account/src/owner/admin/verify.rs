@@ -204,7 +204,7 @@ impl Owner {
             if self.is_healthy()
                 && let Err(error) = self.repair_uidlist(name, view)
             {
-                self.log_failure("cannot verify dovecot-uidlist", &error.to_string());
+                self.log_failure("cannot verify dovecot-uidlist", &error);
             }
         }
         // Missing and damaged messages are not repaired, and are reported individually.

@@ -55,7 +55,7 @@ impl Owner {
             // UIDVALIDITY must not be delayed.
             self.log_failure(
                 "cannot read the legacy mailbox status; its mod-sequences are not preserved",
-                &error.to_string(),
+                &error,
             );
             None
         });
@@ -118,7 +118,7 @@ impl Owner {
             self.image.state.subscriptions().next().is_none() && !self.image.writeback.subscriptions;
         let error = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
         if let Some(error) = error.as_ref().filter(|_| !self.adoption.subscriptions_unreadable) {
-            self.log_failure("cannot adopt the subscription list; will retry", &error.to_string());
+            self.log_failure("cannot adopt the subscription list; will retry", &error);
         }
         self.adoption.subscriptions_unreadable = error.is_some();
     }
@@ -187,7 +187,7 @@ impl Owner {
         if let Err(refused) =
             self.claim_as(Stamp::ZERO, modseq, &MailboxName::inbox(), id, uid_validity, None)
         {
-            self.log_failure("cannot create INBOX", &refused.to_string());
+            self.log_failure("cannot create INBOX", &refused);
         }
     }
 

@@ -26,6 +26,7 @@ use store::index::checkpoint::{self, CheckpointRef, NewCheckpoint};
 use crate::owner::Owner;
 use crate::owner::persist::commit::CheckpointFailure;
 use crate::owner::replica::modseq_map;
+use crate::owner::state::error::ImageError;
 use crate::owner::state::view_builder::{self, SavedView, ViewBuilder};
 use crate::owner::state::writeback_queue::{FileInMailbox, SavedWriteback, WritebackQueue};
 use crate::owner::state::{AccountImage, options};
@@ -63,9 +64,9 @@ pub(crate) struct EncodedCheckpoint {
 impl Owner {
     /// Encodes the next checkpoint. The views must have no pending edits. If the result is not written, the
     /// following checkpoint is a full one.
-    pub(crate) fn encode_checkpoint(&mut self) -> Result<EncodedCheckpoint, String> {
+    pub(crate) fn encode_checkpoint(&mut self) -> Result<EncodedCheckpoint, ImageError> {
         // After a failed commit, the image holds operations that the journal lacks.
-        self.check_healthy().map_err(|refused| refused.to_string())?;
+        self.check_healthy()?;
         let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
         let is_touched =
             |file| self.image.spilled.as_ref().is_some_and(|spilled| spilled.is_modified(&self.setup, file));
@@ -113,7 +114,7 @@ impl Owner {
 }
 
 impl AccountImage {
-    fn encode_next(&mut self, covered_by: ReadCoveredIds<'_>) -> Result<EncodedCheckpoint, String> {
+    fn encode_next(&mut self, covered_by: ReadCoveredIds<'_>) -> Result<EncodedCheckpoint, ImageError> {
         let Some((depends_on, entries)) = self.next_increment(covered_by) else {
             return Ok(EncodedCheckpoint { payload: self.encode()?, depends_on: Vec::new(), entries: 0 });
         };
@@ -143,7 +144,7 @@ impl AccountImage {
     }
 
     /// Encodes everything that is not stored in pages ([`crate::owner::state::paging`]).
-    pub(crate) fn encode_unpaged(&mut self) -> Result<Vec<u8>, String> {
+    pub(crate) fn encode_unpaged(&mut self) -> Result<Vec<u8>, ImageError> {
         let none = BTreeSet::new();
         let layer = self.state.layer(&none);
         self.write(Vec::new(), &layer, &self.view_builder.save_entries(&none))
@@ -155,7 +156,7 @@ impl AccountImage {
         spill: &Arc<dyn Spill>,
         pages: state::SpilledAccountState,
         shown: view_builder::SpilledViews,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ImageError> {
         let CheckpointPayload { state, views, rest } = CheckpointPayload::read(rest)?;
         let view_builder = |state: &AccountState, without_body, _: &AnnouncedUidNext| {
             ViewBuilder::from_spill(spill, state, views, without_body, shown)
@@ -164,11 +165,11 @@ impl AccountImage {
     }
 
     /// Encodes a full checkpoint.
-    pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, ImageError> {
         self.write(Vec::new(), &self.state, &self.view_builder.save())
     }
 
-    fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, String> {
+    fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, ImageError> {
         let (pending, modseq_map) = (&self.view_builder.pending, &self.modseq_map);
         let bytes = append_encoded(
             bytes,
@@ -189,13 +190,13 @@ impl AccountImage {
     }
 
     /// Decodes a full checkpoint.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ImageError> {
         CheckpointPayload::read(bytes)?.into_image()
     }
 
     /// Decodes a full checkpoint and its increments.
-    pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, String> {
-        let ((file, whole), runs) = chain.split_first().ok_or("the checkpoint chain is empty")?;
+    pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, ImageError> {
+        let ((file, whole), runs) = chain.split_first().ok_or(ImageError::EmptyChain)?;
         let (mut kept, mut links) =
             (CheckpointPayload::read(whole)?, vec![CheckpointLink::full(file.clone())]);
         for (file, run) in runs {
@@ -216,12 +217,12 @@ struct CheckpointPayload<'a> {
 }
 
 impl<'a> CheckpointPayload<'a> {
-    fn read(mut bytes: &'a [u8]) -> Result<Self, String> {
+    fn read(mut bytes: &'a [u8]) -> Result<Self, ImageError> {
         match decode_next(&mut bytes)? {
             PAYLOAD_VERSION => {
                 Ok(Self { state: decode_next(&mut bytes)?, views: decode_next(&mut bytes)?, rest: bytes })
             }
-            other => Err(format!("unsupported checkpoint version {other}")),
+            other => Err(ImageError::UnsupportedVersion { other }),
         }
     }
 
@@ -232,7 +233,7 @@ impl<'a> CheckpointPayload<'a> {
         Self { state: self.state.overlay(run.state, entries), ..run }
     }
 
-    fn into_image(self) -> Result<AccountImage, String> {
+    fn into_image(self) -> Result<AccountImage, ImageError> {
         let view_builder = |state: &AccountState, without_body, announced: &AnnouncedUidNext| {
             ViewBuilder::load(state, self.views, without_body, announced)
         };
@@ -246,7 +247,7 @@ impl AccountImage {
         state: AccountState,
         mut bytes: &[u8],
         view_builder: impl FnOnce(&AccountState, BTreeSet<EntryId>, &AnnouncedUidNext) -> ViewBuilder,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ImageError> {
         let (writeback, without_body): (SavedWriteback, _) = decode_next(&mut bytes)?;
         let (announced, _): (AnnouncedUidNext, modseq_map::OldModSeqMap) = decode_next(&mut bytes)?;
         let (modseq_map, lost, deleted, expunged) = decode_next(&mut bytes)?;
@@ -274,14 +275,14 @@ impl AccountImage {
 }
 
 /// Appends the encoding of `value`.
-fn append_encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, String> {
-    options().serialize_into(&mut bytes, value).map_err(|error| error.to_string())?;
+fn append_encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Result<Vec<u8>, ImageError> {
+    options().serialize_into(&mut bytes, value)?;
     Ok(bytes)
 }
 
-fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, String> {
+fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, ImageError> {
     // Without a limit, bincode allocates a string's declared length before reading it.
-    options().with_limit(bytes.len() as u64).deserialize_from(bytes).map_err(|error| error.to_string())
+    options().with_limit(bytes.len() as u64).deserialize_from(bytes).map_err(ImageError::from)
 }
 
 #[cfg(test)]

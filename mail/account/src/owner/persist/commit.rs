@@ -534,11 +534,13 @@ impl CommitLog {
 }
 
 /// Why writing a checkpoint failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckpointFailure {
     /// The previous checkpoint is still valid.
+    #[error("{0}")]
     PreviousKept(String),
     /// The owner cannot continue.
+    #[error("{0}")]
     Broken(CommitFailure),
 }
 

@@ -475,10 +475,7 @@ impl Owner {
             Ok(lists) => lists,
             Err(error) if self.must_defer_adoption(id, &error) => return Err(refused_by_disk(&error)),
             Err(error) => {
-                self.log_failure(
-                    "cannot read the mailbox's UID list; new files get new UIDs",
-                    &error.to_string(),
-                );
+                self.log_failure("cannot read the mailbox's UID list; new files get new UIDs", &error);
                 return Ok(ExternalUidList::default());
             }
         };

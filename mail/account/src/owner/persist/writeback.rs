@@ -21,6 +21,7 @@ use crate::owner::Owner;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
 use crate::owner::persist::rescan::entry_in;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
+use crate::owner::state::error::ImageError;
 use crate::owner::state::paging::CheckpointAuthor;
 use crate::owner::state::writeback_queue::{FlagState, PendingPlacement};
 
@@ -73,7 +74,7 @@ impl Owner {
         if (self.timers.number_unix_us.is_some() || self.has_assignable_uids())
             && let Err(refused) = self.assign_uids_in_background(now)
         {
-            self.log_failure("cannot assign UIDs to messages from another site", &refused.to_string());
+            self.log_failure("cannot assign UIDs to messages from another site", &refused);
         }
         self.check_read_failures(now);
         if self.has_pending() {
@@ -154,10 +155,7 @@ impl Owner {
             && !self.has_pending()
             && let Err(refused) = self.write_back(now, self.is_worth_a_checkpoint())
         {
-            self.log_failure(
-                "cannot finish the write-back; the next owner will complete it",
-                &refused.to_string(),
-            );
+            self.log_failure("cannot finish the write-back; the next owner will complete it", &refused);
         }
         // An account that is only ever open briefly has no other chance to reclaim space.
         if self.is_healthy() {
@@ -207,7 +205,7 @@ impl Owner {
         self.write_lists().map_err(|error| failed(error.to_string()))?;
         if self.log.records_since_checkpoint() > 0 {
             if with_checkpoint {
-                self.checkpoint(now).map_err(failed)?;
+                self.checkpoint(now)?;
             } else {
                 self.write_clean_close(now);
             }
@@ -235,7 +233,7 @@ impl Owner {
         }
         self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
         if let Err(error) = self.update_directories(now) {
-            return self.log_failure("cannot update the mailbox directories; will retry", &error.to_string());
+            return self.log_failure("cannot update the mailbox directories; will retry", &error);
         }
         self.place_bodies(now);
         self.retire_bodies(now);
@@ -567,9 +565,9 @@ impl Owner {
         self.log.is_checkpoint_due() && !self.recovery.uncommitted.is_pending()
     }
 
-    pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), String> {
+    pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), ImageError> {
         if !self.image.writeback.is_placed() || self.has_pending() {
-            return Err("file moves or uncommitted changes are still pending".to_owned());
+            return Err(ImageError::WorkPending);
         }
         // A checkpoint is named after its epoch and last record, so replacing a damaged or uncommitted one
         // needs a new record. A checkpoint also hides earlier uncommitted records, so their numbers must be
@@ -578,9 +576,9 @@ impl Owner {
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Filled { entries: Vec::new() });
             self.finish_batch(now, Vec::new());
-            self.check_healthy().map_err(|refused| refused.to_string())?;
+            self.check_healthy()?;
         }
-        self.sync_placed(now).map_err(|error| error.to_string())?;
+        self.sync_placed(now)?;
         let stable = self.stable();
         self.expire_retained(now);
         let held = self.retained_mailboxes(now);
@@ -601,17 +599,18 @@ impl Owner {
                 self.log.trim(now, self.has_lagging_peer() && has_space);
                 Ok(())
             }
-            Err(CheckpointFailure::PreviousKept(what)) => Err(what),
-            Err(CheckpointFailure::Broken(failure)) => {
-                self.mark_failed(&failure);
-                Err(failure.to_string())
+            Err(error) => {
+                if let CheckpointFailure::Broken(failure) = &error {
+                    self.mark_failed(failure);
+                }
+                Err(error.into())
             }
         }
     }
 
     /// Logs a failed task. Damage is reported through [`report_damage`](Self::report_damage) instead.
-    pub(crate) fn log_failure(&self, what: &str, detail: &str) {
-        tracing::warn!(account = %self.setup.account, user = self.setup.user, detail, "{what}");
+    pub(crate) fn log_failure(&self, what: &str, detail: &(impl ToString + ?Sized)) {
+        tracing::warn!(account = %self.setup.account, user = self.setup.user, detail = detail.to_string(), "{what}");
     }
 
     /// Logs a fatal failure outside a request, and stops the owner.

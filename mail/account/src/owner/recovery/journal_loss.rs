@@ -87,7 +87,7 @@ impl Owner {
             self.issue_record(record.stamp, record.modseq, with_dots(record.op, &renamed), record.kept);
         }
         // The checkpoint replaces these records.
-        drop(self.take_records().map_err(OpenError::NotStored)?);
+        drop(self.take_records()?);
         self.publish();
         // An owner that starts from a checkpoint does not look for staged bodies.
         self.apply_writeback(now);
@@ -101,13 +101,13 @@ impl Owner {
         for id in mailboxes {
             self.skip_uids(now, id);
         }
-        drop(self.take_records().map_err(OpenError::NotStored)?);
+        drop(self.take_records()?);
         // Every message has a new modseq, and no checkpoint is trusted.
         self.image.links.clear();
-        let encoded = self.encode_checkpoint().map_err(OpenError::NotStored)?;
+        let encoded = self.encode_checkpoint()?;
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
-        let records = self.take_records().map_err(OpenError::NotStored)?;
+        let records = self.take_records()?;
         match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
             Err(CheckpointFailure::PreviousKept(what)) => return Err(OpenError::NotStored(what)),

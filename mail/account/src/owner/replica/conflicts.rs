@@ -148,10 +148,9 @@ impl Owner {
                 let stamp = self.stamp(now);
                 self.issue(stamp, Op::Metadata { mailbox: None, key, value: Some(value) });
             }
-            Err(error) => self.log_failure(
-                "cannot encode the conflict list; the new conflicts are not stored",
-                &error.to_string(),
-            ),
+            Err(error) => {
+                self.log_failure("cannot encode the conflict list; the new conflicts are not stored", &error)
+            }
         }
         self.replication.conflicts.unreported.extend(update);
     }

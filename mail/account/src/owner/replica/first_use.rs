@@ -64,7 +64,7 @@ impl Owner {
             && batch.iter().any(is_use)
         {
             if let Err(refused) = self.first_use(now, false) {
-                self.log_failure("cannot create INBOX or a configured mailbox", &refused.to_string());
+                self.log_failure("cannot create INBOX or a configured mailbox", &refused);
             }
             self.finish_batch(now, Vec::new());
         }

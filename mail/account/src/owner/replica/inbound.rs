@@ -412,14 +412,14 @@ impl Owner {
         self.apply_writeback(now);
         let failed = |what: String| Refused::NotStored(what);
         self.sync_placed(now).map_err(|error| failed(error.to_string()))?;
-        let encoded = self.encode_checkpoint().map_err(failed)?;
+        let encoded = self.encode_checkpoint()?;
         self.log.raise_high_water(&HighWaterMarks::from_state(&self.image.state));
         let received: Vec<_> =
             self.image.state.duplicate_candidates().map(|entry| self.merged_candidate(entry)).collect();
         self.reconcile_duplicates(now, &received);
         self.record_conflicts(now);
         self.resolve_uids(now)?;
-        let records = self.take_records().map_err(failed)?;
+        let records = self.take_records()?;
         match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
             Err(CheckpointFailure::PreviousKept(what)) => return Err(failed(what)),

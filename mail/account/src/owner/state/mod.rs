@@ -3,6 +3,7 @@
 //! All three change together, one record at a time, in [`AccountImage::apply`]. New records and replayed records
 //! take the same path (R-OP2).
 
+pub(crate) mod error;
 pub mod paging;
 pub(crate) mod pending;
 pub(crate) mod pending_uid;
@@ -20,6 +21,7 @@ use model::{AccountId, AccountState, EntryId, MailboxId, ModSeq, Op, Record, Sit
 use crate::owner::ops::retained_messages::ExpungedEntry;
 use crate::owner::persist::checkpoint::CheckpointLink;
 use crate::owner::replica::modseq_map::{self, ModSeqMap};
+use crate::owner::state::error::ImageError;
 use crate::owner::state::paging::PagingState;
 use crate::owner::state::view_builder::ViewBuilder;
 use crate::owner::state::writeback_queue::WritebackQueue;
@@ -56,15 +58,12 @@ impl AccountImage {
 
     /// Applies a record. Returns false if its operation was already applied, and an error if an earlier one
     /// is missing.
-    pub(crate) fn apply(&mut self, record: &Record) -> Result<bool, String> {
-        let encoded = options().serialize(&record.op).map_err(|error| error.to_string())?;
+    pub(crate) fn apply(&mut self, record: &Record) -> Result<bool, ImageError> {
+        let encoded = options().serialize(&record.op)?;
         let taken = modseq_map::withdrawn_uids(self, &record.op);
         match self.state.apply(record, digest(record.dot, record.stamp, &encoded)) {
             Applied::Known => Ok(false),
-            Applied::Gap => Err(format!(
-                "operation {} does not follow the last applied operation of its replica",
-                record.dot
-            )),
+            Applied::Gap => Err(ImageError::Gap { dot: record.dot }),
             Applied::Done(effects) => {
                 // Operations from configuration have stamp 0 and a separate modseq (R-ID2). The next change
                 // must follow both (I6).

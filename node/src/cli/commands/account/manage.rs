@@ -37,7 +37,7 @@ pub(crate) struct RenameArgs {
 
 pub(super) async fn list(context: &Context) -> Result<Exit, Failure> {
     let (running, services) = (&context.running, &context.running.services);
-    let unavailable = |error: auth::Unavailable| Failure::try_again(error.to_string());
+    let unavailable = |error: auth::Unavailable| Failure::try_again(error);
     let (mut rows, mut values) = (Vec::new(), Vec::new());
     for listed in services.auth.users().await.map_err(unavailable)? {
         let Some(record) = services.auth.lookup(listed.user.as_str()).await.map_err(unavailable)? else {
@@ -67,7 +67,7 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit,
     // The deletion must finish even if the operator interrupts the command.
     let deleted = tokio::spawn(async move {
         deletion::delete(&running.services, &record, Deletion { at_us, from: None, notify }).await?;
-        Ok::<_, String>(running.sites.send_deletion(&change).await)
+        anyhow::Ok(running.sites.send_deletion(&change).await)
     });
     let deleted = deleted.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
     let unconfirmed = deleted.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
@@ -95,11 +95,11 @@ pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit,
     let change =
         account_change(&old, Change::Rename { to: to.to_string(), successor: successor.to_string() });
     let rename = Rename::check(&running.services, old, to.clone()).await;
-    let rename = rename.map_err(|why| Failure::new(Exit::CannotCreate, why))?;
+    let rename = rename.map_err(|why| Failure::new(Exit::CannotCreate, why.to_string()))?;
     // This site goes last, so that the command can be repeated after any failure.
     let renamed = tokio::spawn(async move {
         running.sites.send_rename(&change).await?;
-        rename.apply(&running.services, successor).await
+        anyhow::Ok(rename.apply(&running.services, successor).await?)
     });
     let renamed = renamed.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
     renamed.map_err(|why| Failure::try_again(format!("{user}: {why}. Repeat the command")))?;

@@ -132,7 +132,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     let record = find_user(context, &args.user).await?;
     let (services, user) = (&context.running.services, record.user.as_str().to_owned());
     services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
-    let failed = |why: String| Failure::try_again(format!("{user}: {why}"));
+    let failed = |why| Failure::try_again(format!("{user}: {why}"));
     let account = services.unopened(&record).await.map_err(failed)?;
     let Some(lack) =
         account.losses(if args.yes { LossAction::GoOn } else { LossAction::Report }).await.map_err(failed)?
@@ -151,7 +151,10 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     }
     if let Some(wait) = lack.retry_time_left.filter(|_| args.yes) {
         context.out.print(text).await?;
-        return Err(failed(format!("nothing was changed: repeat the command in {} s", seconds(wait))));
+        return Err(Failure::try_again(format!(
+            "{user}: nothing was changed: repeat the command in {} s",
+            seconds(wait)
+        )));
     }
     context.respond(text, value).await
 }

@@ -22,7 +22,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Self {
-        Self::try_again(error.to_string())
+        Self::try_again(error)
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
         locking.change(MemberChange::Undrain { node }).await?;
     }
     // The leader has committed the change, but this node may not have applied it yet.
-    locking.voter().read_barrier().await.map_err(|error| Failure::try_again(error.to_string()))?;
+    locking.voter().read_barrier().await.map_err(Failure::try_again)?;
     let voters = locking.status().group.voters.len();
     let mut text = format!("node {node} at {address} is a voter of this site now; there are {voters}\n");
     if voters.is_multiple_of(2) {

@@ -104,5 +104,5 @@ async fn cancel_handover(locking: &Locking, bucket: Bucket, to: NodeId) -> Failu
 }
 
 fn refused(error: GrantError) -> Failure {
-    Failure::try_again(error.to_string())
+    Failure::try_again(error)
 }

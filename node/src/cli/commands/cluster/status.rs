@@ -39,7 +39,7 @@ fn local_status(running: &NodeContext) -> Value {
     json!({
         "site": running.config.cluster.site, "node": running.name, "id": status.node_id,
         "version": env!("CARGO_PKG_VERSION"), "wire": wire_versions(),
-        "ready": ready.is_ok(), "why": ready.err(),
+        "ready": ready.is_ok(), "why": ready.err().map(|why| why.to_string()),
         "leader": leader, "groups": status.shards.iter().map(|group| group.leader).collect::<Vec<_>>(),
         "term": group.term, "last_log": group.last_log, "applied": group.last_applied,
         "snapshot": group.snapshot, "purged": group.purged, "log_bytes": group.log_bytes, "failure": group.failure,

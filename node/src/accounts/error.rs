@@ -1,0 +1,75 @@
+//! The errors of the account registry. Their text reaches the log, commands and peer nodes.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use account::OpenError;
+use locking::NodeId;
+use model::AccountId;
+
+use super::homes::HomePathError;
+
+/// Why the registry cannot provide an account or act on it.
+#[derive(Debug, thiserror::Error)]
+pub enum AccountError {
+    #[error("this node is stopping")]
+    Stopping,
+    #[error("the account is about to move to another node")]
+    Moving,
+    #[error("the account has moved to another node")]
+    Moved,
+    #[error("the account has moved, or this node is stopping")]
+    MovedOrStopping,
+    #[error("node {node} owns this account: send the request to that node")]
+    OwnedBy { node: NodeId },
+    #[error("the account was closed")]
+    Closed,
+    #[error("not open")]
+    NotOpen,
+    #[error("the account cannot be opened; the node's log says why")]
+    OpenFailed,
+    #[error("the account cannot be closed now")]
+    Busy,
+    #[error("the user has just been renamed")]
+    Renamed,
+    #[error("{home} is the home of another account, {other}: nothing was deleted")]
+    ForeignHome { home: PathBuf, other: AccountId },
+    #[error("the account's witness cannot be removed: {error}")]
+    WitnessNotRemoved { error: locking::WitnessError },
+    #[error("the volume does not show the account's last changes yet; this node will retry")]
+    StaleView,
+    #[error("offline (durability): acknowledged changes are missing on the volume. {advice}")]
+    DataLost { advice: String },
+    #[error("offline (durability): {error}. {advice}")]
+    Offline { error: Box<OpenError>, advice: String },
+    #[error("something is missing: see `roost account accept-loss USER --dry-run`")]
+    LossNotAccepted,
+    /// The failure of one attempt to open, which all its waiters receive.
+    #[error(transparent)]
+    Shared(Arc<Self>),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Refused(#[from] account::Refused),
+    #[error(transparent)]
+    Home(#[from] HomePathError),
+    #[error(transparent)]
+    Grant(#[from] locking::GrantError),
+    #[error(transparent)]
+    Witness(#[from] account::api::fencing::WitnessError),
+    #[error(transparent)]
+    Journal(#[from] journal::ReadError),
+    #[error(transparent)]
+    Fs(#[from] nfs_compat::Error),
+    #[error(transparent)]
+    NotRun(#[from] store::volume_io::NotRun),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+impl AccountError {
+    /// True for the states that `open_retry` logs once, instead of at each attempt.
+    pub(super) fn is_logged(&self) -> bool {
+        matches!(self, Self::StaleView | Self::DataLost { .. })
+    }
+}

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use auth::{LoginContext, LoginOutcome, SaslExchange, SaslProgress};
+use auth::{Authenticator, LoginContext, LoginOutcome, SaslExchange, SaslProgress};
 use codec::dovecot_auth::{self, Auth, LINE_BYTES_MAX, MtaAuthFailure, Request};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -25,8 +25,7 @@ use tracing::Instrument;
 
 use crate::frontend::listener::{ACCEPT_RETRY_DELAY, BoundListener};
 use crate::frontend::stream::Stream;
-use crate::services::Services;
-use crate::telemetry::metrics::ByResult;
+use crate::telemetry::metrics::{ByResult, Metrics};
 use crate::time;
 
 /// Maximum concurrent exchanges per connection. An SMTP server process uses one.
@@ -41,8 +40,14 @@ static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
 /// A request id and the next state of its exchange. `None` if the mechanism is unavailable.
 type ExchangeStep = (u32, Option<(SaslExchange, SaslProgress)>);
 
+/// The handles that the connections of one listener share.
+pub struct SaslService {
+    pub auth: Arc<Authenticator>,
+    pub metrics: Arc<Metrics>,
+}
+
 /// Accepts connections until the node stops.
-pub async fn serve(bound: BoundListener, services: Arc<Services>, mut stopping: watch::Receiver<bool>) {
+pub async fn serve(bound: BoundListener, sasl: Arc<SaslService>, mut stopping: watch::Receiver<bool>) {
     loop {
         let accepted = tokio::select! {
             accepted = bound.accept() => accepted,
@@ -50,12 +55,12 @@ pub async fn serve(bound: BoundListener, services: Arc<Services>, mut stopping: 
         };
         match accepted {
             Ok((stream, _)) => {
-                let (services, mut stopping) = (Arc::clone(&services), stopping.clone());
+                let (sasl, mut stopping) = (Arc::clone(&sasl), stopping.clone());
                 let number = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
                 let span = tracing::info_span!("mta", number);
                 let conversation = async move {
                     tokio::select! {
-                        ended = serve_connection(stream, &services, number) => {
+                        ended = serve_connection(stream, &sasl, number) => {
                             if let Err(why) = ended {
                                 tracing::info!("an MTA's connection ended: {why}");
                             }
@@ -73,10 +78,10 @@ pub async fn serve(bound: BoundListener, services: Arc<Services>, mut stopping: 
     }
 }
 
-async fn serve_connection(stream: Stream, services: &Arc<Services>, number: u64) -> std::io::Result<()> {
+async fn serve_connection(stream: Stream, sasl: &Arc<SaslService>, number: u64) -> std::io::Result<()> {
     let (read, mut write) = tokio::io::split(stream);
     let mut read = BufReader::new(read);
-    write.write_all(greeting(services, number).as_bytes()).await?;
+    write.write_all(greeting(sasl, number).as_bytes()).await?;
     let mut working: FuturesUnordered<BoxFuture<'static, ExchangeStep>> = FuturesUnordered::new();
     let mut waiting: VecDeque<(u32, SaslExchange)> = VecDeque::new();
     let mut line = Vec::new();
@@ -92,7 +97,7 @@ async fn serve_connection(stream: Stream, services: &Arc<Services>, number: u64)
                         waiting.push_back((id, exchange));
                         dovecot_auth::challenge(id, &data)
                     }
-                    Some((_, SaslProgress::Finished(checked))) => final_reply(services, id, checked.outcome),
+                    Some((_, SaslProgress::Finished(checked))) => final_reply(sasl, id, checked.outcome),
                     None => dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some("no such mechanism")),
                 };
                 write.write_all(answer.as_bytes()).await?;
@@ -110,9 +115,9 @@ async fn serve_connection(stream: Stream, services: &Arc<Services>, number: u64)
                     Request::Version { is_known: false, .. } => {
                         return Err(std::io::Error::other("unsupported protocol version"));
                     }
-                    Request::Auth(auth) => working.push(Box::pin(begin(Arc::clone(services), auth))),
+                    Request::Auth(auth) => working.push(Box::pin(begin(Arc::clone(sasl), auth))),
                     Request::Continue { id, response } => match take_exchange(&mut waiting, id) {
-                        Some(exchange) => working.push(Box::pin(continue_exchange(Arc::clone(services), id, exchange, response))),
+                        Some(exchange) => working.push(Box::pin(continue_exchange(Arc::clone(sasl), id, exchange, response))),
                         None => write.write_all(dovecot_auth::fail(id, MtaAuthFailure::Credentials, None).as_bytes()).await?,
                     },
                     Request::Cancel { id } => drop(take_exchange(&mut waiting, id)),
@@ -145,29 +150,29 @@ async fn next_line<R: AsyncBufReadExt + Unpin>(read: &mut R, line: &mut Vec<u8>)
     Ok(false)
 }
 
-fn greeting(services: &Services, number: u64) -> String {
+fn greeting(sasl: &SaslService, number: u64) -> String {
     // Offer all mechanisms. Only the MTA knows whether its client uses TLS, so it decides about plaintext
     // passwords too.
-    let mechanisms = services.auth.mechanisms(true, true).into_iter();
+    let mechanisms = sasl.auth.mechanisms(true, true).into_iter();
     let mechanisms: Vec<_> = mechanisms.map(|name| (name.to_owned(), !name.starts_with("SCRAM"))).collect();
     dovecot_auth::greeting(std::process::id(), number, &rand::random(), &mechanisms)
 }
 
-async fn begin(services: Arc<Services>, auth: Auth) -> ExchangeStep {
+async fn begin(sasl: Arc<SaslService>, auth: Auth) -> ExchangeStep {
     let Auth { id, mechanism, remote, secured, initial } = auth;
     let remote = remote.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     let facts = LoginContext { service: SERVICE, remote, tls: secured };
-    let begun = services.auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
+    let begun = sasl.auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
     (id, apply_delay(begun).await)
 }
 
 async fn continue_exchange(
-    services: Arc<Services>,
+    sasl: Arc<SaslService>,
     id: u32,
     mut exchange: SaslExchange,
     response: Vec<u8>,
 ) -> ExchangeStep {
-    let progress = services.auth.step(&mut exchange, &response, time::now()).await;
+    let progress = sasl.auth.step(&mut exchange, &response, time::now()).await;
     (id, apply_delay(Some((exchange, progress))).await)
 }
 
@@ -179,7 +184,7 @@ async fn apply_delay(told: Option<(SaslExchange, SaslProgress)>) -> Option<(Sasl
     told
 }
 
-fn final_reply(services: &Services, id: u32, outcome: LoginOutcome) -> String {
+fn final_reply(sasl: &SaslService, id: u32, outcome: LoginOutcome) -> String {
     let (result, answer) = match outcome {
         LoginOutcome::Ok(record) => ("ok", dovecot_auth::ok(id, record.user.as_str())),
         LoginOutcome::BadCredentials => {
@@ -195,6 +200,6 @@ fn final_reply(services: &Services, id: u32, outcome: LoginOutcome) -> String {
             ("plaintext", dovecot_auth::fail(id, MtaAuthFailure::Credentials, Some(reason)))
         }
     };
-    services.metrics.logins.get_or_create(&ByResult { protocol: SERVICE, result }).inc();
+    sasl.metrics.logins.get_or_create(&ByResult { protocol: SERVICE, result }).inc();
     answer
 }

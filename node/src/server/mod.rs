@@ -539,9 +539,10 @@ fn listen(
         tokio::spawn(listener::serve(bound, protocol, Arc::clone(&front)));
     }
     for bound in sockets.sasl {
-        let (bound, services) = (bound.into_async()?, Arc::clone(&running.services));
+        let (bound, Services { auth, metrics, .. }) = (bound.into_async()?, &*running.services);
+        let sasl = sasl_service::SaslService { auth: Arc::clone(auth), metrics: Arc::clone(metrics) };
         addresses.extend(bound.address().map(|address| ("sasl".to_owned(), address)));
-        tokio::spawn(sasl_service::serve(bound, services, stopping.clone()));
+        tokio::spawn(sasl_service::serve(bound, Arc::new(sasl), stopping.clone()));
     }
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
     tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));

@@ -13,22 +13,22 @@ use store::body::Body;
 use store::volume_io::NotRun;
 
 use super::{Backend, BackendFuture, BackendStep, OpenBody, SessionAccount, ready};
-use crate::services::Services;
 use crate::time;
+use crate::volume::io_pool::IoPool;
 
 impl Backend {
     pub(super) fn read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
         let known = |joined: &SessionAccount| joined.account.reader().or_else(|| joined.known.reader.clone());
         let reader = self.joined.as_ref().and_then(known);
         let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
-        let services = Arc::clone(&self.services);
+        let threads = Arc::clone(&self.services.threads);
         match read {
             Read::Describe { mailbox, messages, fields } => Box::pin(async move {
                 let describe = move |now, messages: &[_]| reader.fetch_fields(now, mailbox, messages, fields);
                 (
                     ticket,
                     BackendStep::Answer(BackendReply::Described(
-                        read_each(&services, messages, describe).await,
+                        read_each(&threads, messages, describe).await,
                     )),
                 )
             }),
@@ -36,7 +36,7 @@ impl Backend {
                 let search = move |now, messages: &[_]| reader.search(now, mailbox, messages, &query);
                 (
                     ticket,
-                    BackendStep::Answer(BackendReply::Found(read_each(&services, messages, search).await)),
+                    BackendStep::Answer(BackendReply::Found(read_each(&threads, messages, search).await)),
                 )
             }),
             Read::Place { mailbox, messages, sort_spec } => Box::pin(async move {
@@ -47,7 +47,7 @@ impl Backend {
                 let place = move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
                 (
                     ticket,
-                    BackendStep::Answer(BackendReply::Placed(read_each(&services, messages, place).await)),
+                    BackendStep::Answer(BackendReply::Placed(read_each(&threads, messages, place).await)),
                 )
             }),
             Read::Sort { values, sort_spec } => Box::pin(async move {
@@ -57,7 +57,7 @@ impl Backend {
                 (ticket, BackendStep::Answer(BackendReply::Sorted(arranged)))
             }),
             Read::Whole { mailbox, messages } => Box::pin(async move {
-                let whole = services.threads.run(move || reader.read_concatenated(mailbox, &messages)).await;
+                let whole = threads.run(move || reader.read_concatenated(mailbox, &messages)).await;
                 (ticket, BackendStep::Answer(BackendReply::Octets(whole.map(Bytes::from).map_err(not_read))))
             }),
             Read::Octets { mailbox, message, offset, length } => {
@@ -70,9 +70,9 @@ impl Backend {
                     let begun = body.is_some();
                     let octets = move || read_octets(&reader, mailbox, &message, body, offset, length);
                     let read = if begun {
-                        services.threads.run_to_completion(octets).await
+                        threads.run_to_completion(octets).await
                     } else {
-                        services.threads.run(octets).await
+                        threads.run(octets).await
                     };
                     let (octets, body) = read.unwrap_or_else(|why| (Err(not_read(why)), None));
                     (ticket, BackendStep::Octets(octets, body))
@@ -84,12 +84,12 @@ impl Backend {
 
 /// Runs `read` on a volume I/O thread and returns one result per message.
 async fn read_each<T: Clone + Send + 'static>(
-    services: &Services,
+    threads: &IoPool,
     messages: Vec<MessageView>,
     read: impl FnOnce(account::Now, &[MessageView]) -> Vec<Result<T, ReadError>> + Send + 'static,
 ) -> Vec<Result<T, ReadFailed>> {
     let count = messages.len();
-    match services.threads.run(move || read(time::wall(), &messages)).await {
+    match threads.run(move || read(time::wall(), &messages)).await {
         Ok(read) => read.into_iter().map(|read| read.map_err(failed)).collect(),
         Err(why) => vec![Err(not_read(why)); count],
     }

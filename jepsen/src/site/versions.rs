@@ -123,8 +123,8 @@ impl Site {
                 self.arena.spawn(working, side.seed, &options.workloads);
                 let taken = steps.iter().try_for_each(|(node, roost)| {
                     std::thread::sleep(Duration::from_secs(side.seconds));
-                    let runs_previous = *roost == this;
-                    if runs_previous {
+                    let is_upgrade = *roost == this;
+                    if is_upgrade {
                         self.drain_and_replace(*node, roost)
                     } else {
                         self.replace_server(*node, roost)

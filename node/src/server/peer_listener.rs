@@ -127,9 +127,11 @@ impl PeerHandlers {
         let site = &config.cluster.site;
         let coordination = grpc::service(site, config.node.id, Arc::clone(&self.coordination));
         let commands = rpc::admin::peer_service(site, Arc::clone(&self.admin));
-        let update = rpc::replication::service(site, Arc::clone(&self.replication));
-        let routes =
-            routes(site, &self.relay).add_service(coordination).add_service(commands).add_service(update);
+        let replication = rpc::replication::service(site, Arc::clone(&self.replication));
+        let routes = routes(site, &self.relay)
+            .add_service(coordination)
+            .add_service(commands)
+            .add_service(replication);
         let handshakes = PeerAcceptor {
             tls: tls.clone(),
             channels: channels.clone(),

@@ -76,7 +76,7 @@ impl Selected {
 
     /// Records keywords in use. Returns whether any is new to the client.
     pub(super) fn learn_keywords<'a>(&mut self, keywords: impl IntoIterator<Item = &'a Keyword>) -> bool {
-        let mut update = false;
+        let mut has_changed = false;
         let mut last: Option<&Keyword> = None;
         for keyword in keywords {
             if last == Some(keyword) {
@@ -85,10 +85,10 @@ impl Selected {
             last = Some(keyword);
             if !self.keywords.contains(keyword) {
                 self.keywords.insert(keyword.clone());
-                update = true;
+                has_changed = true;
             }
         }
-        update
+        has_changed
     }
 
     pub(super) fn keywords(&self) -> impl Iterator<Item = &Keyword> {

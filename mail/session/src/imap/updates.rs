@@ -75,8 +75,8 @@ impl Imap {
             selected.recent.claim(latest, selected.read_only, selected.held.uid_next.get() - 1);
         }
         let recent = selected.recent.count(latest);
-        let update = added.iter().chain(&changed).filter_map(|uid| latest.flags_of(*uid));
-        let new_keyword = update.filter(|marks| selected.learn_keywords(marks.keywords())).count() > 0;
+        let new_flags = added.iter().chain(&changed).filter_map(|uid| latest.flags_of(*uid));
+        let new_keyword = new_flags.filter(|marks| selected.learn_keywords(marks.keywords())).count() > 0;
         let told = |uid: &Uid| {
             latest.flags_of(*uid).is_none_or(|message| selected.was_reported(*uid, message.modseq))
         };

@@ -27,16 +27,16 @@ impl Owner {
         now: Now,
         memories: Vec<SieveHistoryEntry>,
     ) -> Result<Reply, Refused> {
-        let mut update: BTreeMap<u8, Vec<SieveHistoryEntry>> = BTreeMap::new();
+        let mut additions: BTreeMap<u8, Vec<SieveHistoryEntry>> = BTreeMap::new();
         for memory in memories {
-            update.entry(memory.key[0] % LISTS).or_default().push(memory);
+            additions.entry(memory.key[0] % LISTS).or_default().push(memory);
         }
-        for (number, update) in update {
+        for (number, additions) in additions {
             let key = format!("{KEY_PREFIX}{}/{number}", self.setup.site);
             let known = self.image.state.metadata().find(|(known, _)| *known == key);
             let mut list = known.map_or_else(Vec::new, |(_, list)| decode(list));
-            list.retain(|old| old.until_s > now.unix_s() && update.iter().all(|new| new.key != old.key));
-            list.extend(update.into_iter().filter(|new| new.until_s > now.unix_s()));
+            list.retain(|old| old.until_s > now.unix_s() && additions.iter().all(|new| new.key != old.key));
+            list.extend(additions.into_iter().filter(|new| new.until_s > now.unix_s()));
             list.drain(..list.len().saturating_sub(LIST_MAX));
             let mut value = vec![VERSION];
             options()

@@ -100,9 +100,9 @@ fn is_user_conflict(conflict: &Conflict) -> bool {
 impl Owner {
     /// Returns the conflicts detected since the last call.
     pub fn take_conflicts(&mut self) -> Vec<ConflictRecord> {
-        let update = std::mem::take(&mut self.replication.conflicts.unreported);
+        let unreported = std::mem::take(&mut self.replication.conflicts.unreported);
         // After a failure, the next owner applies the same operations and detects the conflicts again.
-        if self.is_healthy() { update } else { Vec::new() }
+        if self.is_healthy() { unreported } else { Vec::new() }
     }
 
     /// Checks a peer's operation for conflicts. Call it before applying the operation.
@@ -121,26 +121,26 @@ impl Owner {
 
     /// Journals the detected conflicts. Call it after all received operations are applied.
     pub(crate) fn record_conflicts(&mut self, now: Now) {
-        let mut update: Vec<ConflictRecord> = Vec::new();
+        let mut unreported: Vec<ConflictRecord> = Vec::new();
         for (site, conflict) in std::mem::take(&mut self.replication.conflicts.found) {
             if self.is_moot(&conflict) {
                 continue;
             }
             let noted = self.conflict_record(now, site, conflict);
-            match update.iter_mut().find(|known| known.is_like(&noted) || **known == noted) {
+            match unreported.iter_mut().find(|known| known.is_like(&noted) || **known == noted) {
                 Some(known) if known.message.is_some() => known.times = known.times.saturating_add(1),
                 // Several losing edits of the same item are reported once.
                 Some(_) => {}
-                None => update.push(noted),
+                None => unreported.push(noted),
             }
         }
-        if update.is_empty() {
+        if unreported.is_empty() {
             return;
         }
         let key = format!("{CONFLICTS_PREFIX}{}", self.setup.site);
         let known = self.image.state.metadata().find(|(known, _)| *known == key);
         let mut kept = known.map_or_else(Vec::new, |(_, list)| decode(list));
-        kept.extend(update.iter().cloned());
+        kept.extend(unreported.iter().cloned());
         kept.drain(..kept.len().saturating_sub(CONFLICTS_MAX));
         let mut value = vec![VERSION];
         match options().serialize_into(&mut value, &kept) {
@@ -152,7 +152,7 @@ impl Owner {
                 self.log_failure("cannot encode the conflict list; the new conflicts are not stored", &error)
             }
         }
-        self.replication.conflicts.unreported.extend(update);
+        self.replication.conflicts.unreported.extend(unreported);
     }
 
     /// Whether the conflict is about the ACL or metadata of a deleted mailbox, and so no longer matters.

@@ -556,7 +556,7 @@ fn encode(witnessed: &Witnessed) -> Vec<u8> {
     bytes.extend(witnessed.lsn.to_le_bytes());
     bytes.extend(u64::from(witnessed.length).to_le_bytes());
     bytes.extend(u64::from(witnessed.segment).to_le_bytes());
-    let HighWaterMarks { uid, uid_validity, modseq, incarnation } = witnessed.heights;
+    let HighWaterMarks { uid, uid_validity, modseq, incarnation } = witnessed.high_water;
     for height in [uid.into(), uid_validity.into(), modseq, incarnation.into()] {
         bytes.extend(height.to_le_bytes());
     }
@@ -574,7 +574,7 @@ fn decode(bytes: &[u8]) -> Option<Witnessed> {
         lsn: number(2)?,
         length: u32::try_from(number(3)?).ok()?,
         segment: u16::try_from(number(4)?).ok()?,
-        heights: HighWaterMarks {
+        high_water: HighWaterMarks {
             uid: u32::try_from(number(5)?).ok()?,
             uid_validity: u32::try_from(number(6)?).ok()?,
             modseq: number(7)?,

@@ -533,7 +533,7 @@ fn clone_request(request: &Request) -> Request {
             Request::Grant { mailbox: mailbox.clone(), grants: grants.clone() }
         }
         Request::Script(edit) => Request::Script(edit.clone()),
-        Request::Remember(memories) => Request::Remember(memories.clone()),
+        Request::Remember(states) => Request::Remember(states.clone()),
         Request::Discover => Request::Discover,
         Request::Observe { mailbox } => Request::Observe { mailbox: *mailbox },
         Request::Settle => Request::Settle,

@@ -307,7 +307,7 @@ impl SimOpener {
                 .collect(),
             cache: None,
             // Odd-numbered nodes page state out to disk, as for a large account.
-            spilling: (process.node % 2 == 1).then(|| {
+            paging: (process.node % 2 == 1).then(|| {
                 PagingOptions::page_everything(
                     Arc::new(self.own_disks.clone()),
                     format!("/{}.pages", process.node).into(),

@@ -303,27 +303,27 @@ mod tests {
         let sets: [Flags; 3] = [&[][..], &["\\Seen"], &["\\Seen", "work"]]
             .map(|names| names.iter().map(|name| Flag::parse(name).unwrap()).collect());
         let mut notes: BTreeMap<String, Vec<u8>> = BTreeMap::new();
-        let mut memory = SourceState::read(LABEL, notes.clone()).new_mailbox("Sent", 5, local_id());
+        let mut sync_state = SourceState::read(LABEL, notes.clone()).new_mailbox("Sent", 5, local_id());
         for round in 0..30 {
             for _ in 0..random.random_range(0..200) {
                 let uid = random.random_range(1..20_000);
                 let duplicate = random.random_bool(0.1).then(|| EntryId::from_bytes(random.random()));
                 let known = SyncedMessage { flags: sets[random.random_range(0..3)].clone(), duplicate };
-                memory.record(uid, random.random_bool(0.8).then_some(known));
+                sync_state.record(uid, random.random_bool(0.8).then_some(known));
             }
-            memory.head.next = round;
-            for (key, value) in memory.pending_entries() {
+            sync_state.head.next = round;
+            for (key, value) in sync_state.pending_entries() {
                 match value {
                     Some(value) => drop(notes.insert(key, value)),
                     None => drop(notes.remove(&key)),
                 }
             }
-            memory.mark_written();
+            sync_state.mark_written();
             let mut read = SourceState::read(LABEL, notes.clone()).mailboxes.remove(0);
             read.decode_messages();
-            assert_eq!(read, memory, "round {round}");
+            assert_eq!(read, sync_state, "round {round}");
         }
-        for (key, _) in memory.removal_entries() {
+        for (key, _) in sync_state.removal_entries() {
             notes.remove(&key);
         }
         assert!(notes.is_empty(), "{notes:?}");
@@ -331,29 +331,29 @@ mod tests {
 
     #[test]
     fn the_state_of_many_seen_messages_is_compact() {
-        let mut memory = SourceState::read(LABEL, BTreeMap::new()).new_mailbox("INBOX", 5, local_id());
+        let mut sync_state = SourceState::read(LABEL, BTreeMap::new()).new_mailbox("INBOX", 5, local_id());
         let seen: Flags = [Flag::parse("\\Seen").unwrap()].into_iter().collect();
         for uid in 1..=100_000 {
-            memory.record(uid, Some(SyncedMessage { flags: seen.clone(), duplicate: None }));
+            sync_state.record(uid, Some(SyncedMessage { flags: seen.clone(), duplicate: None }));
         }
-        let all: usize = memory
+        let all: usize = sync_state
             .pending_entries()
             .into_iter()
             .filter_map(|(_, value)| value)
             .map(|value| value.len())
             .sum();
         assert!(all < 1000, "{all} octets");
-        memory.mark_written();
-        memory.record(5, None);
-        assert_eq!(memory.pending_entries().len(), 2, "one piece, and the head");
+        sync_state.mark_written();
+        sync_state.record(5, None);
+        assert_eq!(sync_state.pending_entries().len(), 2, "one piece, and the head");
     }
 
     #[test]
     fn corrupt_entries_and_other_sources_are_ignored() {
-        let mut memory = SourceState::read(LABEL, BTreeMap::new()).new_mailbox("INBOX", 5, local_id());
-        memory.record(1, Some(SyncedMessage { flags: Flags::default(), duplicate: None }));
+        let mut sync_state = SourceState::read(LABEL, BTreeMap::new()).new_mailbox("INBOX", 5, local_id());
+        sync_state.record(1, Some(SyncedMessage { flags: Flags::default(), duplicate: None }));
         let mut notes: BTreeMap<_, _> =
-            memory.pending_entries().into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+            sync_state.pending_entries().into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
         assert!(SourceState::read("ada@other", notes.clone()).mailboxes.is_empty());
         for value in notes.values_mut() {
             value.truncate(3);
@@ -364,12 +364,12 @@ mod tests {
     #[test]
     fn imported_message_ids_are_stable_and_unique() {
         let remembered = SourceState::read(LABEL, BTreeMap::new());
-        let mut memory = remembered.new_mailbox("Old", 5, local_id());
-        let before = memory.entry(1);
-        memory.head.path = "New".to_owned();
-        assert_eq!(memory.entry(1), before, "its mailbox was renamed");
+        let mut sync_state = remembered.new_mailbox("Old", 5, local_id());
+        let before = sync_state.entry(1);
+        sync_state.head.path = "New".to_owned();
+        assert_eq!(sync_state.entry(1), before, "its mailbox was renamed");
         let others = [
-            memory.entry(2),
+            sync_state.entry(2),
             remembered.new_mailbox("New", 5, local_id()).entry(1),
             remembered.new_mailbox("Old", 6, local_id()).entry(1),
             SourceState::read("other", BTreeMap::new()).new_mailbox("Old", 5, local_id()).entry(1),

@@ -37,7 +37,7 @@ pub struct Services {
     pub threads: Arc<IoPool>,
     pub homes: Homes,
     pub directory: Arc<AccountDirectory>,
-    pub live: Arc<SessionTable>,
+    pub sessions: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
     /// Separates user and detail in a recipient address. Empty disables subaddressing.
     pub recipient_delimiter: String,
@@ -86,7 +86,7 @@ impl Services {
         let location = self.homes.location(record)?;
         let (id, user) = (account_id(&record.account), record.user.as_str());
         if let Some(before) = self.registry.rename(id, user, &location).await {
-            self.live.kick(&before, RENAMED);
+            self.sessions.kick(&before, RENAMED);
         }
         self.registry.get(id, user, location)
     }

@@ -71,7 +71,7 @@ impl Replicator {
 
 impl PeerSite {
     fn refuses(&self, account: &Arc<dyn Replica>) -> bool {
-        self.lines.lock().get(&account.id()).is_some_and(|stream| stream.is_refused())
+        self.streams.lock().get(&account.id()).is_some_and(|stream| stream.is_refused())
     }
 
     /// Waits until the peer is known to be down.

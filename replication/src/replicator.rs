@@ -128,21 +128,21 @@ pub struct PeerSite {
     pub(crate) paused: AtomicBool,
     pub(crate) mode: ReplicationMode,
     pub(crate) policy: PeerPolicy,
-    pub(crate) flow: SendScheduler,
-    pub(crate) confirmed: PeerAcks,
+    pub(crate) scheduler: SendScheduler,
+    pub(crate) acks: PeerAcks,
     /// Why the peer is down.
     pub(crate) down_reason: Mutex<String>,
     /// True from the lag warning until the peer catches up.
     pub(crate) is_lagging: AtomicBool,
     /// The lag in whole days at the last measurement.
     pub(crate) lag_days: AtomicU64,
-    pub(crate) lines: Mutex<HashMap<AccountId, Arc<ReplicationStream>>>,
-    pub(crate) numbers: PeerMetrics,
+    pub(crate) streams: Mutex<HashMap<AccountId, Arc<ReplicationStream>>>,
+    pub(crate) peer_metrics: PeerMetrics,
     pub(crate) guards: GuardedAccounts,
-    pub(crate) checks: ScrubSchedule,
-    pub(crate) reached: AckedPositions,
-    pub(crate) running: Mutex<RestartCheck>,
-    pub(crate) ahead: Mutex<SkewEstimator>,
+    pub(crate) scrub: ScrubSchedule,
+    pub(crate) acked: AckedPositions,
+    pub(crate) restart_check: Mutex<RestartCheck>,
+    pub(crate) skew: Mutex<SkewEstimator>,
     /// True from the clock skew warning until the skew is corrected.
     pub(crate) is_ahead: AtomicBool,
 }
@@ -170,7 +170,7 @@ impl Replicator {
             let paused = fs.exists(&directory.join(format!("{PAUSED_FILE}{}", site.name)))?;
             let (to, name, peers) = (tls.clone(), site.name.clone(), site.peers.clone());
             let dial = move || rpc::peer::site_channel(to.clone(), &name, peers.clone());
-            let numbers = metrics.for_peer(&site.name);
+            let peer_metrics = metrics.for_peer(&site.name);
             let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
             others.push(Arc::new(PeerSite {
                 name: site.name.clone(),
@@ -189,18 +189,18 @@ impl Replicator {
                 paused: AtomicBool::new(paused),
                 mode: site.mode,
                 policy: PeerPolicy::new(slot, site),
-                flow: SendScheduler::new(),
-                confirmed: PeerAcks::default(),
+                scheduler: SendScheduler::new(),
+                acks: PeerAcks::default(),
                 down_reason: Mutex::new("it has not answered yet".to_owned()),
                 is_lagging: AtomicBool::new(false),
                 lag_days: AtomicU64::new(0),
-                lines: Mutex::default(),
-                guards: GuardedAccounts::new(numbers.guarded.clone()),
-                numbers,
-                checks: ScrubSchedule::default(),
-                reached: AckedPositions::default(),
-                running: Mutex::default(),
-                ahead: Mutex::default(),
+                streams: Mutex::default(),
+                guards: GuardedAccounts::new(peer_metrics.guarded.clone()),
+                peer_metrics,
+                scrub: ScrubSchedule::default(),
+                acked: AckedPositions::default(),
+                restart_check: Mutex::default(),
+                skew: Mutex::default(),
                 is_ahead: AtomicBool::new(false),
             }));
         }
@@ -234,7 +234,7 @@ impl Replicator {
     pub fn set_bandwidth(&self, configured: &[ReplicationSite]) {
         for site in configured {
             if let Some(peer) = self.peers.iter().find(|peer| peer.name == site.name) {
-                peer.flow.set_limits(site.bandwidth.0, site.compare_bandwidth.0);
+                peer.scheduler.set_limits(site.bandwidth.0, site.compare_bandwidth.0);
             }
         }
     }
@@ -250,7 +250,7 @@ impl Replicator {
     /// Makes the stream ask the peer which bodies it lacks, even if it has all operations. Called when the
     /// peer reports that bodies arrived or were lost.
     pub(crate) fn request_body_check(&self, peer: &PeerSite, account: &Arc<dyn Replica>) {
-        if let Some(stream) = peer.lines.lock().get(&account.id()) {
+        if let Some(stream) = peer.streams.lock().get(&account.id()) {
             stream.request_body_check();
         }
         self.notify_changed(account);
@@ -276,7 +276,7 @@ impl Replicator {
     /// data, so its acknowledgements are discarded.
     pub(crate) fn on_peer_up(&self, peer: &PeerSite, has_gone_on: bool) {
         if !has_gone_on {
-            peer.reached.clear();
+            peer.acked.clear();
         }
         self.has_come.store(true, Ordering::Relaxed);
         self.wake_catch_up.notify_one();
@@ -317,7 +317,7 @@ impl Replicator {
         let requires = self.requires_ack(user);
         let there = |peer: &Arc<PeerSite>| {
             let (peer, entries) = (Arc::clone(peer), entries.to_vec());
-            Box::pin(async move { peer.confirmed.wait_for(account, until, entries).await })
+            Box::pin(async move { peer.acks.wait_for(account, until, entries).await })
         };
         // Only `semi-require` waits for a peer whose stream for this account is stalled.
         let waited_for = self.semi_sync_peers(user).filter(|peer| requires || peer.is_progressing(account));
@@ -385,8 +385,8 @@ impl Replicator {
     /// Retries the account's streams at once, skipping any backoff, and schedules a digest comparison.
     pub fn retry(&self, account: &Arc<dyn Replica>) {
         for peer in &self.peers {
-            peer.checks.request(account.id());
-            peer.lines
+            peer.scrub.request(account.id());
+            peer.streams
                 .lock()
                 .values()
                 .filter(|stream| stream.user == account.user())
@@ -504,17 +504,17 @@ impl PeerSite {
     pub(crate) fn update_lag(&self) {
         let behind: Vec<_> = {
             let now_ms = crate::time::unix_us() / 1000;
-            self.lines.lock().values().filter_map(|stream| stream.lag(now_ms)).collect()
+            self.streams.lock().values().filter_map(|stream| stream.lag(now_ms)).collect()
         };
         let lag_ms = behind.iter().map(|behind| behind.lag_ms).max().unwrap_or(0);
         let parked = behind.iter().filter(|behind| behind.is_parked).count();
         let changes = behind.iter().filter_map(|behind| behind.changes).sum::<u64>();
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        self.numbers.lag.set(lag_ms as f64 / 1000.0);
-        self.numbers.accounts_behind.set(wide(behind.len() as u64));
-        self.numbers.changes_behind.set(wide(changes));
-        self.numbers.parked.set(wide(parked as u64));
-        self.numbers.set_levels(&by_level(&behind));
+        self.peer_metrics.lag.set(lag_ms as f64 / 1000.0);
+        self.peer_metrics.accounts_behind.set(wide(behind.len() as u64));
+        self.peer_metrics.changes_behind.set(wide(changes));
+        self.peer_metrics.parked.set(wide(parked as u64));
+        self.peer_metrics.set_levels(&by_level(&behind));
         self.log_lag(lag_ms, behind.len(), parked);
     }
 

@@ -110,7 +110,7 @@ impl Replicator {
         // list below was built.
         let looked = self.catch_up_status();
         let each = self.peers.iter().map(|peer| {
-            let lines = peer.lines.lock();
+            let lines = peer.streams.lock();
             let about = lines.values().filter(|stream| user.is_none_or(|user| stream.user == user));
             let (users, behind): (Vec<_>, Vec<_>) =
                 about.filter_map(|stream| Some((&stream.user, stream.lag(now_ms)?))).unzip();

@@ -60,11 +60,11 @@ pub fn decode_version(bytes: &[u8]) -> Result<VersionVector, WireError> {
     Ok(options().deserialize(bytes)?)
 }
 
-pub fn encode_question(query: &RangeQuery) -> Result<Vec<u8>, WireError> {
+pub fn encode_query(query: &RangeQuery) -> Result<Vec<u8>, WireError> {
     Ok(options().serialize(query)?)
 }
 
-pub fn decode_question(bytes: &[u8]) -> Result<RangeQuery, WireError> {
+pub fn decode_query(bytes: &[u8]) -> Result<RangeQuery, WireError> {
     Ok(options().deserialize(bytes)?)
 }
 

@@ -10,14 +10,14 @@ fn loaded(text: &str) -> Config {
 }
 
 /// Returns each error as `line: message`.
-fn mistakes(text: &str) -> Vec<String> {
+fn errors_of(text: &str) -> Vec<String> {
     let errors = load(text, Path::new("roost.toml")).unwrap_err();
     errors.iter().map(|error| format!("{}: {}", error.line, error.message)).collect()
 }
 
 #[track_caller]
 fn refused(text: &str, line: usize, words: &[&str]) {
-    let errors = mistakes(text);
+    let errors = errors_of(text);
     let [error] = &errors[..] else { panic!("one mistake in {text:?}, not {errors:#?}") };
     assert!(error.starts_with(&format!("{line}: ")), "{error} not on line {line}");
     assert!(words.iter().all(|word| error.contains(word)), "{error} lacks {words:?}");
@@ -151,7 +151,7 @@ fn an_error_names_file_line_and_column() {
 
 #[test]
 fn all_errors_are_reported_at_once_in_file_order() {
-    let found = mistakes("[log]\nlevel = \"loud\"\n[node]\nid = 300\nx = 1\n");
+    let found = errors_of("[log]\nlevel = \"loud\"\n[node]\nid = 300\nx = 1\n");
     let lines: Vec<&str> = found.iter().map(|error| &error[..1]).collect();
     assert_eq!(lines, ["2", "4", "5"], "{found:?}");
 }
@@ -159,9 +159,9 @@ fn all_errors_are_reported_at_once_in_file_order() {
 #[test]
 fn invalid_toml_is_reported_with_its_line() {
     for text in ["[node]\nid = \n", "[node]\nid = 1\nid = 2\n", "[node\n", "\u{0}", "[node]\nid = 1 1"] {
-        assert!(!mistakes(text).is_empty(), "{text:?}");
+        assert!(!errors_of(text).is_empty(), "{text:?}");
     }
-    assert!(mistakes("[node]\nid = 1\nid = 2\n")[0].starts_with("3: "));
+    assert!(errors_of("[node]\nid = 1\nid = 2\n")[0].starts_with("3: "));
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn account_directories_must_be_separate_and_below_the_root() {
         "{hash:9}/{user}",
         ".x/{user}",
     ] {
-        assert_eq!(mistakes(&format!("[mail]\naccount_dir = \"{bad}\"\n")).len(), 1, "{bad}");
+        assert_eq!(errors_of(&format!("[mail]\naccount_dir = \"{bad}\"\n")).len(), 1, "{bad}");
     }
 }
 
@@ -327,7 +327,7 @@ fn uidl_formats_must_tell_messages_apart() {
         "%u%v%u%v%u%v%u%v",
         "ü%u",
     ] {
-        assert_eq!(mistakes(&format!("[quirks]\npop3_uidl_format = \"{bad}\"\n")).len(), 1, "{bad}");
+        assert_eq!(errors_of(&format!("[quirks]\npop3_uidl_format = \"{bad}\"\n")).len(), 1, "{bad}");
     }
 }
 

@@ -38,11 +38,11 @@ pub struct MailboxPairs {
 /// mailbox.
 pub fn resolve_name_clashes(
     sources: &mut [SourceMailbox],
-    memories: &[SyncState],
+    states: &[SyncState],
     here: &BTreeMap<MailboxName, MailboxId>,
 ) {
     let known: BTreeMap<&str, MailboxId> =
-        memories.iter().map(|memory| (memory.head.path.as_str(), memory.head.here)).collect();
+        states.iter().map(|sync_state| (sync_state.head.path.as_str(), sync_state.head.here)).collect();
     let taken: BTreeSet<_> = sources.iter().filter_map(|source| known.get(source.path.as_str())).collect();
     let mut given: AssignedNames =
         here.keys().chain(sources.iter().map(|source| &source.name)).cloned().collect();
@@ -56,19 +56,18 @@ pub fn resolve_name_clashes(
 /// Pairs each source mailbox with its sync state and local mailbox. `local` lists all local mailboxes.
 pub fn pair_mailboxes(
     sources: &[SourceMailbox],
-    memories: &[SyncState],
+    states: &[SyncState],
     here: &BTreeMap<MailboxName, MailboxId>,
 ) -> MailboxPairs {
     let paths: BTreeSet<&str> = sources.iter().map(|source| source.path.as_str()).collect();
-    let mut left: BTreeSet<usize> = (0..memories.len()).collect();
+    let mut left: BTreeSet<usize> = (0..states.len()).collect();
     let mut pairs: Vec<MailboxPair> = Vec::with_capacity(sources.len());
     for (number, source) in sources.iter().enumerate() {
         let known =
-            |memory: &&usize| memories.get(**memory).is_some_and(|memory| memory.head.path == source.path);
+            |memory: &&usize| states.get(**memory).is_some_and(|memory| memory.head.path == source.path);
         let same = left.iter().filter(known).copied();
-        let (memory, previous) = match same.max_by_key(|memory| same_uid_validity(memories, *memory, source))
-        {
-            Some(memory) if same_uid_validity(memories, memory, source) => (Some(memory), None),
+        let (memory, previous) = match same.max_by_key(|memory| same_uid_validity(states, *memory, source)) {
+            Some(memory) if same_uid_validity(states, memory, source) => (Some(memory), None),
             previous => (None, previous),
         };
         left.retain(|place| Some(*place) != memory && Some(*place) != previous);
@@ -77,11 +76,11 @@ pub fn pair_mailboxes(
     for pair in &mut pairs {
         let Some(source) = sources.get(pair.source) else { continue };
         if pair.memory.is_none() && pair.previous.is_none() {
-            pair.memory = find_renamed(source, memories, &left, &paths);
+            pair.memory = find_renamed(source, states, &left, &paths);
             left.retain(|place| Some(*place) != pair.memory);
         }
         let head =
-            pair.memory.or(pair.previous).and_then(|place| memories.get(place)).map(|memory| &memory.head);
+            pair.memory.or(pair.previous).and_then(|place| states.get(place)).map(|memory| &memory.head);
         let linked = head.and_then(|head| here.iter().find(|(_, id)| **id == head.here));
         pair.local = linked.map(|(_, id)| *id).or_else(|| here.get(&source.name).copied());
         let was_renamed = head.is_some_and(|head| head.path != source.path);
@@ -93,20 +92,20 @@ pub fn pair_mailboxes(
     MailboxPairs { pairs, gone: left.into_iter().collect() }
 }
 
-fn same_uid_validity(memories: &[SyncState], memory: usize, source: &SourceMailbox) -> bool {
-    memories.get(memory).is_some_and(|memory| memory.head.uid_validity == source.status.uid_validity)
+fn same_uid_validity(states: &[SyncState], memory: usize, source: &SourceMailbox) -> bool {
+    states.get(memory).is_some_and(|memory| memory.head.uid_validity == source.status.uid_validity)
 }
 
 /// Finds the sync state of a vanished source mailbox that may have been renamed to `source`. Servers keep
 /// UIDVALIDITY across a rename. Returns `None` unless there is exactly one candidate.
 fn find_renamed(
     source: &SourceMailbox,
-    memories: &[SyncState],
+    states: &[SyncState],
     left: &BTreeSet<usize>,
     paths: &BTreeSet<&str>,
 ) -> Option<usize> {
     let mut candidates = left.iter().copied().filter(|place| {
-        let head = memories.get(*place).map(|memory| &memory.head);
+        let head = states.get(*place).map(|sync_state| &sync_state.head);
         head.is_some_and(|head| {
             let goes_on = source.status.uid_next == 0 || source.status.uid_next >= head.next;
             head.uid_validity == source.status.uid_validity && goes_on && !paths.contains(head.path.as_str())
@@ -154,7 +153,7 @@ mod tests {
 
     #[test]
     fn later_runs_follow_renames_on_either_side() {
-        let memories = [
+        let states = [
             sync_state("Kept", 1, 1),
             sync_state("Theirs", 2, 2),
             sync_state("Gone", 3, 3),
@@ -167,7 +166,7 @@ mod tests {
             source_mailbox("New", 5),
         ];
         let now_here = local_mailboxes(&[("Kept", 1), ("Theirs", 2), ("Gone", 3), ("Ours2", 4)]);
-        let MailboxPairs { pairs, gone } = pair_mailboxes(&sources, &memories, &now_here);
+        let MailboxPairs { pairs, gone } = pair_mailboxes(&sources, &states, &now_here);
         let found: Vec<_> = pairs.iter().map(|pair| (pair.memory, pair.local)).collect();
         assert_eq!(
             found,
@@ -180,9 +179,9 @@ mod tests {
 
     #[test]
     fn an_ambiguous_rename_is_not_followed() {
-        let memories = [sync_state("A", 1, 1), sync_state("B", 1, 2)];
+        let states = [sync_state("A", 1, 1), sync_state("B", 1, 2)];
         let MailboxPairs { pairs, gone } =
-            pair_mailboxes(&[source_mailbox("C", 1)], &memories, &local_mailboxes(&[("A", 1), ("B", 2)]));
+            pair_mailboxes(&[source_mailbox("C", 1)], &states, &local_mailboxes(&[("A", 1), ("B", 2)]));
         assert_eq!((pairs[0].memory, gone), (None, vec![0, 1]));
     }
 

@@ -91,7 +91,7 @@ impl MessageChange {
 
 struct MessageMatcher<'a> {
     mode: DsyncMode,
-    memory: &'a SyncState,
+    sync_state: &'a SyncState,
     local: LocalMessages<'a>,
     by_name: HashMap<MessageId, &'a MessageView>,
     by_entry: HashMap<EntryId, &'a MessageView>,
@@ -101,11 +101,11 @@ struct MessageMatcher<'a> {
     found: HashSet<EntryId>,
 }
 
-/// Plans the work for a source listing. Call `SyncState::decode_messages` on `memory` and `previous` first.
+/// Plans the work for a source listing. Call `SyncState::decode_messages` on `sync_state` and `previous` first.
 pub fn plan_messages(
     mode: DsyncMode,
     listing: &SourceListing,
-    memory: &SyncState,
+    sync_state: &SyncState,
     previous: Option<&SyncState>,
     local: LocalMessages<'_>,
 ) -> MessagePlan {
@@ -114,7 +114,7 @@ pub fn plan_messages(
     let by_entry = local.messages.iter().map(|message| (message.entry, message)).collect();
     let mut search = MessageMatcher {
         mode,
-        memory,
+        sync_state,
         local,
         by_name,
         by_entry,
@@ -126,7 +126,7 @@ pub fn plan_messages(
     for message in &listing.messages {
         search.plan_listed(message, &mut work);
     }
-    for (uid, known) in removed_at_source(listing, memory) {
+    for (uid, known) in removed_at_source(listing, sync_state) {
         search.plan_removed(uid, known, &mut work);
     }
     if mode == DsyncMode::Mirror {
@@ -136,14 +136,17 @@ pub fn plan_messages(
 }
 
 /// Previously synced messages that the source no longer has.
-fn removed_at_source<'a>(listing: &SourceListing, memory: &'a SyncState) -> Vec<(u32, &'a SyncedMessage)> {
+fn removed_at_source<'a>(
+    listing: &SourceListing,
+    sync_state: &'a SyncState,
+) -> Vec<(u32, &'a SyncedMessage)> {
     let listed: HashSet<u32> = listing.messages.iter().map(|message| message.uid).collect();
-    let unlisted = memory.iter().filter(|(uid, _)| !listed.contains(uid));
+    let unlisted = sync_state.iter().filter(|(uid, _)| !listed.contains(uid));
     match &listing.missing {
         UnlistedMessages::AreGone => unlisted.collect(),
         UnlistedMessages::AreGoneIf(vanished) => {
             let vanished: BTreeSet<_> = vanished.iter().copied().collect();
-            vanished.into_iter().filter_map(|uid| Some((uid, memory.get(uid)?))).collect()
+            vanished.into_iter().filter_map(|uid| Some((uid, sync_state.get(uid)?))).collect()
         }
         UnlistedMessages::AreGoneBut(present) => {
             let present: HashSet<_> = present.iter().copied().collect();
@@ -184,16 +187,16 @@ impl<'a> MessageMatcher<'a> {
         found
     }
 
-    fn find(&self, memory: &SyncState, uid: u32, known: &SyncedMessage) -> Option<&'a MessageView> {
+    fn find(&self, sync_state: &SyncState, uid: u32, known: &SyncedMessage) -> Option<&'a MessageView> {
         match known.duplicate {
             Some(twin) => self.by_entry.get(&twin).copied(),
-            None => self.by_name.get(&memory.message(uid)).copied(),
+            None => self.by_name.get(&sync_state.message(uid)).copied(),
         }
     }
 
     fn plan_listed(&mut self, there: &SourceMessage, work: &mut MessagePlan) {
-        if let Some(known) = self.memory.get(there.uid) {
-            let here = self.find(self.memory, there.uid, known);
+        if let Some(known) = self.sync_state.get(there.uid) {
+            let here = self.find(self.sync_state, there.uid, known);
             match here {
                 Some(here) => self.compare(there, here, Some(&known.flags), known.duplicate, work),
                 None if self.mode == DsyncMode::Mirror => work.to_copy.push(there.clone()),
@@ -205,7 +208,7 @@ impl<'a> MessageMatcher<'a> {
                 }
                 None => {}
             }
-        } else if let Some(here) = self.by_name.get(&self.memory.message(there.uid)).copied() {
+        } else if let Some(here) = self.by_name.get(&self.sync_state.message(there.uid)).copied() {
             // An earlier run imported the message but stopped before it saved the sync state.
             self.compare(there, here, None, None, work);
         } else if let Some((here, before)) = self.find_equivalent(there) {
@@ -244,7 +247,7 @@ impl<'a> MessageMatcher<'a> {
             DsyncMode::Mirror => there.flags.clone(),
         };
         let known = SyncedMessage { flags: there.flags.clone(), duplicate };
-        let is_known = self.memory.get(there.uid) == Some(&known);
+        let is_known = self.sync_state.get(there.uid) == Some(&known);
         let act =
             if wanted == ours { LocalAction::Nothing } else { LocalAction::Flag(seen(here), ours, wanted) };
         if !is_known || act != LocalAction::Nothing {
@@ -253,7 +256,7 @@ impl<'a> MessageMatcher<'a> {
     }
 
     fn plan_removed(&mut self, uid: u32, known: &SyncedMessage, work: &mut MessagePlan) {
-        let here = self.find(self.memory, uid, known);
+        let here = self.find(self.sync_state, uid, known);
         here.into_iter().for_each(|here| _ = self.found.insert(here.entry));
         let act = match here {
             Some(here) if self.mode == DsyncMode::Mirror || Flags::of(here) == known.flags => {
@@ -334,12 +337,13 @@ mod tests {
         SourceListing { messages, missing: UnlistedMessages::AreGone }
     }
 
-    /// Records the plan in `memory` and describes it, for example `bring 7, remove 3`.
-    fn record_and_describe(work: &MessagePlan, memory: &mut SyncState) -> String {
+    /// Records the plan in `sync_state` and describes it, for example `bring 7, remove 3`.
+    fn record_and_describe(work: &MessagePlan, sync_state: &mut SyncState) -> String {
         let mut text: Vec<String> =
             work.to_copy.iter().map(|message| format!("bring {}", message.uid)).collect();
         for message in &work.to_copy {
-            memory.record(message.uid, Some(SyncedMessage { flags: message.flags.clone(), duplicate: None }));
+            sync_state
+                .record(message.uid, Some(SyncedMessage { flags: message.flags.clone(), duplicate: None }));
         }
         for change in &work.changes {
             match &change.act {
@@ -351,7 +355,7 @@ mod tests {
                 LocalAction::Remove(seen) => text.push(format!("remove {}", seen.modseq.0)),
             }
             if change.uid > 0 {
-                memory.record(change.uid, change.known.clone());
+                sync_state.record(change.uid, change.known.clone());
             }
         }
         text.join(", ")
@@ -359,30 +363,32 @@ mod tests {
 
     #[test]
     fn a_second_run_without_changes_has_nothing_to_do() {
-        let mut memory = empty_state(1);
+        let mut sync_state = empty_state(1);
         let listing = full_listing(vec![source_message(1, "\\Seen"), source_message(3, "")]);
         let before = LocalMessages { messages: &[], same_numbers: true };
-        let first = plan_messages(DsyncMode::Sync, &listing, &memory, None, before);
-        assert_eq!(record_and_describe(&first, &mut memory), "bring 1, bring 3");
-        let now_here =
-            [local_message(1, memory.entry(1), 60, "\\Seen"), local_message(3, memory.entry(3), 180, "")];
+        let first = plan_messages(DsyncMode::Sync, &listing, &sync_state, None, before);
+        assert_eq!(record_and_describe(&first, &mut sync_state), "bring 1, bring 3");
+        let now_here = [
+            local_message(1, sync_state.entry(1), 60, "\\Seen"),
+            local_message(3, sync_state.entry(3), 180, ""),
+        ];
         let after = LocalMessages { messages: &now_here, same_numbers: true };
         for mode in [DsyncMode::Sync, DsyncMode::Mirror] {
-            assert_eq!(plan_messages(mode, &listing, &memory, None, after), MessagePlan::default());
+            assert_eq!(plan_messages(mode, &listing, &sync_state, None, after), MessagePlan::default());
         }
     }
 
     #[test]
     fn source_changes_are_applied_and_a_sync_keeps_local_changes() {
-        let mut memory = empty_state(1);
+        let mut sync_state = empty_state(1);
         for (uid, had) in [(1, ""), (2, "\\Seen"), (3, ""), (4, ""), (5, ""), (6, "")] {
-            memory.record(uid, Some(SyncedMessage { flags: flags(had), duplicate: None }));
+            sync_state.record(uid, Some(SyncedMessage { flags: flags(had), duplicate: None }));
         }
         let messages = [
-            local_message(1, memory.entry(1), 60, ""),
-            local_message(2, memory.entry(2), 120, "work"),
-            local_message(3, memory.entry(3), 180, ""),
-            local_message(4, memory.entry(4), 240, "\\Flagged"),
+            local_message(1, sync_state.entry(1), 60, ""),
+            local_message(2, sync_state.entry(2), 120, "work"),
+            local_message(3, sync_state.entry(3), 180, ""),
+            local_message(4, sync_state.entry(4), 240, "\\Flagged"),
             local_message(9, EntryId::from_bytes([9; 16]), 5, ""),
         ];
         let now_here = LocalMessages { messages: &messages, same_numbers: false };
@@ -393,34 +399,34 @@ mod tests {
             source_message(5, "\\Seen"),
             source_message(7, ""),
         ]);
-        let sync = plan_messages(DsyncMode::Sync, &listing, &memory, None, now_here);
-        let mirror = plan_messages(DsyncMode::Mirror, &listing, &memory, None, now_here);
+        let sync = plan_messages(DsyncMode::Sync, &listing, &sync_state, None, now_here);
+        let mirror = plan_messages(DsyncMode::Mirror, &listing, &sync_state, None, now_here);
         assert_eq!(sync.kept, 1);
         assert_eq!(
-            record_and_describe(&sync, &mut memory.clone()),
+            record_and_describe(&sync, &mut sync_state.clone()),
             "bring 7, 1 is \\Answered, 2 is \\Flagged work, remove 3"
         );
         assert_eq!(
-            record_and_describe(&mirror, &mut memory),
+            record_and_describe(&mirror, &mut sync_state),
             "bring 5, bring 7, 1 is \\Answered, 2 is \\Flagged \\Seen, remove 3, remove 4, remove 9"
         );
     }
 
     #[test]
     fn both_kinds_of_incremental_listing_give_the_same_plan() {
-        let mut memory = empty_state(1);
+        let mut sync_state = empty_state(1);
         (1..=4).for_each(|uid| {
-            memory.record(uid, Some(SyncedMessage { flags: Flags::default(), duplicate: None }))
+            sync_state.record(uid, Some(SyncedMessage { flags: Flags::default(), duplicate: None }))
         });
-        let messages: Vec<_> = (1..=4).map(|uid| local_message(uid, memory.entry(uid), 0, "")).collect();
+        let messages: Vec<_> = (1..=4).map(|uid| local_message(uid, sync_state.entry(uid), 0, "")).collect();
         let now_here = LocalMessages { messages: &messages, same_numbers: true };
         for missing in
             [UnlistedMessages::AreGoneIf(vec![2, 77]), UnlistedMessages::AreGoneBut(vec![1, 3, 4, 5])]
         {
             let listing =
                 SourceListing { messages: vec![source_message(4, "\\Seen"), source_message(5, "")], missing };
-            let work = plan_messages(DsyncMode::Sync, &listing, &memory, None, now_here);
-            assert_eq!(record_and_describe(&work, &mut memory.clone()), "bring 5, 4 is \\Seen, remove 2");
+            let work = plan_messages(DsyncMode::Sync, &listing, &sync_state, None, now_here);
+            assert_eq!(record_and_describe(&work, &mut sync_state.clone()), "bring 5, 4 is \\Seen, remove 2");
         }
     }
 
@@ -458,7 +464,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(testkit::seed(0));
         let names = ["", "\\Seen", "\\Seen work", "\\Flagged"];
         for _ in 0..200 {
-            let mut memory = empty_state(1);
+            let mut sync_state = empty_state(1);
             let mut theirs: BTreeMap<u32, Flags> = BTreeMap::new();
             let mut ours: Vec<MessageView> = Vec::new();
             // Local changes made since each message was imported. A sync must not undo them.
@@ -496,13 +502,13 @@ mod tests {
                         let work = plan_messages(
                             DsyncMode::Sync,
                             &full_listing(listed.collect()),
-                            &memory,
+                            &sync_state,
                             None,
                             now_here,
                         );
-                        apply_plan(&work, &mut memory, &mut ours);
+                        apply_plan(&work, &mut sync_state, &mut ours);
                         for (uid, flags) in &theirs {
-                            let entry = memory.entry(*uid);
+                            let entry = sync_state.entry(*uid);
                             let here = ours.iter().find(|message| message.entry == entry);
                             match touched.get(&entry) {
                                 None => assert_eq!(here.map(Flags::of).as_ref(), Some(flags), "{uid}"),
@@ -516,12 +522,12 @@ mod tests {
         }
     }
 
-    fn apply_plan(work: &MessagePlan, memory: &mut SyncState, ours: &mut Vec<MessageView>) {
+    fn apply_plan(work: &MessagePlan, sync_state: &mut SyncState, ours: &mut Vec<MessageView>) {
         for message in &work.to_copy {
             let names: Vec<_> = message.flags.iter().map(|flag| flag.to_string()).collect();
             ours.push(local_message(
                 message.uid,
-                memory.entry(message.uid),
+                sync_state.entry(message.uid),
                 i64::from(message.uid) * 60,
                 &names.join(" "),
             ));
@@ -536,6 +542,6 @@ mod tests {
             }
         }
         ours.sort_by_key(|message| message.uid);
-        record_and_describe(work, memory);
+        record_and_describe(work, sync_state);
     }
 }

@@ -49,7 +49,7 @@ pub enum SourceTlsMode {
 #[derive(Clone)]
 pub struct Options {
     pub credentials: Credentials,
-    pub protection: SourceTlsMode,
+    pub tls_mode: SourceTlsMode,
 }
 
 /// Matches a completion to its command.
@@ -112,7 +112,7 @@ pub struct Client {
     capabilities: Option<BTreeSet<String>>,
     encrypted: bool,
     logged_in: bool,
-    can: SourceExtensions,
+    extensions: SourceExtensions,
     out: Vec<u8>,
     /// Commands that have not been written completely.
     writing: VecDeque<(CommandTag, VecDeque<Vec<u8>>)>,
@@ -123,7 +123,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(options: Options) -> Self {
-        let encrypted = options.protection == SourceTlsMode::Encrypted;
+        let encrypted = options.tls_mode == SourceTlsMode::Encrypted;
         Self {
             options,
             reader: Reader::default(),
@@ -133,7 +133,7 @@ impl Client {
             capabilities: None,
             encrypted,
             logged_in: false,
-            can: SourceExtensions::default(),
+            extensions: SourceExtensions::default(),
             out: Vec::new(),
             writing: VecDeque::new(),
             waits: false,
@@ -176,12 +176,12 @@ impl Client {
 
     /// Whether the server supports mod-sequences (RFC 7162).
     pub fn has_condstore(&self) -> bool {
-        self.can.modseq
+        self.extensions.modseq
     }
 
     /// Whether mailbox names use UTF-8 instead of modified UTF-7.
     pub fn has_utf8_names(&self) -> bool {
-        self.can.utf8
+        self.extensions.utf8
     }
 
     pub fn has_namespaces(&self) -> bool {
@@ -193,7 +193,7 @@ impl Client {
         if *command == Command::Logout {
             self.phase = Phase::LoggingOut;
         }
-        let can = self.can;
+        let can = self.extensions;
         self.send(|tag| command.write(tag, can))
     }
 
@@ -327,8 +327,8 @@ impl Client {
             (Phase::Capability, _) => _ = self.capabilities.get_or_insert_default(),
             (Phase::Enable, refused) => {
                 // If ENABLE failed, continue without the extensions.
-                self.can.vanished &= refused.is_none();
-                self.can.utf8 &= refused.is_none();
+                self.extensions.vanished &= refused.is_none();
+                self.extensions.utf8 &= refused.is_none();
                 self.phase = Phase::Ready;
                 self.events.push_back(Event::Ready);
                 return Ok(());
@@ -350,7 +350,7 @@ impl Client {
         } else if self.has_capability("STARTTLS") {
             self.phase = Phase::StartTls;
             self.awaited = self.send(|tag| vec![format!("{tag} STARTTLS\r\n").into_bytes()]);
-        } else if self.options.protection == SourceTlsMode::IfOffered {
+        } else if self.options.tls_mode == SourceTlsMode::IfOffered {
             self.log_in()?;
         } else {
             return Err(ImapClientError::NoEncryption);
@@ -360,7 +360,7 @@ impl Client {
 
     fn log_in(&mut self) -> Result<(), ImapClientError> {
         self.phase = Phase::Login;
-        self.can.literal_plus = self.has_capability("LITERAL+");
+        self.extensions.literal_plus = self.has_capability("LITERAL+");
         let Credentials { user, secret } = self.options.credentials.clone();
         match secret {
             Secret::Token(token) if self.has_capability("AUTH=XOAUTH2") => {
@@ -377,7 +377,7 @@ impl Client {
             Secret::Password { password, master } => {
                 // LOGIN has no authorization identity, so use the conventional `user*master` form.
                 let user = master.map_or(user.clone(), |master| format!("{user}*{master}"));
-                let can = self.can;
+                let can = self.extensions;
                 self.awaited = self.send(|tag| login(tag, &user, &password, can));
             }
         }
@@ -399,7 +399,7 @@ impl Client {
     }
 
     fn enable(&mut self) {
-        self.can = SourceExtensions {
+        self.extensions = SourceExtensions {
             vanished: self.has_capability("QRESYNC"),
             modseq: self.has_capability("QRESYNC") || self.has_capability("CONDSTORE"),
             save_date: self.has_capability("SAVEDATE"),
@@ -407,7 +407,7 @@ impl Client {
             literal_plus: self.has_capability("LITERAL+"),
             utf8: self.has_capability("UTF8=ACCEPT") || self.has_capability("UTF8=ONLY"),
         };
-        let wanted = [(self.can.vanished, " QRESYNC"), (self.can.utf8, " UTF8=ACCEPT")];
+        let wanted = [(self.extensions.vanished, " QRESYNC"), (self.extensions.utf8, " UTF8=ACCEPT")];
         let wanted: String = wanted.iter().filter(|(can, _)| *can).map(|(_, name)| *name).collect();
         if wanted.is_empty() {
             self.phase = Phase::Ready;

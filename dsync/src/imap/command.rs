@@ -52,8 +52,8 @@ pub(super) struct SourceExtensions {
 }
 
 impl Command {
-    pub(super) fn write(&self, tag: &str, can: SourceExtensions) -> EncodedCommand {
-        let mut written = Writer { pieces: vec![tag.as_bytes().to_vec()], can };
+    pub(super) fn write(&self, tag: &str, extensions: SourceExtensions) -> EncodedCommand {
+        let mut written = Writer { pieces: vec![tag.as_bytes().to_vec()], extensions };
         match self {
             Self::Namespace => written.word("NAMESPACE"),
             Self::List => written.word("LIST \"\" \"*\""),
@@ -61,7 +61,7 @@ impl Command {
             Self::Status(name) => {
                 written.word("STATUS");
                 written.string(name);
-                let modseq = if can.modseq { " HIGHESTMODSEQ" } else { "" };
+                let modseq = if extensions.modseq { " HIGHESTMODSEQ" } else { "" };
                 written.word(&format!("(MESSAGES UIDNEXT UIDVALIDITY{modseq})"));
             }
             Self::Examine(name) => {
@@ -71,7 +71,7 @@ impl Command {
             Self::Flags { first, last, since } => {
                 written.word(&format!("UID FETCH {first}:{last} (UID FLAGS)"));
                 if let Some(since) = since {
-                    let vanished = if can.vanished { " VANISHED" } else { "" };
+                    let vanished = if extensions.vanished { " VANISHED" } else { "" };
                     written.word(&format!("(CHANGEDSINCE {since}{vanished})"));
                 }
             }
@@ -79,7 +79,8 @@ impl Command {
                 written.word(&format!("UID FETCH {first}:* (UID FLAGS INTERNALDATE RFC822.SIZE)"));
             }
             Self::Identities => {
-                let id = if can.gmail { "X-GM-MSGID" } else { "BODY.PEEK[HEADER.FIELDS (MESSAGE-ID)]" };
+                let id =
+                    if extensions.gmail { "X-GM-MSGID" } else { "BODY.PEEK[HEADER.FIELDS (MESSAGE-ID)]" };
                 written.word(&format!("UID FETCH 1:* (UID INTERNALDATE RFC822.SIZE {id})"));
             }
             Self::Present => written.word("UID SEARCH ALL"),
@@ -89,7 +90,7 @@ impl Command {
                     false => format!("{first}:{last}"),
                 });
                 let set = runs.collect::<Vec<_>>().join(",");
-                let save_date = if can.save_date { " SAVEDATE" } else { "" };
+                let save_date = if extensions.save_date { " SAVEDATE" } else { "" };
                 written.word(&format!("UID FETCH {set} (UID INTERNALDATE{save_date} BODY.PEEK[])"));
             }
             Self::Logout => written.word("LOGOUT"),
@@ -99,8 +100,8 @@ impl Command {
 }
 
 /// `TAG LOGIN user password`
-pub(super) fn login(tag: &str, user: &str, password: &str, can: SourceExtensions) -> EncodedCommand {
-    let mut written = Writer { pieces: vec![tag.as_bytes().to_vec()], can };
+pub(super) fn login(tag: &str, user: &str, password: &str, extensions: SourceExtensions) -> EncodedCommand {
+    let mut written = Writer { pieces: vec![tag.as_bytes().to_vec()], extensions };
     written.word("LOGIN");
     written.string(user.as_bytes());
     written.string(password.as_bytes());
@@ -109,7 +110,7 @@ pub(super) fn login(tag: &str, user: &str, password: &str, can: SourceExtensions
 
 struct Writer {
     pieces: EncodedCommand,
-    can: SourceExtensions,
+    extensions: SourceExtensions,
 }
 
 impl Writer {
@@ -125,7 +126,7 @@ impl Writer {
     }
 
     fn string(&mut self, text: &[u8]) {
-        let utf8 = self.can.utf8;
+        let utf8 = self.extensions.utf8;
         let can_be_quoted = |byte: &u8| match byte {
             0 | b'\r' | b'\n' => false,
             0x80.. => utf8,
@@ -139,7 +140,7 @@ impl Writer {
             });
             let escaped: Vec<u8> = escaped.collect();
             self.put(&[b"\"", &escaped[..], b"\""].concat());
-        } else if self.can.literal_plus {
+        } else if self.extensions.literal_plus {
             self.put(format!("{{{}+}}\r\n", text.len()).as_bytes());
             self.put(text);
         } else {

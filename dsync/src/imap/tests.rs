@@ -6,11 +6,11 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::Flags;
 
-fn options(protection: SourceTlsMode, master: Option<&str>) -> Options {
+fn options(tls_mode: SourceTlsMode, master: Option<&str>) -> Options {
     let master = master.map(str::to_owned);
     let secret = Secret::Password { password: "se\"cret".into(), master };
     let credentials = Credentials { user: "ada".into(), secret };
-    Options { credentials, protection }
+    Options { credentials, tls_mode }
 }
 
 /// Runs a script. `S:` lines are server input, `C:` lines are expected output, and `E:` lines are expected
@@ -100,7 +100,7 @@ fn master_login_uses_whichever_mechanism_is_offered() {
 fn a_token_is_sent_by_xoauth2_and_a_failure_challenge_is_answered() {
     let with_token = || {
         let credentials = Credentials { user: "ada".into(), secret: Secret::Token("t0k".into()) };
-        Client::new(Options { credentials, protection: SourceTlsMode::Encrypted })
+        Client::new(Options { credentials, tls_mode: SourceTlsMode::Encrypted })
     };
     let mut client = with_token();
     run_script(

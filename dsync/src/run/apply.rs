@@ -105,23 +105,23 @@ impl SyncRun<'_> {
             Err(error) => return Err(error),
         };
         let new = || remembered.new_mailbox(&task.mailbox.path, task.status.uid_validity, here);
-        let is_new = task.memory.is_none();
-        let mut memory = task.memory.take().unwrap_or_else(new);
-        let before = Some(memory.head.clone()).filter(|_| !is_new);
-        memory.head.here = here;
-        memory.head.path.clone_from(&task.mailbox.path);
-        let mut left = self.copy_messages(&mut task, &mut memory).await?;
+        let is_new = task.sync_state.is_none();
+        let mut sync_state = task.sync_state.take().unwrap_or_else(new);
+        let before = Some(sync_state.head.clone()).filter(|_| !is_new);
+        sync_state.head.here = here;
+        sync_state.head.path.clone_from(&task.mailbox.path);
+        let mut left = self.copy_messages(&mut task, &mut sync_state).await?;
         left.is_incomplete |= !left.unread.is_empty();
         // A message that was expunged at the source during the run is not an error.
         self.source.retain_present(&task.mailbox, &mut left.unread).await;
-        left.is_incomplete |= self.apply_changes(&task.work.changes, &mut memory).await?;
+        left.is_incomplete |= self.apply_changes(&task.work.changes, &mut sync_state).await?;
         let last = task.work.to_copy.last().map_or(0, |message| message.uid.saturating_add(1));
-        let next = last.max(task.status.uid_next).max(memory.head.next);
-        memory.head.next = left.unread.iter().copied().chain(left.rest).min().unwrap_or(next);
+        let next = last.max(task.status.uid_next).max(sync_state.head.next);
+        sync_state.head.next = left.unread.iter().copied().chain(left.rest).min().unwrap_or(next);
         let is_complete = !left.is_incomplete;
-        memory.head.settled = self.source.synced_modseq(&task.status).filter(|_| is_complete);
+        sync_state.head.settled = self.source.synced_modseq(&task.status).filter(|_| is_complete);
         let mut notes =
-            if Some(&memory.head) == before.as_ref() { Vec::new() } else { memory.pending_entries() };
+            if Some(&sync_state.head) == before.as_ref() { Vec::new() } else { sync_state.pending_entries() };
         notes.extend(task.previous.iter().flat_map(SyncState::removal_entries));
         if !notes.is_empty() {
             let numbers = numbers(task.status.uid_validity, next).filter(|_| is_complete);
@@ -148,13 +148,13 @@ impl SyncRun<'_> {
             let to = task.mailbox.name.clone();
             self.account.request(Request::Rename { from: from.clone(), to }).await?;
         }
-        let is_needed = task.memory.is_none() || !task.work.to_copy.is_empty();
+        let is_needed = task.sync_state.is_none() || !task.work.to_copy.is_empty();
         if let Some(here) = task.local.filter(|_| !is_needed) {
             return Ok(here);
         }
-        if let Some(memory) = task.memory.as_ref().filter(|_| !is_needed) {
+        if let Some(sync_state) = task.sync_state.as_ref().filter(|_| !is_needed) {
             // The mailbox was deleted locally, and the source has no new mail for it.
-            return Ok(memory.head.here);
+            return Ok(sync_state.head.here);
         }
         let name = task.local.and_then(current).unwrap_or_else(|| task.mailbox.name.clone());
         let last = task.work.to_copy.last().map_or(1, |message| message.uid.saturating_add(1));
@@ -185,7 +185,7 @@ impl SyncRun<'_> {
     async fn copy_messages(
         &mut self,
         task: &mut MailboxTask,
-        memory: &mut SyncState,
+        sync_state: &mut SyncState,
     ) -> Result<UnfinishedWork, SyncError> {
         let mut left = UnfinishedWork::default();
         let mut waiting: VecDeque<SourceMessage> = task.work.to_copy.iter().cloned().collect();
@@ -232,7 +232,7 @@ impl SyncRun<'_> {
             let received: HashSet<u32> = arrived.iter().map(|arrived| arrived.uid).collect();
             let (received, missing): (Vec<_>, Vec<_>) =
                 now.into_iter().partition(|message| received.contains(&message.uid));
-            self.store(task, memory, &received, arrived, &left).await?;
+            self.store(task, sync_state, &received, arrived, &left).await?;
             self.progress.send_modify(|progress| progress.done += received.len() as u64);
             match refused {
                 Some(_) if missing.len() == 1 && received.is_empty() => left.unread.extend(uids(&missing)),
@@ -262,7 +262,7 @@ impl SyncRun<'_> {
     async fn store(
         &self,
         task: &mut MailboxTask,
-        memory: &mut SyncState,
+        sync_state: &mut SyncState,
         messages: &[SourceMessage],
         arrived: Vec<FetchedMessage>,
         left: &UnfinishedWork,
@@ -275,7 +275,7 @@ impl SyncRun<'_> {
             task.report.messages += 1;
             task.report.bytes += arrived.body.wire_size;
             imported.push(ImportedMessage {
-                entry: memory.entry(arrived.uid),
+                entry: sync_state.entry(arrived.uid),
                 body: arrived.body,
                 flags: message.flags.iter().collect(),
                 internal_date: date.unwrap_or_else(time::unix_s),
@@ -284,18 +284,19 @@ impl SyncRun<'_> {
                 uidl: arrived.uidl,
                 even_if_removed: self.job.mode == DsyncMode::Mirror,
             });
-            memory.record(arrived.uid, Some(SyncedMessage { flags: message.flags.clone(), duplicate: None }));
+            sync_state
+                .record(arrived.uid, Some(SyncedMessage { flags: message.flags.clone(), duplicate: None }));
             if left.unread.is_empty() {
-                memory.head.next = memory.head.next.max(arrived.uid.saturating_add(1));
+                sync_state.head.next = sync_state.head.next.max(arrived.uid.saturating_add(1));
             }
         }
         if imported.is_empty() {
             return Ok(());
         }
-        memory.head.settled = None;
-        let (mailbox, notes) = (memory.head.here, memory.pending_entries());
+        sync_state.head.settled = None;
+        let (mailbox, notes) = (sync_state.head.here, sync_state.pending_entries());
         let (taken, _) = self.import(Import::Messages { mailbox, messages: imported, notes }).await?;
-        memory.mark_written();
+        sync_state.mark_written();
         if let ImportOutcome::Imported { renumbered: 1.., .. } = taken {
             task.report.same_uids = false;
             let why = "their source UIDs are already used or skipped here";
@@ -309,22 +310,22 @@ impl SyncRun<'_> {
     async fn apply_changes(
         &self,
         changes: &[MessageChange],
-        memory: &mut SyncState,
+        sync_state: &mut SyncState,
     ) -> Result<bool, SyncError> {
         let mut is_incomplete = false;
         for some in changes.chunks(BATCH_CHANGES_MAX) {
             let mut some: Vec<&MessageChange> = some.iter().collect();
             let before: Vec<_> =
-                some.iter().map(|change| (change.uid, memory.get(change.uid).cloned())).collect();
+                some.iter().map(|change| (change.uid, sync_state.get(change.uid).cloned())).collect();
             loop {
                 for change in some.iter().filter(|change| change.uid > 0) {
-                    memory.record(change.uid, change.known.clone());
+                    sync_state.record(change.uid, change.known.clone());
                 }
                 let changes = ImportChanges {
                     flags: some.iter().filter_map(|change| change.flags()).collect(),
                     removals: some.iter().filter_map(|change| change.removal()).collect(),
                     uid_next: None,
-                    notes: memory.pending_entries(),
+                    notes: sync_state.pending_entries(),
                 };
                 let (outcome, _) = self.import(Import::Changes(changes)).await?;
                 let ImportOutcome::Outdated(outdated) = outcome else { break };
@@ -335,11 +336,11 @@ impl SyncRun<'_> {
                 let undone: HashSet<u32> =
                     some.iter().copied().filter(is_outdated).map(|change| change.uid).collect();
                 for (uid, known) in before.iter().filter(|(uid, _)| *uid > 0 && undone.contains(uid)) {
-                    memory.record(*uid, known.clone());
+                    sync_state.record(*uid, known.clone());
                 }
                 some.retain(|change| !is_outdated(change));
             }
-            memory.mark_written();
+            sync_state.mark_written();
         }
         Ok(is_incomplete)
     }
@@ -347,19 +348,19 @@ impl SyncRun<'_> {
     /// Applies the plan for a mailbox that the source does not have.
     async fn remove_mailbox(&self, gone: &mut VanishedMailbox) -> Result<(), SyncError> {
         let mut is_empty = true;
-        if let Some(memory) = &mut gone.memory {
-            self.apply_changes(&gone.work.changes, memory).await?;
+        if let Some(sync_state) = &mut gone.sync_state {
+            self.apply_changes(&gone.work.changes, sync_state).await?;
             let snapshot = self.account.snapshot();
-            let found = snapshot.as_ref().and_then(|snapshot| snapshot.by_id(memory.head.here));
+            let found = snapshot.as_ref().and_then(|snapshot| snapshot.by_id(sync_state.head.here));
             // Mail may have arrived since planning.
             is_empty = found.and_then(|(_, entry)| entry.view.as_ref()).is_none_or(|view| view.is_empty());
         }
         if let Some(name) = gone.name.clone().filter(|_| gone.is_removed && is_empty) {
             self.account.request(Request::Delete { name }).await?;
         }
-        if let Some(memory) = &gone.memory {
+        if let Some(sync_state) = &gone.sync_state {
             self.import(Import::Changes(ImportChanges {
-                notes: memory.removal_entries(),
+                notes: sync_state.removal_entries(),
                 ..ImportChanges::default()
             }))
             .await?;

@@ -37,7 +37,7 @@ pub(super) struct MailboxTask {
     pub(super) is_view: bool,
     pub(super) local: Option<MailboxId>,
     /// The saved sync state, or `None` if the mailbox has not been synced before.
-    pub(super) memory: Option<SyncState>,
+    pub(super) sync_state: Option<SyncState>,
     /// Sync state from a previous UIDVALIDITY. It is deleted after the sync.
     pub(super) previous: Option<SyncState>,
     pub(super) renamed_from: Option<MailboxName>,
@@ -49,7 +49,7 @@ pub(super) struct MailboxTask {
 /// A local mailbox that the source does not have.
 pub(super) struct VanishedMailbox {
     pub(super) name: Option<MailboxName>,
-    pub(super) memory: Option<SyncState>,
+    pub(super) sync_state: Option<SyncState>,
     pub(super) work: MessagePlan,
     /// Number of messages to remove.
     pub(super) removals: u32,
@@ -86,7 +86,7 @@ impl SyncRun<'_> {
         crate::names::adapt(&mut survey.mailboxes, &here, holds_every_name);
         mailboxes::resolve_name_clashes(&mut survey.mailboxes, &remembered.mailboxes, &here);
         let subscriptions = self.subscriptions(&survey, &remembered, &snapshot);
-        let (memories, mut spared) = self.partition_states(&survey, &remembered, &here);
+        let (states, mut spared) = self.partition_states(&survey, &remembered, &here);
         let SourceSurvey { mut mailboxes, mut refused, outside: mut left_out, damage, .. } = survey;
         refused.retain(|(mailbox, _)| self.is_wanted(&mailbox.path));
         left_out.retain(|outside| self.is_wanted(&outside.path));
@@ -98,9 +98,9 @@ impl SyncRun<'_> {
         mailboxes.sort_by_key(|mailbox| {
             self.is_view(mailbox).then(|| mailbox.special_use != Some(SpecialUse::All))
         });
-        let mailboxes::MailboxPairs { pairs, gone } = mailboxes::pair_mailboxes(&mailboxes, &memories, &here);
+        let mailboxes::MailboxPairs { pairs, gone } = mailboxes::pair_mailboxes(&mailboxes, &states, &here);
         spared.extend(pairs.iter().filter_map(|pair| pair.local));
-        let gone = gone.into_iter().filter_map(|place| memories.get(place));
+        let gone = gone.into_iter().filter_map(|place| states.get(place));
         let mut planned = SyncPlan {
             gone: self.plan_all_vanished(gone, &spared, &snapshot),
             subscriptions,
@@ -112,14 +112,14 @@ impl SyncRun<'_> {
         };
         // A mailbox that was never seen before may be a known one under a new name.
         let is_known =
-            |path: &str| planned.remembered.mailboxes.iter().any(|memory| memory.head.path == path);
+            |path: &str| planned.remembered.mailboxes.iter().any(|sync_state| sync_state.head.path == path);
         if let Some((unknown, _)) = refused.iter().find(|(mailbox, _)| !is_known(&mailbox.path)) {
             planned.postpone_deletions(&unknown.path);
         }
         for pair in pairs {
             let Some(mailbox) = mailboxes.get(pair.source) else { continue };
             match self
-                .plan_mailbox(mailbox, &pair, &memories, &snapshot, &planned.remembered, &mut originals)
+                .plan_mailbox(mailbox, &pair, &states, &snapshot, &planned.remembered, &mut originals)
                 .await
             {
                 Ok(Some(task))
@@ -177,8 +177,8 @@ impl SyncRun<'_> {
         paths.extend(left_out.iter().map(|mailbox| mailbox.path.as_str()));
         let is_current = |path: &str| self.is_wanted(path) && !paths.contains(path);
         let (current, aside): (Vec<_>, Vec<_>) =
-            remembered.mailboxes.iter().cloned().partition(|memory| is_current(&memory.head.path));
-        spared.extend(aside.iter().map(|memory| memory.head.here));
+            remembered.mailboxes.iter().cloned().partition(|sync_state| is_current(&sync_state.head.path));
+        spared.extend(aside.iter().map(|sync_state| sync_state.head.here));
         (current, spared)
     }
 
@@ -190,7 +190,7 @@ impl SyncRun<'_> {
         snapshot: &Snapshot,
     ) -> Vec<VanishedMailbox> {
         let mut gone: Vec<VanishedMailbox> =
-            vanished.map(|memory| self.plan_vanished(memory, snapshot)).collect();
+            vanished.map(|sync_state| self.plan_vanished(sync_state, snapshot)).collect();
         if self.job.mode == DsyncMode::Mirror {
             let known: BTreeSet<_> = gone.iter().filter_map(|gone| gone.name.clone()).collect();
             let strangers = views(snapshot).filter(|(name, view)| {
@@ -201,7 +201,7 @@ impl SyncRun<'_> {
             });
             gone.extend(strangers.map(|(name, view)| VanishedMailbox {
                 name: Some(name.clone()),
-                memory: None,
+                sync_state: None,
                 work: MessagePlan::default(),
                 removals: view.len(),
                 is_removed: true,
@@ -220,32 +220,32 @@ impl SyncRun<'_> {
         &mut self,
         mailbox: &SourceMailbox,
         pair: &mailboxes::MailboxPair,
-        memories: &[SyncState],
+        states: &[SyncState],
         snapshot: &Snapshot,
         remembered: &SourceState,
         originals: &mut Originals,
     ) -> Result<Option<MailboxTask>, SyncError> {
         let open = |place: Option<usize>| {
-            let mut memory = place.and_then(|place| memories.get(place)).cloned();
-            memory.iter_mut().for_each(SyncState::decode_messages);
-            memory
+            let mut sync_state = place.and_then(|place| states.get(place)).cloned();
+            sync_state.iter_mut().for_each(SyncState::decode_messages);
+            sync_state
         };
         // A message can leave its last other mailbox without any change in the view.
         let is_view = self.is_view(mailbox);
         let whole = self.job.mode == DsyncMode::Mirror || is_view;
-        let known = pair.memory.and_then(|place| memories.get(place));
-        let is_same = known.is_some_and(|memory| {
-            memory.head.path == mailbox.path && self.source.is_unchanged(mailbox, memory)
+        let known = pair.memory.and_then(|place| states.get(place));
+        let is_same = known.is_some_and(|sync_state| {
+            sync_state.head.path == mailbox.path && self.source.is_unchanged(mailbox, sync_state)
         });
         if is_same && !whole {
             return Ok(None);
         }
-        let (memory, previous) = (open(pair.memory), open(pair.previous));
+        let (sync_state, previous) = (open(pair.memory), open(pair.previous));
         let nowhere = MailboxId::from_bytes([0; MailboxId::BYTES]);
         let new = || {
             remembered.new_mailbox(&mailbox.path, mailbox.status.uid_validity, pair.local.unwrap_or(nowhere))
         };
-        let compared = memory.clone().unwrap_or_else(new);
+        let compared = sync_state.clone().unwrap_or_else(new);
         let (listing, mut status) = loop {
             match self.source.listing(mailbox, &compared, whole).await {
                 Ok(listed) => break listed,
@@ -264,7 +264,7 @@ impl SyncRun<'_> {
             // The local copy is partial, so it gets no special use and every run compares it in full.
             (mailbox.special_use, status.modseq) = (None, None);
         }
-        let state = match (&pair.renamed_from, view, &memory) {
+        let state = match (&pair.renamed_from, view, &sync_state) {
             (Some(old), ..) => MailboxDisposition::RenamedFrom(old.as_str().to_owned()),
             (None, None, None) => MailboxDisposition::New,
             (None, None, Some(_)) if !work.to_copy.is_empty() => MailboxDisposition::New,
@@ -275,7 +275,7 @@ impl SyncRun<'_> {
             mailbox,
             is_view,
             local: pair.local,
-            memory,
+            sync_state,
             previous,
             renamed_from: pair.renamed_from.clone(),
             status,
@@ -284,21 +284,21 @@ impl SyncRun<'_> {
         }))
     }
 
-    fn plan_vanished(&self, memory: &SyncState, snapshot: &Snapshot) -> VanishedMailbox {
-        let mut memory = memory.clone();
-        memory.decode_messages();
-        let found = snapshot.by_id(memory.head.here);
+    fn plan_vanished(&self, sync_state: &SyncState, snapshot: &Snapshot) -> VanishedMailbox {
+        let mut sync_state = sync_state.clone();
+        sync_state.decode_messages();
+        let found = snapshot.by_id(sync_state.head.here);
         let view = found.and_then(|(_, entry)| entry.view.as_ref());
         let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let here = messages::LocalMessages { messages: &messages, same_numbers: false };
-        let work = messages::plan_messages(self.job.mode, &SourceListing::default(), &memory, None, here);
+        let work = messages::plan_messages(self.job.mode, &SourceListing::default(), &sync_state, None, here);
         let name = found.map(|(name, _)| name.clone());
         // Keep a mailbox that the user renamed locally.
         let is_theirs =
-            name.as_ref().is_some_and(|name| name.as_str() == memory.head.path && !name.is_inbox());
+            name.as_ref().is_some_and(|name| name.as_str() == sync_state.head.path && !name.is_inbox());
         let removals = work.removals();
         let is_removed = is_theirs && removals as usize == messages.len();
-        VanishedMailbox { name, memory: Some(memory), work, removals, is_removed }
+        VanishedMailbox { name, sync_state: Some(sync_state), work, removals, is_removed }
     }
 
     fn subscriptions(

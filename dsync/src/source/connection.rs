@@ -44,7 +44,7 @@ pub(crate) struct Connection {
     host: String,
     trust: SourceTrust,
     buffer: Vec<u8>,
-    pace: Option<ReadThrottle>,
+    throttle: Option<ReadThrottle>,
 }
 
 impl Connection {
@@ -60,7 +60,7 @@ impl Connection {
             .map_err(|error| lost(error.to_string()))?;
         // Loopback traffic cannot be intercepted on the network.
         let is_loopback = stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
-        let protection = match implicit_tls {
+        let tls_mode = match implicit_tls {
             true => SourceTlsMode::Encrypted,
             false if is_loopback || endpoint.plaintext => SourceTlsMode::IfOffered,
             false => SourceTlsMode::Required,
@@ -70,14 +70,14 @@ impl Connection {
         } else {
             endpoint.trust.clone()
         };
-        let options = Options { credentials: endpoint.credentials.clone(), protection };
+        let options = Options { credentials: endpoint.credentials.clone(), tls_mode };
         let mut connection = Self {
             wire: Some(Box::new(stream)),
             client: Client::new(options),
             host: host.clone(),
             trust,
             buffer: vec![0; READ_BYTES],
-            pace: endpoint.throttle.map(ReadThrottle::new),
+            throttle: endpoint.throttle.map(ReadThrottle::new),
         };
         if *implicit_tls {
             connection.encrypt().await?;
@@ -155,7 +155,7 @@ impl Connection {
                 return Err(lost(&"the server hung up"));
             }
             self.client.received(self.buffer.get(..count).unwrap_or_default());
-            if let Some(pace) = &mut self.pace {
+            if let Some(pace) = &mut self.throttle {
                 pace.consume(count as u64).await;
             }
         }

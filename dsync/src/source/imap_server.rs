@@ -32,7 +32,7 @@ pub(crate) struct ImapSource {
     /// The wire name and status of the selected mailbox.
     open: Option<(Vec<u8>, SourceStatus)>,
     /// The prefetch of the next batch.
-    ahead: Option<BodyFetch>,
+    prefetch: Option<BodyFetch>,
 }
 
 /// An outstanding FETCH of message bodies.
@@ -54,12 +54,12 @@ impl BodyFetch {
 impl ImapSource {
     pub(crate) fn new(endpoint: SourceEndpoint) -> Self {
         let id = crate::sync_state::server_id(&format!("{}:{}", endpoint.server.host, endpoint.server.port));
-        Self { endpoint, id, connection: None, open: None, ahead: None }
+        Self { endpoint, id, connection: None, open: None, prefetch: None }
     }
 
     /// Drops the connection. The next request reconnects.
     pub(crate) fn disconnect(&mut self) {
-        (self.connection, self.open, self.ahead) = (None, None, None);
+        (self.connection, self.open, self.prefetch) = (None, None, None);
     }
 
     async fn connection(&mut self) -> Result<&mut Connection, SyncError> {
@@ -158,10 +158,10 @@ impl ImapSource {
     }
 
     /// Whether the mailbox is known to be unchanged since its last complete sync.
-    pub(crate) fn is_unchanged(&self, mailbox: &SourceMailbox, memory: &SyncState) -> bool {
+    pub(crate) fn is_unchanged(&self, mailbox: &SourceMailbox, sync_state: &SyncState) -> bool {
         let SourceStatus { modseq, uid_next, .. } = mailbox.status;
-        let settled = memory.head.settled.filter(|settled| settled.server == self.id);
-        settled.is_some_and(|settled| Some(settled.modseq) == modseq && uid_next == memory.head.next)
+        let settled = sync_state.head.settled.filter(|settled| settled.server == self.id);
+        settled.is_some_and(|settled| Some(settled.modseq) == modseq && uid_next == sync_state.head.next)
     }
 
     /// The mod-sequence to save after a complete sync of a mailbox.
@@ -206,7 +206,7 @@ impl ImapSource {
     pub(crate) async fn listing(
         &mut self,
         mailbox: &SourceMailbox,
-        memory: &SyncState,
+        sync_state: &SyncState,
         whole: bool,
     ) -> Result<(SourceListing, SourceStatus), SyncError> {
         // Reopen the mailbox for a fresh status. The next run handles any later changes.
@@ -215,8 +215,8 @@ impl ImapSource {
         if status.messages == 0 {
             return Ok((SourceListing::default(), status));
         }
-        let next = memory.head.next.max(1);
-        let since = memory.head.settled.filter(|settled| settled.server == self.id && !whole);
+        let next = sync_state.head.next.max(1);
+        let since = sync_state.head.settled.filter(|settled| settled.server == self.id && !whole);
         let since = since.filter(|_| status.modseq.is_some()).map(|settled| settled.modseq);
         let mut messages: BTreeMap<u32, SourceMessage> = BTreeMap::new();
         let mut missing = UnlistedMessages::AreGone;
@@ -235,9 +235,9 @@ impl ImapSource {
             if since.is_some() {
                 let is_vanished =
                     |uid: u32| vanished.iter().any(|(first, last)| (*first..=*last).contains(&uid));
-                let gone = memory.iter().map(|(uid, _)| uid).filter(|uid| is_vanished(*uid));
+                let gone = sync_state.iter().map(|(uid, _)| uid).filter(|uid| is_vanished(*uid));
                 let gone: Vec<u32> = gone.collect();
-                remaining = Some(memory.len() - gone.len());
+                remaining = Some(sync_state.len() - gone.len());
                 missing = UnlistedMessages::AreGoneIf(gone);
             }
         }
@@ -256,7 +256,7 @@ impl ImapSource {
             let present = self.search().await?;
             // A message that arrived after EXAMINE waits for the next run.
             for uid in present.iter().copied().filter(|uid| status.uid_next == 0 || *uid < status.uid_next) {
-                let known = memory.get(uid);
+                let known = sync_state.get(uid);
                 if known.is_none() || remaining.is_none() {
                     let flags = known.map(|known| known.flags.clone()).unwrap_or_default();
                     messages.entry(uid).or_insert(SourceMessage { uid, flags, facts: None });
@@ -270,7 +270,7 @@ impl ImapSource {
     /// The UIDs that a mailbox has now.
     pub(crate) async fn present(&mut self, mailbox: &SourceMailbox) -> Result<BTreeSet<u32>, SyncError> {
         // A session can go on showing a message that another has expunged, until it opens the mailbox again.
-        (self.open, self.ahead) = (None, None);
+        (self.open, self.prefetch) = (None, None);
         if self.examine(mailbox).await?.messages == 0 { Ok(BTreeSet::new()) } else { self.search().await }
     }
 
@@ -315,7 +315,7 @@ impl ImapSource {
         spooling: &ImportSpool,
     ) -> Result<(Vec<FetchedMessage>, Option<String>), SyncError> {
         self.examine(mailbox).await?;
-        let ahead = self.ahead.take().filter(|ahead| ahead.uids == uids);
+        let ahead = self.prefetch.take().filter(|ahead| ahead.uids == uids);
         let connection = self.connection().await?;
         // A server may run both commands concurrently and interleave their responses.
         let mut asked = vec![ahead.unwrap_or_else(|| BodyFetch::start(connection, uids))];
@@ -352,7 +352,7 @@ impl ImapSource {
         }
         let mut asked = asked.into_iter();
         let complete = asked.next();
-        self.ahead = asked.next();
+        self.prefetch = asked.next();
         let (arriving, refused) =
             complete.map_or_else(Default::default, |bringing| (bringing.arriving, bringing.done.flatten()));
         let mut arrived = Vec::with_capacity(arriving.len());
@@ -367,7 +367,7 @@ impl ImapSource {
 
     /// Logs out and closes the connection.
     pub(crate) async fn log_out(&mut self) {
-        if self.ahead.is_none() && self.connection.is_some() {
+        if self.prefetch.is_none() && self.connection.is_some() {
             // The connection is closed even if LOGOUT fails.
             let _ = self.execute(&Command::Logout).await;
         }

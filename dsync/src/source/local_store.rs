@@ -36,7 +36,7 @@ const READ_BYTES: usize = 256 << 10;
 pub(crate) struct StoreSource {
     environment: SyncEnvironment,
     path: PathBuf,
-    pace: Option<ReadThrottle>,
+    throttle: Option<ReadThrottle>,
     found: Option<Arc<ScannedStore>>,
 }
 
@@ -119,7 +119,7 @@ impl ScannedStore {
 
 impl StoreSource {
     pub(crate) fn new(environment: SyncEnvironment, path: PathBuf, bytes_per_s: Option<u64>) -> Self {
-        Self { environment, path, pace: bytes_per_s.map(ReadThrottle::new), found: None }
+        Self { environment, path, throttle: bytes_per_s.map(ReadThrottle::new), found: None }
     }
 
     async fn scanned(&mut self) -> Result<Arc<ScannedStore>, SyncError> {
@@ -173,7 +173,7 @@ impl StoreSource {
             match self.environment.volume.run(IoClass::Command, copy).await? {
                 None => {}
                 Some(Ok(message)) => {
-                    if let Some(pace) = &mut self.pace {
+                    if let Some(pace) = &mut self.throttle {
                         pace.consume(message.body.size).await;
                     }
                     arrived.push(message);
@@ -218,7 +218,7 @@ fn copy(
     message: &LegacyMessage,
     incoming: Incoming,
 ) -> nfs_compat::Result<Spooled> {
-    let mut plain = DecodedMessage::open(fs, location, &message.place)?;
+    let mut plain = DecodedMessage::open(fs, location, &message.extent)?;
     let mut buffer = vec![0; READ_BYTES];
     write_all(incoming, |offset| {
         let count = plain.read_at(&mut buffer, offset)?;
@@ -233,7 +233,7 @@ fn copy_from_mbox(
     message: &LegacyMessage,
     incoming: Incoming,
 ) -> nfs_compat::Result<Spooled> {
-    let letter = MboxMessage::open(fs, path, &message.place)?;
+    let letter = MboxMessage::open(fs, path, &message.extent)?;
     let mut buffer = vec![0; READ_BYTES];
     write_all(incoming, |offset| {
         let count = letter.read_at(&mut buffer, offset)?;
@@ -287,7 +287,7 @@ fn fill_wire_sizes(fs: &dyn Fs, location: &Location, store: &mut LegacyStore) {
             continue;
         }
         // An unreadable message is reported later, when it is copied.
-        let Ok(mut plain) = DecodedMessage::open(fs, location, &message.place) else { continue };
+        let Ok(mut plain) = DecodedMessage::open(fs, location, &message.extent) else { continue };
         let (mut counter, mut buffer) = (WireSizeCounter::default(), vec![0; READ_BYTES]);
         while let Ok(count @ 1..) = plain.read_at(&mut buffer, counter.stored()) {
             counter.push(buffer.get(..count).unwrap_or_default());

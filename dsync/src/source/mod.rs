@@ -57,9 +57,9 @@ impl Source {
     }
 
     /// Whether the mailbox is known to be unchanged since its last complete sync.
-    pub(crate) fn is_unchanged(&self, mailbox: &SourceMailbox, memory: &SyncState) -> bool {
+    pub(crate) fn is_unchanged(&self, mailbox: &SourceMailbox, sync_state: &SyncState) -> bool {
         match self {
-            Self::Server(server) => server.is_unchanged(mailbox, memory),
+            Self::Server(server) => server.is_unchanged(mailbox, sync_state),
             Self::Store(_) => false,
         }
     }
@@ -77,11 +77,11 @@ impl Source {
     pub(crate) async fn listing(
         &mut self,
         mailbox: &SourceMailbox,
-        memory: &SyncState,
+        sync_state: &SyncState,
         whole: bool,
     ) -> Result<(SourceListing, SourceStatus), SyncError> {
         match self {
-            Self::Server(server) => server.listing(mailbox, memory, whole).await,
+            Self::Server(server) => server.listing(mailbox, sync_state, whole).await,
             Self::Store(store) => store.listing(mailbox).await,
         }
     }

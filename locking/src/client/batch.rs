@@ -102,13 +102,13 @@ pub(super) struct Batcher {
 }
 
 impl Batcher {
-    pub(super) fn start(voter: Arc<impl Proposer>, counters: Arc<Counters>, hope: LeaseCheck) -> Self {
+    pub(super) fn start(voter: Arc<impl Proposer>, counters: Arc<Counters>, lease_check: LeaseCheck) -> Self {
         let (sender, queue) = mpsc::unbounded_channel();
         let pending_since = Arc::<PendingSince>::default();
         let work = BatchTask {
             voter,
             counters,
-            hope,
+            lease_check,
             queue,
             client: rand::random(),
             seq: 0,
@@ -161,7 +161,7 @@ struct InFlightBatch {
 struct BatchTask<P> {
     voter: Arc<P>,
     counters: Arc<Counters>,
-    hope: LeaseCheck,
+    lease_check: LeaseCheck,
     queue: mpsc::UnboundedReceiver<QueuedWitness>,
     client: u64,
     seq: u64,
@@ -266,7 +266,7 @@ impl<P: Proposer> BatchTask<P> {
         for (request, answer) in ended {
             let answer = match answer {
                 Some(answer) => Some(answer),
-                None => retry_until_known(&*self.voter, &self.hope, &request.request).await,
+                None => retry_until_known(&*self.voter, &self.lease_check, &request.request).await,
             };
             match answer {
                 Some(answer) => self.complete(request, &answer),

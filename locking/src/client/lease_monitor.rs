@@ -20,7 +20,7 @@ impl Locking {
 
     /// Signals changes of the lease state. Use [`Self::lease_state`] to get the current value.
     pub fn lease_state_changes(&self) -> watch::Receiver<LeaseState> {
-        self.0.standings.subscribe()
+        self.0.lease_states.subscribe()
     }
 }
 
@@ -30,7 +30,7 @@ impl Inner {
     pub(super) fn refresh_lease_state(&self) -> LeaseState {
         let Some(tracker) = &self.lease_tracker else { return LeaseState::Held };
         // Fast path: every client session calls this, and the lease is almost always valid.
-        if *self.standings.borrow() == LeaseState::Held
+        if *self.lease_states.borrow() == LeaseState::Held
             && self.session_lease.lock().lease.may_read(boottime())
         {
             return LeaseState::Held;
@@ -40,7 +40,7 @@ impl Inner {
         let valid_until = self.session_lease.lock().lease.valid_until();
         let now = tracker.poll(boottime(), valid_until);
         // Publish under the lock, so that an older state cannot overwrite a newer one.
-        self.standings.send_if_modified(|told| std::mem::replace(told, now) != now);
+        self.lease_states.send_if_modified(|told| std::mem::replace(told, now) != now);
         now
     }
 

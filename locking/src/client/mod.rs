@@ -166,7 +166,7 @@ struct Inner {
     sessions: watch::Sender<SessionId>,
     /// Decides what may be served after the lease expires. `None` for a single node.
     lease_tracker: Option<Mutex<lease_state::LeaseTracker>>,
-    standings: watch::Sender<LeaseState>,
+    lease_states: watch::Sender<LeaseState>,
     holdings: Arc<Holdings>,
     local_witnesses: LocalWitnesses,
     /// Sends session commands one at a time, so that the service's answer cache always covers the request in
@@ -288,7 +288,7 @@ impl Locking {
                 .peers
                 .as_ref()
                 .map(|_| Mutex::new(lease_state::LeaseTracker::new(frozen_read_max))),
-            standings: watch::Sender::new(LeaseState::Held),
+            lease_states: watch::Sender::new(LeaseState::Held),
             session_lease,
             holdings,
             local_witnesses,

@@ -32,7 +32,7 @@ pub struct SimPeerNetwork(Arc<Mutex<SimPeerState>>);
 
 /// One node's connection to the network.
 struct SimPeerEndpoint {
-    wires: SimPeerNetwork,
+    network: SimPeerNetwork,
     from: u8,
     /// Identifies the process. Once another process replaces it, it can neither send nor receive. `None` for
     /// a process at an address that no peer calls.
@@ -61,12 +61,12 @@ impl SimPeerNetwork {
     /// Connects a node and returns its transport. Replaces any earlier process of that node.
     pub fn connect(&self, node: u8, handler: Arc<PeerHandler>) -> Arc<dyn Peers> {
         self.0.lock().handlers.insert(node, Arc::clone(&handler));
-        Arc::new(SimPeerEndpoint { wires: self.clone(), from: node, process: Some(handler) })
+        Arc::new(SimPeerEndpoint { network: self.clone(), from: node, process: Some(handler) })
     }
 
     /// Connects a second process of a node at a different address. It can make calls but receives none.
     pub fn connect_duplicate(&self, node: u8) -> Arc<dyn Peers> {
-        Arc::new(SimPeerEndpoint { wires: self.clone(), from: node, process: None })
+        Arc::new(SimPeerEndpoint { network: self.clone(), from: node, process: None })
     }
 
     /// Simulates the exit of a node's process. It no longer sends or receives.
@@ -135,10 +135,10 @@ impl Peers for SimPeerEndpoint {
         payload: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let (wires, from, process) = (self.wires.clone(), self.from, self.process.clone());
-        let outcome = wires.choose_faults(from, to);
+        let (network, from, process) = (self.network.clone(), self.from, self.process.clone());
+        let outcome = network.choose_faults(from, to);
         let way = async move {
-            if !outcome.arrives || !wires.is_running(from, process.as_ref()) {
+            if !outcome.arrives || !network.is_running(from, process.as_ref()) {
                 return std::future::pending().await;
             }
             let Some(handler) = outcome.handler else {
@@ -150,7 +150,7 @@ impl Peers for SimPeerEndpoint {
                 tokio::spawn(async move { handler.handle(from, group, kind.number(), payload).await });
             let answer = carried.await.map_err(|error| CallError::NoAnswer(error.to_string()))?;
             tokio::time::sleep(outcome.delays[1]).await;
-            if outcome.reply_lost || wires.is_cut(to, from) || !wires.is_running(from, process.as_ref()) {
+            if outcome.reply_lost || network.is_cut(to, from) || !network.is_running(from, process.as_ref()) {
                 return std::future::pending().await;
             }
             answer.map_err(|refused| CallError::Refused(refused.0))

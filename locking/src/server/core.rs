@@ -61,8 +61,8 @@ pub(crate) struct VoterCore {
     pub(super) lease: LeaseLength,
     pub(super) order: tokio::sync::Mutex<ProposalOrder>,
     pub(super) begun: tokio::sync::Notify,
-    pub(super) watch: parking_lot::Mutex<Option<RenewalTracker>>,
-    pub(super) followed: parking_lot::Mutex<Option<LeaderContact>>,
+    pub(super) renewal_tracker: parking_lot::Mutex<Option<RenewalTracker>>,
+    pub(super) last_leader: parking_lot::Mutex<Option<LeaderContact>>,
     pub(super) changing: tokio::sync::Mutex<()>,
     pub(super) incoming: parking_lot::Mutex<Option<IncomingSnapshot>>,
     /// Client id for this voter's own proposals.

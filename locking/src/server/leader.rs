@@ -153,7 +153,7 @@ impl VoterCore {
         }
         let live = self.reader.read(|state| state.is_live(session));
         if live {
-            let mut watch = self.watch.lock();
+            let mut watch = self.renewal_tracker.lock();
             if let Some(watch) = watch.as_mut() {
                 watch.renewals.received(session, received);
             }
@@ -265,7 +265,7 @@ impl VoterCore {
     /// Updates the renewal tracker and returns the overdue sessions.
     fn overdue(&self) -> Vec<SessionId> {
         let now = boottime();
-        let mut watch = self.watch.lock();
+        let mut watch = self.renewal_tracker.lock();
         let Some(term) = self.leader_term() else {
             *watch = None;
             return Vec::new();

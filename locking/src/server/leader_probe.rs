@@ -36,7 +36,7 @@ impl VoterCore {
     }
 
     fn leader_contact(&self) -> parking_lot::MutexGuard<'_, Option<LeaderContact>> {
-        self.followed.lock()
+        self.last_leader.lock()
     }
 
     /// The current leader, if this node has recent evidence of one.

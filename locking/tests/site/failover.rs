@@ -103,7 +103,7 @@ async fn cut_off(groups: u16) {
     let mut sessions = locking.sessions();
     let old = locking.session();
 
-    cluster.wires.isolate(owner);
+    cluster.network.isolate(owner);
     let cut_at = Instant::now();
     assert!(cluster.node(other).grant(5).await.is_err(), "its session is live still");
     // No witness of the isolated owner can be acknowledged, even right after the cut.
@@ -122,7 +122,7 @@ async fn cut_off(groups: u16) {
     assert!(higher > epoch);
     cluster.node(other).witness(5, higher, SUBKEY, value("new"), 2).await.expect("witnessed");
 
-    cluster.wires.heal();
+    cluster.network.heal();
     let late = timeout(LONG, late).await.expect("in time").expect("ends");
     assert!(matches!(late, Err(WitnessError::StaleEpoch | WitnessError::Unknown)), "{late:?}");
     timeout(LONG, sessions.changed()).await.expect("in time").expect("told");
@@ -179,14 +179,14 @@ async fn a_leadership_transfer_succeeds_if_its_first_message_is_lost() {
     let leader = cluster.leader(&[]).await;
     let (heir, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let epoch = granted(cluster.node(other), 5).await;
-    cluster.wires.cut(leader, heir);
+    cluster.network.cut(leader, heir);
     let told = tokio::spawn({
         let leads = cluster.node(leader).clone();
         async move { leads.change(MemberChange::TransferLeader { node: heir }).await }
     });
     // Shorter than the successor's election timeout.
     sleep(Duration::from_millis(300)).await;
-    cluster.wires.heal();
+    cluster.network.heal();
     timeout(LONG, told).await.expect("in time").expect("no panic").expect("it leads");
     assert_eq!(cluster.leader(&[]).await, heir);
     cluster.node(other).witness(5, epoch, SUBKEY, value("v"), 1).await.expect("and takes what comes");
@@ -199,8 +199,8 @@ async fn lost_and_late_replies_cause_no_duplicates() {
     let leader = cluster.leader(&[]).await;
     let locking = cluster.node(if leader == 1 { 2 } else { 1 });
     let epoch = granted(locking, 5).await;
-    cluster.wires.lose_replies(10);
-    cluster.wires.delay(Duration::from_millis(20));
+    cluster.network.lose_replies(10);
+    cluster.network.delay(Duration::from_millis(20));
     let before = locking.session();
     let mut acknowledged = 0;
     for counter in 1..=30 {
@@ -219,7 +219,7 @@ async fn lost_and_late_replies_cause_no_duplicates() {
             }
         }
     }
-    cluster.wires.heal();
+    cluster.network.heal();
     assert!(read(locking, 5).await > acknowledged * 2);
     assert_eq!(locking.status().counters.backwards, 0);
     cluster.shutdown().await;
@@ -232,7 +232,7 @@ async fn requests_reordered_by_the_network_are_applied_in_order() {
     let leader = cluster.leader(&[]).await;
     let locking = cluster.node(leader % 3 + 1);
     let epoch = granted(locking, 5).await;
-    cluster.wires.delay(Duration::from_millis(30));
+    cluster.network.delay(Duration::from_millis(30));
     let mut tickets = Vec::new();
     for counter in 1..=300 {
         tickets.push(locking.submit(record(5, epoch, counter)));
@@ -244,7 +244,7 @@ async fn requests_reordered_by_the_network_are_applied_in_order() {
     }
     let batches = locking.status().counters.batches;
     assert!(batches > 20, "{batches} batches leave nothing to overtake");
-    cluster.wires.heal();
+    cluster.network.heal();
     assert_eq!(read(locking, 5).await, 300);
     cluster.shutdown().await;
 }
@@ -256,14 +256,14 @@ async fn one_way_cuts_end_in_one_leader_that_serves() {
     let others: Vec<u8> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
     // The leader can receive but not send.
     for other in &others {
-        cluster.wires.cut(leader, *other);
+        cluster.network.cut(leader, *other);
     }
     let next = cluster.leader(&[leader]).await;
     let owner = cluster.node(others[0]);
     let epoch = granted(owner, 5).await;
     timeout(LONG, owner.witness(5, epoch, SUBKEY, value("v"), 1)).await.expect("in time").expect("witnessed");
     assert!(others.contains(&next));
-    cluster.wires.heal();
+    cluster.network.heal();
     assert_eq!(read(cluster.node(leader), 5).await, 1);
     cluster.shutdown().await;
 }
@@ -276,12 +276,12 @@ async fn an_owner_that_can_send_but_not_receive_is_fenced() {
     let other = 6 - leader - owner;
     let epoch = granted(cluster.node(owner), 5).await;
     // The owner's renewals arrive, but the replies are lost.
-    cluster.wires.cut(leader, owner);
-    cluster.wires.cut(other, owner);
+    cluster.network.cut(leader, owner);
+    cluster.network.cut(other, owner);
     let higher = granted(cluster.node(other), 5).await;
     assert!(higher > epoch);
     assert!(!cluster.node(owner).may_read(), "the node had already considered its lease expired");
-    cluster.wires.heal();
+    cluster.network.heal();
     let refused = timeout(LONG, cluster.node(owner).witness(5, epoch, SUBKEY, value("late"), 9)).await;
     assert_eq!(refused.expect("in time"), Err(WitnessError::StaleEpoch));
     cluster.shutdown().await;

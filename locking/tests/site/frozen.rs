@@ -72,8 +72,8 @@ async fn a_node_that_learns_of_a_leader_serves_no_frozen_reads() {
         2 => (3, 1),
         _ => (1, 2),
     };
-    cluster.wires.cut(cut, leader);
-    cluster.wires.cut(leader, cut);
+    cluster.network.cut(cut, leader);
+    cluster.network.cut(leader, cut);
     let locking = cluster.node(cut);
     assert_eq!(wait_for_state(locking, &[LeaseState::Frozen, LeaseState::Over]).await, LeaseState::Over);
     assert!(cluster.node(third).may_read());
@@ -84,10 +84,10 @@ async fn a_node_that_learns_of_a_leader_serves_no_frozen_reads() {
 async fn an_isolated_node_freezes_and_recovers_when_the_partition_heals() {
     let cluster = site(73, 3, MINUTE).await;
     let cut = cluster.leader(&[]).await;
-    cluster.wires.isolate(cut);
+    cluster.network.isolate(cut);
     let locking = cluster.node(cut);
     assert_eq!(wait_for_state(locking, &[LeaseState::Frozen, LeaseState::Over]).await, LeaseState::Frozen);
-    cluster.wires.heal();
+    cluster.network.heal();
     let healed = Instant::now();
     wait_for_state(locking, &[LeaseState::Returning, LeaseState::Held]).await;
     testkit::time_limit("noticing a healed partition", healed.elapsed(), Duration::from_secs(3));

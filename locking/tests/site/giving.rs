@@ -206,10 +206,10 @@ async fn assigned(groups: u16) {
     cluster.node(1).witness(0, epochs[0], SUBKEY, value("v"), 1).await.expect("witnessed");
 
     // Node 1 loses its session. The next session holds a bucket only after a new assignment.
-    cluster.wires.isolate(1);
+    cluster.network.isolate(1);
     eventually("expired", || (cluster.node(3).map()[0] == BucketPlacement::Free).then_some(())).await;
     let mut sessions = cluster.node(1).sessions();
-    cluster.wires.heal();
+    cluster.network.heal();
     timeout(LONG, sessions.changed()).await.expect("in time").expect("told");
     for bucket in 0..12 {
         assert_eq!(cluster.node(1).held(bucket), None, "bucket {bucket} was the old session's");
@@ -267,7 +267,7 @@ async fn a_dead_leader_is_expired_as_soon_as_another_leads() {
     let dead = cluster.leader(&[]).await;
     let other = dead % 3 + 1;
     let epoch = granted(cluster.node(dead), 5).await;
-    cluster.wires.isolate(dead);
+    cluster.network.isolate(dead);
     let said = Instant::now();
     cluster.node(other).change(MemberChange::Dead { node: dead }).await.expect("expired");
     assert!(granted(cluster.node(other), 5).await > epoch);

@@ -70,13 +70,13 @@ async fn a_session_ends_in_each_group_before_its_buckets_are_granted_again() {
     for bucket in 0..GROUPS {
         old.push(granted(&owner, bucket).await);
     }
-    cluster.wires.isolate(1);
+    cluster.network.isolate(1);
     let mut new = Vec::new();
     for bucket in 0..GROUPS {
         new.push(granted(cluster.node(2), bucket).await);
         assert!(!owner.may_read(), "the node had already considered its lease expired");
     }
-    cluster.wires.heal();
+    cluster.network.heal();
     for (bucket, (old, new)) in (0..).zip(old.into_iter().zip(new)) {
         assert!(new > old);
         let late = Record { bucket, epoch: old, subkey: SUBKEY, value: value("late"), counter: 9 };
@@ -106,12 +106,12 @@ async fn buckets_are_reassigned_when_their_group_leader_is_cut_off_from_group_0(
         old.push(granted(cluster.node(2), bucket).await);
     }
     // Node 2 keeps leading the bucket groups through node 3, but does not learn that its session expired.
-    cluster.wires.cut(1, 2);
-    cluster.wires.cut(2, 1);
+    cluster.network.cut(1, 2);
+    cluster.network.cut(2, 1);
     for (bucket, old) in (0..).zip(&old) {
         assert!(granted(cluster.node(3), bucket).await > *old);
     }
-    cluster.wires.heal();
+    cluster.network.heal();
     cluster.kill(2).await;
     for bucket in 0..GROUPS {
         cluster.node(3).read_witness(bucket, &SUBKEY).await.expect("answers");

@@ -22,7 +22,7 @@ pub(crate) fn value(text: &str) -> Value {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) wires: SimPeerNetwork,
+    pub(crate) network: SimPeerNetwork,
     pub(crate) lease: Duration,
     pub(crate) members: BTreeMap<u8, String>,
     pub(crate) disks: BTreeMap<u8, SimFs>,
@@ -45,7 +45,7 @@ impl Cluster {
             nodes.into_iter().map(|node| (node, format!("node{node}:7001"))).collect();
         let disks = members.keys().map(|node| (*node, SimFs::new(seed * 1000 + u64::from(*node)))).collect();
         Self {
-            wires: SimPeerNetwork::new(seed),
+            network: SimPeerNetwork::new(seed),
             lease: Duration::from_secs(4),
             members,
             disks,
@@ -71,7 +71,7 @@ impl Cluster {
 
     pub(crate) fn options(&self, node: u8) -> Options {
         let handler = PeerHandler::new();
-        let peers = self.wires.connect(node, Arc::clone(&handler));
+        let peers = self.network.connect(node, Arc::clone(&handler));
         self.options_at(node, handler, peers)
     }
 
@@ -112,7 +112,7 @@ impl Cluster {
 
     /// Kills a node and simulates a power failure on its disk.
     pub(crate) async fn kill(&mut self, node: u8) {
-        self.wires.disconnect(node);
+        self.network.disconnect(node);
         if let Some(locking) = self.nodes.remove(&node) {
             stop(&locking).await;
         }
@@ -143,7 +143,7 @@ impl Cluster {
 
     pub(crate) async fn shutdown(self) {
         for (node, locking) in self.nodes {
-            self.wires.disconnect(node);
+            self.network.disconnect(node);
             stop(&locking).await;
         }
     }

@@ -96,7 +96,7 @@ async fn a_second_process_with_a_copy_of_the_state_directory_is_refused_while_th
     write(&cluster, 1, 1..=5).await;
     let copy = backup_of(&cluster.disks[&2]);
     let first = cluster.disks.insert(2, copy).expect("had a disk");
-    let mut options = cluster.options_at(2, PeerHandler::new(), cluster.wires.connect_duplicate(2));
+    let mut options = cluster.options_at(2, PeerHandler::new(), cluster.network.connect_duplicate(2));
     options.local_copy = false;
     cluster.disks.insert(2, first);
     let second =
@@ -128,7 +128,7 @@ async fn a_voter_that_is_killed_at_any_moment_of_its_start_is_never_refused() {
             }
             Ok(Ok(Err(_)) | Err(_)) | Err(_) => abort.abort(),
         }
-        cluster.wires.disconnect(3);
+        cluster.network.disconnect(3);
         cluster.disks[&3].crash(calls);
         cluster.start(3).await;
     }
@@ -171,7 +171,7 @@ async fn nodes_that_all_start_together_again_answer_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_node_with_the_same_id_and_its_own_disk_is_refused() {
     let cluster = Cluster::of_three(65).await;
-    let mut options = cluster.options_at(2, PeerHandler::new(), cluster.wires.connect_duplicate(2));
+    let mut options = cluster.options_at(2, PeerHandler::new(), cluster.network.connect_duplicate(2));
     options.fs = Arc::new(SimFs::new(500));
     let second =
         timeout(LONG, tokio::spawn(Locking::start(options))).await.expect("in time").expect("no panic");

@@ -119,7 +119,7 @@ async fn the_members_are_changed_one_at_a_time() {
     let cluster = Cluster::of_three(34).await;
     let leader = cluster.leader(&[]).await;
     // Adding node 4 starts with a call to it, which hangs on the cut link.
-    cluster.wires.cut(leader, 4);
+    cluster.network.cut(leader, 4);
     let locking = cluster.node(leader).clone();
     let add = MemberChange::Add { node: 4, address: "node4:7001".to_owned() };
     let first = tokio::spawn(async move {

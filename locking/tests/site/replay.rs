@@ -44,7 +44,7 @@ async fn a_replayed_witness_is_refused_from_another_node_and_idempotent_from_its
     for node in [1, 2, 3] {
         let handler = PeerHandler::new();
         endpoints.push(Arc::clone(&handler));
-        let mut peers = cluster.wires.connect(node, Arc::clone(&handler));
+        let mut peers = cluster.network.connect(node, Arc::clone(&handler));
         if node == 1 {
             peers = Arc::new(Recorder { peers, messages: Arc::clone(&said) });
         }

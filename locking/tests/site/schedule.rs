@@ -83,11 +83,11 @@ async fn run_owner(node: u8, seed: u64, shared: Shared) {
 async fn inject_fault(cluster: &mut Cluster, shared: &Shared, rng: &mut StdRng) -> Option<u8> {
     let node = rng.random_range(1..=3);
     match rng.random_range(0..8) {
-        0 => cluster.wires.isolate(node),
-        1 => cluster.wires.cut(node, node % 3 + 1),
-        2 => cluster.wires.cut(node % 3 + 1, node),
-        3 => cluster.wires.lose_replies(rng.random_range(1..30)),
-        4 => cluster.wires.delay(Duration::from_millis(rng.random_range(1..80))),
+        0 => cluster.network.isolate(node),
+        1 => cluster.network.cut(node, node % 3 + 1),
+        2 => cluster.network.cut(node % 3 + 1, node),
+        3 => cluster.network.lose_replies(rng.random_range(1..30)),
+        4 => cluster.network.delay(Duration::from_millis(rng.random_range(1..80))),
         5 => {
             let locking = shared.nodes.lock().values().next().cloned()?;
             let change = MemberChange::TransferLeader { node };
@@ -115,13 +115,13 @@ async fn run(seed: u64, groups: u16) {
         sleep(Duration::from_millis(rng.random_range(100..900))).await;
         let killed = inject_fault(&mut cluster, &shared, &mut rng).await;
         sleep(Duration::from_millis(rng.random_range(50..1500))).await;
-        cluster.wires.heal();
+        cluster.network.heal();
         if let Some(node) = killed {
             cluster.start(node).await;
             *shared.nodes.lock() = cluster.nodes.clone();
         }
     }
-    cluster.wires.heal();
+    cluster.network.heal();
     for locking in cluster.nodes.values() {
         eventually("every node has a session again", || locking.may_change().then_some(())).await;
     }

@@ -48,7 +48,7 @@ impl World {
             grants: Vec::new(),
             over: BTreeSet::new(),
         };
-        world.tell(Command::FoundGroups { site: 1, incarnation: 1, groups: GROUPS });
+        world.submit(Command::FoundGroups { site: 1, incarnation: 1, groups: GROUPS });
         world
     }
 
@@ -57,7 +57,7 @@ impl World {
         (self.index, Request { id: RequestId { client: 1, seq: self.index }, command })
     }
 
-    fn tell(&mut self, command: Command) -> Answer {
+    fn submit(&mut self, command: Command) -> Answer {
         let (index, request) = self.request(command);
         self.first.apply(index, &request, &mut DirtyState::default())
     }
@@ -84,12 +84,12 @@ impl World {
         match step {
             Step::Open(node) => {
                 let open = Command::SessionOpen { node: NodeId(node), replaces_older: true };
-                let Answer::Opened(session) = self.tell(open) else { panic!("not opened") };
+                let Answer::Opened(session) = self.submit(open) else { panic!("not opened") };
                 self.newest.insert(node, session);
             }
             Step::Expire(node) => {
                 let Some(session) = self.newest.get(&node).copied() else { return };
-                self.tell(Command::SessionExpire { session });
+                self.submit(Command::SessionExpire { session });
             }
             Step::Send(group) => self.sent.push(self.mirror(group)),
             Step::Arrive(place) => self.arrive(place),
@@ -194,7 +194,7 @@ fn a_group_refuses_commands_meant_for_another_group() {
     world.step(Step::Open(1));
     let session = world.newest[&1];
     let all = || Command::Grant { session, wanted: GrantScope::AllFree };
-    assert_eq!(world.tell(all()), Answer::Granted(Vec::new()), "the first group keeps no buckets");
+    assert_eq!(world.submit(all()), Answer::Granted(Vec::new()), "the first group keeps no buckets");
     for group in 1..=GROUPS {
         let mirror = world.mirror(group);
         world.apply_in_group(group, Command::Mirror(Box::new(mirror)));
@@ -215,5 +215,5 @@ fn a_group_refuses_commands_meant_for_another_group() {
         assert_eq!(answer, Answer::Refused(refusal));
     }
     let mirror = world.mirror(1);
-    assert_eq!(world.tell(Command::Mirror(Box::new(mirror))), Answer::Refused(Refusal::OtherGroup));
+    assert_eq!(world.submit(Command::Mirror(Box::new(mirror))), Answer::Refused(Refusal::OtherGroup));
 }

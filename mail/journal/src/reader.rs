@@ -203,7 +203,7 @@ pub fn read_tail(
     // following the damage.
     let headless = expected.filter(|mark| tail.orphans.iter().any(|orphan| orphan.name == mark.name()));
     let chain = Chain { expected: expected.filter(|_| headless.is_none()), ..chain };
-    chain.refuse_garbled_end(&last, &scan)?;
+    chain.refuse_corrupt_end(&last, &scan)?;
     let in_chain = chain.fill_tail(&last, scan, &mut tail)?;
     chain.refuse_lost_headers(&tail.orphans, tail.checkpoint, &tail.entries)?;
     chain.refuse_lost_header_of(headless, &tail)?;
@@ -497,7 +497,7 @@ impl Chain<'_> {
 
     /// Fails if the last segment is long enough for the expected mark but unreadable before it. Without the
     /// mark, this corruption would look like a torn write.
-    fn refuse_garbled_end(&self, last: &LoadedSegment, scan: &Scan) -> Result<(), ReadError> {
+    fn refuse_corrupt_end(&self, last: &LoadedSegment, scan: &Scan) -> Result<(), ReadError> {
         let is_there = |mark: &&Mark| mark.name() == last.name() && last.length() >= mark.length;
         if self.expected.filter(is_there).is_none_or(|mark| scan.length >= mark.length) {
             return Ok(());

@@ -201,7 +201,7 @@ impl LoadedSegment {
                 }
                 // An intact record with the wrong LSN is damage too: it is misplaced, or records are missing.
                 Ok(Some(_)) | Err(Damage::Torn(_) | Damage::Corrupt(_)) => {
-                    scan.end = self.torn_or_garbled(bytes, position, scan.lsn);
+                    scan.end = self.torn_or_corrupt(bytes, position, scan.lsn);
                     return scan;
                 }
                 Err(Damage::Foreign { version, .. }) => {
@@ -214,7 +214,7 @@ impl LoadedSegment {
 
     /// Classifies the unreadable bytes at `damaged`. They are corrupt if a later record says that they were
     /// synced.
-    fn torn_or_garbled(&self, bytes: &[u8], damaged: usize, lsn: u64) -> SegmentEnd {
+    fn torn_or_corrupt(&self, bytes: &[u8], damaged: usize, lsn: u64) -> SegmentEnd {
         let mut behind = Vec::new();
         let mut was_synced = false;
         let (mut from, mut lsn) = (damaged, lsn);

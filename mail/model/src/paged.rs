@@ -34,17 +34,17 @@ pub struct SpilledMap {
 
 /// A key with its value.
 pub struct Row<const N: usize> {
-    sheet: Arc<MapPage<N>>,
+    page: Arc<MapPage<N>>,
     at: usize,
 }
 
 impl<const N: usize> Row<N> {
     pub fn key(&self) -> [u8; N] {
-        self.sheet.keys[self.at]
+        self.page.keys[self.at]
     }
 
     pub fn value(&self) -> &[u8] {
-        self.sheet.value(self.at)
+        self.page.value(self.at)
     }
 }
 
@@ -134,16 +134,16 @@ impl<const N: usize> PagedMap<N> {
 
     pub fn get(&self, key: &[u8; N]) -> Option<Row<N>> {
         let (last, (slot, count)) = self.pages.range(*key..).next()?;
-        let sheet = slot.get(rows(last, *count));
-        sheet.keys.binary_search(key).ok().map(|at| Row { sheet, at })
+        let page = slot.get(rows(last, *count));
+        page.keys.binary_search(key).ok().map(|at| Row { page, at })
     }
 
     /// Iterates in ascending order, starting at `key`. Pages read from the spill are not cached.
     pub fn from(&self, key: [u8; N]) -> impl Iterator<Item = Row<N>> {
         self.pages.range(key..).flat_map(move |(last, (slot, count))| {
-            let sheet = slot.get_uncached(rows(last, *count));
-            (sheet.keys.partition_point(|has| *has < key)..*count)
-                .map(move |at| Row { sheet: Arc::clone(&sheet), at })
+            let page = slot.get_uncached(rows(last, *count));
+            (page.keys.partition_point(|has| *has < key)..*count)
+                .map(move |at| Row { page: Arc::clone(&page), at })
         })
     }
 
@@ -167,19 +167,19 @@ impl<const N: usize> PagedMap<N> {
         }
         let last =
             self.pages.range(key..).next().or_else(|| self.pages.last_key_value()).map(|(last, _)| *last);
-        let mut sheet = last.and_then(|last| self.take(last)).unwrap_or_default();
-        let (Ok(at) | Err(at)) = sheet.keys.binary_search(&key).inspect(|at| sheet.remove(*at));
-        sheet.insert(at, key, value);
+        let mut page = last.and_then(|last| self.take(last)).unwrap_or_default();
+        let (Ok(at) | Err(at)) = page.keys.binary_search(&key).inspect(|at| page.remove(*at));
+        page.insert(at, key, value);
         // When appending, split just before the new key, so that insertion in order produces full pages.
-        let cut = if at + 1 == sheet.keys.len() { at } else { sheet.keys.len() / 2 };
-        self.put(sheet, cut);
+        let cut = if at + 1 == page.keys.len() { at } else { page.keys.len() / 2 };
+        self.put(page, cut);
     }
 
     pub fn remove(&mut self, key: &[u8; N]) {
-        let found = self.get(key).and_then(|row| Some((row.at, *row.sheet.keys.last()?)));
-        if let Some((at, mut sheet)) = found.and_then(|(at, last)| Some((at, self.take(last)?))) {
-            sheet.remove(at);
-            self.put(sheet, at);
+        let found = self.get(key).and_then(|row| Some((row.at, *row.page.keys.last()?)));
+        if let Some((at, mut page)) = found.and_then(|(at, last)| Some((at, self.take(last)?))) {
+            page.remove(at);
+            self.put(page, at);
         }
     }
 
@@ -190,15 +190,15 @@ impl<const N: usize> PagedMap<N> {
     }
 
     /// Stores a page, splitting it at row `cut` if it is too large.
-    fn put(&mut self, sheet: MapPage<N>, cut: usize) {
-        let count = sheet.keys.len();
-        if count > 1 && sheet.octets() > PAGE_BYTES_MAX {
+    fn put(&mut self, page: MapPage<N>, cut: usize) {
+        let count = page.keys.len();
+        if count > 1 && page.octets() > PAGE_BYTES_MAX {
             let cut = cut.clamp(1, count - 1);
-            self.put(sheet.copy_range(0, cut), cut / 2);
-            self.put(sheet.copy_range(cut, count), (count - cut) / 2);
-        } else if let Some(last) = sheet.keys.last().copied() {
+            self.put(page.copy_range(0, cut), cut / 2);
+            self.put(page.copy_range(cut, count), (count - cut) / 2);
+        } else if let Some(last) = page.keys.last().copied() {
             self.len += count;
-            self.pages.insert(last, (PageSlot::of(sheet), count));
+            self.pages.insert(last, (PageSlot::of(page), count));
         }
     }
 
@@ -232,12 +232,12 @@ impl<const N: usize> Pageable for PagedMap<N> {
         };
         let before = |key: &[u8; N]| self.up_to(predecessor(*key)?);
         let first = std::iter::successors(Some(last), before).take(count).last().unwrap_or(last);
-        let mut sheet = MapPage::default();
+        let mut page = MapPage::default();
         self.from(first)
             .take(count)
             .enumerate()
-            .for_each(|(at, row)| sheet.insert(at, row.key(), row.value()));
-        vec![sheet.write()]
+            .for_each(|(at, row)| page.insert(at, row.key(), row.value()));
+        vec![page.write()]
     }
 }
 

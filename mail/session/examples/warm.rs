@@ -143,7 +143,7 @@ impl Account {
             configured: Vec::new(),
             quota: Arc::default(),
             cache: Some(Arc::new(FieldCache::new(Arc::clone(&fs), root.join("cache")))),
-            spilling: None,
+            paging: None,
             fs: Arc::clone(&fs),
         };
         let owner = Owner::open(setup, Now { unix_us: u64::try_from(time.as_micros())? })?;

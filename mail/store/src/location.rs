@@ -157,15 +157,19 @@ mod tests {
     fn the_first_account_to_claim_an_external_store_gets_it() {
         let (fs, root) = (SimFs::new(1), PathBuf::from("/var/mail/ada"));
         ["cur", "new", "tmp"].iter().for_each(|part| fs.create_dir_all(&root.join(part)).unwrap());
-        let stated = ConfiguredLocation {
+        let configured = ConfiguredLocation {
             kind: StoreKind::Maildir,
             layout: None,
             root: root.clone(),
             alternative: None,
         };
         let has_it = |home: &str, account| {
-            let home =
-                stated.apply(&fs, home.as_ref(), AccountId::from_bytes([account; 16]), "/claims".as_ref());
+            let home = configured.apply(
+                &fs,
+                home.as_ref(),
+                AccountId::from_bytes([account; 16]),
+                "/claims".as_ref(),
+            );
             home.unwrap().maildir() == root
         };
         assert_eq!(

@@ -37,24 +37,30 @@ pub struct Home {
     home: PathBuf,
     maildir: PathBuf,
     has_maildir: bool,
-    stated: Option<Location>,
+    configured: Option<Location>,
 }
 
 impl Home {
     /// Detects the layout of `home`, which may contain a Maildir, be one itself, or have none yet.
     pub fn recognise(fs: &dyn Fs, home: &Path) -> Result<Self> {
-        let stated = location::read_location(fs, home, &home.join(STATE_DIRECTORY).join(LOCATION))?;
+        let configured = location::read_location(fs, home, &home.join(STATE_DIRECTORY).join(LOCATION))?;
         // A Maildir++ is served directly, wherever it is.
-        if let Some(at) =
-            stated.as_ref().filter(|at| (at.kind, at.layout) == (StoreKind::Maildir, Layout::MaildirPlusPlus))
+        if let Some(at) = configured
+            .as_ref()
+            .filter(|at| (at.kind, at.layout) == (StoreKind::Maildir, Layout::MaildirPlusPlus))
         {
-            return Ok(Self { home: home.to_owned(), maildir: at.root.clone(), has_maildir: true, stated });
+            return Ok(Self {
+                home: home.to_owned(),
+                maildir: at.root.clone(),
+                has_maildir: true,
+                configured,
+            });
         }
         let inner = home.join("Maildir");
         let is_inside = fs.exists(&inner)?;
         let itself = !is_inside && fs.exists(&home.join("cur"))?;
         let maildir = if itself { home.to_owned() } else { inner };
-        Ok(Self { home: home.to_owned(), maildir, has_maildir: is_inside || itself, stated })
+        Ok(Self { home: home.to_owned(), maildir, has_maildir: is_inside || itself, configured })
     }
 
     pub fn home(&self) -> &Path {
@@ -72,13 +78,13 @@ impl Home {
 
     /// The account's original store, if `mail.location` specified it.
     pub fn configured_store(&self) -> Option<&Location> {
-        self.stated.as_ref()
+        self.configured.as_ref()
     }
 
     /// Fails if the configured store is missing or empty. Otherwise its mail would be treated as removed, and
     /// new mail would be written under the bare mount point.
     pub fn check_mounted(&self, fs: &dyn Fs) -> Result<()> {
-        let Some(at) = &self.stated else { return Ok(()) };
+        let Some(at) = &self.configured else { return Ok(()) };
         if !names(fs, &at.root)?.is_empty() {
             return Ok(());
         }

@@ -62,7 +62,7 @@ pub async fn delete(
     }
     let alternative = services.directory.alternative.as_ref();
     let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
-    services.live.kick(user, DELETED);
+    services.sessions.kick(user, DELETED);
     let (closed, shared) = (Arc::clone(&account), Arc::clone(services));
     let work = services.threads.run_to_completion(move || {
         let uid_validity = closed.greatest_uid_validity()?;
@@ -84,7 +84,7 @@ pub async fn delete(
         Ok::<(), AccountAdminError>(())
     });
     services.registry.retire(&account, work).await???;
-    services.live.kick(user, DELETED);
+    services.sessions.kick(user, DELETED);
     tracing::info!(target: AUDIT, user, account = %account.id, from, "account deleted");
     Ok(())
 }

@@ -78,7 +78,7 @@ impl Rename {
         });
         let renamed = services.registry.retire(&account, work).await?;
         renamed??;
-        services.live.kick(old.user.as_str(), crate::services::RENAMED);
+        services.sessions.kick(old.user.as_str(), crate::services::RENAMED);
         tracing::info!(target: AUDIT, user = old.user.as_str(), to = to.as_str(), account = %account.id, "account renamed");
         Ok(())
     }

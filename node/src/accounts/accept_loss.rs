@@ -22,9 +22,9 @@ pub enum LossAction {
     /// Report what is missing.
     Report,
     /// Accept the loss and open the account.
-    GoOn,
+    Accept,
     /// Continue after the whole site was restored from a backup, even though nothing appears to be missing.
-    PutBack,
+    Restored,
 }
 
 pub struct LossRequest {
@@ -39,18 +39,18 @@ pub struct LossStatus {
     /// The time left until the data is declared lost.
     pub retry_time_left: Option<Duration>,
     /// True if the loss has been accepted.
-    pub gone_on: bool,
+    pub accepted: bool,
 }
 
 impl Account {
     /// Reports the account's missing data, or `None` if there is none. Accepts the loss if requested and the
     /// retry period has ended.
     pub async fn losses(&self, wanted: LossAction) -> Result<Option<LossStatus>, AccountError> {
-        if self.shared.watch.is_suspended() {
+        if self.shared.monitor.is_suspended() {
             return Err(NotRun::Suspended.into());
         }
         let (sender, receiver) = oneshot::channel();
-        self.schedule(|queue| queue.losing.push(LossRequest { wanted, reply: sender }));
+        self.schedule(|queue| queue.loss_requests.push(LossRequest { wanted, reply: sender }));
         receiver.await.unwrap_or(Err(AccountError::MovedOrStopping))
     }
 
@@ -62,14 +62,14 @@ impl Account {
     ) -> Option<Box<Owner>> {
         let opened = owner.map_or_else(|| self.open_owner().ok().flatten(), Some);
         let (owner, result) = match opened {
-            Some(owner) if request.wanted == LossAction::PutBack => match self.reopen_after_restore(owner) {
+            Some(owner) if request.wanted == LossAction::Restored => match self.reopen_after_restore(owner) {
                 Ok(owner) => (Some(owner), Ok(None)),
                 Err(why) => (None, Err(why)),
             },
             Some(owner) => (Some(owner), Ok(None)),
-            None => match self.inspect_or_accept_loss(request.wanted == LossAction::GoOn) {
+            None => match self.inspect_or_accept_loss(request.wanted == LossAction::Accept) {
                 Ok((owner, status)) => {
-                    let is_lacking = request.wanted == LossAction::PutBack && status.is_some();
+                    let is_lacking = request.wanted == LossAction::Restored && status.is_some();
                     (owner, if is_lacking { Err(AccountError::LossNotAccepted) } else { Ok(status) })
                 }
                 Err(why) => (None, Err(why)),
@@ -99,7 +99,7 @@ impl Account {
             return Ok((None, None));
         };
         let retry_time_left = self.opening.time_left();
-        let mut status = LossStatus { missing, retry_time_left, gone_on: false };
+        let mut status = LossStatus { missing, retry_time_left, accepted: false };
         if !accept || retry_time_left.is_some() {
             return Ok((None, Some(status)));
         }
@@ -114,7 +114,7 @@ impl Account {
             proven = proven_lsn,
             "the operator accepted the loss: the account continues with the remaining data"
         );
-        status.gone_on = true;
+        status.accepted = true;
         Ok((Some(self.activate(owner, epoch, began)), Some(status)))
     }
 }

@@ -22,7 +22,7 @@ struct AccountBatch {
     waiting: Vec<(Request, ReplySender)>,
     opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, AccountError>>>,
     verifying: Vec<oneshot::Sender<BodyVerifier>>,
-    losing: Vec<accept_loss::LossRequest>,
+    loss_requests: Vec<accept_loss::LossRequest>,
     tick: bool,
     reopen: bool,
     close: Option<oneshot::Sender<()>>,
@@ -51,7 +51,7 @@ impl Account {
             waiting: queue.waiting.drain(..count).collect(),
             opening: std::mem::take(&mut queue.opening),
             verifying: std::mem::take(&mut queue.verifying),
-            losing: std::mem::take(&mut queue.losing),
+            loss_requests: std::mem::take(&mut queue.loss_requests),
             tick: std::mem::take(&mut queue.tick),
             reopen: std::mem::take(&mut queue.reopen),
             close: queue.close.take(),
@@ -64,8 +64,10 @@ impl Account {
         let asked = !batch.waiting.is_empty() || !batch.opening.is_empty() || !batch.verifying.is_empty();
         let needed = asked || batch.reopen;
         let owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
-        let owner =
-            batch.losing.into_iter().fold(owner, |owner, request| self.handle_loss_request(owner, request));
+        let owner = batch
+            .loss_requests
+            .into_iter()
+            .fold(owner, |owner, request| self.handle_loss_request(owner, request));
         let owner = match owner {
             None if needed => self.open_owner().map_err(Arc::new),
             owner => Ok(owner),
@@ -177,7 +179,7 @@ impl Account {
     pub(super) fn is_due(&self, now_us: u64) -> bool {
         let open = self.snapshot.borrow().is_some();
         let stalled = self.shared.volume == Volume::Shared
-            && self.times.stalls.load(Ordering::Relaxed) != self.shared.watch.stalls();
+            && self.times.stalls.load(Ordering::Relaxed) != self.shared.monitor.stalls();
         let wanted = stalled || now_us >= self.times.wanted_us.load(Ordering::Relaxed);
         open && (wanted
             || self.needs_uids()
@@ -190,11 +192,11 @@ impl Account {
 
     pub(super) fn rescan_is_due(&self, now_us: u64) -> bool {
         let since_us = now_us.saturating_sub(self.times.last_scan_us.load(Ordering::Relaxed));
-        self.shared.observe_us > 0 && since_us >= self.shared.observe_us && self.watched.is_any_selected()
+        self.shared.observe_us > 0 && since_us >= self.shared.observe_us && self.activity.is_any_selected()
     }
 
     fn is_idle(&self, now_us: u64) -> bool {
-        self.watched.sessions() == 0 && (self.times.is_idle(now_us) || self.is_surplus(now_us))
+        self.activity.sessions() == 0 && (self.times.is_idle(now_us) || self.is_surplus(now_us))
     }
 
     /// Whether the account's data may be sent to clients (L-LE1, L-LE2). On a shared volume, this node must
@@ -223,7 +225,7 @@ impl Account {
     fn reschedule(&self) {
         let mut queue = self.queue.lock();
         let asked = !queue.waiting.is_empty() || !queue.opening.is_empty() || !queue.verifying.is_empty();
-        let asked = asked || !queue.losing.is_empty();
+        let asked = asked || !queue.loss_requests.is_empty();
         let due = asked || queue.tick || queue.reopen || queue.close.is_some() || queue.hold.is_some();
         let more = !queue.held && due;
         queue.scheduled = more;

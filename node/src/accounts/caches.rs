@@ -64,8 +64,8 @@ pub fn of_account(
     let (fields, path) = (directory.join(format!("{account}.cache")), pages(directory, account));
     // Mark the files as used. A failure only causes early eviction.
     [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
-    let spilling = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
-    (Arc::new(FieldCache::new(Arc::clone(fs), fields)), spilling)
+    let paging = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
+    (Arc::new(FieldCache::new(Arc::clone(fs), fields)), paging)
 }
 
 /// Removes a deleted account's cache files. A leftover file is never used again and expires after [`UNUSED_MAX`].

@@ -36,7 +36,7 @@ pub struct AccountDirectory {
     location: Option<MailLocation>,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
-    watch: Arc<VolumeMonitor>,
+    monitor: Arc<VolumeMonitor>,
     renamed: RwLock<HashMap<UserName, UserName>>,
     renames: AtomicU64,
     /// Metadata of the `renamed` directory at the last reload. The lock is held during a reload or an update.
@@ -47,13 +47,13 @@ pub struct AccountDirectory {
 
 impl AccountDirectory {
     /// Loads the renames from the mail volume. Blocking.
-    pub fn open(config: &Config, fs: Arc<dyn Fs>, watch: Arc<VolumeMonitor>) -> nfs_compat::Result<Self> {
+    pub fn open(config: &Config, fs: Arc<dyn Fs>, monitor: Arc<VolumeMonitor>) -> nfs_compat::Result<Self> {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
         let (location, alternative) = (config.mail.location.clone(), config.mail.alternative.clone());
         let (renamed, renames, seen, deletions) = Default::default();
         let directory =
-            Self { fs, homes, real_root, location, alternative, watch, renamed, renames, seen, deletions };
+            Self { fs, homes, real_root, location, alternative, monitor, renamed, renames, seen, deletions };
         directory.refresh().map(|()| directory)
     }
 
@@ -118,7 +118,7 @@ impl AccountStorage for AccountDirectory {
         let root = location
             .configured_store(self.location.as_ref(), entry.user.as_str())
             .ok()?
-            .map(|stated| stated.root);
+            .map(|configured| configured.root);
         // An explicit default Maildir is equivalent to no location.
         let root = root.filter(|root| *root != location.home && *root != location.home.join("Maildir"));
         // The user database may reach `mail.root` by a different path than the configuration does.
@@ -132,7 +132,7 @@ impl AccountStorage for AccountDirectory {
         let Some((home, _)) = sharers.first().and_then(|entry| self.storage_paths(entry)) else {
             return Ok(None);
         };
-        if self.watch.is_suspended() {
+        if self.monitor.is_suspended() {
             return Err(Unavailable(SUSPENDED.to_owned()));
         }
         let account = journal::account_of(&*self.fs, &Home::journal_in(&home));

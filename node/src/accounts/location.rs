@@ -26,7 +26,7 @@ use crate::time;
 impl Account {
     pub(super) fn find_home(&self) -> Result<Home, AccountError> {
         let fs = &*self.shared.fs;
-        let mut home = Home::recognise(fs, &self.place.home)?;
+        let mut home = Home::recognise(fs, &self.location.home)?;
         let is_new = !home.has_journal(fs)?;
         if is_new {
             let deleted =
@@ -35,11 +35,11 @@ impl Account {
         }
         self.check_name(is_new)?;
         match self.configured_location() {
-            Ok(Some(stated)) => {
-                if self.place.mail.is_some() && home.configured_store().is_none() && is_new {
-                    stated.create(fs)?;
+            Ok(Some(configured)) => {
+                if self.location.mail.is_some() && home.configured_store().is_none() && is_new {
+                    configured.create(fs)?;
                 }
-                home = stated.apply(fs, &self.place.home, self.id, &self.shared.claims)?;
+                home = configured.apply(fs, &self.location.home, self.id, &self.shared.claims)?;
             }
             Err(why) if is_new => return Err(why),
             // An unsupported location does not affect an account that already has a store.
@@ -49,7 +49,7 @@ impl Account {
     }
 
     fn configured_location(&self) -> Result<Option<ConfiguredLocation>, AccountError> {
-        self.place.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
+        self.location.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
     }
 
     /// Fails if the user was given another account since the lookup, so that no second account is created for a new name.
@@ -80,7 +80,7 @@ impl Account {
         }
         let (fs, claims) = (&*self.shared.fs, &self.shared.claims);
         match self.configured_location() {
-            Ok(Some(stated)) if stated.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
+            Ok(Some(configured)) if configured.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
                 // Another program may have delivered into the old store.
                 owner.commit(now(), vec![Request::Observe { mailbox: None }]).iter().all(Result::is_ok)
                     && is_unused(owner)
@@ -93,7 +93,7 @@ impl Account {
     }
 
     fn warn_of_nearby_store(&self) {
-        let (fs, home) = (&*self.shared.fs, &self.place.home);
+        let (fs, home) = (&*self.shared.fs, &self.location.home);
         let is_known = |name: &std::ffi::OsStr| {
             ROOST_DIRS.iter().chain(&["mail", "sieve", "cur", "new", "tmp"]).any(|known| name == *known)
         };
@@ -125,7 +125,7 @@ impl Account {
     pub(super) fn reinitialize(&self, setup: &Setup) -> Result<(), AccountError> {
         self.forget_witness(setup.fencing.epoch)?;
         // Move the journal last, so that an earlier crash leaves the same empty account.
-        let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.place.home.join(name)).collect();
+        let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.location.home.join(name)).collect();
         let aside = SetAside::of(&*self.shared.fs, &paths, &format!("roost-unused-{}", time::unix_s()));
         let kept_in = aside?.directories;
         tracing::info!(
@@ -144,18 +144,18 @@ impl Account {
     /// The greatest UIDVALIDITY that the account has assigned at this site. Blocking.
     pub fn greatest_uid_validity(&self) -> Result<u32, AccountError> {
         let witness = self.shared.witness.read(self.id)?;
-        Ok(witness.map_or(0, |witness| witness.heights.uid_validity))
+        Ok(witness.map_or(0, |witness| witness.high_water.uid_validity))
     }
 
     /// The home of an account that is to be deleted. Its store may be gone. Blocking.
     pub fn home_for_removal(&self) -> Result<Home, AccountError> {
-        let (fs, home) = (&*self.shared.fs, &self.place.home);
+        let (fs, home) = (&*self.shared.fs, &self.location.home);
         let account = journal::account_of(fs, &Home::journal_in(home))?;
         if let Some(other) = account.filter(|account| *account != self.id) {
             return Err(AccountError::ForeignHome { home: home.clone(), other });
         }
         let found = match self.configured_location() {
-            Ok(Some(stated)) => stated.apply(fs, home, self.id, &self.shared.claims),
+            Ok(Some(configured)) => configured.apply(fs, home, self.id, &self.shared.claims),
             Ok(None) | Err(_) => Home::recognise(fs, home),
         };
         found.map_err(AccountError::from)

@@ -94,7 +94,7 @@ type ReplySender = oneshot::Sender<Result<AccountResponse, Refused>>;
 pub struct RegistryContext {
     pub fs: Arc<dyn Fs>,
     pub site: SiteId,
-    pub sites: Arc<Replicator>,
+    pub replicator: Arc<Replicator>,
     pub standby: Arc<Standby>,
     pub node: u8,
     pub volume: Volume,
@@ -114,7 +114,7 @@ pub struct RegistryContext {
     pub observe_us: u64,
     pub metrics: Arc<Metrics>,
     pub takeovers: TakeOvers,
-    pub watch: Arc<VolumeMonitor>,
+    pub monitor: Arc<VolumeMonitor>,
     pub threads: Arc<IoPool>,
     pub directory: Arc<AccountDirectory>,
     pub slots: AccountSlots,
@@ -161,7 +161,7 @@ struct Accounts {
 pub struct Account {
     pub id: AccountId,
     pub user: String,
-    place: AccountLocation,
+    location: AccountLocation,
     /// The permit to keep files open between batches.
     slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     shared: Arc<RegistryContext>,
@@ -180,8 +180,8 @@ pub struct Account {
     /// Held during an import from another server.
     pub importing: tokio::sync::Mutex<()>,
     /// Serializes deliveries that depend on the Sieve history.
-    pub filtering: SieveLocks,
-    pub watched: Arc<AccountActivity>,
+    pub sieve_locks: SieveLocks,
+    pub activity: Arc<AccountActivity>,
     pub quota: AccountQuota,
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
@@ -197,7 +197,7 @@ struct Queue {
     /// Callers waiting for the account to open.
     opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, AccountError>>>,
     verifying: Vec<oneshot::Sender<BodyVerifier>>,
-    losing: Vec<accept_loss::LossRequest>,
+    loss_requests: Vec<accept_loss::LossRequest>,
     tick: bool,
     /// Open the account even though no request needs it.
     reopen: bool,
@@ -271,7 +271,7 @@ impl Registry {
 
     /// Schedules the background work that is due, which includes closing idle accounts.
     pub fn tick(&self) {
-        if self.shared.watch.is_suspended() {
+        if self.shared.monitor.is_suspended() {
             return;
         }
         let now_us = time::unix_us();
@@ -296,7 +296,7 @@ impl Registry {
         });
         tokio::select! {
             () = close => true,
-            () = self.shared.watch.wait_suspended() => false,
+            () = self.shared.monitor.wait_suspended() => false,
         }
     }
 }
@@ -313,7 +313,7 @@ impl Account {
         Arc::new_cyclic(|this| Self {
             id,
             user: user.to_owned(),
-            place: location,
+            location,
             slot: Mutex::default(),
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),
@@ -327,12 +327,12 @@ impl Account {
             messages: Arc::default(),
             maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
-            filtering: SieveLocks::default(),
-            watched: Arc::default(),
+            sieve_locks: SieveLocks::default(),
+            activity: Arc::default(),
             quota: AccountQuota::default(),
             times: AccountTimers::default(),
             opening: AccountOpener::default(),
-            rollback_check: rollback_check::RollbackCheck::new(&registry.shared.sites, user),
+            rollback_check: rollback_check::RollbackCheck::new(&registry.shared.replicator, user),
         })
     }
 
@@ -379,7 +379,7 @@ impl Account {
 
     /// Sends a request to the owner. A successful reply means that the change is durable.
     pub async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
-        let watch = &self.shared.watch;
+        let watch = &self.shared.monitor;
         let looks = is_rescan(&request);
         if is_user_change(&request)
             && let Some(why) = self.shared.standby.reason()
@@ -399,7 +399,7 @@ impl Account {
             return self.reply_while_suspended(looks);
         }
         let adds = request.added().is_some() || matches!(request, Request::Copy { .. });
-        if adds && let Some(why) = self.shared.sites.refusal(&self.user) {
+        if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
             return Err(Refused::Unavailable(why));
         }
         let waits = uid_wait::waits_for_uids(&request);
@@ -433,13 +433,13 @@ impl Account {
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
     async fn wait_for_peer_ack(&self, response: &AccountResponse) -> bool {
-        self.shared.sites.wait_for_ack(self.id, &self.user, response).await
+        self.shared.replicator.wait_for_ack(self.id, &self.user, response).await
     }
 
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
     /// the owner is not blocked.
     pub async fn verify(&self) -> Result<BodyVerifier, AccountError> {
-        if self.shared.watch.is_suspended() {
+        if self.shared.monitor.is_suspended() {
             return Err(NotRun::Suspended.into());
         }
         let (sender, verified) = oneshot::channel();
@@ -456,7 +456,7 @@ impl Account {
         if let Some(snapshot) = self.snapshot().filter(|_| self.may_serve()) {
             return Ok(snapshot);
         }
-        let watch = &self.shared.watch;
+        let watch = &self.shared.monitor;
         if watch.is_suspended() {
             return Err(NotRun::Suspended.into());
         }
@@ -511,15 +511,15 @@ impl Account {
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded_bugs::volume::witness(&witness, &fs, &home)?;
-        let fencing = Fencing { epoch, volume: shared.volume, watched: shared.watch.clone(), witness };
+        let fencing = Fencing { epoch, volume: shared.volume, watched: shared.monitor.clone(), witness };
         let format = format::of_account(&fs, &home, shared.format, epoch)?;
         self.links.store(format.links_files(), Ordering::Relaxed);
-        let (cache, spilling) = caches::of_account(&fs, &shared.caches, self.id);
+        let (cache, paging) = caches::of_account(&fs, &shared.caches, self.id);
         Ok(Setup {
             account: self.id,
             user: self.user.clone(),
             site: shared.site,
-            sites: shared.sites.peers_of(&self.user),
+            sites: shared.replicator.peers_of(&self.user),
             rollback: Arc::clone(&self.rollback_check.known),
             node: shared.node,
             home,
@@ -531,7 +531,7 @@ impl Account {
             messages: Arc::clone(&self.messages),
             configured: shared.configured.clone(),
             cache: Some(cache),
-            spilling: Some(spilling),
+            paging: Some(paging),
         })
     }
 
@@ -543,7 +543,7 @@ impl Account {
         self.epoch.store(epoch.get(), Ordering::Relaxed);
         *self.reader.lock() = Some(owner.reader());
         self.publish(&owner);
-        shared.sites.on_account_opened(&self.user);
+        shared.replicator.on_account_opened(&self.user);
         let takeover = TakeOver { account: self.id, epoch, unix_s: time::unix_s(), took: began.elapsed() };
         if shared.takeovers.record(takeover) {
             shared.metrics.takeovers.inc();
@@ -567,7 +567,7 @@ impl Account {
             changed
         });
         if let Some(this) = self.this.upgrade().filter(|_| is_new) {
-            self.shared.sites.notify_changed(&this.replica());
+            self.shared.replicator.notify_changed(&this.replica());
         }
     }
 
@@ -589,7 +589,7 @@ impl Account {
         if self.rescan_is_due(time::unix_us()) {
             self.times.last_scan_us.store(time::unix_us(), Ordering::Relaxed);
             let snapshot = owner.snapshot();
-            let selected = self.watched.selected();
+            let selected = self.activity.selected();
             let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));
             let looks = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
             let looked = owner.commit(now(), looks);

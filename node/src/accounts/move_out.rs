@@ -36,7 +36,7 @@ impl Registry {
     /// Closes the account if its user name or location has changed, so that the next use reopens it. Returns
     /// the old user name, which may still have sessions.
     pub async fn rename(&self, id: AccountId, user: &str, location: &AccountLocation) -> Option<String> {
-        let is_other = |account: &&Arc<Account>| account.user != user || account.place != *location;
+        let is_other = |account: &&Arc<Account>| account.user != user || account.location != *location;
         let other = || self.open.lock().open.get(&id).filter(is_other).cloned();
         other()?;
         let _one = self.renaming.lock().await;

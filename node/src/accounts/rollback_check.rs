@@ -69,7 +69,7 @@ impl Account {
     /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
     /// new ones, which the peers acknowledge before a client sees them.
     pub async fn agree_on_mailboxes(self: &Arc<Self>) -> Result<(), AccountError> {
-        let (known, replicator) = (&self.rollback_check.known, &self.shared.sites);
+        let (known, replicator) = (&self.rollback_check.known, &self.shared.replicator);
         let until = time::now() + AGREEMENT_WAIT;
         let _agreeing = self.rollback_check.agreeing.lock().await;
         if !known.needs_agreement() {
@@ -101,7 +101,7 @@ impl Account {
     pub fn on_no_rollback(&self, site: SiteId) {
         let bit = 1 << site.slot();
         let told = self.rollback_check.confirmed_by.fetch_or(bit, Ordering::AcqRel) | bit;
-        let answering: Vec<bool> = self.shared.sites.unreported_peers(&self.user, told).collect();
+        let answering: Vec<bool> = self.shared.replicator.unreported_peers(&self.user, told).collect();
         // Messages may have been waiting for UIDs.
         if answering.is_empty() && self.rollback_check.known.confirm() {
             self.schedule(|queue| queue.tick = true);
@@ -134,7 +134,7 @@ impl Account {
         let heard = tokio::time::timeout(WAIT, async {
             tokio::select! {
                 heard = past.wait_for(|past| *past != RollbackWait::Unheard) => heard.is_ok_and(|past| *past == RollbackWait::Returning),
-                () = self.shared.sites.wait_until_all_down() => false,
+                () = self.shared.replicator.wait_until_all_down() => false,
             }
         });
         if heard.await == Ok(true) {

@@ -14,12 +14,12 @@ use crate::volume::monitor::VolumeMonitor;
 impl Registry {
     /// Whether free space has fallen into the reserve, so that new mail must be refused.
     pub fn is_full(&self) -> bool {
-        self.shared.watch.space().is_some_and(|space| self.shared.limits.full(space).is_some())
+        self.shared.monitor.space().is_some_and(|space| self.shared.limits.full(space).is_some())
     }
 
     /// Reports a failed write to the volume monitor.
     pub fn report_write_failure(&self) {
-        self.shared.watch.report_write_failure();
+        self.shared.monitor.report_write_failure();
     }
 
     /// Refuses all queued requests that have not started.

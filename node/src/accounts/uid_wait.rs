@@ -37,12 +37,12 @@ impl Account {
 
     /// Whether the account has sessions and messages that are still without UIDs.
     pub(super) fn needs_uids(&self) -> bool {
-        self.watched.sessions() > 0 && self.times.pending_uids.load(Ordering::Relaxed) > 0
+        self.activity.sessions() > 0 && self.times.pending_uids.load(Ordering::Relaxed) > 0
     }
 
     /// Assigns UIDs locally if the home site does not respond and the account has sessions.
     pub(super) fn assign_fallback_uids(&self, owner: &mut Owner) {
-        if self.watched.sessions() == 0 || !owner.is_healthy() || !owner.has_assignable_uids() {
+        if self.activity.sessions() == 0 || !owner.is_healthy() || !owner.has_assignable_uids() {
             return;
         }
         for refused in owner.commit(now(), vec![Request::Number]).into_iter().filter_map(Result::err) {

@@ -21,7 +21,7 @@ pub struct AccountActivity {
 impl AccountActivity {
     pub fn join(self: &Arc<Self>) -> SessionGuard {
         self.sessions.fetch_add(1, Ordering::AcqRel);
-        SessionGuard { watched: Arc::clone(self), selected: None }
+        SessionGuard { activity: Arc::clone(self), selected: None }
     }
 
     pub fn sessions(&self) -> usize {
@@ -43,14 +43,14 @@ impl AccountActivity {
 
 /// Counts one session.
 pub struct SessionGuard {
-    watched: Arc<AccountActivity>,
+    activity: Arc<AccountActivity>,
     selected: Option<MailboxName>,
 }
 
 impl SessionGuard {
     /// Replaces the session's selected mailbox.
     pub fn select(&mut self, mailbox: Option<MailboxName>) {
-        let mut selected = self.watched.lock();
+        let mut selected = self.activity.lock();
         if let Some(new) = &mailbox {
             *selected.entry(new.clone()).or_default() += 1;
         }
@@ -68,7 +68,7 @@ impl SessionGuard {
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.select(None);
-        self.watched.sessions.fetch_sub(1, Ordering::AcqRel);
+        self.activity.sessions.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

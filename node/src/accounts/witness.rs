@@ -167,7 +167,7 @@ pub async fn witness(
 pub fn last_change(locking: &Locking, account: AccountId) -> u64 {
     let (bucket, subkey) = key(account);
     let known = locking.known_witness(bucket, &subkey).and_then(|known| decode(known.value.as_bytes()));
-    known.map_or(0, |witnessed| witnessed.heights.modseq)
+    known.map_or(0, |witnessed| witnessed.high_water.modseq)
 }
 
 /// The last journal LSN in this node's copy of the account's witness, or 0 if it has none. Does not block.
@@ -195,10 +195,10 @@ fn encode(witnessed: &Witnessed) -> [u8; VALUE_BYTES] {
     value[11..15].copy_from_slice(&witnessed.length.to_le_bytes());
     value[15..23].copy_from_slice(&witnessed.hash.to_le_bytes());
     value[23..31].copy_from_slice(&witnessed.lsn.to_le_bytes());
-    value[31..35].copy_from_slice(&witnessed.heights.uid.to_le_bytes());
-    value[35..39].copy_from_slice(&witnessed.heights.uid_validity.to_le_bytes());
-    value[39..47].copy_from_slice(&witnessed.heights.modseq.to_le_bytes());
-    value[47..51].copy_from_slice(&witnessed.heights.incarnation.to_le_bytes());
+    value[31..35].copy_from_slice(&witnessed.high_water.uid.to_le_bytes());
+    value[35..39].copy_from_slice(&witnessed.high_water.uid_validity.to_le_bytes());
+    value[39..47].copy_from_slice(&witnessed.high_water.modseq.to_le_bytes());
+    value[47..51].copy_from_slice(&witnessed.high_water.incarnation.to_le_bytes());
     value
 }
 
@@ -214,7 +214,7 @@ fn decode(value: &[u8]) -> Option<Witnessed> {
         length: number(11, 4) as u32,
         hash: number(15, 8),
         lsn: number(23, 8),
-        heights: HighWaterMarks {
+        high_water: HighWaterMarks {
             uid: number(31, 4) as u32,
             uid_validity: number(35, 4) as u32,
             modseq: number(39, 8),
@@ -235,7 +235,7 @@ mod tests {
             length: 1 << 30,
             hash: u64::MAX - 5,
             lsn: 1 << 47,
-            heights: HighWaterMarks { uid: 5, uid_validity: u32::MAX, modseq: 1 << 52, incarnation: 7 },
+            high_water: HighWaterMarks { uid: 5, uid_validity: u32::MAX, modseq: 1 << 52, incarnation: 7 },
         };
         let value = encode(&witnessed);
         assert_eq!(decode(&value), Some(witnessed));

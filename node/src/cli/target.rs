@@ -6,7 +6,7 @@ use super::commands::replication::ReplicationCommand;
 use super::exit::Failure;
 use super::select_messages::UserAndQuery;
 use super::select_users::{
-    SelectedUsers, UserPosition, UserSelector, find_former, find_user_in, resolve_users_in,
+    SelectedUsers, UserPosition, UserSelector, find_even_if_removed, find_user_in, resolve_users_in,
 };
 use crate::server::NodeContext;
 
@@ -68,7 +68,7 @@ impl<'a> CommandTarget<'a> {
                 Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
             }
             Self::FormerUser(user) => {
-                let users = vec![find_former(running, user).await?];
+                let users = vec![find_even_if_removed(running, user).await?];
                 Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
             }
             Self::Chosen { selector, words, place, .. } => {

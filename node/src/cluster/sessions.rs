@@ -96,7 +96,7 @@ struct Entry {
 
 /// A session's entry in the table. Dropping the handle removes the entry.
 pub struct SessionRegistration {
-    live: Arc<SessionTable>,
+    sessions: Arc<SessionTable>,
     number: u64,
     pub end: watch::Receiver<SessionSignal>,
 }
@@ -139,7 +139,7 @@ impl SessionTable {
         self.recount(None, SessionLimitKey::of(&who));
         sessions.insert(number, Entry { who, end: sender, account: None });
         drop(sessions);
-        SessionRegistration { live: Arc::clone(self), number, end }
+        SessionRegistration { sessions: Arc::clone(self), number, end }
     }
 
     pub fn list(&self) -> Vec<LiveSessionInfo> {
@@ -249,13 +249,13 @@ impl SessionTable {
 impl SessionRegistration {
     /// The session id used in the log.
     pub fn id(&self) -> String {
-        self.live.lock().get(&self.number).map(|entry| entry.who.session.clone()).unwrap_or_default()
+        self.sessions.lock().get(&self.number).map(|entry| entry.who.session.clone()).unwrap_or_default()
     }
 
     /// Binds the session to an account, so that it is signalled when the owner changes. Clears pending
     /// signals about a previous owner.
     pub fn bind(&self, account: AccountId, owner: OwnerNode) {
-        if let Some(entry) = self.live.lock().get_mut(&self.number) {
+        if let Some(entry) = self.sessions.lock().get_mut(&self.number) {
             entry.account = Some((account, owner));
             entry.end.send_if_modified(|end| {
                 // No notice is lost: a session checks for a handover after it binds.
@@ -269,7 +269,7 @@ impl SessionRegistration {
 
     /// Marks the session as proxied to `node`.
     pub fn mark_proxied(&self, user: String, node: u8) {
-        self.live.edit(self.number, |who| {
+        self.sessions.edit(self.number, |who| {
             who.user = Some(user);
             who.command = "carried";
             who.via = Some(ProxyLink::To { node });
@@ -278,7 +278,7 @@ impl SessionRegistration {
 
     /// Marks the session as served locally, after its account moved to this node.
     pub fn mark_local(&self) {
-        self.live.edit(self.number, |who| {
+        self.sessions.edit(self.number, |who| {
             who.via = None;
         });
     }
@@ -287,7 +287,7 @@ impl SessionRegistration {
     pub fn take_signal(&mut self) -> SessionSignal {
         self.end.mark_unchanged();
         let mut told = SessionSignal::None;
-        if let Some(entry) = self.live.lock().get(&self.number) {
+        if let Some(entry) = self.sessions.lock().get(&self.number) {
             entry.end.send_if_modified(|end| {
                 told = std::mem::take(end);
                 false
@@ -298,13 +298,13 @@ impl SessionRegistration {
 
     /// A sender that lets another task signal this session.
     pub fn signal_sender(&self) -> watch::Sender<SessionSignal> {
-        let ender = self.live.lock().get(&self.number).map(|entry| entry.end.clone());
+        let ender = self.sessions.lock().get(&self.number).map(|entry| entry.end.clone());
         // The entry exists for as long as this handle does.
         ender.unwrap_or_default()
     }
 
     pub fn update(&self, doing: SessionActivity, tls: bool) {
-        self.live.edit(self.number, |who| {
+        self.sessions.edit(self.number, |who| {
             who.user = doing.user;
             who.command = doing.command;
             who.mailbox = doing.mailbox;
@@ -315,8 +315,8 @@ impl SessionRegistration {
 
 impl Drop for SessionRegistration {
     fn drop(&mut self) {
-        let mut sessions = self.live.lock();
-        self.live
+        let mut sessions = self.sessions.lock();
+        self.sessions
             .recount(sessions.remove(&self.number).and_then(|entry| SessionLimitKey::of(&entry.who)), None);
     }
 }

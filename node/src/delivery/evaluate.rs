@@ -69,7 +69,7 @@ pub(super) struct SieveInput {
     pub envelope: Envelope,
     pub steps: StepKeys,
     pub compiled: Arc<ScriptCache>,
-    pub operators: Arc<GlobalScripts>,
+    pub global: Arc<GlobalScripts>,
     pub delimiter: Arc<str>,
     /// The mailbox name syntax that users see.
     pub names: MailboxNaming,
@@ -126,9 +126,9 @@ impl SieveInput {
             (None, None) => (None, None),
         };
         let named = |ran: GlobalScript| (ran.script, Some(ran.path));
-        let scripts = self.operators.before().into_iter().map(named).chain(own.map(|own| (own, None)));
+        let scripts = self.global.before().into_iter().map(named).chain(own.map(|own| (own, None)));
         let (scripts, paths): (Vec<Script>, Vec<Option<PathBuf>>) =
-            scripts.chain(self.operators.after().into_iter().map(named)).unzip();
+            scripts.chain(self.global.after().into_iter().map(named)).unzip();
         let reads_body = scripts.iter().any(Script::reads_body);
         let octets = read(&self.body, reads_body)?;
         let octets = if wire::is_wire(&octets) { octets } else { wire::convert(&octets) };
@@ -198,11 +198,11 @@ impl Account for SieveInput {
     }
 
     fn global_script(&self, name: &str) -> Result<Option<Script>, String> {
-        self.operators.included(name)
+        self.global.included(name)
     }
 
     fn remembers(&self, key: sieve::Key) -> bool {
-        let holds = |key| self.snapshot.scripts.remembered.contains(key, self.now_s);
+        let holds = |key| self.snapshot.scripts.sieve_history.contains(key, self.now_s);
         holds(key.0) && !holds(self.steps.in_progress(key.0))
     }
 }

@@ -59,7 +59,7 @@ const AUTO_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Node-wide Sieve settings and caches.
 pub struct Filter {
     compiled: Arc<ScriptCache>,
-    operators: Arc<GlobalScripts>,
+    global: Arc<GlobalScripts>,
     submission: Option<Submission>,
     log_limiter: SieveLogLimiter,
     delimiter: Arc<str>,
@@ -123,7 +123,7 @@ struct DeliveryContext<'a> {
 impl DeliveryContext<'_> {
     fn is_done(&self, step: SieveHistoryKey) -> bool {
         let snapshot = self.account.snapshot();
-        snapshot.is_some_and(|snapshot| snapshot.scripts.remembered.contains(step, time::unix_s()))
+        snapshot.is_some_and(|snapshot| snapshot.scripts.sieve_history.contains(step, time::unix_s()))
     }
 }
 
@@ -137,7 +137,7 @@ struct RedirectTarget {
 struct DeliveryPlan {
     stores: Vec<Store>,
     redirects: Vec<RedirectTarget>,
-    letters: Vec<GeneratedMail>,
+    generated: Vec<GeneratedMail>,
     claims: HistoryClaims,
 }
 
@@ -157,7 +157,7 @@ impl Filter {
             spool,
             threads,
             compiled: Arc::default(),
-            operators: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
+            global: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
             submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
             log_limiter: SieveLogLimiter::default(),
             delimiter: config.mail.recipient_delimiter.as_str().into(),
@@ -197,7 +197,7 @@ impl Filter {
     ) -> Result<(), DeliveryError> {
         let snapshot = account.snapshot();
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
-        let has_scripts = script.is_some() || self.operators.has_before_or_after();
+        let has_scripts = script.is_some() || self.global.has_before_or_after();
         let Some(envelope) = envelope.filter(|_| has_scripts) else {
             let mailbox = append.mailbox.clone();
             account.request(Request::Append(append)).await?;
@@ -220,8 +220,8 @@ impl Filter {
         }
         // The MTA may resend this message during a redirect, or two copies may arrive at once. Evaluate again
         // under the locks, so that the second sees the history that the first has committed.
-        let _in_hand = account.filtering.lock_message(arrival.steps.message()).await;
-        let turn = account.filtering.lock_evaluation().await;
+        let _in_hand = account.sieve_locks.lock_message(arrival.steps.message()).await;
+        let turn = account.sieve_locks.lock_evaluation().await;
         let judged = self.evaluate_scripts(&arrival, account.snapshot()).await?;
         self.apply_actions(&arrival, judged, Some(turn)).await
     }
@@ -244,7 +244,7 @@ impl Filter {
             envelope: arrival.envelope.clone(),
             steps: arrival.steps.clone(),
             compiled: Arc::clone(&self.compiled),
-            operators: Arc::clone(&self.operators),
+            global: Arc::clone(&self.global),
             delimiter: Arc::clone(&self.delimiter),
             names: self.names,
             host: Arc::clone(&self.host),
@@ -264,21 +264,21 @@ impl Filter {
         judged: SieveEvaluation,
         turn: Option<EvaluationGuard<'_>>,
     ) -> Result<(), DeliveryError> {
-        let DeliveryPlan { stores, redirects, letters, claims } = self.plan_actions(arrival, judged)?;
+        let DeliveryPlan { stores, redirects, generated, claims } = self.plan_actions(arrival, judged)?;
         let stored = self.store_copies(arrival, &stores).await?;
         let is_sent_on = !redirects.is_empty();
-        let memories = if is_sent_on { claims.with_markers(&arrival.steps) } else { claims.all() };
-        let written = self.record_history(arrival, memories).await;
+        let states = if is_sent_on { claims.with_markers(&arrival.steps) } else { claims.all() };
+        let written = self.record_history(arrival, states).await;
         drop(turn);
         // Without a history entry, the sender would get an auto-reply to every message.
-        let letters = if written.is_ok() { letters } else { Vec::new() };
+        let generated = if written.is_ok() { generated } else { Vec::new() };
         if is_sent_on {
             written?;
             let sent = self.send_redirects(arrival, &stores, &redirects).await;
-            let memories: Vec<SieveHistoryEntry> = match &sent {
+            let states: Vec<SieveHistoryEntry> = match &sent {
                 // A crash after this update can lose an auto-reply but cannot duplicate one.
                 Ok(last) => {
-                    let last = last.filter(|_| !letters.is_empty());
+                    let last = last.filter(|_| !generated.is_empty());
                     claims.clear_markers(&arrival.steps).into_iter().chain(last.map(done)).collect()
                 }
                 // The MTA may retry after the delivery keys have expired, so record the completed stores.
@@ -287,18 +287,18 @@ impl Filter {
                     claims.roll_back(&arrival.steps).into_iter().chain(stored).collect()
                 }
             };
-            self.record_history_best_effort(arrival, memories).await;
+            self.record_history_best_effort(arrival, states).await;
             sent?;
         }
-        let mut memories = self.send_auto_replies(arrival, letters).await;
+        let mut states = self.send_auto_replies(arrival, generated).await;
         if arrival.append.delivery.is_none() {
             // Without a delivery key, a later message with the same bytes would look like a retry. Clear the
             // recorded steps.
             let steps = stores.iter().map(|store| arrival.steps.stored(store));
             let steps = steps.chain(redirects.iter().map(|redirect| arrival.steps.redirected(&redirect.to)));
-            memories.extend(steps.filter(|step| arrival.is_done(*step)).map(forgotten));
+            states.extend(steps.filter(|step| arrival.is_done(*step)).map(forgotten));
         }
-        self.record_history_best_effort(arrival, memories).await;
+        self.record_history_best_effort(arrival, states).await;
         Ok(())
     }
 
@@ -318,7 +318,7 @@ impl Filter {
                 None => self.warn_active_script(arrival, &text),
             }
         }
-        let (mut stores, mut redirects, mut letters) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut stores, mut redirects, mut generated) = (Vec::new(), Vec::new(), Vec::new());
         for action in actions {
             match action {
                 Action::Store(store) => {
@@ -331,7 +331,7 @@ impl Filter {
                     stores.push(store);
                 }
                 Action::Redirect { to, header } => redirects.push(RedirectTarget { to, header }),
-                Action::Write(letter) => letters.push(letter),
+                Action::Write(letter) => generated.push(letter),
                 Action::Reject(reason) => {
                     arrival.report.action("reject");
                     return Err(DeliveryError::Reply(rejected(&reason)));
@@ -354,15 +354,15 @@ impl Filter {
             redirects.clear();
             keep(&mut stores);
         }
-        if self.submission.is_none() && !letters.is_empty() {
+        if self.submission.is_none() && !generated.is_empty() {
             self.warn_active_script(
                 arrival,
                 "cannot send auto-replies or notifications: [sieve] has no submission",
             );
-            letters.clear();
+            generated.clear();
         }
-        letters.iter().filter_map(|letter| letter.remembered).for_each(|answer| claims.add(answer, true));
-        Ok(DeliveryPlan { stores, redirects, letters, claims })
+        generated.iter().filter_map(|letter| letter.remembered).for_each(|answer| claims.add(answer, true));
+        Ok(DeliveryPlan { stores, redirects, generated, claims })
     }
 
     /// Stores the message in each mailbox that does not have it yet, and returns the completed steps. Once
@@ -519,12 +519,12 @@ impl Filter {
     async fn record_history(
         &self,
         arrival: &DeliveryContext<'_>,
-        memories: Vec<SieveHistoryEntry>,
+        states: Vec<SieveHistoryEntry>,
     ) -> Result<(), Refused> {
-        if memories.is_empty() {
+        if states.is_empty() {
             return Ok(());
         }
-        let written = arrival.account.request(Request::Remember(memories)).await.map(drop);
+        let written = arrival.account.request(Request::Remember(states)).await.map(drop);
         if let Err(why) = &written {
             tracing::warn!(user = arrival.account.user, %why, "cannot record the Sieve history; the script's actions may be repeated");
         }
@@ -535,9 +535,9 @@ impl Filter {
     async fn record_history_best_effort(
         &self,
         arrival: &DeliveryContext<'_>,
-        memories: Vec<SieveHistoryEntry>,
+        states: Vec<SieveHistoryEntry>,
     ) {
-        drop(self.record_history(arrival, memories).await);
+        drop(self.record_history(arrival, states).await);
     }
 
     fn warn_active_script(&self, arrival: &DeliveryContext<'_>, what: &str) {

@@ -54,7 +54,7 @@ pub struct ClientConnection {
     pub stream: Stream,
     pub session: Box<dyn Session>,
     pub backend: Backend,
-    pub place: SessionRegistration,
+    pub registration: SessionRegistration,
     pub acceptor: Option<TlsAcceptor>,
     /// True once the node is about to stop.
     pub stopping: watch::Receiver<bool>,
@@ -190,7 +190,7 @@ impl ClientConnection {
                         self.kick_moved();
                     }
                 }
-                Event::End => match self.place.take_signal() {
+                Event::End => match self.registration.take_signal() {
                     SessionSignal::None => {}
                     SessionSignal::Kicked(why) => self.session.handle(time::now(), Input::Kicked(why)),
                     SessionSignal::Moved => self.kick_moved(),
@@ -205,7 +205,7 @@ impl ClientConnection {
         let Some(account) = self.backend.joined.as_ref().map(|joined| Arc::clone(&joined.account)) else {
             return;
         };
-        self.place.bind(account.id, OwnerNode::Local);
+        self.registration.bind(account.id, OwnerNode::Local);
         if let Some(handover) = self.resuming.services.late_handover_notice(&account) {
             self.prepare_handover(handover);
         }
@@ -327,7 +327,7 @@ impl ClientConnection {
         self.published = SessionActivity::default();
         self.handover = None;
         self.lease.reset();
-        self.place.mark_local();
+        self.registration.mark_local();
     }
 
     /// Proxies the session to the owning node. Returns why it closed, or `None` if the account moved to this
@@ -338,8 +338,8 @@ impl ClientConnection {
             node = upstream.node,
             "proxying the session to the owner of its account"
         );
-        self.place.mark_proxied(upstream.user.clone(), upstream.node);
-        self.place.bind(upstream.account, OwnerNode::Node(upstream.node));
+        self.registration.mark_proxied(upstream.user.clone(), upstream.node);
+        self.registration.bind(upstream.account, OwnerNode::Node(upstream.node));
         let by = ByDirection { protocol: self.protocol, direction: "to" };
         self.metrics.forwarded_sessions.get_or_create(&by).inc();
         self.metrics.forwarded_sessions_total.get_or_create(&by).inc();
@@ -347,7 +347,7 @@ impl ClientConnection {
         self.backend.detach();
         let carried = proxy::ProxySession {
             stream: &mut self.stream,
-            place: &mut self.place,
+            registration: &mut self.registration,
             stopping: &mut self.stopping,
             resuming: &self.resuming,
             imap: self.protocol == "imap",
@@ -370,7 +370,7 @@ impl ClientConnection {
         let doing = self.session.activity();
         if doing != self.published {
             self.backend.joined.iter_mut().for_each(|joined| joined.set_selected(doing.mailbox.as_deref()));
-            self.place.update(doing.clone(), self.backend.is_tls());
+            self.registration.update(doing.clone(), self.backend.is_tls());
             self.published = doing;
         }
         while let Some(finished) = self.session.take_finished() {
@@ -489,7 +489,7 @@ impl ClientConnection {
             () = changed(changes) => Event::Changed,
             () = sleep_until(deadline) => Event::Deadline,
             () = stopped(&mut self.stopping), if !told_stopping => Event::Stopping,
-            Ok(()) = self.place.end.changed() => Event::End,
+            Ok(()) = self.registration.end.changed() => Event::End,
             () = sleep_until(leaving) => Event::LeftBehind,
         }
     }

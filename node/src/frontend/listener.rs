@@ -155,7 +155,8 @@ fn admit_connection(stream: Stream, remote: IpAddr, protocol: &Protocol, front: 
     let is_exempt = is_mta || front.services.auth.is_trusted(remote);
     let refusal = if front.open.fetch_add(1, Ordering::AcqRel) >= limit {
         Some("too many connections")
-    } else if !is_exempt && front.services.live.unauthenticated_count(remote) >= front.unauthenticated_max {
+    } else if !is_exempt && front.services.sessions.unauthenticated_count(remote) >= front.unauthenticated_max
+    {
         Some("too many connections without a login")
     } else {
         None
@@ -169,7 +170,8 @@ fn admit_connection(stream: Stream, remote: IpAddr, protocol: &Protocol, front: 
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
     // Register now, so that the per-address limit also covers the TLS handshake.
-    let registration = front.services.live.register(front.run, protocol.name, remote, protocol.implicit_tls);
+    let registration =
+        front.services.sessions.register(front.run, protocol.name, remote, protocol.implicit_tls);
     let (protocol, front) = (protocol.clone(), Arc::clone(front));
     tokio::spawn(async move {
         serve_connection(stream, remote, registration, &protocol, &front).await;
@@ -220,7 +222,7 @@ async fn serve_connection(
         session: (protocol.begin)(connection(front, remote, tls)),
         backend: Backend::new(Arc::clone(&front.services), protocol.name, remote, tls, registration.id()),
         stream,
-        place: registration,
+        registration,
         acceptor: front.acceptor.clone(),
         stopping: front.stopping.clone(),
         output_stall: front.output_stall,

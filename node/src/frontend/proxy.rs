@@ -49,7 +49,7 @@ const MOVE_GRACE: Duration = Duration::from_secs(3);
 /// A session that is proxied to another node.
 pub struct ProxySession<'a> {
     pub stream: &'a mut Stream,
-    pub place: &'a mut SessionRegistration,
+    pub registration: &'a mut SessionRegistration,
     pub stopping: &'a mut watch::Receiver<bool>,
     pub resuming: &'a ResumeContext,
     pub imap: bool,
@@ -137,7 +137,7 @@ impl ProxySession<'_> {
                     told_stopping = true;
                     self.upstream.pipe.request_end(RelayEndRequest::Stopping);
                 }
-                Event::End => match self.place.take_signal() {
+                Event::End => match self.registration.take_signal() {
                     SessionSignal::None | SessionSignal::Handover(_) => {}
                     SessionSignal::Kicked(why) => {
                         self.upstream.pipe.request_end(RelayEndRequest::Kicked);
@@ -175,7 +175,7 @@ impl ProxySession<'_> {
             biased;
             ended = poll_fn(|cx| poll_relay(cx, stream, pipe, flows)) => Event::Ended(ended),
             () = stopped(self.stopping), if !told_stopping => Event::Stopping,
-            Ok(()) = self.place.end.changed() => Event::End,
+            Ok(()) = self.registration.end.changed() => Event::End,
             () = until(end) => Event::GraceOver,
             // Check periodically, because `poll_relay` changes the stall time during this wait.
             () = tokio::time::sleep(stall) => Event::Stalled,
@@ -226,8 +226,8 @@ impl ProxySession<'_> {
                     "session resumed at the new owner"
                 );
                 self.upstream = *upstream;
-                self.place.mark_proxied(self.upstream.user.clone(), self.upstream.node);
-                self.place.bind(self.upstream.account, OwnerNode::Node(self.upstream.node));
+                self.registration.mark_proxied(self.upstream.user.clone(), self.upstream.node);
+                self.registration.bind(self.upstream.account, OwnerNode::Node(self.upstream.node));
                 flows.next_owner();
                 return Ok(None);
             }

@@ -236,7 +236,7 @@ impl ProxyServer {
         let front = &self.front;
         let (remote, tls) = (open.remote, open.tls);
         let via = ProxyLink::From { node: edge, session: open.session.clone() };
-        let registration = front.services.live.register_via(front.run, protocol, remote, tls, Some(via));
+        let registration = front.services.sessions.register_via(front.run, protocol, remote, tls, Some(via));
         let span =
             tracing::info_span!("session", id = registration.id(), protocol, edge, at_edge = open.session);
         let (stop, stopping) = watch::channel(false);
@@ -245,7 +245,7 @@ impl ProxyServer {
             session,
             backend,
             stream,
-            place: registration,
+            registration,
             acceptor: None,
             stopping,
             output_stall: front.output_stall,

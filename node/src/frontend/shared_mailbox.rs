@@ -70,19 +70,19 @@ impl Backend {
                 let open = self.open_request(user.to_string(), Login::Visitor(visitor), Bytes::new());
                 let open = RelayOpen { moves: false, ..open };
                 let visiting = SharedSessionLink::begin(Arc::clone(&self.services), self.acting(), open);
-                self.visits.0.insert(user, visiting);
+                self.shared_sessions.0.insert(user, visiting);
                 None
             }
             SharedSession::Send { user, octets } => {
-                let visiting = self.visits.0.get(&user)?;
+                let visiting = self.shared_sessions.0.get(&user)?;
                 // If the session has ended, the next `Listen` reports it.
                 if tokio::time::timeout(SEND_TIMEOUT, visiting.input.send(octets)).await.is_err() {
-                    self.visits.0.remove(&user);
+                    self.shared_sessions.0.remove(&user);
                 }
                 None
             }
             SharedSession::Listen { user } => {
-                let received = self.visits.0.get(&user).map(|visiting| Arc::clone(&visiting.output));
+                let received = self.shared_sessions.0.get(&user).map(|visiting| Arc::clone(&visiting.output));
                 Some(Box::pin(async move {
                     let ended =
                         || Err(SharedSessionError::Broken("the shared-mailbox session has ended".into()));
@@ -94,7 +94,7 @@ impl Backend {
                 }))
             }
             SharedSession::End { user } => {
-                self.visits.0.remove(&user);
+                self.shared_sessions.0.remove(&user);
                 None
             }
         }

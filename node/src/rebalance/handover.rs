@@ -72,7 +72,7 @@ async fn hand_over_bucket(services: Arc<Services>, bucket: u16, to: u8) {
     let (sender, outcome) = watch::channel(None);
     let (busy, arrived) = mpsc::channel(1);
     let handover = HandoverNotice { _busy: Some(busy), outcome, clients_until: started + CLIENTS_WAIT };
-    let sessions = services.live.notify_handover(bucket, &handover);
+    let sessions = services.sessions.notify_handover(bucket, &handover);
     drop(handover);
     let left = quiesce_and_transfer(&services, bucket, arrived, started).await;
     match &left {

@@ -118,7 +118,7 @@ pub struct Balancer {
     pending: BTreeMap<Bucket, PendingHandover>,
     pairs: BTreeMap<(NodeId, NodeId), PairLimiter>,
     started: VecDeque<Duration>,
-    resting: BTreeMap<Bucket, BucketBackoff>,
+    backoff: BTreeMap<Bucket, BucketBackoff>,
     /// Nodes that crossed the excess threshold and are still above their share.
     overloaded: BTreeSet<NodeId>,
 }
@@ -197,7 +197,7 @@ impl Balancer {
             pending: BTreeMap::new(),
             pairs: BTreeMap::new(),
             started: VecDeque::new(),
-            resting: BTreeMap::new(),
+            backoff: BTreeMap::new(),
             overloaded: BTreeSet::new(),
         }
     }
@@ -280,11 +280,11 @@ impl Balancer {
         let pair = self.pairs.entry((pending.from, pending.to)).or_insert_with(PairLimiter::new);
         if owner == pending.to {
             pair.done(now.saturating_sub(pending.since));
-            self.resting.remove(&bucket);
+            self.backoff.remove(&bucket);
         } else if owner == pending.from {
             pair.failed(now);
-            let rest = self.resting.get(&bucket).map_or(PAUSE_MIN, |resting| resting.rest * 2).min(PAUSE_MAX);
-            self.resting.insert(bucket, BucketBackoff { until: now + rest, rest });
+            let rest = self.backoff.get(&bucket).map_or(PAUSE_MIN, |resting| resting.rest * 2).min(PAUSE_MAX);
+            self.backoff.insert(bucket, BucketBackoff { until: now + rest, rest });
         }
     }
 
@@ -352,11 +352,11 @@ impl Balancer {
         if givers.is_empty() {
             return;
         }
-        self.resting.retain(|_, resting| resting.until + PAUSE_MAX > now);
+        self.backoff.retain(|_, resting| resting.until + PAUSE_MAX > now);
         for (bucket, placed) in (0..=Bucket::MAX).zip(map) {
             let BucketPlacement::Owned(from) = *placed else { continue };
             let Some(keeps) = givers.get(&from) else { continue };
-            let rests = self.resting.get(&bucket).is_some_and(|resting| resting.until > now);
+            let rests = self.backoff.get(&bucket).is_some_and(|resting| resting.until > now);
             if loads.of(from) <= *keeps || rests {
                 continue;
             }

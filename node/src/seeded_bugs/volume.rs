@@ -33,7 +33,10 @@ pub fn witness(
     let journal = home.journal();
     let lock = if has(Bug::TrustFlock) {
         fs.create_dir_all(&journal)?;
-        Some(DirectoryLock::acquire(&journal)?)
+        Some(
+            DirectoryLock::acquire(&journal)
+                .map_err(|error| nfs_compat::Error::new("lock", &journal, std::io::Error::other(error)))?,
+        )
     } else {
         None
     };
@@ -58,7 +61,7 @@ impl Witness for VolumeTrustingWitness {
             length,
             hash,
             lsn,
-            heights: high_water,
+            high_water,
         };
         Ok(tail.mark.map(witnessed))
     }

@@ -82,7 +82,7 @@ impl NodeContext {
             ("version", env!("CARGO_PKG_VERSION").into()),
             ("ready", ready),
             ("up", format!("{up_s} s")),
-            ("sessions", self.services.live.list().len().to_string()),
+            ("sessions", self.services.sessions.list().len().to_string()),
             ("accounts open", self.services.registry.open_count().to_string()),
             ("leader", leader),
             ("Raft term", status.group.term.to_string()),

@@ -104,7 +104,7 @@ pub struct NodeContext {
     pub keys: Arc<KeyFiles>,
     pub fs: Arc<dyn Fs>,
     pub volume: Arc<VolumeMonitor>,
-    pub sites: Arc<Replicator>,
+    pub replicator: Arc<Replicator>,
     /// True in a multi-node site whose ownership is managed by the coordination service.
     pub balances: bool,
     pub started_unix_s: i64,
@@ -438,7 +438,7 @@ fn assemble(
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
-        sites: Arc::clone(&replicator),
+        replicator: Arc::clone(&replicator),
         standby: Arc::clone(&standby),
         node: config.node.id,
         volume: volume::kind(&config.mail.root, config.cluster.member.0.len())?,
@@ -453,7 +453,7 @@ fn assemble(
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),
         takeovers: TakeOvers::default(),
-        watch: Arc::clone(&watch),
+        monitor: Arc::clone(&watch),
         threads: Arc::clone(&threads),
         directory: Arc::clone(&directory),
         slots: FileLimit::current().account_slots(),
@@ -470,7 +470,7 @@ fn assemble(
         threads,
         homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
         directory,
-        live: Arc::new(SessionTable::default()),
+        sessions: Arc::new(SessionTable::default()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
         quotas: Quotas::new(&config),
@@ -494,7 +494,7 @@ fn assemble(
         keys,
         fs,
         volume: watch,
-        sites: replicator,
+        replicator,
         balances,
         started_unix_s: time::unix_s(),
         run: (started_us / 1_000_000) as u32,
@@ -550,12 +550,12 @@ fn listen(
     handlers.admin.open(Arc::clone(running));
     handlers
         .replication
-        .open(ChangeReceiver { sites: Arc::downgrade(&running.sites), host: running.clone() });
-    running.sites.start(running.clone(), ended);
+        .open(ChangeReceiver { replicator: Arc::downgrade(&running.replicator), host: running.clone() });
+    running.replicator.start(running.clone(), ended);
     tokio::spawn(handover::run(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(drain_idle::run(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(standby::watch_promotion(running.clone(), ended.clone()));
-    tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.live)));
+    tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.sessions)));
     tokio::spawn(tick(Arc::clone(running), ended.clone()));
     let caches = running.config.node.state_dir.join("cache");
     tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
@@ -672,7 +672,7 @@ fn wait_for_shutdown(
 
 /// Waits up to `limits.drain_timeout` for all sessions to end.
 async fn drain(running: &NodeContext) {
-    let live = &running.services.live;
+    let live = &running.services.sessions;
     let empty = async {
         while !live.list().is_empty() {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;

@@ -59,7 +59,7 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
         tracing::info!(target: replication::AUDIT, "reloaded the certificates between nodes and the revocation list");
         reloaded.applied.push("cluster.tls".to_owned());
     }
-    running.sites.set_bandwidth(&new.replication.site.0);
+    running.replicator.set_bandwidth(&new.replication.site.0);
     reloaded.needs_restart = changed(&running.config, &new);
     let is_limit = |key: &String| key.starts_with("replication.site[") && key.ends_with("bandwidth");
     reloaded.applied.extend(reloaded.needs_restart.extract_if(.., |key| is_limit(key)));

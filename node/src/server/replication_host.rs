@@ -53,7 +53,7 @@ impl Host for NodeContext {
     }
 
     fn disconnect_all(&self, reason: &'static str) {
-        self.services.live.kick_all(reason);
+        self.services.sessions.kick_all(reason);
     }
 }
 

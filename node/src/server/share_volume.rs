@@ -105,7 +105,7 @@ fn update_witness(witness: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<
         Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) if known.is_some() => None,
         tail => tail?.mark,
     };
-    let high_water = known.map_or_else(HighWaterMarks::default, |known| known.heights);
+    let high_water = known.map_or_else(HighWaterMarks::default, |known| known.high_water);
     if let Some(found) =
         mark.map(|mark| Witnessed::at(mark, high_water)).filter(|found| Some(*found) != known)
     {

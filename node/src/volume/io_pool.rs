@@ -26,16 +26,16 @@ pub struct IoPool {
     sessions: Pool,
     commands: Pool,
     sites: Pool,
-    watch: Arc<VolumeMonitor>,
+    monitor: Arc<VolumeMonitor>,
 }
 
 impl IoPool {
-    pub fn start(watch: Arc<VolumeMonitor>) -> io::Result<Self> {
+    pub fn start(monitor: Arc<VolumeMonitor>) -> io::Result<Self> {
         Ok(Self {
             sessions: Pool::start("volume", SESSION_THREADS)?,
             commands: Pool::start("command", COMMAND_THREADS)?,
             sites: Pool::start("site", SITE_THREADS)?,
-            watch,
+            monitor,
         })
     }
 
@@ -70,7 +70,7 @@ impl IoPool {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotRun> {
-        self.watch.wait_available().await;
+        self.monitor.wait_available().await;
         self.sessions.once(work).await.map_err(|_| NotRun::Died)
     }
 
@@ -79,13 +79,13 @@ impl IoPool {
         threads: &Pool,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotRun> {
-        if self.watch.is_suspended() {
+        if self.monitor.is_suspended() {
             return Err(NotRun::Suspended);
         }
         tokio::select! {
             biased;
             done = threads.once(work) => done.map_err(|_| NotRun::Died),
-            () = self.watch.wait_suspended() => Err(NotRun::Suspended),
+            () = self.monitor.wait_suspended() => Err(NotRun::Suspended),
         }
     }
 }

@@ -53,7 +53,7 @@ pub struct VolumeMonitor {
     stalls: AtomicU64,
     /// Triggers an early probe.
     probe_now: Notify,
-    listening: ReconnectDetector,
+    reconnects: ReconnectDetector,
 }
 
 struct VolumeProbeResult {
@@ -114,10 +114,10 @@ impl VolumeMonitor {
 
     /// Decides which probe to run in this cycle.
     fn next_probe(&self, rhythm: &mut ProbeSchedule) -> VolumeProbeKind {
-        let traffic = self.listening.sample(&self.stalls);
+        let traffic = self.reconnects.sample(&self.stalls);
         let seen = self.seen.lock();
         let turn = rhythm.next(traffic, seen.failure.is_some(), seen.write_failed);
-        self.listening.set_probe_skipped(turn == VolumeProbeKind::Rest);
+        self.reconnects.set_probe_skipped(turn == VolumeProbeKind::Rest);
         turn
     }
 
@@ -156,7 +156,7 @@ impl VolumeMonitor {
             }
             seen.failure = writes.err();
             seen.write_failed = false;
-            self.listening.set_mount(found.wire);
+            self.reconnects.set_mount(found.wire);
         }
         drop(seen);
         self.abandoned.send_replace(false);
@@ -168,7 +168,7 @@ impl VolumeMonitor {
 
 impl WatchedVolume for VolumeMonitor {
     fn stalls(&self) -> u64 {
-        self.listening.sample_if_skipped(&self.stalls);
+        self.reconnects.sample_if_skipped(&self.stalls);
         self.stalls.load(Ordering::Acquire)
     }
 

@@ -96,12 +96,12 @@ fn both_nodes_list_a_proxied_session_once_and_either_can_kick_it() {
     assert_eq!(owner.via, Some(ProxyLink::From { node: 1, session: edge.session.clone() }));
     assert!(world.edge.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"to\"} 1"));
     assert!(world.two.has_metric("roost_forwarded_sessions{protocol=\"imap\",direction=\"from\"} 1"));
-    world.edge.node.as_ref().unwrap().running.services.live.kick(ADA, "ended by a test");
+    world.edge.node.as_ref().unwrap().running.services.sessions.kick(ADA, "ended by a test");
     client.read_reply("* BYE [UNAVAILABLE]");
     assert!(client.read_rest().is_empty());
     eventually("an empty house", || world.edge.live().is_empty() && world.two.live().is_empty());
     let mut client = world.edge.imap(ADA);
-    world.two.node.as_ref().unwrap().running.services.live.kick(ADA, "ended by a test");
+    world.two.node.as_ref().unwrap().running.services.sessions.kick(ADA, "ended by a test");
     client.read_reply("* BYE [UNAVAILABLE] ended by a test");
     assert!(client.read_rest().is_empty());
     eventually("nothing carried", || {

@@ -222,7 +222,7 @@ impl InProcessNode {
     }
 
     pub(crate) fn live(&self) -> Vec<roost::cluster::sessions::LiveSessionInfo> {
-        self.node.as_ref().unwrap().running.services.live.list()
+        self.node.as_ref().unwrap().running.services.sessions.list()
     }
 
     pub(crate) fn has_metric(&self, line: &str) -> bool {

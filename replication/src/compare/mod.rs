@@ -96,7 +96,7 @@ pub(crate) async fn plan(
     state: AccountState,
     seen: &VersionVector,
 ) -> Result<[Report; 2], StreamEnd> {
-    let _comparing = peer.flow.acquire_compare().await;
+    let _comparing = peer.scheduler.acquire_compare().await;
     let has_some = state.version().meet(seen).iter().next().is_some();
     let (comparison, said) = if has_some {
         let (comparison, _, said) = find_differences(call, state).await?;
@@ -105,7 +105,7 @@ pub(crate) async fn plan(
         (compute(|| RangeComparison::new(state)).await?, 0)
     };
     let wanted = wire::encode_wanted(&comparison.wanted()).map_err(refused)?;
-    peer.numbers.sent(TrafficClass::Compare, (said + wanted.len()) as u64);
+    peer.peer_metrics.sent(TrafficClass::Compare, (said + wanted.len()) as u64);
     call.send(ReplicationFrame::Wanted(wanted.into())).await?;
     let mut shown = Vec::new();
     loop {
@@ -130,7 +130,7 @@ pub(crate) async fn plan(
 
 /// Encodes the next range query, if there is one.
 fn next_query(comparison: RangeComparison) -> Result<(RangeComparison, Option<Bytes>), StreamEnd> {
-    let question = comparison.next_query().map(|question| wire::encode_question(&question));
+    let question = comparison.next_query().map(|question| wire::encode_query(&question));
     let question = question.transpose().map_err(refused)?;
     Ok((comparison, question.map(Bytes::from)))
 }
@@ -183,7 +183,7 @@ pub(crate) async fn summary(account: &Arc<dyn Replica>) -> Result<Arc<StateSumma
 
 pub(crate) async fn answer(summary: Arc<StateSummary>, query: Bytes) -> Result<Bytes, ReplicationError> {
     let answer = move || {
-        let query = wire::decode_question(&query)?;
+        let query = wire::decode_query(&query)?;
         let answer = summary.answer(&query)?;
         wire::encode_answer(&answer).map(Bytes::from).map_err(ReplicationError::from)
     };

@@ -115,10 +115,10 @@ impl Replicator {
         let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
         let state = compare::state(account).await?;
         let mut there = probe_peer(self, peer, account, state.version()).await?;
-        let reports = compare::plan(&mut there.line, peer, *state, &there.seen).await;
+        let reports = compare::plan(&mut there.call, peer, *state, &there.seen).await;
         let [here, there] = reports?;
         let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
-        let stream = peer.lines.lock().get(&account.id()).cloned();
+        let stream = peer.streams.lock().get(&account.id()).cloned();
         let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);
         Ok([
             SitePlan { refused: refused_here, report: here },

@@ -16,13 +16,13 @@ use crate::time;
 
 /// The sites that share the account of one user.
 pub struct AccountPeers {
-    sites: Arc<Replicator>,
+    replicator: Arc<Replicator>,
     user: String,
 }
 
 impl Replicator {
     pub fn peers_of(self: &Arc<Self>, user: &str) -> Arc<AccountPeers> {
-        Arc::new(AccountPeers { sites: Arc::clone(self), user: user.to_owned() })
+        Arc::new(AccountPeers { replicator: Arc::clone(self), user: user.to_owned() })
     }
 
     /// Whether the peer may be the home of a mailbox and assign its UIDs.
@@ -47,13 +47,13 @@ impl PeerSite {
 
     /// Whether this account's stream is making progress. It can stall even if the peer is healthy.
     pub(crate) fn is_progressing(&self, account: AccountId) -> bool {
-        self.lines.lock().get(&account).is_none_or(|stream| stream.is_progressing(time::unix_us() / 1000))
+        self.streams.lock().get(&account).is_none_or(|stream| stream.is_progressing(time::unix_us() / 1000))
     }
 }
 
 impl AccountPeers {
     fn peer(&self, site: SiteId) -> Option<&Arc<PeerSite>> {
-        self.sites.peers.iter().find(|peer| peer.slot == site)
+        self.replicator.peers.iter().find(|peer| peer.slot == site)
     }
 
     fn peer_matches(&self, site: SiteId, may: impl FnOnce(&PeerSite) -> bool) -> bool {
@@ -63,7 +63,7 @@ impl AccountPeers {
 
 impl setup::PeerTopology for AccountPeers {
     fn count(&self) -> usize {
-        self.sites.peers.iter().filter(|peer| peer.policy.sends(&self.user)).count()
+        self.replicator.peers.iter().filter(|peer| peer.policy.sends(&self.user)).count()
     }
 
     fn has(&self, site: SiteId) -> bool {
@@ -71,7 +71,7 @@ impl setup::PeerTopology for AccountPeers {
     }
 
     fn is_responsive(&self, site: SiteId, account: AccountId) -> bool {
-        let now_ms = self.sites.now_ms();
+        let now_ms = self.replicator.now_ms();
         let serves = |peer: &PeerSite| {
             let shares = peer.policy.sends(&self.user) && peer.policy.accepts(&self.user);
             shares && peer.is_reachable(now_ms) && peer.is_progressing(account)
@@ -79,7 +79,7 @@ impl setup::PeerTopology for AccountPeers {
         let relays = |peer: &Arc<PeerSite>| peer.reaches.load(Ordering::Relaxed) & 1 << site.slot() != 0;
         match self.peer(site) {
             Some(peer) if peer.is_reachable(now_ms) => serves(peer),
-            Some(_) => self.sites.peers.iter().any(|peer| relays(peer) && serves(peer)),
+            Some(_) => self.replicator.peers.iter().any(|peer| relays(peer) && serves(peer)),
             None => false,
         }
     }
@@ -93,14 +93,14 @@ impl setup::PeerTopology for AccountPeers {
     }
 
     fn may_be_home(&self, site: SiteId) -> bool {
-        self.sites.may_be_home(site)
+        self.replicator.may_be_home(site)
     }
 
     fn is_standby(&self) -> bool {
-        self.sites.host.get().is_some_and(|host| host.standby().reason().is_some())
+        self.replicator.host.get().is_some_and(|host| host.standby().reason().is_some())
     }
 
     fn time_at(&self, site: SiteId) -> Option<u64> {
-        self.peer(site)?.clock.unix_ms(self.sites.now_ms())
+        self.peer(site)?.clock.unix_ms(self.replicator.now_ms())
     }
 }

@@ -87,7 +87,7 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
         if up && !has_gone_on && answer.as_ref().is_ok_and(|greeting| greeting.run != 0) {
             // Either the peer was restored from a backup too quickly to be marked down, or a different node
             // is answering for the first time.
-            peer.reached.clear();
+            peer.acked.clear();
         }
         let found = answer
             .map_err(|broken| broken.0)
@@ -124,15 +124,15 @@ impl PeerSite {
     /// Updates the link and clock state from a heartbeat reply. Returns whether the peer node has run
     /// continuously since its previous reply.
     fn record_heartbeat(&self, at_ms: u64, greeting: &SiteHeartbeat, round_trip: Option<Duration>) -> bool {
-        let has_gone_on = self.running.lock().observe(greeting.run, greeting.up_ms, at_ms);
+        let has_gone_on = self.restart_check.lock().observe(greeting.run, greeting.up_ms, at_ms);
         self.reaches.store(greeting.reaches, Ordering::Relaxed);
         if let Some(took) = round_trip {
-            self.numbers.round_trip.set(took.as_secs_f64());
+            self.peer_metrics.round_trip.set(took.as_secs_f64());
         }
         let Some(theirs_ms) = greeting.unix_ms else { return has_gone_on };
         self.clock.observe(theirs_ms, at_ms);
-        let ahead_ms = self.ahead.lock().observe(at_ms, theirs_ms, time::unix_us() / 1000);
-        self.numbers.clock_ahead.set(ahead_ms as f64 / 1000.0);
+        let ahead_ms = self.skew.lock().observe(at_ms, theirs_ms, time::unix_us() / 1000);
+        self.peer_metrics.clock_ahead.set(ahead_ms as f64 / 1000.0);
         let is_ahead = ahead_ms > SKEW_WARNING_MS;
         if self.is_ahead.swap(is_ahead, Ordering::Relaxed) == is_ahead {
             return has_gone_on;

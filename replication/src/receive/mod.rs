@@ -75,7 +75,7 @@ pub struct ReplicationHandler(OnceLock<ChangeReceiver>);
 
 /// The handles that a running node needs to receive changes.
 pub struct ChangeReceiver {
-    pub sites: Weak<Replicator>,
+    pub replicator: Weak<Replicator>,
     pub host: Arc<dyn Host>,
 }
 
@@ -90,7 +90,7 @@ impl ReplicationHandler {
 impl Handler for ReplicationHandler {
     fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String> {
         let replicator =
-            self.0.get().and_then(|receiver| receiver.sites.upgrade()).ok_or("this node is starting")?;
+            self.0.get().and_then(|receiver| receiver.replicator.upgrade()).ok_or("this node is starting")?;
         let known = replicator.peers.iter().find(|peer| peer.name == from.site);
         let known =
             known.ok_or_else(|| format!("site {} is not among [[replication.site]] here", from.site))?;
@@ -106,7 +106,7 @@ impl Handler for ReplicationHandler {
 
     async fn change(&self, from: PeerIdentity, change: AccountChange) -> Receipt {
         let Some((receiver, replicator)) =
-            self.0.get().and_then(|receiver| Some((receiver, receiver.sites.upgrade()?)))
+            self.0.get().and_then(|receiver| Some((receiver, receiver.replicator.upgrade()?)))
         else {
             return Receipt::NotYet("this node is starting or stopping".into());
         };
@@ -125,7 +125,7 @@ impl Handler for ReplicationHandler {
         let ended = match receiver.admit(&from, &opening).await {
             Ok(taking_in) => {
                 let ended = taking_in.run(&opening.seen, &mut arriving.frames, &arriving.receipts).await;
-                let InboundStream { sites: replicator, .. } = &taking_in;
+                let InboundStream { replicator, .. } = &taking_in;
                 replicator.partial_bodies.lock().abandon(taking_in.key(), replicator.now_ms());
                 ended
             }
@@ -150,7 +150,7 @@ impl ChangeReceiver {
     ) -> Result<InboundStream<'_>, Receipt> {
         let refused = |why: String| Receipt::Unavailable(why);
         let replicator =
-            self.sites.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
+            self.replicator.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
         let peer = replicator.peers.iter().find(|peer| peer.name == from.site);
         let peer = peer.ok_or_else(|| refused(format!("site {} is not known here", from.site)))?;
         if peer.is_paused() {
@@ -177,7 +177,7 @@ impl ChangeReceiver {
         let account = account
             .map_err(|why| if is_transient() { Receipt::not_yet(why) } else { refused(why.to_string()) })?;
         let from = Arc::clone(peer);
-        Ok(InboundStream { receiver: self, sites: replicator, account, from })
+        Ok(InboundStream { receiver: self, replicator, account, from })
     }
 
     /// Succeeds if this node owns the account.
@@ -194,7 +194,7 @@ impl ChangeReceiver {
 /// One account's incoming stream from a peer.
 struct InboundStream<'a> {
     receiver: &'a ChangeReceiver,
-    sites: Arc<Replicator>,
+    replicator: Arc<Replicator>,
     account: Arc<dyn Replica>,
     from: Arc<PeerSite>,
 }
@@ -262,7 +262,7 @@ impl InboundStream<'_> {
         let nothing = SyncRequest::Join { from: self.from.slot, received: Vec::new(), shown: None };
         let mut joined = self.apply(nothing).await?;
         self.compare_versions(there, &joined);
-        let begun = self.sites.partial_bodies.lock().offsets(self.key());
+        let begun = self.replicator.partial_bodies.lock().offsets(self.key());
         joined.resume_offsets =
             begun.into_iter().map(|(entry, octets)| (*entry.as_bytes(), octets)).collect();
         if !receipts.answer(Receipt::Joined(joined)).await {
@@ -321,7 +321,7 @@ impl InboundStream<'_> {
             self.from.guards.release(&self.account, &self.from.name);
         }
         if !there.covers_all(&here) {
-            self.sites.notify_changed(&self.account);
+            self.replicator.notify_changed(&self.account);
         }
     }
 
@@ -388,7 +388,7 @@ impl InboundStream<'_> {
                 }
                 continue;
             }
-            self.add_parcel(&mut batch, frame).await.map_err(Receipt::unavailable)?;
+            self.add_frame(&mut batch, frame).await.map_err(Receipt::unavailable)?;
         }
         batch.is_last = true;
         let is_empty = batch.received.is_empty() && batch.bodies.is_empty() && batch.state.is_none();
@@ -410,11 +410,11 @@ impl InboundStream<'_> {
             && let BodyBuffer::Here(incoming) = std::mem::replace(part, BodyBuffer::Lent(entry))
         {
             let received = incoming.size();
-            self.sites.partial_bodies.lock().insert(self.key(), entry, incoming, received);
+            self.replicator.partial_bodies.lock().insert(self.key(), entry, incoming, received);
         }
         let frame = frames.next().await;
         if let (BodyBuffer::Lent(entry), Some(_)) = (&*part, &frame) {
-            let incoming = self.sites.partial_bodies.lock().take(self.key(), *entry, *octets - *left);
+            let incoming = self.replicator.partial_bodies.lock().take(self.key(), *entry, *octets - *left);
             *part = BodyBuffer::Here(incoming.ok_or_else(|| Receipt::NotYet(RESUMED_ELSEWHERE.into()))?);
         }
         Ok(frame)
@@ -437,8 +437,8 @@ impl InboundStream<'_> {
         let mut shown = compare::encode_ranges(&self.account, wanted).await?;
         while !shown.is_empty() {
             let piece = shown.split_to(shown.len().min(PIECE_BYTES_MAX));
-            self.from.flow.throttle(TrafficClass::Compare, piece.len()).await;
-            self.from.numbers.sent(TrafficClass::Compare, piece.len() as u64);
+            self.from.scheduler.throttle(TrafficClass::Compare, piece.len()).await;
+            self.from.peer_metrics.sent(TrafficClass::Compare, piece.len() as u64);
             if !receipts.answer(Receipt::Answer(piece)).await {
                 return Ok(false);
             }
@@ -446,7 +446,7 @@ impl InboundStream<'_> {
         Ok(receipts.answer(Receipt::Answer(Bytes::new())).await)
     }
 
-    async fn add_parcel(
+    async fn add_frame(
         &self,
         batch: &mut InboundBatch,
         frame: ReplicationFrame,
@@ -491,8 +491,9 @@ impl InboundStream<'_> {
     /// Starts receiving a body. The peer omits the first `offset` bytes, which this node reported having.
     fn begin(&self, of: BodyTarget, octets: u64, offset: u64) -> Result<PartialItem, ReplicationError> {
         let left = octets.checked_sub(offset).ok_or(ReplicationError::InvalidOffset)?;
-        let begun =
-            of.entry().and_then(|entry| self.sites.partial_bodies.lock().take(self.key(), entry, offset));
+        let begun = of
+            .entry()
+            .and_then(|entry| self.replicator.partial_bodies.lock().take(self.key(), entry, offset));
         let part = match begun {
             _ if self.receiver.host.volume().is_full() || !self.accepts_bodies() => BodyBuffer::Dropped,
             Some(incoming) => BodyBuffer::Here(incoming),
@@ -700,10 +701,10 @@ impl InboundStream<'_> {
             if is_state {
                 self.from.guards.release(&self.account, &self.from.name);
                 // The peer may also lack data that only this site has, so schedule a digest comparison.
-                self.from.checks.request(self.account.id());
+                self.from.scrub.request(self.account.id());
             }
         }
-        if may_lack_bytes && let Some(replicator) = self.receiver.sites.upgrade() {
+        if may_lack_bytes && let Some(replicator) = self.receiver.replicator.upgrade() {
             replicator.request_body_check(&self.from, &self.account);
         }
         if is_refused {

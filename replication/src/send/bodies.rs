@@ -68,7 +68,7 @@ impl StreamSender {
         if held.is_empty() {
             return Ok(Vec::new());
         }
-        let Some(reader) = self.line.account.reader() else {
+        let Some(reader) = self.stream.account.reader() else {
             return Err(StreamEnd::Broken("the account was closed".into()));
         };
         // Use each offset once. If the peer's partial body is wrong, the retry sends the whole message.
@@ -94,9 +94,9 @@ impl StreamSender {
         reading: OutgoingBody,
         class: TrafficClass,
     ) -> Result<(), StreamEnd> {
-        let flow = &self.other.flow;
+        let flow = &self.peer.scheduler;
         let OutgoingBody { mut body, size, offset, first } = reading;
-        self.other.numbers.sent(class, size - offset);
+        self.peer.peer_metrics.sent(class, size - offset);
         let mut sent = offset + first.len() as u64;
         send_pieces(call, (flow, class), first).await?;
         while sent < size {
@@ -121,7 +121,7 @@ impl StreamSender {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StreamEnd> {
-        let Some(host) = self.sites.host.get() else {
+        let Some(host) = self.replicator.host.get() else {
             return Err(StreamEnd::Broken("not started".into()));
         };
         host.volume().run(IoClass::Replication, work).await.map_err(|why| StreamEnd::Broken(why.to_string()))

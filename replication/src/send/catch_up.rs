@@ -111,7 +111,7 @@ impl Replicator {
 
 pub(crate) async fn run(replicator: Arc<Replicator>, mut ended: watch::Receiver<bool>) {
     let Some(host) = replicator.host.get().cloned() else { return };
-    let sweep = CatchUpScan { sites: replicator, host, at_once: Arc::new(Semaphore::new(CONCURRENCY)) };
+    let sweep = CatchUpScan { replicator, host, concurrency: Arc::new(Semaphore::new(CONCURRENCY)) };
     tokio::select! {
         () = sweep.scan_loop() => {}
         _ = ended.wait_for(|ended| *ended) => {}
@@ -119,9 +119,9 @@ pub(crate) async fn run(replicator: Arc<Replicator>, mut ended: watch::Receiver<
 }
 
 struct CatchUpScan {
-    sites: Arc<Replicator>,
+    replicator: Arc<Replicator>,
     host: Arc<dyn Host>,
-    at_once: Arc<Semaphore>,
+    concurrency: Arc<Semaphore>,
 }
 
 /// The accounts and users of each bucket.
@@ -157,7 +157,7 @@ impl CatchUpScan {
                 }
                 (users, listed) = (all, Some(looked));
             }
-            if self.sites.has_come.swap(false, Ordering::Relaxed) {
+            if self.replicator.has_come.swap(false, Ordering::Relaxed) {
                 round = round.min(began.map_or(looked, |began| began + ROUND_AFTER_OUTAGE));
             }
             if looked >= round {
@@ -187,7 +187,7 @@ impl CatchUpScan {
                 continue;
             };
             let until = if has_looked && listed.is_some() && unsure.is_empty() {
-                self.sites.progress.lock().done.clone_from(&queue.held);
+                self.replicator.progress.lock().done.clone_from(&queue.held);
                 round
             } else {
                 let next = time::now() + again;
@@ -215,10 +215,10 @@ impl CatchUpScan {
         tokio::select! {
             biased;
             // The semaphore is never closed.
-            _all = self.at_once.acquire_many(CONCURRENCY as u32) => {}
+            _all = self.concurrency.acquire_many(CONCURRENCY as u32) => {}
             Ok(()) = version.changed() => return None,
         }
-        let mut progress = self.sites.progress.lock();
+        let mut progress = self.replicator.progress.lock();
         let left = std::mem::take(&mut progress.left);
         let is_done = left.is_empty();
         if is_done {
@@ -249,7 +249,7 @@ impl CatchUpScan {
                     }
                 }
                 () = tokio::time::sleep_until(until.into()) => return true,
-                () = self.sites.wake_catch_up.notified() => return true,
+                () = self.replicator.wake_catch_up.notified() => return true,
             }
         }
     }
@@ -260,7 +260,7 @@ impl CatchUpScan {
             Ok(all) => all,
             Err(why) => {
                 tracing::warn!(%why, "cannot list users; unreplicated changes are found only as accounts are used");
-                self.sites.progress.lock().error = Some(why.to_string());
+                self.replicator.progress.lock().error = Some(why.to_string());
                 return None;
             }
         };
@@ -271,7 +271,7 @@ impl CatchUpScan {
         }
         let one =
             |(bucket, of): (&u16, &Vec<(AccountId, UserName)>)| Some((*bucket, of.first()?.0, of.len()));
-        self.sites.progress.lock().buckets = Some(users.iter().filter_map(one).collect());
+        self.replicator.progress.lock().buckets = Some(users.iter().filter_map(one).collect());
         Some(users)
     }
 
@@ -288,12 +288,12 @@ impl CatchUpScan {
     fn queue_acquired(&self, users: &UsersByBucket, queue: &mut CatchUpQueue) -> Vec<u16> {
         let held = self.owned_buckets(users);
         {
-            let mut progress = self.sites.progress.lock();
+            let mut progress = self.replicator.progress.lock();
             progress.done.retain(|bucket, epoch| is_still_owned(&held, *bucket, *epoch));
         }
         let taken = queue.set_owned(held);
         if !taken.is_empty() {
-            self.sites.progress.lock().at = 0;
+            self.replicator.progress.lock().at = 0;
         }
         for (account, user) in taken.iter().filter_map(|bucket| users.get(bucket)).flatten() {
             queue.add(user.clone(), self.host.last_change(*account));
@@ -303,8 +303,8 @@ impl CatchUpScan {
 
     async fn spawn_check(&self, user: UserName) {
         // The semaphore is never closed.
-        let Ok(permit) = Arc::clone(&self.at_once).acquire_owned().await else { return };
-        let (replicator, host) = (Arc::clone(&self.sites), Arc::clone(&self.host));
+        let Ok(permit) = Arc::clone(&self.concurrency).acquire_owned().await else { return };
+        let (replicator, host) = (Arc::clone(&self.replicator), Arc::clone(&self.host));
         tokio::spawn(async move {
             let looked = check_account(&replicator, &*host, &user).await;
             let mut progress = replicator.progress.lock();
@@ -339,8 +339,7 @@ async fn check_account(
     let last = host.last_record(account);
     let unix_ms = time::unix_us() / 1000;
     let has_it = |peer: &Arc<PeerSite>| {
-        !peer.policy.sends(name)
-            || (peer.reached.covers(account, last) && !peer.checks.is_due(account, unix_ms))
+        !peer.policy.sends(name) || (peer.acked.covers(account, last) && !peer.scrub.is_due(account, unix_ms))
     };
     if last > 0 && replicator.peers.iter().all(has_it) {
         return Ok(());

@@ -77,7 +77,7 @@ pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, ac
         return;
     }
     let now_ms = time::unix_us() / 1000;
-    let mut lines = peer.lines.lock();
+    let mut lines = peer.streams.lock();
     // An account that left this node and returned has a new handle. The old handle's stream ends.
     if let Some(stream) = lines.get(&account.id()).filter(|stream| Arc::ptr_eq(&stream.account, account)) {
         return stream.notify_changed(now_ms);
@@ -85,12 +85,12 @@ pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, ac
     let stream = Arc::new(ReplicationStream::new(Arc::clone(account)));
     stream.notify_changed(now_ms);
     lines.insert(account.id(), Arc::clone(&stream));
-    tokio::spawn(StreamSender { sites: Arc::clone(replicator), other: Arc::clone(peer), line: stream }.run());
+    tokio::spawn(StreamSender { replicator: Arc::clone(replicator), peer: Arc::clone(peer), stream }.run());
 }
 
 /// A newly opened stream and the state that the peer reported on it.
 pub(crate) struct PeerProbe {
-    pub(crate) line: line_protocol::ReplicationCall,
+    pub(crate) call: line_protocol::ReplicationCall,
     pub(crate) seen: VersionVector,
     /// The first of the messages whose bodies the peer lacks.
     pub(crate) pending_bodies: Vec<EntryId>,
@@ -111,21 +111,21 @@ pub(crate) async fn probe_peer(
         return Err(ReplicationError::Peer(peer.down_reason.lock().clone()));
     }
     let call = Arc::new(ReplicationStream::new(Arc::clone(account)));
-    let looking = StreamSender { sites: Arc::clone(replicator), other: Arc::clone(peer), line: call };
-    let opened = tokio::time::timeout(RECEIPT_WAIT, looking.open(seen)).await;
-    let OpenedStream { line: call, peer_state, round_trips, .. } =
+    let sender = StreamSender { replicator: Arc::clone(replicator), peer: Arc::clone(peer), stream: call };
+    let opened = tokio::time::timeout(RECEIPT_WAIT, sender.open(seen)).await;
+    let OpenedStream { call, peer_state, round_trips, .. } =
         opened.map_err(|_| ReplicationError::Timeout)??;
     Ok(PeerProbe {
-        line: call,
-        seen: peer_state.has.seen,
-        pending_bodies: peer_state.has.pending_bodies,
+        call,
+        seen: peer_state.acked.seen,
+        pending_bodies: peer_state.acked.pending_bodies,
         round_trips,
     })
 }
 
 /// A decoded receipt.
 struct PeerReceipt {
-    has: AckedState,
+    acked: AckedState,
     /// The highest mod-sequence that the peer has shown to clients.
     reported: Option<ModSeq>,
     /// True if the peer's mail volume is full.
@@ -138,7 +138,7 @@ struct PeerReceipt {
 
 /// A stream connected to the account's owner at the peer site.
 struct OpenedStream {
-    line: line_protocol::ReplicationCall,
+    call: line_protocol::ReplicationCall,
     /// The peer's initial state.
     peer_state: PeerReceipt,
     resume_offsets: ResumeOffsets,
@@ -159,10 +159,10 @@ fn decode_receipt(joined: BatchAck) -> Result<(PeerReceipt, ResumeOffsets), Stre
     } = joined;
     let seen = wire::decode_version(&seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
     let entries = |entries: Vec<[u8; 16]>| entries.into_iter().map(EntryId::from_bytes).collect();
-    let has = AckedState { seen, pending_bodies: entries(pending_bodies), whole: entries(whole) };
+    let acked = AckedState { seen, pending_bodies: entries(pending_bodies), whole: entries(whole) };
     let resume_offsets =
         resume_offsets.into_iter().map(|(entry, octets)| (EntryId::from_bytes(entry), octets)).collect();
-    Ok((PeerReceipt { has, reported: reported.map(ModSeq), is_full, is_bodiless, digest }, resume_offsets))
+    Ok((PeerReceipt { acked, reported: reported.map(ModSeq), is_full, is_bodiless, digest }, resume_offsets))
 }
 
 /// A message that is being sent.
@@ -185,15 +185,15 @@ enum BodySendOutcome {
 }
 
 struct StreamSender {
-    sites: Arc<Replicator>,
-    other: Arc<PeerSite>,
-    line: Arc<ReplicationStream>,
+    replicator: Arc<Replicator>,
+    peer: Arc<PeerSite>,
+    stream: Arc<ReplicationStream>,
 }
 
 impl StreamSender {
     async fn run(self) {
-        let mut up = self.other.up.subscribe();
-        let mut any = self.other.any.subscribe();
+        let mut up = self.peer.up.subscribe();
+        let mut any = self.peer.any.subscribe();
         loop {
             // The watch senders live as long as the node.
             if up.wait_for(|up| *up).await.is_err() {
@@ -205,7 +205,7 @@ impl StreamSender {
                 _ = any.changed() => StreamEnd::Broken("the connection stopped responding".into()),
                 _ = up.wait_for(|up| !*up) => StreamEnd::Broken("the peer site is unreachable".into()),
             };
-            self.line.set_catch_up(None);
+            self.stream.set_catch_up(None);
             let wait = match if self.has_moved() { StreamEnd::NotOurs } else { ended } {
                 StreamEnd::Idle | StreamEnd::NotOurs => {
                     if self.try_close() {
@@ -215,8 +215,8 @@ impl StreamSender {
                 }
                 StreamEnd::Broken(why) => {
                     tracing::debug!(
-                        user = self.line.user,
-                        site = self.other.name,
+                        user = self.stream.user,
+                        site = self.peer.name,
                         why,
                         "stream broke; reconnecting"
                     );
@@ -224,29 +224,29 @@ impl StreamSender {
                 }
                 StreamEnd::NotYet(why) => {
                     tracing::debug!(
-                        user = self.line.user,
-                        site = self.other.name,
+                        user = self.stream.user,
+                        site = self.peer.name,
                         why,
                         "transient error; retrying"
                     );
-                    self.line.record_transient(why)
+                    self.stream.record_transient(why)
                 }
                 StreamEnd::Refused(why) if why.starts_with(NO_USER) && self.has_no_user().await => {
-                    let (user, site) = (&self.line.user, &self.other.name);
+                    let (user, site) = (&self.stream.user, &self.peer.name);
                     tracing::info!(
                         user,
                         site,
                         "the user no longer exists at either site; unreplicated mail stays here"
                     );
-                    self.unregister(&mut self.other.lines.lock());
+                    self.unregister(&mut self.peer.streams.lock());
                     return;
                 }
                 StreamEnd::Refused(why) => {
-                    let was_parked = self.line.is_parked();
-                    let wait = self.line.record_refusal(why.clone());
+                    let was_parked = self.stream.is_parked();
+                    let wait = self.stream.record_refusal(why.clone());
                     // Log only once: thousands of accounts can be parked, each retrying every minute.
-                    if self.line.is_parked() && !was_parked {
-                        let (user, site) = (&self.line.user, &self.other.name);
+                    if self.stream.is_parked() && !was_parked {
+                        let (user, site) = (&self.stream.user, &self.peer.name);
                         tracing::warn!(
                             target: AUDIT,
                             user,
@@ -262,7 +262,7 @@ impl StreamSender {
             };
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = self.line.retry_now.notified() => {}
+                () = self.stream.retry_now.notified() => {}
                 // The refusal may no longer apply when the peer comes back.
                 _ = up.wait_for(|up| !*up) => {}
             }
@@ -271,22 +271,22 @@ impl StreamSender {
 
     fn log_if_unparked(&self, was_parked: bool) {
         if was_parked {
-            let (user, site) = (&self.line.user, &self.other.name);
+            let (user, site) = (&self.stream.user, &self.peer.name);
             tracing::info!(target: AUDIT, user, site, "an account that was parked is replicated again");
         }
     }
 
     /// Whether the account was handed over or taken over. Its new owner sends the remaining changes.
     fn has_moved(&self) -> bool {
-        let account = &self.line.account;
-        let owner = self.sites.host.get().map(|host| host.owner(account.id()));
+        let account = &self.stream.account;
+        let owner = self.replicator.host.get().map(|host| host.owner(account.id()));
         account.has_moved() || matches!(owner, Some(OwnerNode::Node(_)))
     }
 
     /// Unregisters the stream. Returns `false` instead if it has new changes to send.
     fn try_close(&self) -> bool {
-        let mut lines = self.other.lines.lock();
-        if self.line.has_changes() && !self.has_moved() {
+        let mut lines = self.peer.streams.lock();
+        if self.stream.has_changes() && !self.has_moved() {
             return false;
         }
         self.unregister(&mut lines);
@@ -294,18 +294,18 @@ impl StreamSender {
     }
 
     fn unregister(&self, lines: &mut HashMap<AccountId, Arc<ReplicationStream>>) {
-        let account = self.line.account.id();
-        if lines.get(&account).is_some_and(|stream| Arc::ptr_eq(stream, &self.line)) {
+        let account = self.stream.account.id();
+        if lines.get(&account).is_some_and(|stream| Arc::ptr_eq(stream, &self.stream)) {
             lines.remove(&account);
-            self.other.confirmed.forget(account);
+            self.peer.acks.forget(account);
         }
     }
 
     /// Whether the user is also unknown locally. If the user is added again, the catch-up scan resumes
     /// replication.
     async fn has_no_user(&self) -> bool {
-        let Some(host) = self.sites.host.get() else { return false };
-        matches!(host.auth().lookup(&self.line.user).await, Ok(None))
+        let Some(host) = self.replicator.host.get() else { return false };
+        matches!(host.auth().lookup(&self.stream.user).await, Ok(None))
     }
 
     async fn serve(&self) -> StreamEnd {
@@ -316,19 +316,18 @@ impl StreamSender {
 
     async fn try_serve(&self) -> Result<StreamEnd, StreamEnd> {
         let had = self.local_version().await?;
-        let OpenedStream { line: mut call, peer_state: mut there, resume_offsets, .. } =
-            self.open(&had).await?;
-        self.record_state(&there.has);
-        self.line.set_catch_up(Some(CatchUp::Incremental));
-        let mut had = Some(self.await_lost_ops(had, &there.has.seen).await?);
+        let OpenedStream { mut call, peer_state: mut there, resume_offsets, .. } = self.open(&had).await?;
+        self.record_state(&there.acked);
+        self.stream.set_catch_up(Some(CatchUp::Incremental));
+        let mut had = Some(self.await_lost_ops(had, &there.acked.seen).await?);
         let (mut in_flight, mut relaying) = (InFlightBatches::new(resume_offsets), RelayBackoff::default());
         // An inconclusive comparison is repeated only after the next change.
         let mut has_checked = false;
         loop {
             // Holds the comparison permit until the peer acknowledges the state.
             let _comparing;
-            self.line.clear_changed();
-            let lsn = self.line.account.snapshot().map_or(0, |snapshot| snapshot.lsn);
+            self.stream.clear_changed();
+            let lsn = self.stream.account.snapshot().map_or(0, |snapshot| snapshot.lsn);
             match self.missing(&mut there, &in_flight, had.take()).await? {
                 PeerBacklog::Records(mut records) if !records.is_empty() => {
                     if there.is_full || there.is_bodiless {
@@ -336,7 +335,7 @@ impl StreamSender {
                     }
                     if !self.is_semi_sync() {
                         relaying
-                            .hold_back(&mut records, &there.has.seen, |replica| self.peer_reaches(replica));
+                            .hold_back(&mut records, &there.acked.seen, |replica| self.peer_reaches(replica));
                     }
                     if records.is_empty() {
                         if in_flight.batches.is_empty() {
@@ -354,7 +353,7 @@ impl StreamSender {
                         in_flight
                             .oldest()
                             .into_iter()
-                            .for_each(|oldest| self.line.set_oldest_unacked(oldest));
+                            .for_each(|oldest| self.stream.set_oldest_unacked(oldest));
                         self.send_records(&call, records, &mut in_flight, class).await?;
                         self.end_batch(&call, self.shown(), false).await?;
                         if in_flight.batches.len() < BATCHES_MAX {
@@ -370,37 +369,39 @@ impl StreamSender {
                 PeerBacklog::Records(_) | PeerBacklog::State(_) | PeerBacklog::Unsure
                     if !in_flight.batches.is_empty() => {}
                 PeerBacklog::Records(_) => {
-                    if in_flight.finish_round(&there.has, &self.urgent()) {
+                    if in_flight.finish_round(&there.acked, &self.urgent()) {
                         continue;
                     }
                     relaying.reset();
-                    self.log_if_unparked(self.line.mark_caught_up());
-                    if there.has.pending_bodies.is_empty() {
-                        self.other.reached.record(self.line.account.id(), lsn);
+                    self.log_if_unparked(self.stream.mark_caught_up());
+                    if there.acked.pending_bodies.is_empty() {
+                        self.peer.acked.record(self.stream.account.id(), lsn);
                     }
                     if !std::mem::take(&mut has_checked)
-                        && self.other.checks.begin_attempt(self.line.account.id(), time::unix_us() / 1000)
+                        && self.peer.scrub.begin_attempt(self.stream.account.id(), time::unix_us() / 1000)
                     {
                         has_checked = true;
                         there = self.scrub(&mut call).await?;
                         continue;
                     }
                     tokio::select! {
-                        () = self.line.changed.notified() => {}
+                        () = self.stream.changed.notified() => {}
                         () = tokio::time::sleep(IDLE) => return Ok(StreamEnd::Idle),
                         // No batch is in flight, so this detects the end of the stream.
                         heard = self.receipt(&mut call) => there = heard?,
                     }
-                    if self.line.take_body_check() {
+                    if self.stream.take_body_check() {
                         self.end_batch(&call, self.shown(), false).await?;
                         there = self.receipt(&mut call).await?;
                     }
                     continue;
                 }
                 PeerBacklog::State(state) => {
-                    self.line.set_catch_up(Some(CatchUp::Compare));
-                    _comparing = self.other.flow.acquire_compare().await;
-                    self.report(compare::send(&mut call, &self.other.flow, *state, &there.has.seen).await?);
+                    self.stream.set_catch_up(Some(CatchUp::Compare));
+                    _comparing = self.peer.scheduler.acquire_compare().await;
+                    self.report(
+                        compare::send(&mut call, &self.peer.scheduler, *state, &there.acked.seen).await?,
+                    );
                     self.end_batch(&call, self.shown(), false).await?;
                 }
                 PeerBacklog::Unsure => {
@@ -421,7 +422,7 @@ impl StreamSender {
         in_flight: &InFlightBatches,
     ) -> Option<SendPermit> {
         // A client may be waiting for this batch, so skip the queue.
-        if self.is_semi_sync() && self.line.is_streaming() {
+        if self.is_semi_sync() && self.stream.is_streaming() {
             return Some(SendPermit::FRESH);
         }
         let octets = records.iter().filter_map(|record| record.bytes.as_ref()).map(|body| body.size).sum();
@@ -431,14 +432,14 @@ impl StreamSender {
     /// Whether `replica` belongs to a third site that the peer reaches directly.
     fn peer_reaches(&self, replica: ReplicaId) -> bool {
         let site = replica.site();
-        site != self.sites.slot && self.other.reaches.load(Ordering::Relaxed) & 1 << site.slot() != 0
+        site != self.replicator.slot && self.peer.reaches.load(Ordering::Relaxed) & 1 << site.slot() != 0
     }
 
     /// Gives the peer time to receive operations from their origin. Semi-sync streams do not wait.
     async fn wait_for_origin(&self, wait: Duration) {
         let pending = async {
             while !self.is_semi_sync() {
-                self.line.changed.notified().await;
+                self.stream.changed.notified().await;
             }
         };
         let _ = tokio::time::timeout(wait, pending).await;
@@ -446,7 +447,7 @@ impl StreamSender {
 
     /// Acquires a permit for `octets` bytes. `None` means that batches in flight must be acknowledged first.
     async fn permit(&self, octets: u64, in_flight: &InFlightBatches) -> Option<SendPermit> {
-        self.other.flow.acquire(octets, !in_flight.batches.is_empty()).await
+        self.peer.scheduler.acquire(octets, !in_flight.batches.is_empty()).await
     }
 
     /// Returns the local version after a bounded wait for any operations that this site issued but lost in a
@@ -457,16 +458,16 @@ impl StreamSender {
         there: &VersionVector,
     ) -> Result<VersionVector, StreamEnd> {
         let until = time::now() + RETURN_WAIT;
-        while had.lacks_some_of(self.sites.slot, there) {
+        while had.lacks_some_of(self.replicator.slot, there) {
             if time::now() >= until {
-                self.line.account.end_rollback_wait();
+                self.stream.account.end_rollback_wait();
                 return Ok(had);
             }
-            self.line.account.on_rollback_detected();
+            self.stream.account.on_rollback_detected();
             tokio::time::sleep(ROLLBACK_POLL).await;
             had = self.local_version().await?;
         }
-        self.line.account.on_no_rollback(self.other.slot);
+        self.stream.account.on_no_rollback(self.peer.slot);
         Ok(had)
     }
 
@@ -484,7 +485,7 @@ impl StreamSender {
         in_flight: &InFlightBatches,
         had: Option<VersionVector>,
     ) -> Result<PeerBacklog, StreamEnd> {
-        let (site, seen, reported) = (self.other.slot, there.has.seen.clone(), there.reported.take());
+        let (site, seen, reported) = (self.peer.slot, there.acked.seen.clone(), there.reported.take());
         let asked = SyncRequest::Missing { site, seen, reported, had, in_flight: in_flight.sent() };
         let SyncReply::Missing(missing) = self.exchange(asked).await? else {
             return Err(StreamEnd::Refused("unexpected reply from the account".into()));
@@ -500,7 +501,7 @@ impl StreamSender {
         in_flight: &mut InFlightBatches,
     ) -> Result<(), StreamEnd> {
         let before = std::mem::replace(there, self.receipt(call).await?);
-        let is_in = in_flight.batches.pop_front().map(|batch| batch.sent.is_covered_by(&there.has.seen));
+        let is_in = in_flight.batches.pop_front().map(|batch| batch.sent.is_covered_by(&there.acked.seen));
         if is_in == Some(false) {
             // Later batches do not follow on from what the peer applied, so they are sent again.
             in_flight.bodies.clear();
@@ -508,15 +509,15 @@ impl StreamSender {
                 *there = self.receipt(call).await?;
             }
         }
-        let has = |there: &PeerReceipt| (there.has.seen.clone(), there.has.pending_bodies.clone());
+        let has = |there: &PeerReceipt| (there.acked.seen.clone(), there.acked.pending_bodies.clone());
         if is_in != Some(true) && has(there) == has(&before) {
             return Err(StreamEnd::Refused("the peer site applied none of the changes".into()));
         }
         // A full peer accepts operations but not their bodies, which is not progress.
         if !there.is_full {
-            self.log_if_unparked(self.line.record_ack(time::unix_us() / 1000));
+            self.log_if_unparked(self.stream.record_ack(time::unix_us() / 1000));
         }
-        in_flight.oldest().into_iter().for_each(|oldest| self.line.set_oldest_unacked(oldest));
+        in_flight.oldest().into_iter().for_each(|oldest| self.stream.set_oldest_unacked(oldest));
         Ok(())
     }
 
@@ -528,7 +529,7 @@ impl StreamSender {
         in_flight: &mut InFlightBatches,
     ) -> Result<bool, StreamEnd> {
         loop {
-            let unsent = in_flight.unsent(&there.has, &self.urgent());
+            let unsent = in_flight.unsent(&there.acked, &self.urgent());
             let waits = there.is_full && !in_flight.batches.is_empty();
             if unsent.is_empty() || waits || there.is_bodiless {
                 return Ok(false);
@@ -546,24 +547,24 @@ impl StreamSender {
 
     /// Compares digests with a peer that has caught up. If they differ, the two states are merged.
     async fn scrub(&self, call: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
-        let state = compare::state(&self.line.account)
+        let state = compare::state(&self.stream.account)
             .await
             .map_err(|error| StreamEnd::Refused(error.to_string()))?;
         let (state, here) =
             compare::digest(state).await.map_err(|error| StreamEnd::Refused(error.to_string()))?;
         self.end_batch(call, self.shown(), true).await?;
         let there = self.receipt(call).await?;
-        if there.digest.is_empty() || there.has.seen != *state.version() {
+        if there.digest.is_empty() || there.acked.seen != *state.version() {
             // The account changed meanwhile, or the peer runs the previous release.
             return Ok(there);
         }
-        self.other.checks.conclude(self.line.account.id());
-        self.other.numbers.checked.inc();
+        self.peer.scrub.conclude(self.stream.account.id());
+        self.peer.peer_metrics.checked.inc();
         if there.digest == here {
             return Ok(there);
         }
-        self.other.numbers.differing.inc();
-        let (user, site) = (&self.line.user, &self.other.name);
+        self.peer.peer_metrics.differing.inc();
+        let (user, site) = (&self.stream.user, &self.peer.name);
         tracing::error!(
             target: AUDIT,
             user,
@@ -572,17 +573,17 @@ impl StreamSender {
              has lost data. The copies are being merged. Please report this, with the logs of \
              both sites"
         );
-        let _comparing = self.other.flow.acquire_compare().await;
-        self.report(compare::send(call, &self.other.flow, *state, &there.has.seen).await?);
+        let _comparing = self.peer.scheduler.acquire_compare().await;
+        self.report(compare::send(call, &self.peer.scheduler, *state, &there.acked.seen).await?);
         self.end_batch(call, self.shown(), false).await?;
         self.receipt(call).await
     }
 
     /// Logs and counts a state transfer, which is rare and can be large.
     fn report(&self, compare::CompareStats { octets, rounds: questions }: compare::CompareStats) {
-        let (user, site) = (&self.line.user, &self.other.name);
-        self.other.numbers.compared.inc();
-        self.other.numbers.sent(TrafficClass::Compare, octets as u64);
+        let (user, site) = (&self.stream.user, &self.peer.name);
+        self.peer.peer_metrics.compared.inc();
+        self.peer.peer_metrics.sent(TrafficClass::Compare, octets as u64);
         match questions {
             None => tracing::info!(user, site, octets, "the whole account is sent"),
             Some(questions) => {
@@ -592,7 +593,7 @@ impl StreamSender {
     }
 
     async fn exchange(&self, request: SyncRequest) -> Result<SyncReply, StreamEnd> {
-        let reply = self.line.account.request(Request::Exchange(request)).await?.reply;
+        let reply = self.stream.account.request(Request::Exchange(request)).await?.reply;
         let Reply::Exchanged(told) = reply else {
             return Err(StreamEnd::Refused("unexpected reply from the account".into()));
         };
@@ -601,27 +602,27 @@ impl StreamSender {
 
     async fn open(&self, seen: &VersionVector) -> Result<OpenedStream, StreamEnd> {
         let seen = wire::encode_version(seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
-        let (user, slot) = (self.line.user.clone(), self.sites.own.slot);
-        let account = Bytes::copy_from_slice(self.line.account.id().as_bytes());
-        let host = self.sites.host.get().ok_or(StreamEnd::NotOurs)?;
+        let (user, slot) = (self.stream.user.clone(), self.replicator.own.slot);
+        let account = Bytes::copy_from_slice(self.stream.account.id().as_bytes());
+        let host = self.replicator.host.get().ok_or(StreamEnd::NotOurs)?;
         let deleted_us = host
-            .deleted_at(self.line.account.id())
+            .deleted_at(self.stream.account.id())
             .await
             .map_err(|error| StreamEnd::NotYet(error.to_string()))?;
         let opening = StreamOpening { user, slot, seen: seen.into(), account, deleted_us };
-        let mut channel: Channel = self.other.any.borrow().clone();
+        let mut channel: Channel = self.peer.any.borrow().clone();
         for round_trips in 1..=REDIRECTS_MAX {
             let mut call = line_protocol::ReplicationCall::open(channel, &opening).await?;
             match call.receipt().await? {
                 Receipt::Joined(joined) => {
                     let (peer_state, resume_offsets) = decode_receipt(joined)?;
-                    self.other.record_full(peer_state.is_full, self.sites.now_ms());
-                    return Ok(OpenedStream { line: call, peer_state, resume_offsets, round_trips });
+                    self.peer.record_full(peer_state.is_full, self.replicator.now_ms());
+                    return Ok(OpenedStream { call, peer_state, resume_offsets, round_trips });
                 }
                 Receipt::Redirect { node, address } => {
-                    self.other.nodes.set_address(node, address);
+                    self.peer.nodes.set_address(node, address);
                     let no_such = || StreamEnd::Refused(format!("node {node} has no address"));
-                    channel = self.other.nodes.to(node).ok_or_else(no_such)?;
+                    channel = self.peer.nodes.to(node).ok_or_else(no_such)?;
                 }
                 Receipt::NotYet(why) => return Err(StreamEnd::NotYet(why)),
                 Receipt::Unavailable(why) => return Err(StreamEnd::Refused(why)),
@@ -633,20 +634,20 @@ impl StreamSender {
 
     /// Records the peer's state and wakes semi-sync waiters.
     fn record_state(&self, has: &AckedState) {
-        self.line.set_peer_version(&has.seen);
+        self.stream.set_peer_version(&has.seen);
         if self.is_semi_sync() {
-            self.other.confirmed.record(self.line.account.id(), has);
+            self.peer.acks.record(self.stream.account.id(), has);
         }
     }
 
     fn is_semi_sync(&self) -> bool {
-        is_semi_sync(self.sites.modes.for_user(&self.line.user, self.other.mode))
+        is_semi_sync(self.replicator.modes.for_user(&self.stream.user, self.peer.mode))
     }
 
     /// Messages that have a semi-sync waiter.
     fn urgent(&self) -> Vec<EntryId> {
         if self.is_semi_sync() {
-            self.other.confirmed.waiting_entries(self.line.account.id())
+            self.peer.acks.waiting_entries(self.stream.account.id())
         } else {
             Vec::new()
         }
@@ -667,8 +668,8 @@ impl StreamSender {
         match receipt.map_err(|_| StreamEnd::Broken("timed out waiting for a receipt".into()))?? {
             Receipt::Joined(joined) => {
                 let (there, _) = decode_receipt(joined)?;
-                self.other.record_full(there.is_full, self.sites.now_ms());
-                self.record_state(&there.has);
+                self.peer.record_full(there.is_full, self.replicator.now_ms());
+                self.record_state(&there.acked);
                 Ok(there)
             }
             Receipt::Redirect { .. } => {
@@ -682,7 +683,7 @@ impl StreamSender {
 
     /// The version and mod-sequence that local clients currently see.
     fn shown(&self) -> Option<line_protocol::ClientVisible> {
-        let snapshot = self.line.account.snapshot()?;
+        let snapshot = self.stream.account.snapshot()?;
         let VisibleVersion { modseq, seen } = snapshot.shown.as_ref()?;
         let seen = wire::encode_version(seen).ok()?.into();
         Some(line_protocol::ClientVisible { seen, reported: modseq.0 })
@@ -704,9 +705,9 @@ impl StreamSender {
                 let reading = bytes.as_ref().and_then(|held| Some((held.entry, bodies.next().flatten()?)));
                 let octets = reading.as_ref().map(|(_, reading)| reading.size);
                 let offset = reading.as_ref().map_or(0, |(_, reading)| reading.offset);
-                self.other.numbers.sent_operations.inc();
-                self.other.numbers.sent(class, record.len() as u64);
-                self.other.flow.throttle(class, record.len()).await;
+                self.peer.peer_metrics.sent_operations.inc();
+                self.peer.peer_metrics.sent(class, record.len() as u64);
+                self.peer.scheduler.throttle(class, record.len()).await;
                 call.send(ReplicationFrame::Operation { record: record.into(), octets, offset }).await?;
                 if let Some((entry, reading)) = reading {
                     in_flight.bodies.insert(entry);

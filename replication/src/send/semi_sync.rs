@@ -18,7 +18,7 @@ pub(crate) struct PeerAcks(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    had: HashMap<AccountId, AckedState>,
+    acked: HashMap<AccountId, AckedState>,
     waiting: Vec<AckWaiter>,
 }
 
@@ -55,7 +55,7 @@ impl PeerAcks {
     /// Records the peer's committed state and wakes the waiters that it satisfies.
     pub(crate) fn record(&self, account: AccountId, has: &AckedState) {
         let mut state = self.0.lock();
-        state.had.insert(account, has.clone());
+        state.acked.insert(account, has.clone());
         let covered = |one: &mut AckWaiter| one.account == account && has.covers(one);
         for AckWaiter { done, .. } in state.waiting.extract_if(.., covered) {
             // The waiter may have timed out.
@@ -65,7 +65,7 @@ impl PeerAcks {
 
     /// Drops the account's latest receipt when its stream ends.
     pub(crate) fn forget(&self, account: AccountId) {
-        self.0.lock().had.remove(&account);
+        self.0.lock().acked.remove(&account);
     }
 
     /// The account's messages that have a waiter.
@@ -81,7 +81,7 @@ impl PeerAcks {
         {
             let mut state = self.0.lock();
             let waiting = AckWaiter { account, until, entries, done };
-            if state.had.get(&account).is_some_and(|has| has.covers(&waiting)) {
+            if state.acked.get(&account).is_some_and(|has| has.covers(&waiting)) {
                 return;
             }
             state.waiting.retain(|one| !one.done.is_closed());

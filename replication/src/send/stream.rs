@@ -24,7 +24,7 @@ pub(crate) struct ReplicationStream {
 
 #[derive(Default)]
 struct State {
-    pace: StreamProgress,
+    progress: StreamProgress,
     /// True if the account changed after the sender last checked it. The stream must not end while this is
     /// set.
     fresh: bool,
@@ -62,7 +62,7 @@ impl ReplicationStream {
     pub(crate) fn notify_changed(&self, now_ms: u64) {
         let shown = self.account.snapshot().and_then(|snapshot| snapshot.shown.clone());
         let mut state = self.state.lock();
-        state.pace.record_change(now_ms, shown.as_ref().map(|shown| shown.modseq));
+        state.progress.record_change(now_ms, shown.as_ref().map(|shown| shown.modseq));
         state.local = shown.map(|shown| shown.seen);
         state.fresh = true;
         drop(state);
@@ -83,7 +83,7 @@ impl ReplicationStream {
     pub(crate) fn mark_caught_up(&self) -> bool {
         let mut state = self.state.lock();
         state.catch_up = Some(CatchUp::Stream);
-        !state.fresh && state.pace.mark_caught_up()
+        !state.fresh && state.progress.mark_caught_up()
     }
 
     /// Records how changes are being sent. `None` means that the stream is not connected.
@@ -102,7 +102,7 @@ impl ReplicationStream {
 
     /// Records the oldest change that the peer has not acknowledged.
     pub(crate) fn set_oldest_unacked(&self, oldest: ModSeq) {
-        self.state.lock().pace.set_oldest_unacked(oldest);
+        self.state.lock().progress.set_oldest_unacked(oldest);
     }
 
     pub(crate) fn request_body_check(&self) {
@@ -116,15 +116,15 @@ impl ReplicationStream {
 
     /// Records an acknowledgement. Returns `true` if this unparks the account.
     pub(crate) fn record_ack(&self, now_ms: u64) -> bool {
-        self.state.lock().pace.record_ack(now_ms)
+        self.state.lock().progress.record_ack(now_ms)
     }
 
     pub(crate) fn record_transient(&self, why: String) -> Duration {
-        self.state.lock().pace.record_transient(why)
+        self.state.lock().progress.record_transient(why)
     }
 
     pub(crate) fn record_refusal(&self, why: String) -> Duration {
-        self.state.lock().pace.record_refusal(why)
+        self.state.lock().progress.record_refusal(why)
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -140,26 +140,26 @@ impl ReplicationStream {
     /// The peer's lag, or `None` if it is caught up.
     pub(crate) fn lag(&self, now_ms: u64) -> Option<AccountLag> {
         let state = self.state.lock();
-        let State { pace, catch_up, local, remote, .. } = &*state;
-        let is_behind = pace.is_behind() || pace.last_error().is_some();
+        let State { progress, catch_up, local, remote, .. } = &*state;
+        let is_behind = progress.is_behind() || progress.last_error().is_some();
         is_behind.then(|| AccountLag {
-            lag_ms: pace.lag_ms(now_ms),
+            lag_ms: progress.lag_ms(now_ms),
             changes: local.as_ref().zip(remote.as_ref()).map(|(local, remote)| ops_ahead(local, remote)),
             catch_up: *catch_up,
-            is_parked: pace.parked().is_some(),
-            error: pace.last_error().map(str::to_owned),
+            is_parked: progress.parked().is_some(),
+            error: progress.last_error().map(str::to_owned),
         })
     }
 
     pub(crate) fn is_progressing(&self, now_ms: u64) -> bool {
-        self.state.lock().pace.is_progressing(now_ms)
+        self.state.lock().progress.is_progressing(now_ms)
     }
 
     pub(crate) fn is_refused(&self) -> bool {
-        self.state.lock().pace.is_refused()
+        self.state.lock().progress.is_refused()
     }
 
     pub(crate) fn is_parked(&self) -> bool {
-        self.state.lock().pace.parked().is_some()
+        self.state.lock().progress.parked().is_some()
     }
 }

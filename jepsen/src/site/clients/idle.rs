@@ -45,10 +45,10 @@ impl Worker<'_> {
         let started = self.arena.recorder.now_us();
         let selected = imap.select("INBOX")?;
         let (session, exists, uidnext) = (self.arena.next_session(), selected.exists, selected.uidnext);
-        let mut ear = IdleView { session, account, exists, named: exists };
-        self.record_idle_event(&ear, started, IdleSessionEvent::Begins { exists, uidnext });
+        let mut idle_view = IdleView { session, account, exists, named: exists };
+        self.record_idle_event(&idle_view, started, IdleSessionEvent::Begins { exists, uidnext });
         self.arena.ears.lock().insert(session, (account, started));
-        let stayed = self.idle_loop(&mut imap, &mut ear);
+        let stayed = self.idle_loop(&mut imap, &mut idle_view);
         self.arena.ears.lock().remove(&session);
         let event = match &stayed {
             // A temporary refusal is allowed. The client then ends the session itself.
@@ -57,16 +57,16 @@ impl Worker<'_> {
                 IdleSessionEvent::Ended(failure.to_string())
             }
         };
-        self.record_idle_event(&ear, self.arena.recorder.now_us(), event);
+        self.record_idle_event(&idle_view, self.arena.recorder.now_us(), event);
         stayed?;
         imap.logout()
     }
 
-    fn record_idle_event(&self, ear: &IdleView, started: u64, event: IdleSessionEvent) {
-        self.record(ear.account, started, Outcome::Ok, Op::Idle { session: ear.session, event });
+    fn record_idle_event(&self, idle_view: &IdleView, started: u64, event: IdleSessionEvent) {
+        self.record(idle_view.account, started, Outcome::Ok, Op::Idle { session: idle_view.session, event });
     }
 
-    fn idle_loop(&mut self, imap: &mut Imap, ear: &mut IdleView) -> Result<()> {
+    fn idle_loop(&mut self, imap: &mut Imap, idle_view: &mut IdleView) -> Result<()> {
         loop {
             let tag = imap.idle()?;
             // Wait a random number of polls after a notification, so that some fetches cover several
@@ -74,26 +74,27 @@ impl Worker<'_> {
             let mut gathers = None;
             while self.arena.is_running() && gathers != Some(0) {
                 if let Some(update) = imap.idle_next_within(POLL_INTERVAL)? {
-                    self.handle_untagged(ear, update)?;
+                    self.handle_untagged(idle_view, update)?;
                 } else if let Some(left) = &mut gathers {
                     *left -= 1;
                 }
-                if ear.exists > ear.named && gathers.is_none() {
+                if idle_view.exists > idle_view.named && gathers.is_none() {
                     gathers = Some(self.rng.between(1, 20));
                 }
             }
             let over = !self.arena.is_running();
             for update in imap.idle_end(&tag)?.untagged {
-                self.handle_untagged(ear, update)?;
+                self.handle_untagged(idle_view, update)?;
             }
-            while ear.exists > ear.named {
+            while idle_view.exists > idle_view.named {
                 let items = "(UID BODY.PEEK[HEADER.FIELDS (X-Token)])";
-                let reply = imap.command(&format!("FETCH {}:{} {items}", ear.named + 1, ear.exists))?;
-                let asked_to = ear.exists;
+                let reply =
+                    imap.command(&format!("FETCH {}:{} {items}", idle_view.named + 1, idle_view.exists))?;
+                let asked_to = idle_view.exists;
                 for update in reply.untagged {
-                    self.handle_untagged(ear, update)?;
+                    self.handle_untagged(idle_view, update)?;
                 }
-                ear.named = asked_to.min(ear.exists);
+                idle_view.named = asked_to.min(idle_view.exists);
             }
             if over {
                 return Ok(());
@@ -101,19 +102,19 @@ impl Worker<'_> {
         }
     }
 
-    fn handle_untagged(&self, ear: &mut IdleView, update: Untagged) -> Result<()> {
+    fn handle_untagged(&self, idle_view: &mut IdleView, update: Untagged) -> Result<()> {
         let at = self.arena.recorder.now_us();
         let event = match update {
             Untagged::Exists(exists) => {
-                if exists > ear.exists {
-                    self.arena.ears.lock().insert(ear.session, (ear.account, at));
+                if exists > idle_view.exists {
+                    self.arena.ears.lock().insert(idle_view.session, (idle_view.account, at));
                 }
-                ear.exists = exists;
+                idle_view.exists = exists;
                 IdleSessionEvent::Exists(exists)
             }
             Untagged::Expunge(number) => {
-                ear.exists = ear.exists.saturating_sub(1);
-                ear.named -= u32::from(number <= ear.named);
+                idle_view.exists = idle_view.exists.saturating_sub(1);
+                idle_view.named -= u32::from(number <= idle_view.named);
                 IdleSessionEvent::Expunge(number)
             }
             Untagged::Fetch(one) => match (one.uid(), one.body().and_then(token_of)) {
@@ -123,7 +124,7 @@ impl Worker<'_> {
             Untagged::Status(status) if status.kind == Kind::Bye => return Err(Failure::Lost(status.text)),
             Untagged::Status(_) | Untagged::Recent(_) | Untagged::Other(_) => return Ok(()),
         };
-        self.record_idle_event(ear, at, event);
+        self.record_idle_event(idle_view, at, event);
         Ok(())
     }
 }

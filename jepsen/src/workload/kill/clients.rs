@@ -238,7 +238,7 @@ impl Worker<'_> {
         format!("r{}-c{}-{}", self.round, self.client, self.made)
     }
 
-    fn told(&self, started: u64, outcome: Outcome, op: Op) {
+    fn record_outcome(&self, started: u64, outcome: Outcome, op: Op) {
         self.arena.record(self.client, self.account, started, outcome, op);
     }
 
@@ -273,9 +273,9 @@ impl Worker<'_> {
             let op = Op::Add { token: token.clone(), mailbox: mailbox.to_owned(), placed: placed.clone() };
             if !flag.is_empty() {
                 let (token, flag) = (token.clone(), flag.to_owned());
-                self.told(started, outcome, Op::Flag { token, flag, set: true });
+                self.record_outcome(started, outcome, Op::Flag { token, flag, set: true });
             }
-            self.told(started, outcome, op);
+            self.record_outcome(started, outcome, op);
             if let Some(placed) = placed {
                 self.arena.locations.lock().insert((self.account, token), placed);
             }
@@ -304,7 +304,7 @@ impl Worker<'_> {
                 Ok(false) => Outcome::Fail,
                 Ok(true) | Err(_) => outcome_of(&verdict),
             };
-            self.told(started, outcome, Op::Flag { token, flag: flag.to_owned(), set });
+            self.record_outcome(started, outcome, Op::Flag { token, flag: flag.to_owned(), set });
             unless_refused(verdict)?;
         }
         Ok(())
@@ -341,7 +341,7 @@ impl Worker<'_> {
         let started = self.arena.recorder.now_us();
         let verdict = eye.imap.command(&format!("UID EXPUNGE {uid}"));
         self.forget(&token);
-        self.told(started, outcome_of(&verdict), Op::Expunge { token, mailbox });
+        self.record_outcome(started, outcome_of(&verdict), Op::Expunge { token, mailbox });
         unless_refused(verdict).map(drop)
     }
 
@@ -361,7 +361,7 @@ impl Worker<'_> {
         } else {
             self.forget(&token);
         }
-        self.told(started, outcome, Op::Move { token, from, to, placed });
+        self.record_outcome(started, outcome, Op::Move { token, from, to, placed });
         unless_refused(verdict).map(drop)
     }
 
@@ -382,7 +382,7 @@ impl Worker<'_> {
         let outcome = if verdict.is_ok() { Outcome::Ok } else { Outcome::Info };
         for token in taken {
             self.forget(&token);
-            self.told(started, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
+            self.record_outcome(started, outcome, Op::Expunge { token, mailbox: "INBOX".to_owned() });
         }
         unless_refused(verdict).map(drop)
     }

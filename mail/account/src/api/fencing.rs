@@ -18,17 +18,17 @@ pub struct Witnessed {
     pub hash: u64,
     pub lsn: u64,
     /// Lower bounds for every later state of the account, even if the journal is lost.
-    pub heights: HighWaterMarks,
+    pub high_water: HighWaterMarks,
 }
 
 impl Witnessed {
     /// The commit point at a journal mark.
     pub fn at(Mark { epoch, segment, length, hash, lsn }: Mark, high_water: HighWaterMarks) -> Self {
-        Self { epoch, segment, length, hash, lsn, heights: high_water }
+        Self { epoch, segment, length, hash, lsn, high_water }
     }
 
     pub fn mark(&self) -> Mark {
-        let Self { epoch, segment, length, hash, lsn, heights: _ } = *self;
+        let Self { epoch, segment, length, hash, lsn, high_water: _ } = *self;
         Mark { epoch, segment, length, hash, lsn }
     }
 

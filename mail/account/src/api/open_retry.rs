@@ -125,7 +125,7 @@ mod tests {
 
     fn witness(lsn: u64) -> Witnessed {
         let high_water = HighWaterMarks::default();
-        Witnessed { epoch: Epoch::new(1, 1), segment: 0, length: 100, hash: 7, lsn, heights: high_water }
+        Witnessed { epoch: Epoch::new(1, 1), segment: 0, length: 100, hash: 7, lsn, high_water }
     }
 
     /// Retries on schedule until the verdict is `Lost`, and returns the time of each attempt.

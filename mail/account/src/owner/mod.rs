@@ -314,7 +314,7 @@ impl Owner {
             Request::Annotate { mailbox, changes } => self.annotate(now, mailbox.as_ref(), changes),
             Request::Grant { mailbox, grants } => self.grant(now, &mailbox, &grants),
             Request::Script(edit) => self.edit_script(now, edit),
-            Request::Remember(memories) => self.record_sieve_history(now, memories),
+            Request::Remember(states) => self.record_sieve_history(now, states),
             Request::Discover => self.scan_for_mailboxes(now),
             Request::Observe { mailbox } => self.rescan(now, mailbox),
             Request::Settle => self.flush(now),

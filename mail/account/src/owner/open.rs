@@ -87,7 +87,7 @@ impl Owner {
         Reader::new(
             Arc::clone(&self.setup.format),
             self.setup.cache.clone(),
-            Arc::clone(&self.recovery.suspects.unread),
+            Arc::clone(&self.recovery.suspects.read_failures),
         )
     }
 
@@ -101,7 +101,7 @@ impl Owner {
         now: Now,
     ) -> Result<Self, OpenError> {
         let mut high_water = HighWaterMarks::from_state(&start.image.state);
-        witness.iter().for_each(|witness| high_water.join(&witness.heights));
+        witness.iter().for_each(|witness| high_water.join(&witness.high_water));
         high_water.uid_validity = high_water.uid_validity.max(setup.rollback.uid_validity_floor());
         let replica = replica_of(&start.image, &setup, now);
         let uncounted = UncommittedTail::read(&setup, &start, replica, &mut high_water);

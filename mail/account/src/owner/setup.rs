@@ -171,12 +171,12 @@ pub struct Setup {
     /// Node-local cache of parsed fields. Without it, messages are parsed again for each request.
     pub cache: Option<Arc<FieldCache>>,
     /// Paging options. Without them, the whole account stays in memory.
-    pub spilling: Option<PagingOptions>,
+    pub paging: Option<PagingOptions>,
 }
 
 impl Setup {
     /// A copy without paging, for reading the account from the volume alone while an owner may be running.
     pub(crate) fn without_paging(&self) -> Self {
-        Self { spilling: None, ..self.clone() }
+        Self { paging: None, ..self.clone() }
     }
 }

@@ -75,10 +75,10 @@ impl From<nfs_compat::Error> for ReadError {
 #[derive(Clone)]
 pub struct Reader {
     format: Arc<dyn Format>,
-    unread: Arc<ReadFailures>,
+    read_failures: Arc<ReadFailures>,
     cache: Option<Arc<FieldCache>>,
     recent: Arc<RecentFields>,
-    placed: Arc<Mutex<SortCache>>,
+    sort_cache: Arc<Mutex<SortCache>>,
 }
 
 /// A message whose file must be read to extract `fields`.
@@ -93,21 +93,21 @@ impl Reader {
     pub(crate) fn new(
         format: Arc<dyn Format>,
         cache: Option<Arc<FieldCache>>,
-        unread: Arc<ReadFailures>,
+        read_failures: Arc<ReadFailures>,
     ) -> Self {
-        Self { format, unread, cache, recent: Arc::default(), placed: Arc::default() }
+        Self { format, read_failures, cache, recent: Arc::default(), sort_cache: Arc::default() }
     }
 
     /// Opens a message's body. A missing or truncated body is an error and is reported to the owner.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body, ReadError> {
         open_checked(&*self.format, mailbox, message)
-            .map_err(|error| self.unread.record(message.entry, error))
+            .map_err(|error| self.read_failures.record(message.entry, error))
     }
 
     /// Whether reading a message or the cache failed. The owner investigates in its next
     /// [`tick`](crate::Owner::tick).
     pub fn has_read_failures(&self) -> bool {
-        !self.unread.is_empty() || self.cache.as_ref().is_some_and(|cache| cache.has_damage())
+        !self.read_failures.is_empty() || self.cache.as_ref().is_some_and(|cache| cache.has_damage())
     }
 
     pub(crate) fn format(&self) -> Arc<dyn Format> {
@@ -288,7 +288,7 @@ impl Reader {
     }
 
     fn sort_cache(&self) -> MutexGuard<'_, SortCache> {
-        self.placed.lock()
+        self.sort_cache.lock()
     }
 
     fn window(&self, mailbox: MailboxId, message: &MessageView) -> Result<Window, ReadError> {

@@ -53,7 +53,7 @@ pub struct Scripts {
     /// kept, and the user should be notified (conflict table row 38).
     pub activated: Option<String>,
     /// The actions of earlier script runs.
-    pub remembered: Arc<SieveHistory>,
+    pub sieve_history: Arc<SieveHistory>,
 }
 
 impl Scripts {
@@ -63,7 +63,7 @@ impl Scripts {
         // A script with the same name as a conflict copy hides that copy until it is renamed.
         all.dedup_by(|one, before| one.name == before.name);
         let activated = state.active_script().map(str::to_owned);
-        Self { all, activated, remembered: Arc::new(SieveHistory::of(state)) }
+        Self { all, activated, sieve_history: Arc::new(SieveHistory::of(state)) }
     }
 
     pub fn get(&self, name: &str) -> Option<&ShownScript> {

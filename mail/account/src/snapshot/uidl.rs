@@ -98,7 +98,11 @@ impl UidlFormat {
     /// The id to store for a message from a legacy store.
     pub fn legacy_uidl(&self, validity: UidValidity, message: &LegacyMessage) -> Option<Arc<str>> {
         let made = || {
-            self.expand_legacy((validity, message.uid), message.place.maildir_base(), message.guid.as_deref())
+            self.expand_legacy(
+                (validity, message.uid),
+                message.extent.maildir_base(),
+                message.guid.as_deref(),
+            )
         };
         message.pop3_uidl.clone().or_else(made)
     }

@@ -10,7 +10,7 @@ use model::user::UserName;
 
 /// One client's SASL exchange. Drop it to cancel the exchange.
 pub struct SaslExchange {
-    conversation: SaslMachine,
+    machine: SaslMachine,
     facts: LoginContext,
     /// The user name as the client sent it for SCRAM. Empty until then.
     user: String,
@@ -40,8 +40,8 @@ impl Authenticator {
             Mechanism::from_name(mechanism).filter(|mechanism| self.mechanisms.contains(mechanism))?;
         let loopback = facts.remote.to_canonical().is_loopback();
         let forbidden = mechanism.is_plaintext() && !self.plaintext_allowed(facts.tls, loopback);
-        let (conversation, step) = SaslMachine::start(mechanism, initial);
-        let mut exchange = SaslExchange { conversation, facts, user: String::new(), entry: None };
+        let (machine, step) = SaslMachine::start(mechanism, initial);
+        let mut exchange = SaslExchange { machine, facts, user: String::new(), entry: None };
         if forbidden {
             let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
             return Some((exchange, SaslProgress::Finished(checked)));
@@ -52,14 +52,14 @@ impl Authenticator {
 
     /// Continues the exchange with the client's decoded response to the last challenge.
     pub async fn step(&self, exchange: &mut SaslExchange, response: &[u8], now: Instant) -> SaslProgress {
-        let step = exchange.conversation.respond(response);
+        let step = exchange.machine.respond(response);
         self.advance(exchange, step, now).await
     }
 
     async fn advance(&self, exchange: &mut SaslExchange, step: SaslStep, now: Instant) -> SaslProgress {
         let step = match step {
             SaslStep::NeedKeys { user, digest } => match self.scram_keys(exchange, user, digest).await {
-                Ok(keys) => exchange.conversation.keys(keys),
+                Ok(keys) => exchange.machine.keys(keys),
                 Err(Unavailable(reason)) => {
                     return self.finish(exchange, LoginOutcome::TemporaryFailure(reason), now);
                 }

@@ -20,7 +20,7 @@ pub(super) struct EntryIndex {
     /// The set of (short delivery key, entry id) pairs.
     keyed: PagedMap<KEYED_BYTES>,
     /// The delivery keys that have more than one entry. These are rare.
-    twinned: BTreeSet<DeliveryKey>,
+    duplicated: BTreeSet<DeliveryKey>,
     /// Recovered entries that may have a provisional tag, which is dropped when their creating operation
     /// becomes known.
     found: BTreeSet<EntryId>,
@@ -57,7 +57,7 @@ impl EntryIndex {
         keys.sort_unstable();
         for same in keys.chunk_by(|(one, _), (other, _)| one == other) {
             same.iter().for_each(|(key, id)| index.keyed.insert(pair(*key, *id), &[]));
-            index.twinned.extend(same.get(1).map(|(key, _)| key));
+            index.duplicated.extend(same.get(1).map(|(key, _)| key));
         }
         index
     }
@@ -93,11 +93,11 @@ impl EntryIndex {
     }
 
     pub(super) fn has_any_duplicates(&self) -> bool {
-        !self.twinned.is_empty()
+        !self.duplicated.is_empty()
     }
 
     pub(super) fn has_duplicates(&self, key: DeliveryKey) -> bool {
-        self.twinned.contains(&key.short())
+        self.duplicated.contains(&key.short())
     }
 
     /// Entries of one delivery key.
@@ -110,7 +110,7 @@ impl EntryIndex {
 
     /// The entries that share their delivery key with another entry.
     pub(super) fn with_duplicates(&self) -> impl Iterator<Item = EntryId> {
-        self.twinned.iter().flat_map(|key| self.keyed(*key))
+        self.duplicated.iter().flat_map(|key| self.keyed(*key))
     }
 
     pub(super) fn add_tag(&mut self, mailbox: MailboxId, entry: EntryId) {
@@ -130,7 +130,7 @@ impl EntryIndex {
         let Some(key) = key.map(DeliveryKey::short) else { return };
         self.keyed.insert(pair(key, entry), &[]);
         if self.keyed(key).nth(1).is_some() {
-            self.twinned.insert(key);
+            self.duplicated.insert(key);
         }
     }
 
@@ -138,7 +138,7 @@ impl EntryIndex {
         let Some(key) = key.map(DeliveryKey::short) else { return };
         self.keyed.remove(&pair(key, entry));
         if self.has_duplicates(key) && self.keyed(key).nth(1).is_none() {
-            self.twinned.remove(&key);
+            self.duplicated.remove(&key);
         }
     }
 
@@ -149,15 +149,15 @@ impl EntryIndex {
     pub(super) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledEntryIndex> {
         let tagged = self.tagged.iter().map(|(mailbox, tagged)| Some((*mailbox, tagged.copy_to(spill)?)));
         let (tagged, keyed) = (tagged.collect::<Option<_>>()?, self.keyed.copy_to(spill)?);
-        Some(SpilledEntryIndex { tagged, keyed, twinned: self.twinned.clone(), found: self.found.clone() })
+        Some(SpilledEntryIndex { tagged, keyed, twinned: self.duplicated.clone(), found: self.found.clone() })
     }
 
     pub(super) fn from_spill(
         spill: &Arc<dyn Spill>,
-        SpilledEntryIndex { tagged, keyed, twinned, found }: SpilledEntryIndex,
+        SpilledEntryIndex { tagged, keyed, twinned: duplicated, found }: SpilledEntryIndex,
     ) -> Self {
         let tagged =
             tagged.iter().map(|(mailbox, tagged)| (*mailbox, PagedMap::from_spill(spill, tagged))).collect();
-        Self { tagged, keyed: PagedMap::from_spill(spill, &keyed), twinned, found }
+        Self { tagged, keyed: PagedMap::from_spill(spill, &keyed), duplicated, found }
     }
 }

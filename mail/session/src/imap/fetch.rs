@@ -44,7 +44,7 @@ const CHUNK: u32 = 64 * 1024;
 
 pub(super) struct Fetch {
     uid: bool,
-    shape: FetchPlan,
+    plan: FetchPlan,
     changed_since: Option<ModSeq>,
     sets_seen: bool,
     held: Arc<MailboxView>,
@@ -113,7 +113,7 @@ impl Fetch {
                 if self.changed_since.is_some_and(|since| is_gone || view.modseq <= since) {
                     continue;
                 }
-                if is_gone && self.shape.sends_state() && selected.is_ahead(view.uid, held_modseq) {
+                if is_gone && self.plan.sends_state() && selected.is_ahead(view.uid, held_modseq) {
                     self.some_gone |= !self.uid;
                     continue;
                 }
@@ -191,7 +191,7 @@ impl Imap {
         let sets_seen = may_set_seen && items.iter().any(FetchItem::sets_seen);
         Ok(CommandState::Fetch(Box::new(Fetch {
             uid,
-            shape: FetchPlan::new(items, uid, changed_since.is_some(), condstore),
+            plan: FetchPlan::new(items, uid, changed_since.is_some(), condstore),
             changed_since: changed_since.map(ClientModSeq::modseq),
             sets_seen,
             held,
@@ -214,7 +214,7 @@ impl Imap {
             }
             if let Some(line) = fetch.line.take() {
                 self.write_line(&mut fetch, *line);
-            } else if fetch.shape.sends_whole()
+            } else if fetch.plan.sends_whole()
                 && let Some(messages) = prefetch::next(&fetch.batch)
             {
                 fetch.wait = FetchWait::Ahead(messages.len());
@@ -228,7 +228,7 @@ impl Imap {
                 let (ending, moment) = (fetch.tagged_reply(), fetch.sync_mode());
                 self.finish(&tag, ending, moment);
                 return true;
-            } else if fetch.shape.marks.is_some() {
+            } else if fetch.plan.marks.is_some() {
                 self.write_marks(&mut fetch);
             } else {
                 self.next_batch(&mut fetch);
@@ -242,12 +242,12 @@ impl Imap {
     fn write_marks(&mut self, fetch: &mut Fetch) {
         let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
         self.announce_keywords(fetch);
-        let Fetch { shape, changed_since, held, todo, buffer, some_left_out, .. } = fetch;
-        let (Some(items), Some(range), Some(selected)) = (&shape.marks, todo.front_mut(), self.selected())
+        let Fetch { plan, changed_since, held, todo, buffer, some_left_out, .. } = fetch;
+        let (Some(items), Some(range), Some(selected)) = (&plan.marks, todo.front_mut(), self.selected())
         else {
             return todo.clear();
         };
-        let (tells_flags, tells_state) = (shape.sends_flags(false), shape.sends_state());
+        let (tells_flags, tells_state) = (plan.sends_flags(false), plan.sends_state());
         for known in held.flags_from(range.start).take((range.end - range.start) as usize) {
             let rank = range.start;
             range.start += 1;
@@ -278,7 +278,7 @@ impl Imap {
     /// flags are taken from the latest view.
     fn announce_keywords(&mut self, fetch: &Fetch) {
         let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
-        let Some(latest) = latest.filter(|_| fetch.shape.sends_flags(fetch.sets_seen)) else { return };
+        let Some(latest) = latest.filter(|_| fetch.plan.sends_flags(fetch.sets_seen)) else { return };
         if self.selected().is_some_and(|selected| selected.learn_keywords(latest.keywords.iter())) {
             self.send_flags();
         }
@@ -305,22 +305,22 @@ impl Imap {
 
     fn describe_batch(&mut self, fetch: &mut Fetch) {
         fetch.wait = FetchWait::Nothing;
-        if fetch.shape.fields != Fields::NONE && !fetch.batch.is_empty() {
+        if fetch.plan.fields != Fields::NONE && !fetch.batch.is_empty() {
             fetch.wait = FetchWait::Descriptions;
             let messages = fetch.batch.iter().map(|message| message.view.clone()).collect();
-            let (mailbox, fields) = (fetch.held.id, fetch.shape.fields);
+            let (mailbox, fields) = (fetch.held.id, fetch.plan.fields);
             self.request(BackendRequest::Read(Read::Describe { mailbox, messages, fields }));
         }
     }
 
     /// Writes as much of a response as the available bytes allow, then requests more.
     fn write_line(&mut self, fetch: &mut Fetch, mut line: FetchLine) {
-        let mut need = line.advance(&fetch.shape);
+        let mut need = line.advance(&fetch.plan);
         while let FetchNeed::Octets { offset, length } = need
             && let Some(octets) = line.message().prefetched(offset, length)
         {
             line.push_octets(&octets);
-            need = line.advance(&fetch.shape);
+            need = line.advance(&fetch.plan);
         }
         match need {
             FetchNeed::Nothing => {
@@ -352,9 +352,9 @@ impl Imap {
         let (uid, modseq) = (message.view.uid, message.view.modseq);
         let is_news = message.held_modseq != modseq;
         let Some(selected) = self.selected().filter(|_| is_news) else { return };
-        if fetch.shape.sends_flags(message.seen_now) {
+        if fetch.plan.sends_flags(message.seen_now) {
             selected.mark_reported(uid, modseq);
-        } else if fetch.shape.sends_state() {
+        } else if fetch.plan.sends_state() {
             selected.mark_partly_reported(uid, modseq);
         }
     }

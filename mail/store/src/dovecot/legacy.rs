@@ -156,7 +156,7 @@ pub struct DamagedMessage {
     pub file: Arc<str>,
     /// True if the body is truncated. The remaining part is then listed among the mailbox's messages.
     pub is_cut: bool,
-    /// For a missing body, the message's index entry, if any. Its `place` is a placeholder that cannot be
+    /// For a missing body, the message's index entry, if any. Its `extent` is a placeholder that cannot be
     /// read.
     pub indexed: Option<LegacyMessage>,
 }
@@ -210,5 +210,5 @@ pub struct LegacyMessage {
     pub size: u64,
     /// Size in bytes with CRLF line endings, or `None` if it was never computed.
     pub wire_size: Option<u64>,
-    pub place: BodyExtent,
+    pub extent: BodyExtent,
 }

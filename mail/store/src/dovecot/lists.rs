@@ -34,7 +34,7 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
     let expunged = mailbox.expunged.into_iter().map(|message| (message, true));
     for (message, is_expunged) in mailbox.messages.into_iter().map(|message| (message, false)).chain(expunged)
     {
-        let Some(file) = Path::new(&*message.place.file).file_name() else { continue };
+        let Some(file) = Path::new(&*message.extent.file).file_name() else { continue };
         let ParsedFileName::Message(file) = filename::read(file) else { continue };
         let marks = LegacyMessageState {
             system: message.flags,

@@ -364,7 +364,7 @@ fn legacy_message(
         pop3_order: line.and_then(|line| line.pop3_order),
         size,
         wire_size: None,
-        place: BodyExtent {
+        extent: BodyExtent {
             file: index::join_path(below, &file.below).into(),
             is_alternative: false,
             offset: 0,

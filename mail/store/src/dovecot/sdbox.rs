@@ -152,7 +152,7 @@ fn message(
     }
     // A copy is a hard link to the same message file, but has its own links to the attachments.
     if let Some(guid) = mailbox.guid.map(MailboxId::from_bytes) {
-        for attachment in &mut message.place.attachments {
+        for attachment in &mut message.extent.attachments {
             attachment.file = format!("{}-{guid}-{uid}", attachment.file).into();
         }
     }

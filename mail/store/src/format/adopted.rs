@@ -53,7 +53,7 @@ pub struct AdoptedStore {
 /// The decoded form of a base that points into a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reference {
-    pub(super) place: BodyExtent,
+    pub(super) extent: BodyExtent,
     /// True if the message is stored in wire format.
     pub(super) is_wire: bool,
 }
@@ -61,7 +61,7 @@ pub(super) struct Reference {
 impl Reference {
     /// Encodes the base. The file name comes last, because it can contain any character.
     pub(super) fn base(&self, entry: EntryId) -> Arc<str> {
-        let Self { place: BodyExtent { file, is_alternative, offset, stored, plain, attachments }, is_wire } =
+        let Self { extent: BodyExtent { file, is_alternative, offset, stored, plain, attachments }, is_wire } =
             self;
         let flags = [(*is_wire, 'w'), (*is_alternative, 'a')];
         let flags: String = flags.into_iter().filter(|(is_so, _)| *is_so).map(|(_, letter)| letter).collect();
@@ -79,7 +79,7 @@ impl Reference {
         let attachments = attached.map(|word| word.parse().ok()).collect::<Option<_>>()?;
         let (is_alternative, file) = (flags.contains('a'), words.next()?.into());
         let extent = BodyExtent { file, is_alternative, offset, stored, plain, attachments };
-        Some(Self { place: extent, is_wire: flags.contains('w') })
+        Some(Self { extent, is_wire: flags.contains('w') })
     }
 }
 
@@ -104,13 +104,13 @@ impl AdoptedStore {
 
     /// Builds the base of a legacy message whose wire size has been measured.
     pub fn base_of(entry: EntryId, message: &LegacyMessage, wire_size: u64) -> Arc<str> {
-        let extent = message.place.clone();
-        Reference { is_wire: wire_size == extent.plain, place: extent }.base(entry)
+        let extent = message.extent.clone();
+        Reference { is_wire: wire_size == extent.plain, extent }.base(entry)
     }
 
     /// Decodes the body position from a base, if it has one.
     pub fn extent_of(base: &str) -> Option<BodyExtent> {
-        Reference::of(base).map(|reference| reference.place)
+        Reference::of(base).map(|reference| reference.extent)
     }
 
     /// Finds the legacy store in the account's home.
@@ -171,7 +171,7 @@ impl AdoptedStore {
             .any(|part| maildir::layout::files(&*self.fs, &part).is_ok_and(|inside| !inside.is_empty())))
     }
 
-    fn open_decoded(&self, Reference { place: extent, .. }: &Reference) -> Result<DecodedMessage> {
+    fn open_decoded(&self, Reference { extent, .. }: &Reference) -> Result<DecodedMessage> {
         let Some(at) = self.location()?.filter(|_| !extent.is_missing()) else {
             return Err(missing("find message", &self.home.home().join(&*extent.file)));
         };
@@ -191,7 +191,7 @@ impl AdoptedStore {
         let plain = self.open_decoded(reference)?;
         plain.check_length()?;
         // The mtime is a placeholder, because the journal has the date.
-        let path = PathBuf::from(&*reference.place.file);
+        let path = PathBuf::from(&*reference.extent.file);
         let file = DecodedFile::new(plain, path, SystemTime::UNIX_EPOCH);
         Ok(Body::new(Box::new(file), reference.is_wire))
     }
@@ -497,7 +497,7 @@ mod tests {
         let attached = ["595 8105 B76 a4/55/x-y", "9000 5 B72C b/c", "9100 6 - d"];
         let attachments: Vec<Attachment> =
             attached.map(|text| text.replace(' ', ":").parse().unwrap()).into();
-        let place = |file: &str, attachments: &[Attachment]| BodyExtent {
+        let extent = |file: &str, attachments: &[Attachment]| BodyExtent {
             file: file.into(),
             is_alternative: true,
             offset: 40,
@@ -505,7 +505,8 @@ mod tests {
             plain: 9106,
             attachments: attachments.to_vec(),
         };
-        for place in [place("storage/m.7", &attachments), place("mailboxes/a b, c:d/dbox-Mails/u.1", &[])] {
+        for extent in [extent("storage/m.7", &attachments), extent("mailboxes/a b, c:d/dbox-Mails/u.1", &[])]
+        {
             let entry = EntryId::new(Dot::new(ReplicaId::new(SiteId::new(1).unwrap(), 0), 1).unwrap(), 9);
             let message = LegacyMessage {
                 uid: Uid::FIRST,
@@ -519,11 +520,11 @@ mod tests {
                 pop3_order: None,
                 size: 9106,
                 wire_size: None,
-                place,
+                extent,
             };
             let base = AdoptedStore::base_of(entry, &message, 9106);
             let reference = Reference::of(&base).unwrap();
-            assert_eq!((reference.place, reference.is_wire), (message.place, true));
+            assert_eq!((reference.extent, reference.is_wire), (message.extent, true));
         }
         assert!(Reference::of("1797.M1P2.host,S=3,W=3").is_none());
         assert!(Reference::of("in 00 w 1 2").is_none());

@@ -87,7 +87,7 @@ pub fn store(data: &[u8]) {
         drop(dovecot::MaildirQuota::read(&*fs, &root));
         if let Ok(store) = dovecot::read(&*fs, &at) {
             for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
-                drop(octets(&*fs, &at, &message.place));
+                drop(octets(&*fs, &at, &message.extent));
             }
         }
         if at.kind == dovecot::StoreKind::Maildir {
@@ -140,7 +140,7 @@ pub fn whole(data: &[u8]) -> Option<usize> {
         Location { attachments: Some(root.join("attachments")), ..Location::recognise(&fs, root).ok()?? };
     let store = dovecot::read(&fs, &at).ok()?;
     let messages = store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages);
-    let opened = messages.filter(|message| octets(&fs, &at, &message.place).is_ok()).count();
+    let opened = messages.filter(|message| octets(&fs, &at, &message.extent).is_ok()).count();
     store.damage.is_empty().then_some(opened)
 }
 
@@ -179,7 +179,7 @@ fn mboxes(fs: &dyn Fs, data: &[u8]) {
     }
     let Ok(Some(store)) = dovecot::read_mbox(fs, root, &|seconds| seconds) else { return };
     for message in store.mailboxes.iter().flat_map(|mailbox| &mailbox.messages) {
-        let opened = dovecot::MboxMessage::open(fs, root, &message.place);
+        let opened = dovecot::MboxMessage::open(fs, root, &message.extent);
         let opened =
             opened.unwrap_or_else(|error| panic!("cannot open a message that the scan found: {error}"));
         drop(opened.read_at(&mut [0; 256], 0));

@@ -42,12 +42,12 @@ pub fn expunged(list: &[u8]) -> Result<u64> {
     let Some(at) = Location::recognise(&*fs, &root)? else { panic!("the store must be recognised") };
     let store = dovecot::read(&*fs, &at)?;
     let stays = &store.mailboxes[0].messages[0];
-    let base = AdoptedStore::base_of(EntryId::new(Dot::unpack(1), 0), stays, stays.place.plain);
+    let base = AdoptedStore::base_of(EntryId::new(Dot::unpack(1), 0), stays, stays.extent.plain);
     let home = Home::recognise(&*fs, Path::new(HOME))?;
     let dbox = Dbox::new(Arc::clone(&fs), &home, (DboxKind::OfMany, Origin::Adopted), Epoch::new(1, 1));
     dbox.reconcile_mailboxes(&[], &|_| false, 0)?;
     let free = dbox.purge_legacy_now(1, 0, &|| vec![Arc::clone(&base)])?;
-    assert_eq!(octets(&*fs, &at, &stays.place)?, b"stays");
+    assert_eq!(octets(&*fs, &at, &stays.extent)?, b"stays");
     Ok(free)
 }
 
@@ -67,9 +67,9 @@ fn claim(claim: &[u8]) -> Result<()> {
     let (fs, root, account) = (SimFs::new(1), "/var/mail/ada", AccountId::from_bytes([7; 16]));
     fs.create_dir_all(&Path::new(root).join("cur"))?;
     put(&fs, &Path::new("/claims").join(blake3::hash(root.as_bytes()).to_hex().as_str()), claim);
-    let stated =
+    let configured =
         ConfiguredLocation { kind: StoreKind::Maildir, layout: None, root: root.into(), alternative: None };
-    let home = stated.apply(&fs, Path::new(HOME), account, Path::new("/claims"))?;
+    let home = configured.apply(&fs, Path::new(HOME), account, Path::new("/claims"))?;
     assert_eq!(
         home.configured_store().is_some(),
         claim == format!("{account}\n").as_bytes(),

@@ -58,11 +58,12 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
     let services = &context.running.services;
     let record = find_user(context, &args.user).await?;
     let place = services.homes.location(&record).map_err(|error| Failure::usage(error.to_string()))?;
-    let stated = place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
+    let configured =
+        place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
     let home = place.home;
-    let stated = stated.map_err(|error| Failure::usage(error.to_string()))?;
+    let configured = configured.map_err(|error| Failure::usage(error.to_string()))?;
     let (fs, path, place) = (Arc::clone(&context.running.fs), args.path.clone(), home.clone());
-    let read = services.threads.run_command(move || inspect_store(&*fs, &place, &path, stated)).await?;
+    let read = services.threads.run_command(move || inspect_store(&*fs, &place, &path, configured)).await?;
     let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
     let Some(kind) = kind else { return mbox(context, args, &store).await };
     if !args.dry_run && !is_served {
@@ -96,11 +97,11 @@ pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exi
     };
     let location =
         crate::server::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
-    let stated = AccountLocation { home: home.to_owned(), mail: None }
+    let configured = AccountLocation { home: home.to_owned(), mail: None }
         .configured_store(location.as_ref(), &args.user)
         .ok()
         .flatten();
-    let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&fs, home, &path, stated)?;
+    let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&fs, home, &path, configured)?;
     let (text, value) = describe(kind.map_or("mbox", name), &store, quota, true, is_served);
     print_line(if globals.json { format!("{value:#}") } else { text.trim_end().to_owned() });
     Ok(Exit::Ok)
@@ -167,7 +168,7 @@ fn inspect_store(
     fs: &dyn Fs,
     home: &Path,
     path: &Path,
-    stated: Option<ConfiguredLocation>,
+    configured: Option<ConfiguredLocation>,
 ) -> Result<InspectedStore, Failure> {
     let failed = |error: nfs_compat::Error| Failure::try_again(error);
     let nothing = || Failure::usage(format!("{} is not a Maildir, mdbox, sdbox or mbox", path.display()));
@@ -175,10 +176,10 @@ fn inspect_store(
         Err(error) if error.is_not_found() => return Err(nothing()),
         there => there.map_err(failed)?.kind == EntryKind::File,
     };
-    let stated = stated.filter(|stated| is_same(fs, &stated.root, path));
-    let found = match &stated {
+    let configured = configured.filter(|configured| is_same(fs, &configured.root, path));
+    let found = match &configured {
         _ if is_file => None,
-        Some(stated) => stated.find(fs).map_err(failed)?,
+        Some(configured) => configured.find(fs).map_err(failed)?,
         None => Location::recognise(fs, path).map_err(failed)?,
     };
     let Some(mut found) = found else {
@@ -201,7 +202,7 @@ fn inspect_store(
         store,
         quota,
         is_served,
-        is_in_place: is_own || stated.is_some(),
+        is_in_place: is_own || configured.is_some(),
     })
 }
 

@@ -114,7 +114,7 @@ async fn move_files(
     let threads = &context.running.services.threads;
     let one = open(context, record, many).await?;
     // Marks the account as in use for the duration of the move.
-    let _session = one.account.watched.join();
+    let _session = one.account.activity.join();
     // Take the snapshot before the reader, because the account may be reopened in between.
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;

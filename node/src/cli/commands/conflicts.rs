@@ -28,7 +28,7 @@ pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit,
     };
     let mut all: Vec<ConflictRecord> = lists.values().flat_map(|list| decode(list)).collect();
     all.sort_by_key(|conflict| conflict.unix_ms);
-    let site = |site| context.running.sites.site_name(site);
+    let site = |site| context.running.replicator.site_name(site);
     let line = |conflict: &ConflictRecord| {
         let moment = format::text(i64::try_from(conflict.unix_ms / 1000).unwrap_or(i64::MAX));
         format!("{moment} {}\n", conflict.line(&site))

@@ -210,7 +210,7 @@ async fn with_site(
     command: &DsyncCommand,
     site: &str,
 ) -> Result<UserOutput, Failure> {
-    let replicator = &context.running.sites;
+    let replicator = &context.running.replicator;
     let unreachable = |why| Failure::try_again(format!("site {site}: {why}"));
     let (mut level, mut cost) =
         replicator.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
@@ -285,7 +285,7 @@ type PeerSyncPlan = Result<[SitePlan; 2], replication::error::ReplicationError>;
 async fn plan(context: &Context, one: &SelectedAccount, site: &str) -> Result<PeerSyncPlan, Failure> {
     let replica = one.account.replica();
     tokio::select! {
-        plan = context.running.sites.plan(&replica, site) => Ok(plan),
+        plan = context.running.replicator.plan(&replica, site) => Ok(plan),
         () = context.out.hung_up() => Err(rpc::admin::HungUp.into()),
     }
 }

@@ -66,7 +66,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
         epoch.as_deref().unwrap_or("none held"),
         bucket.session.map_or_else(|| "none".to_owned(), |session| session.to_string()),
         lock::witness_text(witness.as_ref()),
-        running.services.live.count_of(&user),
+        running.services.sessions.count_of(&user),
         directory.display(),
     );
     if let Some(snapshot) = &snapshot {

@@ -20,7 +20,7 @@ pub(crate) async fn run(context: &Context, user: &str, message: &str) -> Result<
     if found.is_empty() {
         return Err(Failure::new(Exit::NotFound, not_found_reason(&wanted, &response.snapshot)));
     }
-    let site = |site| context.running.sites.site_name(site);
+    let site = |site| context.running.replicator.site_name(site);
     let text: Vec<_> = found.iter().map(|found| text(found, &site)).collect();
     let values: Vec<_> = found.iter().map(|found| value(found, &site)).collect();
     context.respond(text.join("\n"), json!({ "user": one.name(), "messages": values })).await

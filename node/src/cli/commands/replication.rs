@@ -67,7 +67,7 @@ pub(crate) async fn status(context: &Context, args: &StatusArgs) -> Result<Exit,
     };
     let running = &context.running;
     if context.forwarded.is_some() {
-        return context.respond("", json!(running.sites.status(user.as_deref()))).await;
+        return context.respond("", json!(running.replicator.status(user.as_deref()))).await;
     }
     let (nodes, is_complete) = collect_status(context, user.as_deref()).await?;
     let text = if running.config.replication.site.is_empty() {
@@ -83,7 +83,7 @@ pub(crate) async fn status(context: &Context, args: &StatusArgs) -> Result<Exit,
 /// Collects the replication status from each node of this site. The flag is true if all nodes replied.
 async fn collect_status(context: &Context, user: Option<&str>) -> Result<(Vec<(u8, Value)>, bool), Failure> {
     let running = &context.running;
-    let here = json!(running.sites.status(user));
+    let here = json!(running.replicator.status(user));
     let mut words = vec!["replication", "status", "--json"];
     if let Some(user) = user {
         words.extend(["--", user]);
@@ -210,7 +210,7 @@ pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) 
     let word = if promote { "promote" } else { "demote" };
     // Promotion follows the loss of another site, so it does not wait for the status of the other nodes.
     let (nodes, is_complete) = if promote || context.forwarded.is_some() {
-        (vec![(running.config.node.id, json!(running.sites.status(None)))], true)
+        (vec![(running.config.node.id, json!(running.replicator.status(None)))], true)
     } else {
         collect_status(context, None).await?
     };
@@ -312,7 +312,7 @@ impl PeerSiteSummary {
 
 /// Pauses or resumes replication with a peer on all nodes of this site.
 pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Result<Exit, Failure> {
-    let (replicator, site) = (Arc::clone(&context.running.sites), args.site.clone());
+    let (replicator, site) = (Arc::clone(&context.running.replicator), args.site.clone());
     let known = context.running.services.threads.run_command(move || replicator.pause(&site, pause)).await?;
     if !known.map_err(Failure::try_again)? {
         let message = format!("there is no site {} among [[replication.site]]", args.site);
@@ -338,7 +338,7 @@ pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Re
 pub(crate) async fn retry(context: &Context, args: &RetryArgs) -> Result<Exit, Failure> {
     let record = find_user(context, &args.user).await?;
     let one = crate::cli::select_users::open(context, record, false).await?;
-    context.running.sites.retry(&one.account.replica());
+    context.running.replicator.retry(&one.account.replica());
     context.respond("offered again\n", json!({ "user": one.name() })).await
 }
 

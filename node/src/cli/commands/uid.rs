@@ -91,5 +91,5 @@ async fn home(
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
     };
     let home = state.mailbox(view.id).and_then(|mailbox| mailbox.home(view.uid_validity));
-    Ok(home.map(|(site, up_to)| (context.running.sites.site_name(site), up_to)))
+    Ok(home.map(|(site, up_to)| (context.running.replicator.site_name(site), up_to)))
 }

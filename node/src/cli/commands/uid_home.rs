@@ -39,7 +39,7 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Fail
     let [name] = &chosen.rest[..] else {
         return Err(Failure::usage("specify the SITE that should assign UIDs to new messages"));
     };
-    let replicator = &context.running.sites;
+    let replicator = &context.running.replicator;
     let name = name.clone();
     let Some(to) = replicator.slot_of(&name) else {
         return Err(Failure::usage(format!("site {name} is not among [[replication.site]] here")));

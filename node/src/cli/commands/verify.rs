@@ -184,7 +184,7 @@ async fn scan(
     from: Option<VerifyProgress>,
 ) -> Result<Verified, Failure> {
     // Marks the account as in use for the duration of the scan.
-    let _session = one.account.watched.join();
+    let _session = one.account.activity.join();
     let mut check = one.account.verify().await.map_err(Failure::try_again)?;
     if let Some(bookmark) = from {
         check.resume_from(bookmark);

@@ -60,7 +60,7 @@ fn node_warning(node: u8, why: &str) -> Failure {
 
 fn local_sessions(context: &Context, args: &WhoArgs) -> Vec<Value> {
     let node = context.running.config.node.id;
-    let mut sessions = context.running.services.live.list();
+    let mut sessions = context.running.services.sessions.list();
     if let Some(pattern) = &args.pattern {
         sessions.retain(|who| who.user.as_deref().is_some_and(|user| wildcard::matches(pattern, user)));
     }

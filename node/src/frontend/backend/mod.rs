@@ -57,7 +57,7 @@ struct LastKnownState {
 impl SessionAccount {
     fn new(account: Arc<Account>, user: String) -> Self {
         let known = LastKnownState { snapshot: account.snapshot(), reader: account.reader() };
-        Self { known, guard: account.watched.join(), account, user }
+        Self { known, guard: account.activity.join(), account, user }
     }
 
     /// Records which mailbox the session has selected.
@@ -107,7 +107,7 @@ pub struct Backend {
     /// True if a lease has ended since the session attached to its account. Its view must not be served under
     /// a later lease.
     pub cut: bool,
-    pub(crate) visits: SharedSessionLinks,
+    pub(crate) shared_sessions: SharedSessionLinks,
     /// The authenticated user, if the session accesses another user's account.
     pub guest: Option<AclPrincipal>,
 }
@@ -187,7 +187,7 @@ impl Backend {
             gathering: None,
             session,
             cut: false,
-            visits: SharedSessionLinks::default(),
+            shared_sessions: SharedSessionLinks::default(),
             guest: None,
         }
     }
@@ -196,7 +196,7 @@ impl Backend {
     pub fn detach(&mut self) {
         self.maildrop.take().into_iter().for_each(MaildropGuard::release_for_move);
         (self.joined, self.open_body) = (None, None);
-        self.visits = SharedSessionLinks::default();
+        self.shared_sessions = SharedSessionLinks::default();
     }
 
     /// Locks the maildrop for an authenticated session. Returns false if another session holds the lock or
@@ -594,7 +594,7 @@ impl Services {
     /// Opens a locally owned account for a new session, enforcing the per-user session limit.
     pub async fn open_here(&self, record: &UserRecord) -> Result<(Arc<Account>, String), LoginFailed> {
         let user = record.user.as_str();
-        if self.live.count_of(user) >= self.sessions_per_user_max {
+        if self.sessions.count_of(user) >= self.sessions_per_user_max {
             return Err(LoginFailed::TooManySessions);
         }
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;

@@ -76,7 +76,7 @@ pub struct BodyVerifier {
     /// The mailbox index and rank of the next message.
     next: (usize, u32),
     total: u64,
-    bookmark: VerifyProgress,
+    saved_progress: VerifyProgress,
     /// True if the current mailbox has a problem, so that the saved progress must not pass it.
     is_stuck: bool,
 }
@@ -94,12 +94,12 @@ impl BodyVerifier {
 
     /// The progress from which a later run can resume.
     pub fn progress(&self) -> &VerifyProgress {
-        &self.bookmark
+        &self.saved_progress
     }
 
     /// Skips the messages that an earlier run verified. Call it before reading any.
     pub fn resume_from(&mut self, bookmark: VerifyProgress) {
-        self.bookmark = bookmark;
+        self.saved_progress = bookmark;
     }
 
     /// Verifies about `octets` more bytes, and returns whether any messages remain. Blocks on disk I/O.
@@ -112,7 +112,7 @@ impl BodyVerifier {
                 }
                 self.next.1 += 1;
                 let is_hollow = self.without_body.contains(&message.entry);
-                if !is_hollow && self.bookmark.covers(view, message.uid) {
+                if !is_hollow && self.saved_progress.covers(view, message.uid) {
                     self.verified.read_before += 1;
                     continue;
                 }
@@ -125,7 +125,7 @@ impl BodyVerifier {
                 };
                 self.is_stuck |= problem.is_some();
                 if !self.is_stuck {
-                    self.bookmark.advance(view, message.uid);
+                    self.saved_progress.advance(view, message.uid);
                 }
                 self.found.extend(problem.map(|problem| (message.entry, problem)));
             }
@@ -225,7 +225,7 @@ impl Owner {
             mailboxes,
             found: Vec::new(),
             next: (0, 0),
-            bookmark: VerifyProgress::new(now.unix_s()),
+            saved_progress: VerifyProgress::new(now.unix_s()),
             is_stuck: false,
         }
     }

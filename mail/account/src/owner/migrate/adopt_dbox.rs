@@ -265,7 +265,7 @@ impl Owner {
                     format!("a message cannot be read: {}", error.source),
                     &lost,
                 );
-                let file = Arc::clone(&message.place.file);
+                let file = Arc::clone(&message.extent.file);
                 damaged.push(DamagedMessage { uid: message.uid, file, is_cut: false, indexed: None });
                 return Ok(None);
             }

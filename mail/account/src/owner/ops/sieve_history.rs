@@ -25,10 +25,10 @@ impl Owner {
     pub(crate) fn record_sieve_history(
         &mut self,
         now: Now,
-        memories: Vec<SieveHistoryEntry>,
+        states: Vec<SieveHistoryEntry>,
     ) -> Result<Reply, Refused> {
         let mut additions: BTreeMap<u8, Vec<SieveHistoryEntry>> = BTreeMap::new();
-        for memory in memories {
+        for memory in states {
             additions.entry(memory.key[0] % LISTS).or_default().push(memory);
         }
         for (number, additions) in additions {

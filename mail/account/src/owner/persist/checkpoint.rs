@@ -69,7 +69,7 @@ impl Owner {
         self.check_healthy()?;
         let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
         let is_touched =
-            |file| self.image.spilled.as_ref().is_some_and(|spilled| spilled.is_modified(&self.setup, file));
+            |file| self.image.paging.as_ref().is_some_and(|paging| paging.is_modified(&self.setup, file));
         if self
             .image
             .links
@@ -98,8 +98,8 @@ impl Owner {
             depends_on.push(CheckpointLink { file, entries });
             self.image.links = depends_on;
         }
-        if let (Some(spilled), Some(pin)) = (&self.image.spilled, self.log.pinned()) {
-            spilled.set_checkpoint(pin);
+        if let (Some(paging), Some(pin)) = (&self.image.paging, self.log.pinned()) {
+            paging.set_checkpoint(pin);
         }
         Ok(())
     }
@@ -269,7 +269,7 @@ impl AccountImage {
             deleted,
             expunged,
             links: Vec::new(),
-            spilled: None,
+            paging: None,
         })
     }
 }

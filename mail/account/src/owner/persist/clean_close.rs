@@ -33,7 +33,7 @@ const HASH_BYTES: usize = 8;
 pub(crate) struct CleanClose {
     version: u8,
     mark: StoredMark,
-    dues: SavedWriteback,
+    writeback: SavedWriteback,
     /// The highest UID reported as `\Recent` in each mailbox.
     recent: BTreeMap<MailboxId, u32>,
 }
@@ -81,7 +81,7 @@ impl CleanClose {
     /// Restores the saved queue and `\Recent` marks. The image must be replayed exactly up to this file's
     /// LSN.
     pub(crate) fn apply_to(self, image: &mut AccountImage) {
-        image.writeback.reset_to(self.dues);
+        image.writeback.reset_to(self.writeback);
         for (mailbox, uid) in self.recent {
             image.view_builder.raise_recent(mailbox, uid);
         }
@@ -98,7 +98,7 @@ impl Owner {
             return;
         }
         let (writeback, recent) = (self.image.writeback.save(), self.image.view_builder.recents());
-        let clean_close = CleanClose { version: VERSION, mark: stored_mark(&mark), dues: writeback, recent };
+        let clean_close = CleanClose { version: VERSION, mark: stored_mark(&mark), writeback, recent };
         let written = options().serialize(&clean_close).map_err(|error| error.to_string()).and_then(|text| {
             let bytes = [&hash_of(&text)[..], &text].concat();
             let directory = self.setup.home.journal();

@@ -29,7 +29,7 @@ const CHECKS_PER_TICK: usize = 100;
 /// The read failures that the owner has yet to check.
 #[derive(Default)]
 pub(crate) struct SuspectBodies {
-    pub(crate) unread: Arc<ReadFailures>,
+    pub(crate) read_failures: Arc<ReadFailures>,
     /// When each entry is due for its check, in UNIX microseconds.
     due: BTreeMap<EntryId, u64>,
 }
@@ -37,12 +37,12 @@ pub(crate) struct SuspectBodies {
 impl SuspectBodies {
     /// When the next check is due.
     pub(crate) fn next_unix_us(&self) -> Option<u64> {
-        if self.unread.is_empty() { self.due.values().min().copied() } else { Some(0) }
+        if self.read_failures.is_empty() { self.due.values().min().copied() } else { Some(0) }
     }
 
     /// Schedules new failures for `wait_us` from now, and takes the entries that are due.
     fn take_due(&mut self, now: Now, wait_us: u64) -> Vec<EntryId> {
-        for entry in std::mem::take(&mut *self.unread.entries()) {
+        for entry in std::mem::take(&mut *self.read_failures.entries()) {
             self.due.entry(entry).or_insert(now.unix_us.saturating_add(wait_us));
         }
         let due = self.due.iter().filter(|(_, from_us)| **from_us <= now.unix_us);

@@ -1,7 +1,7 @@
 //! The errors of an account's in-memory image and its checkpoints.
 
-use crate::OpenError;
 use crate::api::Refused;
+use crate::owner::open::OpenError;
 use crate::owner::persist::commit::CheckpointFailure;
 
 /// Why an account image cannot be changed, saved or loaded.

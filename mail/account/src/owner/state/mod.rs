@@ -38,7 +38,7 @@ pub(crate) struct AccountImage {
     /// The checkpoint chain that the image was read from or written to, oldest first. If it is empty, the
     /// next checkpoint is a full one ([`crate::owner::persist::checkpoint`]).
     pub(crate) links: Vec<CheckpointLink>,
-    pub(crate) spilled: Option<PagingState>,
+    pub(crate) paging: Option<PagingState>,
 }
 
 impl AccountImage {
@@ -52,7 +52,7 @@ impl AccountImage {
             deleted: BTreeMap::new(),
             expunged: BTreeMap::new(),
             links: Vec::new(),
-            spilled: None,
+            paging: None,
         }
     }
 

@@ -21,8 +21,8 @@ fn sieve_history_is_replicated_and_expires() {
     pair.agree();
     for site in [&mut pair.a, &mut pair.b] {
         let snapshot = site.owner().snapshot();
-        assert!(snapshot.scripts.remembered.contains(long.key, i64::MAX - 1));
-        assert!(!snapshot.scripts.remembered.contains(short.key, i64::MAX - 1));
+        assert!(snapshot.scripts.sieve_history.contains(long.key, i64::MAX - 1));
+        assert!(!snapshot.scripts.sieve_history.contains(short.key, i64::MAX - 1));
         assert_eq!(snapshot.metadata.values(None).count(), 0);
     }
 }
@@ -38,6 +38,6 @@ fn a_full_sieve_history_drops_its_oldest_entry() {
     // The history survives a restart.
     drop(owner);
     let snapshot = world.open().snapshot();
-    let holds = |number| snapshot.scripts.remembered.contains(memory(3, number, 0).key, 0);
+    let holds = |number| snapshot.scripts.sieve_history.contains(memory(3, number, 0).key, 0);
     assert!(!holds(0) && holds(1) && holds(last));
 }

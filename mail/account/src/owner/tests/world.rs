@@ -128,7 +128,7 @@ pub(super) struct World {
     pub(super) kind: StoreKind,
     pub(super) runs: u64,
     /// Paging settings. The page file is on a separate simulated disk.
-    pub(super) spilling: PagingOptions,
+    pub(super) paging: PagingOptions,
 }
 
 /// Turns an append into a request that replaces UID `number` in mailbox `from`.
@@ -158,7 +158,7 @@ impl World {
             rollback: Arc::new(RollbackState::confirmed()),
             kind: StoreKind::Maildir,
             runs: 0,
-            spilling: PagingOptions::page_everything(Arc::new(SimFs::new(8)), "/pages".into()),
+            paging: PagingOptions::page_everything(Arc::new(SimFs::new(8)), "/pages".into()),
         }
     }
 
@@ -194,7 +194,7 @@ impl World {
             quota: Arc::clone(&self.quota),
             configured: self.configured.clone(),
             cache: None,
-            spilling: Some(self.spilling.clone()),
+            paging: Some(self.paging.clone()),
         })
     }
 

@@ -22,7 +22,7 @@ pub(super) struct ParsedPasswd {
     pub(super) broken: HashMap<UserName, LineWarning>,
     /// Account claims. If several users claim one account, the first wins.
     pub(super) holders: AccountClaims,
-    pub(super) remarks: Vec<LineWarning>,
+    pub(super) warnings: Vec<LineWarning>,
     /// The number of entries that cannot log in because of a mistake.
     pub(super) unusable: usize,
 }
@@ -56,7 +56,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         let user = match UserName::parse(name.split_whitespace().next().unwrap_or_default(), realm) {
             Ok(user) => user,
             Err(error) => {
-                parsed.remarks.push(remark(format!("{error}; the line is skipped")));
+                parsed.warnings.push(remark(format!("{error}; the line is skipped")));
                 continue;
             }
         };
@@ -65,14 +65,14 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         }
         let entry = entry(user.clone(), &columns, realm);
         if names.contains(&user) {
-            parsed.remarks.push(remark(format!("user {user} has an earlier line; this one is skipped")));
+            parsed.warnings.push(remark(format!("user {user} has an earlier line; this one is skipped")));
             continue;
         }
         let mut entry = match entry {
             Ok(entry) => entry,
             Err(reason) => {
                 let remark = remark(format!("{reason}; logins and mail for {user} are deferred"));
-                parsed.remarks.push(remark.clone());
+                parsed.warnings.push(remark.clone());
                 parsed.broken.entry(user).or_insert(remark);
                 continue;
             }
@@ -80,13 +80,13 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         parsed.broken.remove(&user);
         names.insert(user);
         if let Err(reason) = set_password(&mut entry, &columns, default_scheme) {
-            parsed.remarks.push(remark(format!("{reason}; {} gets mail but cannot log in", entry.user)));
+            parsed.warnings.push(remark(format!("{reason}; {} gets mail but cannot log in", entry.user)));
             parsed.unusable += 1;
             entry.refusal = Some(reason);
         }
         for key in entry.extra.keys().filter(|key| !fields::is_known(key) && unknown.insert((*key).clone())) {
             parsed
-                .remarks
+                .warnings
                 .push(remark(format!("the field {key:?} is not known, and is ignored on every line")));
         }
         parsed.entries.push(entry);

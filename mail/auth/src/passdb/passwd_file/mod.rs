@@ -100,7 +100,7 @@ impl PasswdFile {
         realm: Option<&str>,
         fs: &dyn Fs,
     ) -> Result<PasswdAudit, Unavailable> {
-        let ParsedPasswd { entries, broken, remarks, unusable, .. } = read(options, realm, fs)?;
+        let ParsedPasswd { entries, broken, warnings: remarks, unusable, .. } = read(options, realm, fs)?;
         let entries = entries.iter().filter(|entry| !entry.is_implied);
         let mut audit = PasswdAudit {
             users: entries.clone().count() + broken.len(),
@@ -147,7 +147,7 @@ impl PasswdFile {
 
     fn load(&self, seen: Metadata) -> Result<PasswdTable, Unavailable> {
         let (path, renames) = (&self.options.path, self.storage.rename_version());
-        let ParsedPasswd { mut entries, broken, mut holders, remarks, .. } =
+        let ParsedPasswd { mut entries, broken, mut holders, warnings: remarks, .. } =
             read(&self.options, self.default_realm.as_deref(), &*self.fs)?;
         warnings(path, &remarks).iter().for_each(|warning| tracing::warn!("{warning}"));
         holders.retain(|_, user| self.storage.renamed(user).is_none());

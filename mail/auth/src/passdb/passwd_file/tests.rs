@@ -14,8 +14,8 @@ fn parse(
     scheme: Scheme,
     realm: Option<&str>,
 ) -> (HashMap<UserName, PassdbEntry>, Vec<LineWarning>) {
-    let ParsedPasswd { entries, remarks, .. } = super::parse(bytes, scheme, realm);
-    (entries.into_iter().map(|entry| (entry.user.clone(), entry)).collect(), remarks)
+    let ParsedPasswd { entries, warnings, .. } = super::parse(bytes, scheme, realm);
+    (entries.into_iter().map(|entry| (entry.user.clone(), entry)).collect(), warnings)
 }
 
 fn parsed(text: &str) -> (HashMap<UserName, PassdbEntry>, Vec<LineWarning>) {

@@ -137,7 +137,7 @@ pub(super) fn message(uid: Uid, stored: &DboxRecord, source: &SourceFile) -> Leg
         pop3_order: metadata.pop3_order,
         size,
         wire_size: metadata.wire_size,
-        place: BodyExtent {
+        extent: BodyExtent {
             file: Arc::clone(&source.file),
             is_alternative: source.is_alternative,
             offset: stored.body,
@@ -150,7 +150,7 @@ pub(super) fn message(uid: Uid, stored: &DboxRecord, source: &SourceFile) -> Leg
 
 /// Returns a damage entry if the file ends inside this message's body.
 pub(super) fn truncated_message(message: &LegacyMessage, stored: &DboxRecord) -> Option<DamagedMessage> {
-    let file = Arc::clone(&message.place.file);
+    let file = Arc::clone(&message.extent.file);
     stored.is_cut.then_some(DamagedMessage { uid: message.uid, file, is_cut: true, indexed: None })
 }
 
@@ -177,7 +177,7 @@ pub(super) fn missing_message(
             // With a size of zero, the missing body would go unnoticed.
             size: size.unwrap_or(0).max(1),
             wire_size: None,
-            place: BodyExtent::missing_in(file),
+            extent: BodyExtent::missing_in(file),
         };
         apply_index(&mut message, indexed, marks);
         message

@@ -104,7 +104,7 @@ pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>>
 
 /// The message currently being parsed.
 struct PartialEntry {
-    letter: MboxEntry,
+    entry: MboxEntry,
     /// `None` once the parser has reached the body.
     header: Option<Vec<u8>>,
     counter: WireSizeCounter,
@@ -116,9 +116,9 @@ struct PartialEntry {
 
 impl PartialEntry {
     fn new(at: u64, line: usize, sent: FromLineDate) -> Self {
-        let letter = MboxEntry { at, stored: line as u64, sent, ..MboxEntry::default() };
+        let entry = MboxEntry { at, stored: line as u64, sent, ..MboxEntry::default() };
         Self {
-            letter,
+            entry,
             header: Some(Vec::new()),
             counter: WireSizeCounter::default(),
             held: Vec::new(),
@@ -147,7 +147,7 @@ impl PartialEntry {
                 self.count(line.octets);
             }
             let text = line.at + line.octets.len() as u64;
-            if let Some(end) = self.letter.notes.length.and_then(|length| text.checked_add(length))
+            if let Some(end) = self.entry.notes.length.and_then(|length| text.checked_add(length))
                 && is_message_end(file, end)?
             {
                 self.ends_at = end;
@@ -159,20 +159,20 @@ impl PartialEntry {
     fn end_header(&mut self) {
         let Some(header) = self.header.take() else { return };
         let (shown, notes) = split(&header);
-        self.letter.stored += (header.len() - shown.len()) as u64;
-        self.letter.notes = notes;
+        self.entry.stored += (header.len() - shown.len()) as u64;
+        self.entry.notes = notes;
         self.count(&shown);
     }
 
     fn count(&mut self, octets: &[u8]) {
         self.counter.push(octets);
-        self.letter.size += octets.len() as u64;
-        self.letter.stored += octets.len() as u64;
+        self.entry.size += octets.len() as u64;
+        self.entry.stored += octets.len() as u64;
     }
 
     fn end(mut self) -> MboxEntry {
         self.end_header();
-        MboxEntry { wire_size: self.counter.size(), ..self.letter }
+        MboxEntry { wire_size: self.counter.size(), ..self.entry }
     }
 }
 

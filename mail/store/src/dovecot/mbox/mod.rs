@@ -171,7 +171,7 @@ impl MboxReader<'_> {
             pop3_order: None,
             size: letter.size,
             wire_size: Some(letter.wire_size),
-            place: BodyExtent {
+            extent: BodyExtent {
                 file: below.into(),
                 is_alternative: false,
                 offset: letter.at,

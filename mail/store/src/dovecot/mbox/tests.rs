@@ -14,7 +14,7 @@ fn read(text: &str) -> Option<(LegacyMailbox, Vec<String>)> {
     assert_eq!(store.damage, [""; 0]);
     let mailbox = store.mailboxes.into_iter().next().unwrap();
     let octets = mailbox.messages.iter().map(|message| {
-        let (open, mut octets) = (MboxMessage::open(&fs, &path, &message.place).unwrap(), Vec::new());
+        let (open, mut octets) = (MboxMessage::open(&fs, &path, &message.extent).unwrap(), Vec::new());
         let mut piece = [0; 7];
         loop {
             match open.read_at(&mut piece, octets.len() as u64).unwrap() {
@@ -111,7 +111,7 @@ fn a_directory_has_a_mailbox_for_each_file() {
     assert_eq!(store.damage.len(), 1, "{:?}", store.damage);
     assert!(store.damage[0].starts_with("nowhere: "), "{:?}", store.damage);
     let message = &store.mailboxes[2].messages[0];
-    let open = || MboxMessage::open(&fs, path, &message.place);
+    let open = || MboxMessage::open(&fs, path, &message.extent);
     assert!(open().is_ok());
     let file = fs.open_write(&path.join("Work/2026")).unwrap();
     file.write_at(b"From x Tue Nov 24 08:00:00 2026\nSubject: longer\n\nx\n\n", 0).unwrap();

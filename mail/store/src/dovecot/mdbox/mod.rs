@@ -103,27 +103,27 @@ fn mailbox(
             continue;
         }
         let found = find(indexed, map, storage);
-        found.into_iter().for_each(|spot| storage.add_reference(spot));
+        found.into_iter().for_each(|slot| storage.add_reference(slot));
         if expunged.has(uid.get()) {
             continue;
         }
-        let Some(spot) = found else {
+        let Some(slot) = found else {
             let number = map.place(map_uid(indexed)).map(|(file, _)| file);
             lost.entry(number).or_default().push(uid.get());
             let file = number.map_or_else(|| "storage".to_owned(), |number| format!("storage/m.{number}"));
             mailbox.damaged.push(dbox::missing_message(uid, &file, Some((indexed, &marks))));
             continue;
         };
-        let mut message = dbox::message(uid, storage.stored(spot), storage.source(spot));
+        let mut message = dbox::message(uid, storage.stored(slot), storage.source(slot));
         dbox::apply_index(&mut message, indexed, &marks);
         message.save_date = u32_at(indexed.field(KnownExtension::Mdbox), 4).map(i64::from);
         if message.guid.is_none() {
             message.guid = indexed.guid().map(|guid| model::MailboxId::from_bytes(guid).to_string().into());
         }
-        if storage.stored(spot).metadata.received.is_none() {
+        if storage.stored(slot).metadata.received.is_none() {
             message.internal_date = message.save_date.unwrap_or(0);
         }
-        mailbox.damaged.extend(dbox::truncated_message(&message, storage.stored(spot)));
+        mailbox.damaged.extend(dbox::truncated_message(&message, storage.stored(slot)));
         mailbox.messages.push(message);
     }
     describe_missing(fs, &at.root.join(&directory.below), &read.index, &mut mailbox.damaged)?;
@@ -147,9 +147,9 @@ fn find(indexed: IndexRow<'_>, map: &Map, storage: &mut Storage) -> Option<Stora
     let mapped = map.place(map_uid(indexed)).and_then(|(file, offset)| storage.at(file, offset));
     let Some(guid) = indexed.guid() else { return mapped };
     let is_it =
-        |spot: &StorageSlot| storage.stored(*spot).metadata.short_guid().is_none_or(|found| found == guid);
+        |slot: &StorageSlot| storage.stored(*slot).metadata.short_guid().is_none_or(|found| found == guid);
     match mapped.filter(is_it) {
-        Some(spot) => Some(spot),
+        Some(slot) => Some(slot),
         None => storage.of_guid(guid).or(mapped),
     }
 }

@@ -30,7 +30,7 @@ type Identity = (Arc<str>, u64);
 struct Arrival {
     /// The map UID, or 0 if the message is not in the map.
     order: u32,
-    spot: StorageSlot,
+    slot: StorageSlot,
     /// True if the message has since left the mailbox.
     is_gone: bool,
     /// True if the message was copied to the mailbox, so its arrival order is unknown.
@@ -61,8 +61,8 @@ pub(super) fn recover(
         for (uid, arrival) in (first..u32::MAX).zip(arrivals) {
             mailbox.uid_next = mailbox.uid_next.max(uid + 1);
             if let Some(uid) = Uid::new(uid).filter(|_| !arrival.is_gone) {
-                let stored = storage.stored(arrival.spot);
-                let mut message = dbox::message(uid, stored, storage.source(arrival.spot));
+                let stored = storage.stored(arrival.slot);
+                let mut message = dbox::message(uid, stored, storage.source(arrival.slot));
                 message.modseq = mailbox.highest_modseq;
                 mailbox.damaged.extend(dbox::truncated_message(&message, stored));
                 mailbox.messages.push(message);
@@ -101,8 +101,8 @@ fn find(
     is_bare: bool,
 ) -> BTreeMap<MailboxName, Vec<Arrival>> {
     let mut found: BTreeMap<MailboxName, Vec<Arrival>> = BTreeMap::new();
-    for (spot, file, uses) in storage.messages() {
-        let stored = storage.stored(spot);
+    for (slot, file, uses) in storage.messages() {
+        let stored = storage.stored(slot);
         let place = (file, stored.at);
         let is_stray = match map.references(place) {
             Some(references) => references > uses,
@@ -122,7 +122,7 @@ fn find(
             None => continue,
         };
         let is_copy = lost.contains_key(&name) && !(came_late && name == saved_to);
-        found.entry(name).or_default().push(Arrival { order, spot, is_gone: !is_stray, is_copy });
+        found.entry(name).or_default().push(Arrival { order, slot, is_gone: !is_stray, is_copy });
     }
     if !found.is_empty() {
         remove_duplicates(storage, &mut found);
@@ -133,17 +133,17 @@ fn find(
 /// Removes duplicates. A purge copies messages, and a crash can leave both copies. A duplicate of a
 /// referenced message is not an orphan.
 fn remove_duplicates(storage: &Storage, found: &mut BTreeMap<MailboxName, Vec<Arrival>>) {
-    let identity = |spot: StorageSlot| -> Option<Identity> {
-        let stored = storage.stored(spot);
+    let identity = |slot: StorageSlot| -> Option<Identity> {
+        let stored = storage.stored(slot);
         Some((stored.metadata.guid.clone()?, stored.metadata.plain_size.unwrap_or(stored.size)))
     };
     let used: HashSet<StorageSlot> =
-        storage.messages().filter(|(_, _, uses)| *uses > 0).map(|(spot, ..)| spot).collect();
-    let mut known: HashSet<Identity> = used.iter().filter_map(|spot| identity(*spot)).collect();
+        storage.messages().filter(|(_, _, uses)| *uses > 0).map(|(slot, ..)| slot).collect();
+    let mut known: HashSet<Identity> = used.iter().filter_map(|slot| identity(*slot)).collect();
     for arrivals in found.values_mut() {
         arrivals.retain(|arrival| {
             let is_known = |identity| !known.insert(identity);
-            arrival.is_gone || used.contains(&arrival.spot) || !identity(arrival.spot).is_some_and(is_known)
+            arrival.is_gone || used.contains(&arrival.slot) || !identity(arrival.slot).is_some_and(is_known)
         });
     }
 }

@@ -150,7 +150,7 @@ fn the_cache_of_another_index_or_with_another_sequence_number_gives_no_save_date
         let at = Location::recognise(&*bench.fs, &bench.root()).unwrap().unwrap();
         let store = read(&*bench.fs, &at).unwrap();
         let inbox = store.mailboxes.iter().find(|mailbox| mailbox.name.is_inbox()).unwrap();
-        let file = bench.fs.metadata(&bench.root().join(&*inbox.messages[0].place.file)).unwrap();
+        let file = bench.fs.metadata(&bench.root().join(&*inbox.messages[0].extent.file)).unwrap();
         assert_eq!(inbox.messages[0].save_date, Some(crate::format::maildir::unix_seconds(file.changed)));
     }
 }
@@ -191,7 +191,7 @@ fn round_trip(to: ReleaseFormat) -> Bench {
             compare(wanted, read);
             let mut octets = vec![0; 100];
             let count =
-                DecodedMessage::open(&*bench.fs, &at, &read.place).unwrap().read_at(&mut octets, 0).unwrap();
+                DecodedMessage::open(&*bench.fs, &at, &read.extent).unwrap().read_at(&mut octets, 0).unwrap();
             assert_eq!(&octets[..count], BODY);
             assert_eq!(read.save_date, Some(wanted.save_date));
         }

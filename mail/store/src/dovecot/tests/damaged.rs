@@ -209,7 +209,7 @@ fn unmounted_alternative_storage_is_not_treated_as_empty() {
         let (fs, at) = (DiskFs::new(), sample.location());
         let mounted = read(&fs, &at).unwrap();
         let messages = mounted.mailboxes.iter().flat_map(|mailbox| &mailbox.messages);
-        let moved = messages.map(|message| &message.place).find(|extent| extent.is_alternative).unwrap();
+        let moved = messages.map(|message| &message.extent).find(|extent| extent.is_alternative).unwrap();
         fs.rename(&sample.home.join("alt"), &sample.home.join("elsewhere")).unwrap();
         let is_told = |error: nfs_compat::Error| {
             assert!(!error.is_not_found() && error.to_string().contains("mount it"), "{error}");

@@ -108,7 +108,7 @@ impl AltMove {
                 // Skip verification for a message that is now read from a standalone file. Also skip it when
                 // moving back, since leaving a damaged file behind would not help.
                 if is_out && !at_home.contains(&Dbox::standalone_name(&base)) {
-                    load.messages.push((reference.place.offset, reference.place.stored, content));
+                    load.messages.push((reference.extent.offset, reference.extent.stored, content));
                 }
                 load.has_new_mail |= before_unix_s.is_some_and(|before| save_date >= before);
             }

@@ -144,7 +144,7 @@ impl Dbox {
             }
         }
         let is_noted = before.as_ref().and_then(CommitMarker::epoch) == Some(epoch);
-        let Some(counted) = counted.filter(|_| !is_noted && !self.found.lock().is_searched) else {
+        let Some(counted) = counted.filter(|_| !is_noted && !self.rescan_state.lock().is_searched) else {
             return Ok(());
         };
         let made = if before.is_none() { self.fs.create_dir_all(&self.root) } else { Ok(()) };

@@ -116,7 +116,7 @@ pub struct Dbox {
     is_reconciled: AtomicBool,
     removed: Mutex<PurgeTracker<u32>>,
     left: Mutex<LegacyRemovals>,
-    found: Mutex<RescanState>,
+    rescan_state: Mutex<RescanState>,
     /// The most recently read file, kept open because messages that arrived together tend to be read
     /// together.
     last: Mutex<Option<(PathBuf, Arc<dyn File>)>>,
@@ -163,7 +163,7 @@ impl Dbox {
             is_reconciled: AtomicBool::new(false),
             removed: Mutex::default(),
             left: Mutex::new(LegacyRemovals::new()),
-            found: Mutex::default(),
+            rescan_state: Mutex::default(),
             last: Mutex::default(),
             scanned: Mutex::default(),
         }
@@ -171,7 +171,7 @@ impl Dbox {
 
     fn resolve(&self, base: &str) -> BaseTarget {
         let Some(reference) = Reference::of(base) else { return BaseTarget::Elsewhere };
-        match reference.place.file.strip_prefix(&self.storage) {
+        match reference.extent.file.strip_prefix(&self.storage) {
             Some(name) if name.starts_with(STANDALONE_PREFIX) => BaseTarget::Standalone,
             Some(name) => match self.number_of(name) {
                 Some(number) => BaseTarget::Written(number, reference),
@@ -215,7 +215,7 @@ impl Dbox {
 
     /// Opens a body at its original offset. Returns a not-found error if its header is missing or the file
     /// ends inside it.
-    fn open_record(&self, Reference { place: extent, is_wire }: &Reference) -> Result<Body> {
+    fn open_record(&self, Reference { extent, is_wire }: &Reference) -> Result<Body> {
         let path = self.path_of(extent);
         let file = self.file(&path)?;
         let Some(at) = extent.offset.checked_sub(HEADER_BYTES) else {
@@ -346,7 +346,7 @@ fn reference(file: String, offset: u64, new: &NewBody) -> Reference {
         plain: new.size,
         attachments: Vec::new(),
     };
-    Reference { place: extent, is_wire: new.size == new.wire_size }
+    Reference { extent, is_wire: new.size == new.wire_size }
 }
 
 impl MailboxDirectories for Dbox {
@@ -354,7 +354,7 @@ impl MailboxDirectories for Dbox {
         let found =
             |(id, name): (&MailboxId, &MailboxName)| FoundMailbox { name: name.clone(), id: Some(*id) };
         let names = self.names.lock();
-        let mut left = self.found.lock().mailboxes();
+        let mut left = self.rescan_state.lock().mailboxes();
         left.retain(|left| left.id.is_none_or(|id| !names.contains_key(&id)));
         if left.is_empty() {
             return Ok(Arc::clone(
@@ -410,7 +410,7 @@ impl MailboxDirectories for Dbox {
         let mut names = self.names.lock();
         names.insert(id, found.clone());
         *self.listing.lock() = None;
-        self.found.lock().adopt(found, id, &names);
+        self.rescan_state.lock().adopt(found, id, &names);
         Ok(())
     }
 }
@@ -507,7 +507,7 @@ impl BodyStore for Dbox {
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         match self.resolve(base) {
             BaseTarget::Written(number, reference) => {
-                self.removed.lock().record(now_unix_s, number, &reference.place);
+                self.removed.lock().record(now_unix_s, number, &reference.extent);
                 Ok(())
             }
             BaseTarget::Standalone => {
@@ -516,7 +516,7 @@ impl BodyStore for Dbox {
                 self.hold.move_in(&self.standalone_path(base), &name, now_unix_s)
             }
             BaseTarget::Legacy(reference) => {
-                self.left.lock().record(now_unix_s, &reference.place);
+                self.left.lock().record(now_unix_s, &reference.extent);
                 Ok(())
             }
             BaseTarget::Elsewhere => self.adopted.retire(mailbox, base, now_unix_s),
@@ -525,7 +525,7 @@ impl BodyStore for Dbox {
 
     fn sweep(&self, before_unix_s: i64, own: Epoch, is_live: &dyn Fn(&str) -> bool) -> Result<u64> {
         // The account is open, so the recovery results are no longer needed.
-        self.found.lock().forget();
+        self.rescan_state.lock().forget();
         self.adopted.sweep(before_unix_s, own, is_live)
     }
 
@@ -609,7 +609,7 @@ impl ExternalChanges for Dbox {
 
     /// No other program writes to this store, so only messages found by recovery are reported.
     fn observe(&self, mailbox: MailboxId, _now_unix_us: u64, _thorough: bool) -> Result<Option<Observed>> {
-        Ok(self.found.lock().observed(mailbox))
+        Ok(self.rescan_state.lock().observed(mailbox))
     }
 
     fn list(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
@@ -645,7 +645,7 @@ impl LegacySource for Dbox {
 
     fn record_retired(&self, base: &str, now_unix_s: i64) {
         if let BaseTarget::Legacy(reference) = self.resolve(base) {
-            self.left.lock().record(now_unix_s, &reference.place);
+            self.left.lock().record(now_unix_s, &reference.extent);
         }
     }
 
@@ -677,7 +677,7 @@ impl JournalLossRecovery for Dbox {
     }
 
     fn expose_staged(&self, mailbox: MailboxId, base: &str, _now_unix_s: i64) -> Result<()> {
-        self.found.lock().show(mailbox, base.into());
+        self.rescan_state.lock().show(mailbox, base.into());
         Ok(())
     }
 
@@ -698,7 +698,7 @@ impl JournalLossRecovery for Dbox {
 
     fn search(&self, is_lost: &dyn Fn(&str) -> bool) -> Result<()> {
         self.rescan()?;
-        self.found.lock().retain(is_lost);
+        self.rescan_state.lock().retain(is_lost);
         Ok(())
     }
 
@@ -722,7 +722,7 @@ impl Dbox {
     fn stored_date(&self, mailbox: MailboxId, base: &str) -> Result<i64> {
         match self.resolve(base) {
             BaseTarget::Written(_, reference) if self.open_record(&reference).is_ok() => {
-                self.received(&reference.place)
+                self.received(&reference.extent)
             }
             // The caller gets the date from the legacy store's metadata.
             BaseTarget::Legacy(_) => Ok(0),

@@ -157,7 +157,7 @@ impl Dbox {
         all: &dyn Fn() -> Vec<Arc<str>>,
     ) -> Result<Option<PurgePass>> {
         // During a search, unreferenced bodies may be messages that have not been recovered yet.
-        if self.found.lock().is_searched {
+        if self.rescan_state.lock().is_searched {
             return Ok(None);
         }
         let Some(lately) = self.removed.lock().begin_pass(before_unix_s) else { return Ok(None) };
@@ -166,7 +166,7 @@ impl Dbox {
         lately.into_iter().for_each(|(number, range)| kept.entry(number).or_default().push(range));
         for base in &all {
             if let BaseTarget::Written(number, reference) = self.resolve(base) {
-                kept.entry(number).or_default().push((reference.place.offset, reference.place.stored));
+                kept.entry(number).or_default().push((reference.extent.offset, reference.extent.stored));
             }
         }
         let mut pass = PurgePass {

@@ -99,7 +99,7 @@ impl Dbox {
 
     pub(super) fn reclaim_legacy(&self, before_unix_s: i64, all: &dyn Fn() -> Vec<Arc<str>>) -> Result<u64> {
         // During a search, a copy that has not been recovered yet may reference the body.
-        if self.origin == Origin::Ours || self.found.lock().is_searched {
+        if self.origin == Origin::Ours || self.rescan_state.lock().is_searched {
             return Ok(0);
         }
         let Some(lately) = self.left.lock().removed.begin_pass(before_unix_s) else { return Ok(0) };
@@ -160,7 +160,7 @@ impl Dbox {
         all: &[Arc<str>],
     ) -> Vec<(Arc<str>, Vec<Range>)> {
         let there = all.iter().filter_map(|base| match self.resolve(base) {
-            BaseTarget::Legacy(reference) => Some(reference.place),
+            BaseTarget::Legacy(reference) => Some(reference.extent),
             BaseTarget::Written(..) | BaseTarget::Standalone | BaseTarget::Elsewhere => None,
         });
         let mut kept: HashMap<Arc<str>, BTreeMap<u64, u64>> = HashMap::new();

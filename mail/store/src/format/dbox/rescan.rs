@@ -112,7 +112,7 @@ impl RescanState {
 /// The search marker.
 impl Dbox {
     pub(super) fn write_search_marker(&self) -> Result<()> {
-        self.found.lock().is_searched = true;
+        self.rescan_state.lock().is_searched = true;
         self.fs.create_dir_all(&self.root)?;
         // Replace any existing marker, so that its mtime is the time of this loss.
         publish(&*self.fs, &self.root, SEARCH, b"")
@@ -122,7 +122,7 @@ impl Dbox {
         let note = self.root.join(SEARCH);
         self.fs.revalidate(&note)?;
         let is_there = self.fs.exists(&note)?;
-        self.found.lock().is_searched = is_there;
+        self.rescan_state.lock().is_searched = is_there;
         Ok(is_there)
     }
 
@@ -130,7 +130,7 @@ impl Dbox {
         /// Files unreadable for this long are assumed lost, so that purging can resume.
         const SEARCH_MAX_S: i64 = 7 * 24 * 60 * 60;
         let note = self.root.join(SEARCH);
-        if !is_whole || self.found.lock().has_unread {
+        if !is_whole || self.rescan_state.lock().has_unread {
             let begun = unix_seconds(self.fs.metadata(&note)?.modified);
             if now_unix_s.saturating_sub(begun) < SEARCH_MAX_S {
                 return Ok(());
@@ -140,7 +140,7 @@ impl Dbox {
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        let mut found = self.found.lock();
+        let mut found = self.rescan_state.lock();
         found.is_searched = false;
         found.forget();
         Ok(())
@@ -152,17 +152,17 @@ impl Dbox {
     pub(super) fn rescan(&self) -> Result<bool> {
         let left: Arc<[RescannedMessage]> = deduplicate(self.scan_all_files()?).into();
         let is_any = !left.is_empty();
-        let mut found = self.found.lock();
+        let mut found = self.rescan_state.lock();
         found.left = Some(left);
         Ok(is_any || found.has_unread)
     }
 
     /// Returns the bases of recovered messages that were saved to `mailbox`.
     pub(super) fn recovered_in(&self, mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
-        if self.found.lock().left.is_none() {
+        if self.rescan_state.lock().left.is_none() {
             self.rescan()?;
         }
-        let left = self.found.lock().left.clone();
+        let left = self.rescan_state.lock().left.clone();
         let here = left.iter().flat_map(|left| left.iter()).filter(|left| left.mailbox == Some(mailbox));
         Ok(here.map(|left| Arc::clone(&left.base)).collect())
     }
@@ -194,7 +194,7 @@ impl Dbox {
                     // Continue with the other files.
                     Err(error) => {
                         tracing::error!(%error, "cannot scan a file for lost messages; the search will be repeated");
-                        self.found.lock().has_unread = true;
+                        self.rescan_state.lock().has_unread = true;
                     }
                 }
             }

@@ -76,7 +76,7 @@ impl Dbox {
         if found(self.open_record(&reference))? || self.fs.exists(&self.standalone_path(base))? {
             return Ok(false);
         }
-        let extent = &reference.place;
+        let extent = &reference.extent;
         let path = self.path_of(extent);
         let file = match self.file(&path) {
             Err(error) if error.is_not_found() => return Ok(false),

@@ -14,7 +14,7 @@ use crate::account_admin::rename::Rename;
 use crate::accounts::directory::REFRESH;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
-use crate::cli::select_users::find_former;
+use crate::cli::select_users::find_even_if_removed;
 use crate::cli::table::table;
 use crate::time;
 
@@ -62,12 +62,12 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit,
     let (running, record) = (Arc::clone(&context.running), find_owner(context, &args.user).await?);
     let (user, id) = (record.user.as_str().to_owned(), account_id(&record.account));
     let known_us = deletion::time_of(&running.services, id).await.map_err(Failure::try_again)?;
-    let (at_us, notify) = (time::unix_us().max(known_us + 1), running.sites.sharing(&user));
+    let (at_us, notify) = (time::unix_us().max(known_us + 1), running.replicator.sharing(&user));
     let change = account_change(&record, Change::Delete { at_us });
     // The deletion must finish even if the operator interrupts the command.
     let deleted = tokio::spawn(async move {
         deletion::delete(&running.services, &record, Deletion { at_us, from: None, notify }).await?;
-        anyhow::Ok(running.sites.send_deletion(&change).await)
+        anyhow::Ok(running.replicator.send_deletion(&change).await)
     });
     let deleted = deleted.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
     let unconfirmed = deleted.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
@@ -98,7 +98,7 @@ pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit,
     let rename = rename.map_err(|why| Failure::new(Exit::CannotCreate, why.to_string()))?;
     // This site goes last, so that the command can be repeated after any failure.
     let renamed = tokio::spawn(async move {
-        running.sites.send_rename(&change).await?;
+        running.replicator.send_rename(&change).await?;
         anyhow::Ok(rename.apply(&running.services, successor).await?)
     });
     let renamed = renamed.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
@@ -119,7 +119,7 @@ async fn find_owner(context: &Context, name: &str) -> Result<UserRecord, Failure
     if let Some(why) = services.standby.reason() {
         return Err(Failure::try_again(why));
     }
-    let record = find_former(&context.running, name).await?;
+    let record = find_even_if_removed(&context.running, name).await?;
     if services.auth.name(name).as_ref() != Some(&record.user) {
         let user = &record.user;
         return Err(Failure::new(

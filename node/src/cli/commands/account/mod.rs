@@ -120,7 +120,7 @@ async fn restored(context: &Context, args: &RestoredArgs) -> Result<Exit, Failur
             let text =
                 format!("{}: UIDs go on above all that were given since the backup\n", record.user.as_str());
             let one = open(context, record, many).await?;
-            one.account.losses(LossAction::PutBack).await.map_err(Failure::try_again)?;
+            one.account.losses(LossAction::Restored).await.map_err(Failure::try_again)?;
             Ok(Some(UserOutcome { text, value: json!({ "put_back": true }), exit: Exit::Ok }))
         }
         .boxed()
@@ -134,14 +134,16 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let failed = |why| Failure::try_again(format!("{user}: {why}"));
     let account = services.unopened(&record).await.map_err(failed)?;
-    let Some(lack) =
-        account.losses(if args.yes { LossAction::GoOn } else { LossAction::Report }).await.map_err(failed)?
+    let Some(lack) = account
+        .losses(if args.yes { LossAction::Accept } else { LossAction::Report })
+        .await
+        .map_err(failed)?
     else {
         return accept_missing_bodies(context, record, args.yes).await;
     };
     let mut text = describe_loss(&user, &lack);
-    let mut value = json!({ "user": user, "missing": value(&lack.missing), "accepted": lack.gone_on });
-    if lack.gone_on {
+    let mut value = json!({ "user": user, "missing": value(&lack.missing), "accepted": lack.accepted });
+    if lack.accepted {
         let one = open(context, record, false).await?;
         // Rescan, so that message files without a journal record are added as messages.
         let snapshot = one.account.request(Request::Observe { mailbox: None }).await?.snapshot;

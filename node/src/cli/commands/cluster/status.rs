@@ -46,7 +46,7 @@ fn local_status(running: &NodeContext) -> Value {
         "followers": group.followers.iter().map(follower).collect::<Vec<_>>(),
         "incarnation": status.incarnation, "session": status.session.0, "session_live": status.session_live,
         "lease_ms": status.lease_remaining.as_millis() as u64, "buckets": status.buckets,
-        "witnesses": status.witnesses, "sessions": running.services.live.list().len(),
+        "witnesses": status.witnesses, "sessions": running.services.sessions.list().len(),
         "accounts": running.services.registry.open_count(),
     })
 }

@@ -20,8 +20,8 @@ use crate::owner::state::options;
 impl Owner {
     /// Saves the times of the directories that match the journal.
     pub(crate) fn save_dir_times(&mut self) {
-        let (Some(spilled), Some(spilling), Some(maildir), Some(mark)) =
-            (&self.image.spilled, &self.setup.spilling, self.setup.format.maildir(), self.log.mark())
+        let (Some(paging), Some(spilling), Some(maildir), Some(mark)) =
+            (&self.image.paging, &self.setup.paging, self.setup.format.maildir(), self.log.mark())
         else {
             return;
         };
@@ -33,7 +33,7 @@ impl Owner {
         let left = match self.shared_dir_times_path() {
             Some(path) => SpillFile::create(&*self.setup.fs, &path)
                 .and_then(|file| file.set_root(Root::DirectoryTimes, &note)),
-            None => spilled.copy.file.set_root(Root::DirectoryTimes, &note),
+            None => paging.copy.file.set_root(Root::DirectoryTimes, &note),
         };
         if let Err(error) = left {
             tracing::debug!(account = %self.setup.account, %error, "cannot save the directory times; the next owner will list all directories");
@@ -41,14 +41,14 @@ impl Owner {
     }
 
     pub(crate) fn load_dir_times(&mut self) {
-        let (Some(spilled), Some(maildir)) = (&self.image.spilled, self.setup.format.maildir()) else {
+        let (Some(paging), Some(maildir)) = (&self.image.paging, self.setup.format.maildir()) else {
             return;
         };
         let note = match self.shared_dir_times_path() {
             Some(path) => SpillFile::open_to_read(&*self.setup.fs, &path)
                 .ok()
                 .and_then(|file| file.root(Root::DirectoryTimes)),
-            None => spilled.copy.file.root(Root::DirectoryTimes),
+            None => paging.copy.file.root(Root::DirectoryTimes),
         };
         if let Some((left_at, glances)) = note.and_then(|note| decode::<(StoredMark, DirectoryTimes)>(&note))
             && self.log.mark().is_some_and(|mark| stored_mark(&mark) == left_at)
@@ -59,7 +59,7 @@ impl Owner {
 
     /// The path of the file on the mail volume, if the account has packs.
     fn shared_dir_times_path(&self) -> Option<PathBuf> {
-        let has_packs = self.image.spilled.as_ref().is_some_and(|spilled| !spilled.packed.packs.is_empty());
+        let has_packs = self.image.paging.as_ref().is_some_and(|paging| !paging.packed.packs.is_empty());
         has_packs.then(|| self.setup.home.packs().join("glances"))
     }
 }

@@ -158,11 +158,11 @@ fn corruption_report(file: &Path) -> Healed {
 /// Opens this node's page file, if it matches the checkpoint.
 fn open_local(
     setup: &Setup,
-    spilling: &PagingOptions,
+    paging: &PagingOptions,
     pin: &CheckpointPin,
 ) -> Result<Option<(SpillFile, PageTable)>, Healed> {
-    let Ok(file) = SpillFile::open(&*spilling.fs, &spilling.path) else { return Ok(None) };
-    let table = file.root(Root::Table).ok_or_else(|| corruption_report(&spilling.path))?;
+    let Ok(file) = SpillFile::open(&*paging.fs, &paging.path) else { return Ok(None) };
+    let table = file.root(Root::Table).ok_or_else(|| corruption_report(&paging.path))?;
     Ok(decode::<PageTable>(&table)
         .filter(|table| table.matches_checkpoint(setup, pin))
         .map(|table| (file, table)))
@@ -172,50 +172,45 @@ impl AccountImage {
     /// Opens the pinned checkpoint from this node's page file or another node's packs, without reading any
     /// page.
     pub(crate) fn from_pages(setup: &Setup, pin: &CheckpointPin, healed: &mut Vec<Healed>) -> Option<Self> {
-        let spilling = setup.spilling.as_ref()?;
-        let (file, table) = match open_local(setup, spilling, pin) {
+        let paging = setup.paging.as_ref()?;
+        let (file, table) = match open_local(setup, paging, pin) {
             Ok(Some(own)) => own,
-            Ok(None) => is_shared(setup).then(|| shared_packs::open_from_pack(setup, spilling, pin))??,
+            Ok(None) => is_shared(setup).then(|| shared_packs::open_from_pack(setup, paging, pin))??,
             // Do not fall back to the packs: their data may be why the file was
             // [invalidated](SpillFile::invalidate).
             Err(damage) => {
                 healed.push(damage);
-                drop(spilling.fs.unlink(&spilling.path));
+                drop(paging.fs.unlink(&paging.path));
                 return None;
             }
         };
         let PageTable { release: _, needed, links, stamps, rest, state, views, packed, lacking } = table;
-        let copy = PageStore::new(file, PageOrigin::new(setup, spilling, *pin), lacking);
+        let copy = PageStore::new(file, PageOrigin::new(setup, paging, *pin), lacking);
         let image = Self::decode_paged(&rest, &(Arc::clone(&copy) as Arc<dyn Spill>), state, views).ok()?;
         Some(Self {
             links,
-            spilled: Some(PagingState { copy, needed, stamps, is_whole: true, packed }),
+            paging: Some(PagingState { copy, needed, stamps, is_whole: true, packed }),
             ..image
         })
     }
 
     /// Writes the pages so that they can be evicted. The image must equal the checkpoint `pin`.
     pub(crate) fn spill(&mut self, setup: &Setup, pin: CheckpointPin, author: CheckpointAuthor) {
-        let is_large = |spilling: &&PagingOptions| {
-            self.spilled.is_some() || self.state.entry_count() >= spilling.messages_min
+        let is_large = |paging: &&PagingOptions| {
+            self.paging.is_some() || self.state.entry_count() >= paging.messages_min
         };
-        let Some(spilling) = setup.spilling.as_ref().filter(is_large) else { return };
+        let Some(paging) = setup.paging.as_ref().filter(is_large) else { return };
         let copied = self
-            .copy_pages(setup, spilling, pin)
+            .copy_pages(setup, paging, pin)
             .and_then(|table| self.write_table(setup, &pin, table, author));
-        self.spilled.iter_mut().for_each(|spilled| spilled.is_whole = copied.is_some());
+        self.paging.iter_mut().for_each(|spilled| spilled.is_whole = copied.is_some());
         if copied.is_none() {
-            let (account, user, file) = (setup.account, &setup.user, spilling.path.display());
+            let (account, user, file) = (setup.account, &setup.user, paging.path.display());
             tracing::warn!(%account, user, %file, "the index stays in memory: this node's disk is nearly full or failing");
         }
     }
 
-    fn copy_pages(
-        &mut self,
-        setup: &Setup,
-        spilling: &PagingOptions,
-        pin: CheckpointPin,
-    ) -> Option<PageTable> {
+    fn copy_pages(&mut self, setup: &Setup, paging: &PagingOptions, pin: CheckpointPin) -> Option<PageTable> {
         let entries = self.state.entry_count();
         let is_good = |PagingState { copy, needed, packed, .. }: &PagingState| {
             // Start a new file for an account that has shrunk, so that it leaves no packs behind.
@@ -223,20 +218,20 @@ impl AccountImage {
                 entries < needed.entries / 2 || self.links.is_empty() && !packed.packs.is_empty();
             !copy.is_damaged() && copy.file.length() / 2 < needed.length && !has_shrunk
         };
-        let begins = !self.spilled.as_ref().is_some_and(is_good);
+        let begins = !self.paging.as_ref().is_some_and(is_good);
         let wanted = if begins { entries as u64 * MESSAGE_BYTES } else { 0 };
-        spilling.has_space_for(wanted).then_some(())?;
+        paging.has_space_for(wanted).then_some(())?;
         if begins {
-            let file = SpillFile::create(&*spilling.fs, &spilling.path).ok()?;
-            let (origin, stamps) = match self.spilled.take() {
+            let file = SpillFile::create(&*paging.fs, &paging.path).ok()?;
+            let (origin, stamps) = match self.paging.take() {
                 Some(PagingState { copy, stamps, .. }) => (Arc::clone(&copy.origin), stamps),
-                None => (PageOrigin::new(setup, spilling, pin), CheckpointTimes::new()),
+                None => (PageOrigin::new(setup, paging, pin), CheckpointTimes::new()),
             };
             let (copy, packed) = (PageStore::new(file, origin, Vec::new()), PackedRanges::default());
-            self.spilled =
+            self.paging =
                 Some(PagingState { copy, needed: InitialSize::default(), stamps, is_whole: false, packed });
         }
-        let PagingState { copy, packed, .. } = self.spilled.as_mut()?;
+        let PagingState { copy, packed, .. } = self.paging.as_mut()?;
         packed.unpacked.get_or_insert(copy.file.length());
         let spill = Arc::clone(copy) as Arc<dyn Spill>;
         let (state, views, rest) =
@@ -246,7 +241,7 @@ impl AccountImage {
         } else {
             self.links.clone()
         };
-        let spilled = self.spilled.as_mut()?;
+        let spilled = self.paging.as_mut()?;
         if begins {
             spilled.needed = InitialSize { length: spilled.copy.file.length() + rest.len() as u64, entries };
         }
@@ -269,17 +264,17 @@ impl AccountImage {
         mut table: PageTable,
         author: CheckpointAuthor,
     ) -> Option<()> {
-        let spilled = self.spilled.as_mut()?;
+        let paging = self.paging.as_mut()?;
         // Messages that wait for a UID or for earlier messages are found only by a full load.
         let opens = self.view_builder.all_visible();
         if let (CheckpointAuthor::Ours { has_space }, true) = (author, is_shared(setup)) {
             // A checkpoint too small for increments is read in a few milliseconds and needs no pack.
             if opens && has_space && !self.links.is_empty() {
-                spilled.pack(setup, pin, &mut table);
+                paging.pack(setup, pin, &mut table);
             }
-            spilled.copy.origin.packs.trim(pack_name(pin), &spilled.packed.packs);
+            paging.copy.origin.packs.trim(pack_name(pin), &paging.packed.packs);
         }
-        if opens { table.write(&spilled.copy.file) } else { Some(()) }
+        if opens { table.write(&paging.copy.file) } else { Some(()) }
     }
 
     /// All parts of the image that can be paged out.
@@ -316,13 +311,13 @@ impl Owner {
     /// When [`Self::evict_unused`] is next due.
     pub(crate) fn next_eviction(&self) -> Option<u64> {
         let idle = self.timers.let_go_unix_us.saturating_add(IDLE_US);
-        self.image.spilled.as_ref().map(|spilled| if spilled.copy.has_unreported_damage() { 0 } else { idle })
+        self.image.paging.as_ref().map(|paging| if paging.copy.has_unreported_damage() { 0 } else { idle })
     }
 
     /// Evicts data unused since the last run, and replaces a corrupt page file.
     pub(crate) fn evict_unused(&mut self, now: Now) {
-        let (Some(spilled), Some(spilling)) = (&self.image.spilled, &self.setup.spilling) else { return };
-        let (is_whole, damage) = (spilled.is_whole, spilled.copy.take_damage().map(corruption_report));
+        let (Some(paging), Some(spilling)) = (&self.image.paging, &self.setup.paging) else { return };
+        let (is_whole, damage) = (paging.is_whole, paging.copy.take_damage().map(corruption_report));
         // The absolute difference keeps eviction running after the clock steps back.
         if damage.is_none() && now.unix_us.abs_diff(self.timers.let_go_unix_us) < IDLE_US {
             return;
@@ -333,7 +328,7 @@ impl Owner {
         if let Some(maildir) = self.setup.format.maildir() {
             maildir.evict_names(spilling.messages_min, now.unix_us);
         }
-        spilled.copy.origin.release();
+        paging.copy.origin.release();
         self.setup.cache.iter().for_each(|cache| cache.close_if_idle());
         let is_due =
             damage.is_some() || (is_whole && (sweep.without_copy > CHANGED_PAGES_MAX || self.wants_pack()));

@@ -42,7 +42,7 @@ pub(super) struct PageStore {
 /// The checkpoint and packs from which pages can be recovered.
 pub(super) struct PageOrigin {
     setup: Setup,
-    spilling: PagingOptions,
+    paging: PagingOptions,
     pub(super) packs: Packs,
     /// The newest checkpoint and, once loaded, its image. The image is cached because corruption rarely
     /// affects only one page.
@@ -77,7 +77,7 @@ impl PageStore {
     /// Copies up to `most` more bytes from the packs to the local file. Returns false on failure.
     pub(super) fn fetch(&self, most: u64) -> bool {
         let Some(pack) = self.unfetched().first() else { return true };
-        if !self.origin.spilling.has_space_for(most) {
+        if !self.origin.paging.has_space_for(most) {
             return false;
         }
         let from = self.fetched.load(Ordering::Acquire).max(pack.octets.start);
@@ -92,7 +92,7 @@ impl PageStore {
     fn read_from_pack(&self, pack: &Pack, at: Extent) -> Option<Vec<u8>> {
         let page = self.origin.packs.read(pack, range(at)).filter(|page| matches_extent(page, at))?;
         // If the page cannot be stored locally, it is fetched again next time.
-        if self.origin.spilling.has_space_for(0) {
+        if self.origin.paging.has_space_for(0) {
             drop(self.file.fill(&page, at.offset));
         }
         Some(page)
@@ -116,12 +116,10 @@ impl Spill for PageStore {
         // Look this up before reading the file, because the page may be fetched in between.
         let pack = self.unfetched().iter().find(|pack| pack.octets.contains(&at.offset));
         self.file.read(at).unwrap_or_else(|| {
-            let (PageOrigin { packs, spilling, .. }, mut page) = (&*self.origin, None);
-            (spilling.may_block)(&mut || {
+            let (PageOrigin { packs, paging, .. }, mut page) = (&*self.origin, None);
+            (paging.may_block)(&mut || {
                 page = pack.and_then(|pack| self.read_from_pack(pack, at)).or_else(|| {
-                    self.note_damage(
-                        pack.map_or_else(|| spilling.path.clone(), |pack| packs.path(pack.name)),
-                    );
+                    self.note_damage(pack.map_or_else(|| paging.path.clone(), |pack| packs.path(pack.name)));
                     self.origin.rebuild_page(at, rows)
                 });
             });
@@ -131,10 +129,10 @@ impl Spill for PageStore {
 }
 
 impl PageOrigin {
-    pub(super) fn new(setup: &Setup, spilling: &PagingOptions, pin: CheckpointPin) -> Arc<Self> {
+    pub(super) fn new(setup: &Setup, paging: &PagingOptions, pin: CheckpointPin) -> Arc<Self> {
         Arc::new(Self {
             setup: setup.without_paging(),
-            spilling: spilling.clone(),
+            paging: paging.clone(),
             packs: Packs::new(Arc::clone(&setup.fs), setup.home.packs()),
             newest: Mutex::new((pin, None)),
         })
@@ -163,9 +161,9 @@ impl PageOrigin {
     }
 
     fn invalidate_and_unwind(&self) -> ! {
-        let (account, user, file) = (self.setup.account, &self.setup.user, self.spilling.path.display());
+        let (account, user, file) = (self.setup.account, &self.setup.user, self.paging.path.display());
         tracing::error!(%account, user, %file, "cannot read an index page from the page file or the checkpoint; the account will be reopened");
-        SpillFile::invalidate(&*self.spilling.fs, &self.spilling.path);
+        SpillFile::invalidate(&*self.paging.fs, &self.paging.path);
         std::panic::resume_unwind(Box::new(PageUnreadable))
     }
 

@@ -32,16 +32,16 @@ pub(super) struct PackedRanges {
 /// Creates a local page file that holds only the table from another owner's pack for this checkpoint.
 pub(super) fn open_from_pack(
     setup: &Setup,
-    spilling: &PagingOptions,
+    paging: &PagingOptions,
     pin: &CheckpointPin,
 ) -> Option<(SpillFile, PageTable)> {
     let packs = Packs::new(setup.fs.clone(), setup.home.packs());
     let mut table = decode::<PageTable>(&packs.table(pack_name(pin))?)
         .filter(|table| table.matches_checkpoint(setup, pin))?;
     let end = table.packed.packs.last()?.octets.end;
-    spilling.has_space_for(end).then_some(())?;
+    paging.has_space_for(end).then_some(())?;
     table.lacking.clone_from(&table.packed.packs);
-    let file = SpillFile::create(&*spilling.fs, &spilling.path).ok()?;
+    let file = SpillFile::create(&*paging.fs, &paging.path).ok()?;
     file.skip_to(end);
     table.write(&file)?;
     Some((file, table))
@@ -78,20 +78,20 @@ impl Owner {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
         let is_worth = self.is_shared() && length > self.setup.limits.whole_checkpoint_bytes;
         let is_possible = self.has_free_space() && self.image.view_builder.all_visible();
-        let (Some(spilled), Some(pin)) = (&self.image.spilled, self.log.pinned()) else { return false };
-        let has_one = spilled.packed.packs.last().is_some_and(|pack| pack.name == pack_name(&pin));
+        let (Some(paging), Some(pin)) = (&self.image.paging, self.log.pinned()) else { return false };
+        let has_one = paging.packed.packs.last().is_some_and(|pack| pack.name == pack_name(&pin));
         is_worth && is_possible && !has_one && !std::mem::replace(&mut self.timers.pack_requested, true)
     }
 
     /// When [`Self::fetch_pages`] is next due.
     pub(crate) fn next_page_fetch(&self) -> Option<u64> {
-        let lacks = self.image.spilled.as_ref().is_some_and(|spilled| !spilled.copy.unfetched().is_empty());
+        let lacks = self.image.paging.as_ref().is_some_and(|paging| !paging.copy.unfetched().is_empty());
         lacks.then(|| self.timers.fetch_unix_us.unwrap_or(0))
     }
 
     pub(crate) fn fetch_pages(&mut self, now: Now) {
         let Some(PagingState { copy, .. }) =
-            self.image.spilled.as_ref().filter(|_| self.next_page_fetch().is_some())
+            self.image.paging.as_ref().filter(|_| self.next_page_fetch().is_some())
         else {
             return;
         };

@@ -7,7 +7,7 @@ use super::*;
 
 /// Simulates a move to a node that has never owned the account.
 fn switch_node(world: &mut World) {
-    world.spilling.fs = Arc::new(SimFs::new(10));
+    world.paging.fs = Arc::new(SimFs::new(10));
 }
 
 fn shared(kind: StoreKind) -> (World, Picture) {
@@ -107,7 +107,7 @@ fn each_owner_packs_its_changed_pages_and_old_packs_are_removed() {
     }
     assert!((30..40).contains(&short), "{short}");
     let after = picture(&world.open());
-    world.spilling.messages_min = usize::MAX;
+    world.paging.messages_min = usize::MAX;
     packs(&world).iter().for_each(|pack| volume.unlink(pack).unwrap());
     switch_node(&mut world);
     assert_eq!(picture(&world.open()), after, "as the checkpoints have it");
@@ -167,7 +167,7 @@ fn pages_from_a_failed_pack_write_go_into_the_next_pack() {
 fn packs_are_not_used_after_the_page_file_was_invalidated() {
     let (mut world, before) = shared(StoreKind::Mdbox);
     drop(world.open());
-    SpillFile::invalidate(&*world.spilling.fs, &world.spilling.path);
+    SpillFile::invalidate(&*world.paging.fs, &world.paging.path);
     let volume = world.sim.clone();
     let [of_checkpoints, of_packs] = reads(&volume, || assert_eq!(picture(&world.open()), before));
     assert!(of_checkpoints > 0 && of_packs == 0);
@@ -199,7 +199,7 @@ fn an_account_that_is_emptied_leaves_no_packs() {
 fn pages_are_not_fetched_into_the_local_disks_reserved_space() {
     let (mut world, before) = shared(StoreKind::Mdbox);
     let disk = SimFs::new(11);
-    world.spilling.fs = Arc::new(disk.clone());
+    world.paging.fs = Arc::new(disk.clone());
     let mut owner = select(&mut world);
     disk.full_after(Some(100 << 20));
     let written = trace_calls(&disk, Operation::Write, || {

@@ -28,7 +28,7 @@ fn large(kind: StoreKind) -> (World, SimFs, Picture) {
 
 fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
     let (mut world, disk) = (World::new(volume), SimFs::new(9));
-    (world.kind, world.spilling.fs, world.spilling.messages_min) = (kind, Arc::new(disk.clone()), 1000);
+    (world.kind, world.paging.fs, world.paging.messages_min) = (kind, Arc::new(disk.clone()), 1000);
     world.limits.whole_checkpoint_bytes = 10_000;
     let mut owner = world.open();
     world.run(&mut owner, Request::Create { name: name("other"), special_use: None });
@@ -211,7 +211,7 @@ fn external_maildir_changes_are_detected_while_file_names_are_paged_out() {
 #[test]
 fn an_external_keyword_removal_is_detected_after_file_names_were_evicted() {
     let (mut world, disk, _) = large(StoreKind::Maildir);
-    disk.unlink(&world.spilling.path).unwrap();
+    disk.unlink(&world.paging.path).unwrap();
     let (mut owner, cur) = (world.open(), Path::new("/mail/ada/Maildir/cur"));
     rescan(&mut world, &mut owner);
     stay_idle(&mut world, &mut owner);
@@ -237,7 +237,7 @@ fn pages_garbled_under_a_reader_are_rebuilt_transparently_and_reported() {
     for with_checkpoints in [false, true] {
         let (mut world, disk, before) = large(StoreKind::Mdbox);
         let mut owner = world.open();
-        garble(&disk, &world.spilling.path, 0);
+        garble(&disk, &world.paging.path, 0);
         paths(&world, "c").iter().filter(|_| with_checkpoints).for_each(|path| garble(&world.sim, path, 30));
         assert_eq!(picture(&owner), before);
         flag(&mut world, &mut owner, &[3], "\\Flagged");
@@ -255,7 +255,7 @@ fn pages_garbled_under_a_reader_are_rebuilt_transparently_and_reported() {
 #[test]
 fn the_account_opens_unchanged_wherever_the_page_file_is_garbled_or_truncated() {
     let (mut world, disk, before) = large(StoreKind::Mdbox);
-    let (path, sound) = (world.spilling.path.clone(), disk.snapshot());
+    let (path, sound) = (world.paging.path.clone(), disk.snapshot());
     let length = disk.metadata(&path).unwrap().length;
     for (at, is_cut) in
         [0, 9, 20, length / 3, length - 100].into_iter().flat_map(|at| [(at, false), (at, true)])
@@ -303,19 +303,19 @@ fn pages_of_an_older_checkpoint_are_ignored() {
 fn an_unrecoverable_page_unwinds_and_invalidates_the_page_file() {
     let (mut world, disk, _) = large(StoreKind::Mdbox);
     let owner = world.open();
-    garble(&disk, &world.spilling.path, 0);
+    garble(&disk, &world.paging.path, 0);
     [paths(&world, "c"), paths(&world, "j")].concat().iter().for_each(|path| garble(&world.sim, path, 30));
     let unwound = catch_unwind(AssertUnwindSafe(|| picture(&owner))).unwrap_err();
     assert!(unwound.is::<PageUnreadable>());
-    assert_eq!(disk.read(&world.spilling.path, 8).unwrap(), [0; 8], "the page file is invalidated");
+    assert_eq!(disk.read(&world.paging.path, 8).unwrap(), [0; 8], "the page file is invalidated");
 }
 
 #[test]
 fn everything_stays_in_memory_if_the_local_disk_is_full() {
     let (mut world, disk, before) = large(StoreKind::Mdbox);
-    disk.unlink(&world.spilling.path).unwrap();
+    disk.unlink(&world.paging.path).unwrap();
     disk.full_after(Some(1 << 20));
     let mut owner = world.open();
     stay_idle(&mut world, &mut owner);
-    assert_eq!((picture(&owner), disk.exists(&world.spilling.path).unwrap()), (before, false));
+    assert_eq!((picture(&owner), disk.exists(&world.paging.path).unwrap()), (before, false));
 }

@@ -32,13 +32,13 @@ fn check_checkpoint(site: &mut SimSite) -> bool {
 /// Asserts that the node's pages load the same state as the checkpoint, and that each page can be rebuilt
 /// from the checkpoint.
 fn check_pages(owner: &Owner, witness: Option<&Witnessed>, kept: &AccountImage) {
-    let PagingOptions { fs, path, .. } = owner.setup.spilling.clone().unwrap();
+    let PagingOptions { fs, path, .. } = owner.setup.paging.clone().unwrap();
     // There is no page file yet if all checkpoints so far were written by merges.
     let (disk, Ok(octets)) = (SimFs::new(1), fs.read(&path, u64::MAX)) else { return };
     disk.create(&path).unwrap().write_at(&octets, 0).unwrap();
-    let spilling = Some(PagingOptions::page_everything(Arc::new(disk.clone()), path.clone()));
+    let paging = Some(PagingOptions::page_everything(Arc::new(disk.clone()), path.clone()));
     let paged =
-        LoadedAccount::read_committed(&Setup { spilling, ..owner.setup.clone() }, witness).unwrap().image;
+        LoadedAccount::read_committed(&Setup { paging, ..owner.setup.clone() }, witness).unwrap().image;
     let file = disk.open_write(&path).unwrap();
     file.write_at(&vec![0; file.metadata().unwrap().length as usize], 0).unwrap();
     assert!(paged.state == kept.state && paged.view_builder.save() == kept.view_builder.save());

@@ -202,7 +202,7 @@ fn a_rewritten_file_can_be_purged_again_and_suits_dovecot_repair() {
     let BaseTarget::Written(_, reference) = account.dbox.resolve(&bases[3]) else {
         panic!("it is in a file")
     };
-    let before = read_at(&*file, reference.place.offset - HEADER_BYTES - 1, 3).unwrap();
+    let before = read_at(&*file, reference.extent.offset - HEADER_BYTES - 1, 3).unwrap();
     assert_eq!(before, b"\n\x01\x02");
 }
 

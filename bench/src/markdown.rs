@@ -15,9 +15,9 @@ const END: &str = "<!-- until here -->";
 /// Renders the full report.
 pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     let mut text = format!("# Roost beside Dovecot\n\n{}\n\n{}", conditions(&results.machine), METHODOLOGY);
-    text.push_str("\n## What was promised\n\n");
+    text.push_str("\n## Targets\n\n");
     text.push_str(&bounds(results)?);
-    text.push_str("\n[Where the time goes](missed.md), for those that are missed.\n");
+    text.push_str("\n[Where the time goes](missed.md) explains the missed targets.\n");
     text.push_str("\n[The growth loads](growth.md) compare Roost with itself at two sizes.\n");
     text.push_str("\n![Roost's share of Dovecot's time](wall.svg)\n\n![Roost's share of Dovecot's processor time](processor.svg)\n");
     for load in &results.loads {
@@ -26,11 +26,12 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     Ok(text)
 }
 
-const METHODOLOGY: &str = "Both servers run side by side, over the same messages, and take turns; figures are medians, with the lowest and \
-    the highest round in brackets. *Processor* is the time of all processes of the server. Syncs, calls that name a file, and peak \
-    memory were seen in a run of their own. Syncs in `state_dir` are among Roost's, and are told apart, too: they follow \
-    the clock, and nobody waits for them. Dovecot is tuned as its manual advises: processes are reused, idle sessions \
-    hibernated. Both acknowledge what is on stable storage (`mail_fsync = always`). Once more, with everything as it was:\n\n    cargo xtask bench\n";
+const METHODOLOGY: &str = "Both servers get the same messages and are measured in alternating rounds. Figures are medians, with the \
+    lowest and highest round in brackets. *Processor* is the CPU time of all the server's processes. Syncs, file \
+    calls and peak memory come from a separate run. Roost's syncs include those in `state_dir`, which are also \
+    listed separately: they are periodic, and no client waits for them. Dovecot is tuned as its manual advises, \
+    with process reuse and hibernation. Both servers sync before they acknowledge (`mail_fsync = always`). To \
+    repeat the measurement:\n\n    cargo xtask bench\n";
 
 /// Returns `readme` with its generated section replaced by `results`.
 pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<String> {
@@ -41,7 +42,7 @@ pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<S
     let mut text = format!("{before}{BEGIN}\n{}\n\n{}", conditions(&results.machine), bounds(results)?);
     let dates = results.loads.iter().map(|load| load.when.split(' ').next().unwrap_or_default());
     if let Some(newest) = dates.max() {
-        writeln!(text, "\nMeasured until {newest}; [all figures](docs/bench/README.md).")?;
+        writeln!(text, "\nLast measured {newest}; [all figures](docs/bench/README.md).")?;
     }
     Ok(format!("{text}{END}{after}"))
 }
@@ -102,7 +103,7 @@ fn table(load: &LoadResult) -> Result<String, std::fmt::Error> {
         if let (Some(theirs), Some(ours)) = (dovecot.held_kib, roost.held_kib) {
             writeln!(
                 text,
-                "\nMemory that each holds: Dovecot {} KiB, Roost {} KiB.",
+                "\nMemory per session: Dovecot {} KiB, Roost {} KiB.",
                 range(theirs),
                 range(ours)
             )?;

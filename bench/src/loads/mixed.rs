@@ -37,7 +37,7 @@ const STEPS: [Step; 1] = [Step { name: "8 sessions", rounds_max: 9, is_observed:
 fn about(format: &str) -> String {
     format!(
         "{SESSIONS} sessions in {ACCOUNTS} accounts of {MESSAGES} messages ({format}): SELECT, FETCH of all flags, APPEND, FETCH \
-         of a message, 3 STOREs, FETCH of flags, EXPUNGE, round and round; figures are for one command"
+         of a message, 3 STOREs, FETCH of flags, EXPUNGE, in a loop; figures are for one command"
     )
 }
 

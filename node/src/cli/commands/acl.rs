@@ -1,4 +1,4 @@
-//! `roost acl get|set|add|remove|delete|rights`
+//! `roost acl get|set|add|remove|delete|rights` shows and edits the access list of a mailbox.
 
 use std::collections::BTreeMap;
 

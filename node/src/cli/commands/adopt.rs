@@ -1,4 +1,4 @@
-//! `roost adopt`
+//! `roost adopt` takes over another server's store before the first login.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;

@@ -1,4 +1,4 @@
-//! `roost altmove`
+//! `roost altmove` moves mail between primary and alternative storage.
 
 use std::sync::Arc;
 

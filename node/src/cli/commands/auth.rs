@@ -1,4 +1,4 @@
-//! `roost auth test`
+//! `roost auth test` tries a login and explains the result.
 
 use std::net::{IpAddr, Ipv4Addr};
 

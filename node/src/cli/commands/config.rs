@@ -1,4 +1,4 @@
-//! `roost config check|show|reload`
+//! `roost config check|show|reload` validates, prints or reloads the configuration.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `roost doctor`
+//! `roost doctor` checks whether a volume is safe for mail.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! `roost dump`
+//! `roost dump` prints an account's mailboxes and message metadata.
 
 use account::inspect::dump::dump;
 use account::snapshot::uidl::UidlFormat;

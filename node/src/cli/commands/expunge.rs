@@ -1,4 +1,4 @@
-//! `roost expunge`
+//! `roost expunge` removes the messages that match a query.
 
 use account::Request;
 use account::api::{Expunge, Reply};

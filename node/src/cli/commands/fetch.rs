@@ -1,4 +1,4 @@
-//! `roost fetch`
+//! `roost fetch` prints fields of the messages that match a query.
 //!
 //! The default format prints one `field: value` per line. A multi-line value starts on the line after
 //! `field:`, and a line with a form feed separates messages. This format streams message data in chunks, so

@@ -1,4 +1,4 @@
-//! `roost flags add|remove|replace`
+//! `roost flags add|remove|replace` edits the flags of matching messages.
 
 use account::Request;
 use account::api::{EditFlags, FlagEdit};

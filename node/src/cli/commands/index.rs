@@ -1,4 +1,4 @@
-//! `roost index rebuild`
+//! `roost index rebuild` rebuilds the data that is derived from an account's journal.
 
 use account::Request;
 use clap::{Args, Subcommand};

@@ -1,4 +1,4 @@
-//! `roost journal show`
+//! `roost journal show` prints an account's journal records.
 
 use std::path::PathBuf;
 use std::sync::Arc;

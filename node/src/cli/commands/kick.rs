@@ -1,4 +1,4 @@
-//! `roost kick`
+//! `roost kick` disconnects a user's sessions.
 
 use std::collections::BTreeSet;
 

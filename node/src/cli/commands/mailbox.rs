@@ -1,4 +1,4 @@
-//! `roost mailbox list|status|create|delete|undelete|rename|subscribe|unsubscribe`
+//! `roost mailbox list|status|create|delete|undelete|rename|subscribe|unsubscribe` manages mailboxes.
 
 use std::collections::BTreeSet;
 

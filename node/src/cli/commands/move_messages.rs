@@ -1,4 +1,4 @@
-//! `roost move`
+//! `roost move` moves matching messages to another mailbox.
 
 use account::Request;
 use account::api::Reply;

@@ -1,4 +1,4 @@
-//! `roost purge`
+//! `roost purge` reclaims the space of removed messages.
 
 use account::{Reply, Request};
 use clap::Args;

@@ -1,4 +1,4 @@
-//! `roost pw`
+//! `roost pw` hashes a password for the user database.
 
 use auth::Scheme;
 use auth::scheme;

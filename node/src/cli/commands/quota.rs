@@ -1,4 +1,4 @@
-//! `roost quota get|recalc`
+//! `roost quota get|recalc` reports an account's usage and limits.
 
 use account::Request;
 use account::snapshot::quota::QuotaAmount;

@@ -1,4 +1,4 @@
-//! `roost release`
+//! `roost release` exports an account as a store that Dovecot can open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `roost save`
+//! `roost save` stores a message from standard input.
 
 use account::Request;
 use account::api::{Append, NewMessage, Reply};

@@ -1,4 +1,4 @@
-//! `roost search`
+//! `roost search` lists the messages that match a query.
 
 use clap::Args;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! `roost serve`
+//! `roost serve` runs a node.
 
 use std::io::Read as _;
 

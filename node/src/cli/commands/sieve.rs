@@ -1,4 +1,4 @@
-//! `roost sieve list|get|put|activate|delete`
+//! `roost sieve list|get|put|activate|delete` manages a user's Sieve scripts.
 
 use account::Request;
 use account::api::scripts::{EditScript, SCRIPT_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! `roost uid show`
+//! `roost uid show` shows a mailbox's UID counters and which site assigns them.
 
 use account::Request;
 use account::api::Reply;

@@ -1,4 +1,4 @@
-//! `roost replication home`
+//! `roost replication home` moves the assignment of an account's UIDs to another site.
 
 use account::Request;
 use account::api::Reply;

@@ -1,4 +1,4 @@
-//! `roost mailbox list --deleted` and `roost mailbox undelete`
+//! `roost mailbox list --deleted` and `roost mailbox undelete` find and restore deleted mailboxes.
 
 use account::api::admin::{Restore, Restored, RetainedMailbox};
 use account::{Reply, Request};

@@ -1,4 +1,4 @@
-//! `roost undelete`
+//! `roost undelete` restores expunged messages that are still retained.
 
 use account::api::admin::{Restore, Restored};
 use clap::Args;

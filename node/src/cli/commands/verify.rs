@@ -1,4 +1,4 @@
-//! `roost verify`
+//! `roost verify` checks an account's files against its journal.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `roost who`
+//! `roost who` lists the connected sessions.
 
 use clap::Args;
 use model::wildcard;

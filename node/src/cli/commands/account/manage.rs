@@ -1,4 +1,4 @@
-//! `roost account list|delete|rename`
+//! `roost account list|delete|rename` manages whole accounts.
 
 use std::sync::Arc;
 

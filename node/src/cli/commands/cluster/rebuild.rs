@@ -1,4 +1,4 @@
-//! `roost cluster rebuild`
+//! `roost cluster rebuild` recreates a site's Raft state from the mail volume.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! `roost cluster status`
+//! `roost cluster status` shows the leader and the state of each node.
 
 use locking::{NodeStatus, Role};
 use serde_json::{Value, json};

@@ -1,6 +1,7 @@
 //! `roost replication`: shows the lag of peer sites, pauses and resumes replication, and promotes or demotes
 //! a standby.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
@@ -164,7 +165,13 @@ fn status_text(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> 
 /// Returns the summary: that no account is behind, or why that is not yet known.
 fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobody_behind: bool) -> String {
     let mut output = String::new();
+    let peers: BTreeSet<&str> = nodes.iter().flat_map(|(_, sites)| peer_names(sites)).collect();
     for (node, sites) in nodes {
+        for peer in peers.difference(&peer_names(sites)) {
+            output.push_str(&format!(
+                "node {node} does not replicate to site {peer}: configure it and restart the node\n"
+            ));
+        }
         let Some(site) = sites.as_array().and_then(|sites| sites.first()) else { continue };
         if has_checked_all(site) {
             continue;
@@ -186,6 +193,10 @@ fn verdict(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool, is_nobo
     }
     output.push_str("whether other accounts are behind is not known yet\n");
     output
+}
+
+fn peer_names(sites: &Value) -> BTreeSet<&str> {
+    sites.as_array().into_iter().flatten().filter_map(|site| site["site"].as_str()).collect()
 }
 
 /// Whether the node has checked all its accounts. Nodes of the previous release do not report this.
@@ -272,7 +283,7 @@ impl PeerSiteSummary {
         Self {
             site: site.to_owned(),
             up: seen.iter().any(|one| one["up"] == true),
-            is_known: is_complete && seen.iter().all(has_checked_all),
+            is_known: is_complete && seen.len() == nodes.len() && seen.iter().all(has_checked_all),
             behind: behind.map(|accounts| accounts.len() as u64).sum(),
             lag_seconds: seen.iter().filter_map(|one| one["lag_seconds"].as_f64()).fold(0.0, f64::max),
         }
@@ -374,6 +385,17 @@ mod tests {
             output.contains("node 1 has looked at 1 of its 40 accounts since it owns them (eve: no)\n"),
             "{output}"
         );
+    }
+
+    #[test]
+    fn a_node_without_the_peer_site_is_not_reported_as_caught_up() {
+        let nodes = [(1, site(&json!({ "all": true }), &json!([]))), (2, json!([]))];
+        let output = status_text(&nodes, None, true);
+        assert!(
+            output.contains("node 2 does not replicate to site b") && !output.contains("no account"),
+            "{output}"
+        );
+        assert!(PeerSiteSummary::aggregate("b", &nodes, true).describe(false).contains("not known yet"));
     }
 
     #[test]

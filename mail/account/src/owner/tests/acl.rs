@@ -135,7 +135,7 @@ fn dovecot_acls_are_adopted_once() {
     assert_eq!(may(&owner, "Sent/Old", "bob"), "", "an invalid Dovecot ACL grants nothing");
     let told: Vec<_> =
         owner.take_healed().into_iter().filter(|told| told.file.ends_with("dovecot-acl:2")).collect();
-    assert!(matches!(&told[..], [once] if once.wrong.contains("`q` is no right")), "{told:?}");
+    assert!(matches!(&told[..], [once] if once.wrong.contains("`q` is not a right")), "{told:?}");
     world.run(&mut owner, grant("Sent", "bob", RightsUpdate::Replace, ""));
     world.run(&mut owner, Request::Observe { mailbox: None });
     drop(owner);

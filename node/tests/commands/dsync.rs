@@ -163,6 +163,7 @@ fn a_migration_resumes_after_a_disconnect_and_a_crash() {
 
     // The connection breaks and the run reconnects. Then the proxy stalls the run, and the node is killed.
     gate.after(300_000, AtByteLimit::Cut);
+    gate.after(1_400_000, AtByteLimit::Hold);
     let password = write_file(&node.path("."), "password", "secret\n");
     let mut child = Command::new(ROOST)
         .arg("--socket")
@@ -172,7 +173,6 @@ fn a_migration_resumes_after_a_disconnect_and_a_crash() {
         .spawn()
         .unwrap();
     eventually("something has come", || (messages(&node) > 0).then_some(()));
-    gate.after(0, AtByteLimit::Hold);
     node.kill();
     assert!(!child.wait().unwrap().success());
     gate.resume();

@@ -1,7 +1,7 @@
 //! Fixtures for migration tests: a private Dovecot instance, a TCP proxy that can stall or cut connections,
 //! and an IMAP client that can read a whole account.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -286,7 +286,7 @@ pub(crate) struct TestProxy {
 struct State {
     /// Number of bytes received from the server.
     passed: AtomicU64,
-    limit: Mutex<Option<(u64, AtByteLimit)>>,
+    limits: Mutex<VecDeque<(u64, AtByteLimit)>>,
     opened: Condvar,
 }
 
@@ -323,11 +323,11 @@ impl TestProxy {
     }
 
     pub(crate) fn after(&self, octets: u64, then: AtByteLimit) {
-        *self.state.limit.lock() = Some((self.server_bytes() + octets, then));
+        self.state.limits.lock().push_back((self.server_bytes() + octets, then));
     }
 
     pub(crate) fn resume(&self) {
-        *self.state.limit.lock() = None;
+        self.state.limits.lock().clear();
         self.state.opened.notify_all();
     }
 }
@@ -337,17 +337,17 @@ impl State {
         let mut bytes = [0; 4096];
         while let Ok(count @ 1..) = from.read(&mut bytes) {
             let passed = self.passed.fetch_add(count as u64, Ordering::Relaxed);
-            let mut limit = self.limit.lock();
-            match *limit {
+            let mut limits = self.limits.lock();
+            match limits.front().copied() {
                 Some((most, AtByteLimit::Cut)) if passed > most => {
-                    *limit = None;
+                    limits.pop_front();
                     break;
                 }
                 Some((most, AtByteLimit::Hold)) if passed > most => {
-                    self.opened.wait_while(&mut limit, |limit| limit.is_some());
-                    drop(limit);
+                    self.opened.wait_while(&mut limits, |limits| !limits.is_empty());
+                    drop(limits);
                 }
-                Some(_) | None => drop(limit),
+                Some(_) | None => drop(limits),
             }
             if to.write_all(&bytes[..count]).is_err() {
                 break;

@@ -43,7 +43,7 @@ pub enum Proposal {
     HandOver(model::Epoch),
 }
 
-/// Direction of a message: `OutputQueue` from a process to the service, or `Back`.
+/// Direction of a message: `Out` from a process to the service, or `Back`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NetDirection {
     Out,

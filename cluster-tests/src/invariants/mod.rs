@@ -3,13 +3,13 @@
 //!
 //! | invariant | files |
 //! |---|---|
-//! | J1 one session per epoch, and epochs increase | `j1_one_session_an_epoch` |
+//! | J1 one session per epoch, and epochs increase | `j1_one_session_per_epoch` |
 //! | J2 no acknowledged change is lost | `acked_is_visible`, `promised_is_shown`, `flags_as_asked`, `mailboxes_stay`, `nothing_twice` |
 //! | J3 no UID, entry or modseq is reused | `uid_names_one`, `uidnext_never_falls`, `uidvalidity_never_falls`, `modseq_rises` |
-//! | J4 a fenced owner has no effect | `deposed_acknowledges_nothing`, `nothing_from_nowhere`, and all others, because fenced owners keep running |
+//! | J4 a fenced owner has no effect | `fenced_acknowledges_nothing`, `nothing_from_nowhere`, and all others, because fenced owners keep running |
 //! | J5 an owner is never behind the witness | `j5_never_behind_the_witness` |
 //! | J6 reads are monotonic | `reads_go_forward`, `j6_no_read_after_the_lease` |
-//! | J7 service resumes soon after a fault | `j7_back_soon` |
+//! | J7 service resumes soon after a fault | `j7_recovery_time` |
 //! | J8 a file is unlinked only after its removal commits | `j8_unlinked_after_removal`, `bytes_equal` |
 
 use crate::oracle::{FlatSnapshot, Oracle};

@@ -1,7 +1,7 @@
 //! A source that is a mail store on this node's filesystem. Another server may still be using the store.
 //!
 //! It can be a Dovecot Maildir, mdbox, sdbox or mbox, or an account home of another Roost installation
-//! (`ours`).
+//! (`roost_tree`).
 //!
 //! Invariants:
 //! - The store is never modified. If its server moves files during a run, the next run finds them.

@@ -43,7 +43,7 @@ pub enum Kind {
     PreVote,
     Snapshot,
     TransferLeader,
-    /// An `VoterRequest`, usually addressed to the leader.
+    /// A `VoterRequest`, usually addressed to the leader.
     Request,
     /// Requests a node's protocol level.
     Level,

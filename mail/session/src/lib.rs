@@ -130,7 +130,7 @@ pub enum Input<'a> {
     Stopping,
     /// The account is moving to another node. The session finishes its command and starts no other.
     HandoverStarted,
-    /// The move announced by `HandoverNotice` was cancelled.
+    /// The move announced by `HandoverStarted` was cancelled.
     HandoverCancelled,
     /// The site lost quorum. The session becomes read-only, serves committed data that may be stale, and
     /// notifies the client.
@@ -203,7 +203,7 @@ pub enum BackendRequest {
         to: String,
         on: bool,
     },
-    /// ManageSieve: validate a script, which may be slow. Reply: `AfterCheck`.
+    /// ManageSieve: validate a script, which may be slow. Reply: `Checked`.
     CheckScript(Arc<[u8]>),
     /// POP3: lock the maildrop for exclusive access (RFC 1939 §3). Reply: `Locked`.
     LockMaildrop,
@@ -347,7 +347,7 @@ pub enum Read {
     /// message are cheap.
     Octets { mailbox: MailboxId, message: MessageView, offset: u64, length: u32 },
     /// Read whole messages, stopping at the first that is unreadable or has the wrong length. Reply:
-    /// `AppendSource`, with the messages concatenated.
+    /// `Octets`, with the messages concatenated.
     Whole { mailbox: MailboxId, messages: Vec<MessageView> },
     /// Test each message against the query.
     Search { mailbox: MailboxId, messages: Vec<MessageView>, query: Arc<Query> },

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - An edit applies to later store and redirect actions, but not to earlier ones (RFC 5293 §7).
 //! - If the script fails, the original message is kept.
-//! - `ReceivedRecord` and `Auto-Submitted` are never deleted, and `Subject` can always be edited (RFC 5293 §6).
+//! - `Received` and `Auto-Submitted` are never deleted, and `Subject` can always be edited (RFC 5293 §6).
 //! - Fields that the operator protects are neither added nor deleted. A forbidden edit is silently ignored.
 
 use std::ops::Deref;

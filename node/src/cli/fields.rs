@@ -296,7 +296,7 @@ fn date(unix_s: i64, written: FetchDateFormat) -> FetchFieldValue {
     }
 }
 
-/// A time before 1970 is returned as text, because `QuotaValue` is unsigned. Real mail is not that old.
+/// A time before 1970 is returned as text, because `Number` is unsigned. Real mail is not that old.
 fn unix_time(unix_s: i64) -> FetchFieldValue {
     u64::try_from(unix_s).map_or_else(|_| FetchFieldValue::Text(unix_s.to_string()), FetchFieldValue::Number)
 }

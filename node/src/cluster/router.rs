@@ -251,7 +251,7 @@ impl Router {
     /// undecided or the site has no quorum, so sessions stay.
     pub fn has_moved(&self, account: AccountId, was: OwnerNode) -> bool {
         let owner = self.owners.owner(account);
-        // Read the lease state after the owner, because the owner becomes `StubEnvironment` as soon as the lease ends.
+        // Read the lease state after the owner, because the owner becomes `Unowned` as soon as the lease ends.
         owner != was && (owner != OwnerNode::Unowned || !self.lease_state().keeps_sessions())
     }
 

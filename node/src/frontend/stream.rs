@@ -29,7 +29,7 @@ impl Stream {
         matches!(self, Self::Tls(_))
     }
 
-    /// Performs the TLS handshake. On failure the stream becomes `VanishedMailbox`.
+    /// Performs the TLS handshake. On failure the stream becomes `Gone`.
     pub async fn encrypt(&mut self, acceptor: &TlsAcceptor, within: Duration) -> io::Result<()> {
         let plain = std::mem::replace(self, Self::Gone);
         match tokio::time::timeout(within, Box::pin(acceptor.accept(plain))).await {

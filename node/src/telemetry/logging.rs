@@ -49,7 +49,7 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // OpenRaft stays quiet, because `site_log` reports the Raft events that matter to operators.
+    // OpenRaft stays quiet, because `cluster_log` reports the Raft events that matter to operators.
     let consensus = match level {
         LogLevel::Trace => LevelFilter::DEBUG,
         LogLevel::Debug => LevelFilter::WARN,

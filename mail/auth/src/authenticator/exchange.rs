@@ -18,7 +18,7 @@ pub struct SaslExchange {
     entry: Option<ResolvedUser>,
 }
 
-/// The next step of an [`SaslExchange`].
+/// The next step of a [`SaslExchange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SaslProgress {
     /// Send this challenge and pass the client's response to [`Authenticator::step`].

@@ -1,7 +1,7 @@
 //! FETCH data items (RFC 3501 §6.4.5, RFC 7162, RFC 8474, RFC 8514).
 //!
 //! BINARY (RFC 3516) and PREVIEW (RFC 8970) are not supported. BINARY would add items with a [`Section`] of
-//! `SpooledMessages`, and PREVIEW would add one plain item.
+//! `Whole`, and PREVIEW would add one plain item.
 
 /// Maximum number of components in a part number such as `1.2.3`. The MIME parser never nests deeper.
 pub const PART_DEPTH_MAX: usize = 100;

@@ -2,7 +2,7 @@
 //!
 //! The account's old owner writes the export and the new owner reads it, without the client noticing. The
 //! export holds all state that the client may rely on. That includes the mailbox as last reported to the
-//! client (see `picture`), so the new owner can report exactly the differences.
+//! client (see `mailbox`), so the new owner can report exactly the differences.
 //!
 //! Invariants:
 //! - An export states its version and protocol. One that is malformed or has trailing data is rejected.

@@ -83,7 +83,7 @@ impl AccountImage {
                 // Messages can appear out of UID order if they come from a peer or waited for their body.
                 let is_filled = matches!(record.op, Op::Filled { .. });
                 let can_be_late = foreign || is_filled;
-                // A peer's `FilledState` changes nothing that clients see here. Neither does a visible message
+                // A peer's `Filled` changes nothing that clients see here. Neither does a visible message
                 // losing or regaining its body.
                 self.view_builder.pending.overtakes = !foreign && releases_waiting(record);
                 self.view_builder.pending.force_modseq = !is_filled || shows;
@@ -222,7 +222,7 @@ fn arriving_bodies(record: &Record, foreign: bool) -> BTreeSet<EntryId> {
     record.op.added().map(|append| append.entry).into_iter().collect()
 }
 
-/// Whether this is a `FilledState` record without bodies, which releases messages that waited for lower UIDs
+/// Whether this is a `Filled` record without bodies, which releases messages that waited for lower UIDs
 /// ([`Owner::release_waiting`](crate::Owner::release_waiting)).
 fn releases_waiting(record: &Record) -> bool {
     matches!(&record.op, Op::Filled { entries } if !entries.is_empty()) && record.kept.is_none()

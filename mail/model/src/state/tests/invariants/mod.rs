@@ -9,9 +9,9 @@
 //! | I2 no message is shown twice | `shown_once` | `cluster-tests`: `nothing_twice`; `jepsen`: `set` |
 //! | I3 a UID identifies one message | `uid_names_one` | `account`: `tests::sites`; `cluster-tests`: `uid_names_one`; `jepsen`: `uid` |
 //! | I4 UIDs ascend | `uids_ascend` | `account`: `tests::sites`; `cluster-tests`: `uidnext_never_falls` |
-//! | I5 a name and UIDVALIDITY identify one mailbox | `names_mean_one` | `cluster-tests`: `uidvalidity_never_falls` |
+//! | I5 a name and UIDVALIDITY identify one mailbox | `unique_uidvalidity` | `cluster-tests`: `uidvalidity_never_falls` |
 //! | I6 mod-sequences increase, and clients that switch sites miss nothing | | `account`: `tests::sites::hopping`, `tests::roaming`; `cluster-tests`: `modseq_rises` |
-//! | I7 equal operation sets give equal states | `equal_knowledge_equal_state` | `model`: `histories`, `pairs`; `account`: `tests::sites` |
+//! | I7 equal operation sets give equal states | `convergence` | `model`: `histories`, `pairs`; `account`: `tests::sites` |
 //! | I8 expunged mail stays expunged | `gone_stays_gone` | `account`: `tests::sites`; `cluster-tests`: `nothing_from_nowhere` |
 //! | I9 dots have no gaps | `dots_without_gaps` | `model`: `version` |
 //! | I10 replication lag is bounded | | `node`: `lag`; measured by `jepsen compare-sites` |

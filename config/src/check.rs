@@ -5,12 +5,14 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
-use auth::Scheme;
 use auth::scheme::StoredPassword;
+use auth::variables::{Template, VariableSource};
+use auth::{Scheme, UserName};
 use model::MailboxName;
 
 use crate::file::Reader;
 use crate::keys::{Auth, Cluster, Config, Listen, Mail, PassdbEntry};
+use crate::section::Section as _;
 use crate::value::{Direction, Driver, Endpoint, Mechanism, ReplicationMode, Size};
 
 pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
@@ -277,6 +279,22 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
     for (index, entry) in passdb.iter().enumerate() {
         passdb_entry(entry, &format!("auth.passdb[{index}]"), reader);
     }
+    for (index, entry) in config.auth.userdb.iter().enumerate() {
+        passdb_entry(entry, &format!("auth.userdb[{index}]"), reader);
+        if entry.master.is_some() {
+            reader.complain_at(
+                &format!("auth.userdb[{index}].master"),
+                "only a passdb has master users; remove this key",
+            );
+        }
+    }
+    check_duration(reader, "auth.cache", config.auth.cache, Duration::ZERO, Duration::from_secs(3600));
+    if config.auth.username_format.as_deref().is_some_and(|format| !is_stable_format(format)) {
+        reader.complain_at(
+            "auth.username_format",
+            "write a format that leaves its own result unchanged, such as \"%n\"",
+        );
+    }
     let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, .. } = &config.listen;
     if passdb.is_empty() && ![imap, imaps, pop3, pop3s, lmtp, managesieve].iter().all(|list| list.is_empty())
     {
@@ -286,12 +304,47 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
     }
 }
 
+/// Other nodes and sites look a user up by the formatted name, so the format is applied more than once.
+fn is_stable_format(format: &str) -> bool {
+    let Ok(format) = Template::parse(format) else { return false };
+    let once = UserName::parse("local@domain", None).ok().and_then(|name| format.rename(name));
+    format.sources().all(|source| *source == VariableSource::User)
+        && once.is_some_and(|once| format.rename(once.clone()) == Some(once))
+}
+
 fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
     let needed = match entry.driver {
         Driver::PasswdFile => ["path", "default_scheme"].as_slice(),
         Driver::Static => &["password", "users"],
+        Driver::Sql => {
+            &["default_scheme", "dovecot_file", "url", "password_query", "user_query", "iterate_query"]
+        }
+        Driver::Ldap => &[
+            "default_scheme",
+            "dovecot_file",
+            "url",
+            "base",
+            "dn",
+            "auth_bind_userdn",
+            "pass_filter",
+            "pass_attrs",
+            "user_filter",
+            "user_attrs",
+            "iterate_filter",
+            "iterate_attrs",
+            "dnpass",
+            "auth_bind",
+            "tls",
+            "tls_ca_cert_file",
+        ],
     };
-    for key in ["path", "default_scheme", "password", "users"] {
+    if needed.contains(&"url") && entry.url.is_none() && entry.dovecot_file.is_none() {
+        reader.complain_at(
+            &format!("{path}.url"),
+            format!("{} needs url or dovecot_file", entry.driver.name()),
+        );
+    }
+    for &key in PassdbEntry::KEYS.iter().filter(|key| !["driver", "master"].contains(key)) {
         let place = format!("{path}.{key}");
         if reader.has(&place) && !needed.contains(&key) {
             reader.complain_at(

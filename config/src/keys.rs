@@ -5,14 +5,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use auth::passdb::Network;
+use auth::passdb::{Network, SecretText};
 
 use crate::listener::Listener;
 use crate::location::MailLocation;
 use crate::section::{Tables, reserved, section};
 use crate::value::{
-    DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism,
-    Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
+    DatabaseUrl, DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat,
+    Mechanism, Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
 };
 
 const SECOND: u64 = 1;
@@ -207,6 +207,13 @@ section! {
         plaintext_without_tls: Plaintext = Plaintext::Loopback,
         /// Domain appended to user names that have none.
         default_realm: Option<String> = None,
+        /// Rewrites each name before it is looked up. "%n" drops the domain.
+        username_format: Option<String> = None,
+        /// Separates the names in USER*MASTER, if there is a master passdb. "" allows only SASL PLAIN's form.
+        master_separator: String = "*".to_owned(),
+        /// How long an answer from SQL or LDAP is reused. A changed password or a disabled login takes this
+        /// long to apply.
+        cache: Duration = Duration::ZERO,
         /// Delay after the first failed login from an address. It doubles with each further failure.
         failure_delay: Duration = seconds(2 * SECOND),
         /// Maximum delay after a failed login.
@@ -220,23 +227,64 @@ section! {
         hashes_max: u32 = 0,
         /// User databases, tried in order. The first that contains the user decides.
         passdb: Tables<PassdbEntry> = Tables::default(),
+        /// Databases of homes, mail locations and quotas, tried in order. Without any, the passdbs answer.
+        userdb: Tables<PassdbEntry> = Tables::default(),
     }
 }
 
 section! {
-    /// `[[auth.passdb]]`
+    /// `[[auth.passdb]]` and `[[auth.userdb]]`
     PassdbEntry requires ["driver"] {
-        /// "passwd-file" or "static".
+        /// "passwd-file", "static", "sql" or "ldap".
         driver: Driver = Driver::PasswdFile,
         /// passwd-file: the file, in Dovecot's syntax: user:{SCHEME}hash:uid:gid::home::extra
         path: Option<PathBuf> = None,
-        /// passwd-file: the scheme of hashes without a {SCHEME} prefix. Defaults to CRYPT, which detects the
+        /// The scheme of hashes without a {SCHEME} prefix. Defaults to CRYPT, which detects the
         /// algorithm from the hash.
         default_scheme: Option<String> = None,
         /// static: the password of all users, in plain text or as {SCHEME}hash.
         password: Option<String> = None,
         /// static: the list of users. If unset, any user name is accepted.
         users: Option<Vec<String>> = None,
+        /// If `true`, the users of this passdb may log in as any user, but not as themselves.
+        master: Option<bool> = None,
+        /// sql, ldap: a Dovecot 2.3 file such as dovecot-sql.conf.ext. The keys below override its settings.
+        dovecot_file: Option<PathBuf> = None,
+        /// sql, ldap: the servers, in order of preference: postgres://, mysql://, sqlite:PATH, ldap:// or
+        /// ldaps://. "file:PATH" and "env:NAME" read the URL from there.
+        url: Option<Vec<DatabaseUrl>> = None,
+        /// sql: the query for a user's password and login restrictions.
+        password_query: Option<String> = None,
+        /// sql: the query for a user's home, mail location and quota. Defaults to password_query.
+        user_query: Option<String> = None,
+        /// sql: the query that lists all users.
+        iterate_query: Option<String> = None,
+        /// ldap: the DN below which users are searched.
+        base: Option<String> = None,
+        /// ldap: the DN to search as. If unset, searches are anonymous.
+        dn: Option<String> = None,
+        /// ldap: with auth_bind, the user's DN, which saves the search.
+        auth_bind_userdn: Option<String> = None,
+        /// ldap: the filter for logins, such as "(mail=%u)".
+        pass_filter: Option<String> = None,
+        /// ldap: the fields for logins, such as "mail=user,userPassword=password".
+        pass_attrs: Option<String> = None,
+        /// ldap: the filter for a user's settings. Defaults to pass_filter.
+        user_filter: Option<String> = None,
+        /// ldap: the fields for a user's settings, such as "homeDirectory=home".
+        user_attrs: Option<String> = None,
+        /// ldap: the filter that lists all users.
+        iterate_filter: Option<String> = None,
+        /// ldap: the field that names a listed user, such as "mail=user".
+        iterate_attrs: Option<String> = None,
+        /// ldap: the password of dn, or "file:PATH" or "env:NAME".
+        dnpass: Option<SecretText> = None,
+        /// ldap: if `true`, a password is checked by binding as the user.
+        auth_bind: Option<bool> = None,
+        /// ldap: if `true`, ldap:// connections require STARTTLS.
+        tls: Option<bool> = None,
+        /// ldap: the PEM file of the CA that signed the server's certificate. Defaults to the system's CAs.
+        tls_ca_cert_file: Option<PathBuf> = None,
     }
 }
 

@@ -30,6 +30,6 @@ pub use location::{MailLayout, MailLocation, UserPath};
 pub use reference::show;
 pub use section::Tables;
 pub use value::{
-    DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat, Mechanism,
-    Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
+    DatabaseUrl, DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat,
+    Mechanism, Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
 };

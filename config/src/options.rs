@@ -1,15 +1,42 @@
 //! Converts the `[auth]` section into the options of the `auth` crate.
 
+use std::path::PathBuf;
+
+use auth::passdb::{ExternalDriver, ExternalOptions, LookupPurpose, SecretText};
+use auth::variables::Template;
 use auth::{PassdbOptions, PasswdFileOptions, PenaltyOptions, Scheme, StaticPassdbOptions};
 
 use crate::keys::{Auth, PassdbEntry};
 use crate::value::{Driver, Plaintext};
 
 impl Auth {
+    /// The files with database credentials, which may be readable only by root.
+    pub fn secret_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.passdb.iter().chain(self.userdb.iter()).flat_map(|entry| {
+            let secrets = entry.url.iter().flatten().map(|url| &url.0).chain(&entry.dnpass);
+            secrets
+                .filter_map(|secret| if let SecretText::File(path) = secret { Some(path) } else { None })
+                .chain(&entry.dovecot_file)
+        })
+    }
+
     /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
     pub fn options(&self, decoy_secret: [u8; 32]) -> auth::Options {
+        use LookupPurpose::{Password, User};
+        let passdbs = |is_master, purposes| {
+            self.passdb
+                .iter()
+                .filter(|entry| entry.master.unwrap_or(false) == is_master)
+                .filter_map(|entry| passdb(entry, purposes))
+                .collect()
+        };
         auth::Options {
-            passdbs: self.passdb.iter().filter_map(passdb).collect(),
+            passdbs: passdbs(false, if self.userdb.is_empty() { &[Password, User][..] } else { &[Password] }),
+            masters: passdbs(true, &[Password]),
+            userdbs: self.userdb.iter().filter_map(|entry| passdb(entry, &[User])).collect(),
+            master_separator: self.master_separator.clone(),
+            username_format: self.username_format.as_deref().and_then(|format| Template::parse(format).ok()),
+            cache: self.cache,
             mechanisms: self
                 .mechanisms
                 .iter()
@@ -36,8 +63,18 @@ impl Auth {
 }
 
 /// Returns `None` for an incomplete entry, which `check` has already refused.
-fn passdb(entry: &PassdbEntry) -> Option<PassdbOptions> {
+fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<PassdbOptions> {
+    let external = |driver| {
+        Some(PassdbOptions::External(ExternalOptions {
+            driver,
+            purposes,
+            dovecot_file: entry.dovecot_file.clone(),
+            settings: settings(entry),
+        }))
+    };
     match entry.driver {
+        Driver::Sql => external(ExternalDriver::Sql),
+        Driver::Ldap => external(ExternalDriver::Ldap),
         Driver::PasswdFile => Some(PassdbOptions::PasswdFile(PasswdFileOptions {
             path: entry.path.clone()?,
             default_scheme: entry
@@ -51,6 +88,32 @@ fn passdb(entry: &PassdbEntry) -> Option<PassdbOptions> {
             users: entry.users.clone().unwrap_or_default(),
         })),
     }
+}
+
+/// The entry's keys under the names that they have in Dovecot's files.
+fn settings(entry: &PassdbEntry) -> Vec<(&'static str, SecretText)> {
+    let flag = |value: Option<bool>| value.map(|is_on| if is_on { "yes" } else { "no" }.to_owned());
+    let texts = [
+        ("default_pass_scheme", entry.default_scheme.clone()),
+        ("password_query", entry.password_query.clone()),
+        ("user_query", entry.user_query.clone()),
+        ("iterate_query", entry.iterate_query.clone()),
+        ("base", entry.base.clone()),
+        ("dn", entry.dn.clone()),
+        ("auth_bind_userdn", entry.auth_bind_userdn.clone()),
+        ("pass_filter", entry.pass_filter.clone()),
+        ("pass_attrs", entry.pass_attrs.clone()),
+        ("user_filter", entry.user_filter.clone()),
+        ("user_attrs", entry.user_attrs.clone()),
+        ("iterate_filter", entry.iterate_filter.clone()),
+        ("iterate_attrs", entry.iterate_attrs.clone()),
+        ("auth_bind", flag(entry.auth_bind)),
+        ("tls", flag(entry.tls)),
+        ("tls_ca_cert_file", entry.tls_ca_cert_file.as_ref().map(|path| path.display().to_string())),
+    ];
+    let texts = texts.into_iter().filter_map(|(key, text)| Some((key, SecretText::Inline(text?))));
+    let urls = entry.url.iter().flatten().map(|url| ("url", url.0.clone()));
+    texts.chain(urls).chain(entry.dnpass.clone().map(|password| ("dnpass", password))).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Prints the effective configuration, or a reference of all keys with their defaults and documentation.
 //!
-//! Invariant: the output is valid TOML and loads back as the same configuration.
+//! Invariant: the output is valid TOML and loads back as the same configuration, except for hidden secrets.
 
 use crate::keys::Config;
 use crate::section::{Field, Section as _, Shown};

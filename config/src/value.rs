@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use auth::passdb::SecretText;
 use toml::de::DeValue;
 
 use crate::nearest::nearest;
@@ -227,6 +228,48 @@ impl Value for Endpoint {
     }
 }
 
+impl Value for SecretText {
+    fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
+        let text = String::read(value, base)?;
+        Ok(match text.split_once(':') {
+            Some(("file", path)) => Self::File(base.join(path)),
+            Some(("env", name)) => Self::Environment(name.to_owned()),
+            _ => Self::Inline(text),
+        })
+    }
+
+    fn toml(&self) -> Option<String> {
+        Some(quoted(&match self {
+            Self::Inline(_) => "(hidden)".to_owned(),
+            Self::File(path) => format!("file:{}", path.display()),
+            Self::Environment(name) => format!("env:{name}"),
+        }))
+    }
+}
+
+/// The address of a database server. It is a secret if it contains credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseUrl(pub SecretText);
+
+impl Value for DatabaseUrl {
+    fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
+        match String::read(value, base)?.strip_prefix("sqlite:") {
+            Some(path) => Ok(Self(SecretText::Inline(format!("sqlite:{}", base.join(path).display())))),
+            None => SecretText::read(value, base).map(Self),
+        }
+    }
+
+    fn toml(&self) -> Option<String> {
+        if let SecretText::Inline(url) = &self.0
+            && !url.contains('@')
+            && !url.contains("password")
+        {
+            return url.toml();
+        }
+        self.0.toml()
+    }
+}
+
 impl Value for auth::passdb::Network {
     fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
         const NETWORK: &str = "an address or a network, such as \"10.0.0.0/8\"";
@@ -319,7 +362,7 @@ choices! {
 }
 choices! {
     /// Kinds of user databases.
-    Driver { PasswdFile = "passwd-file", Static = "static" }
+    Driver { PasswdFile = "passwd-file", Static = "static", Sql = "sql", Ldap = "ldap" }
 }
 choices! {
     /// Whether an acknowledgement waits for a peer site.

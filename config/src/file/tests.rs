@@ -203,7 +203,9 @@ fn unsupported_settings_are_refused_with_advice() {
         2,
         &["OAUTHBEARER", "\"PLAIN\", \"LOGIN\""],
     );
-    refused("[[auth.passdb]]\ndriver = \"ldap\"\n", 2, &["ldap", "passwd-file"]);
+    refused("[[auth.passdb]]\ndriver = \"radius\"\n", 2, &["radius", "passwd-file"]);
+    refused("[[auth.passdb]]\ndriver = \"ldap\"\n", 1, &["needs url or dovecot_file"]);
+    refused("[auth]\nusername_format = \"x%u\"\n", 2, &["unchanged"]);
     refused("[sieve]\nsubmission = \"localhost\"\n", 2, &["host and port", "127.0.0.1:25"]);
     refused("[sieve]\nprotected_headers = [\"X-Verified:\"]\n", 2, &["without colons", "X-Verified"]);
     refused("[sieve]\nprotected_headers = \"subject\"\n", 2, &["remove Subject"]);

@@ -1,7 +1,7 @@
 //! Authentication: password schemes, SASL mechanisms and user databases.
 //!
 //! [`Authenticator`] is the entry point for the node. `scheme`, `mechanism` and `penalty` do no I/O. The
-//! `passdb` drivers read files through [`nfs_compat::Fs`].
+//! `passdb` drivers read files through [`nfs_compat::Fs`]. The node supplies the clients for SQL and LDAP.
 //!
 //! Invariants:
 //! - Passwords, hashes and client proofs never appear in logs or errors.
@@ -13,6 +13,7 @@ pub mod mechanism;
 pub mod passdb;
 pub mod penalty;
 pub mod scheme;
+pub mod variables;
 
 pub use authenticator::{
     Authenticator, LoginContext, LoginCounters, LoginOutcome, LoginVerdict, Options, PassdbOptions,

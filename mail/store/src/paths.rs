@@ -172,6 +172,11 @@ pub fn superblock(root: &Path) -> PathBuf {
     root.join(".roost").join("volume")
 }
 
+/// The directory of the users whom no user database can list.
+pub fn recorded_users(root: &Path) -> PathBuf {
+    root.join(".roost").join("users")
+}
+
 pub fn renamed(root: &Path) -> PathBuf {
     root.join(".roost").join("renamed")
 }

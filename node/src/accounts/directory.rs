@@ -4,16 +4,20 @@
 //! Each renamed user has a file in `ROOT/.roost/renamed` with two lines: the user name and the account name.
 //! Every node keeps all of them in memory, so that a lookup does not wait for the volume. In a multi-node
 //! site, each node reloads them every [`REFRESH`] and before it creates an account.
+//!
+//! If a user database cannot list its users, `ROOT/.roost/users` has a file for each account that was opened,
+//! with the user's name. Replication and `-A` find the accounts there.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use auth::passdb::{AccountStorage, PassdbEntry};
 use auth::{Unavailable, UserName};
 use config::{Config, MailLocation};
+use model::AccountId;
 use model::user::account_id;
 use nfs_compat::{Fs, Metadata};
 use parking_lot::{Mutex, RwLock};
@@ -39,6 +43,7 @@ pub struct AccountDirectory {
     monitor: Arc<VolumeMonitor>,
     renamed: RwLock<HashMap<UserName, UserName>>,
     renames: AtomicU64,
+    is_recording: AtomicBool,
     /// Metadata of the `renamed` directory at the last reload. The lock is held during a reload or an update.
     seen: Mutex<Option<Metadata>>,
     /// Counts the deletions at this node.
@@ -51,9 +56,20 @@ impl AccountDirectory {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
         let (location, alternative) = (config.mail.location.clone(), config.mail.alternative.clone());
-        let (renamed, renames, seen, deletions) = Default::default();
-        let directory =
-            Self { fs, homes, real_root, location, alternative, monitor, renamed, renames, seen, deletions };
+        let (renamed, renames, seen, deletions, is_recording) = Default::default();
+        let directory = Self {
+            fs,
+            homes,
+            real_root,
+            location,
+            alternative,
+            monitor,
+            renamed,
+            renames,
+            seen,
+            deletions,
+            is_recording,
+        };
         directory.refresh().map(|()| directory)
     }
 
@@ -83,6 +99,23 @@ impl AccountDirectory {
         self.renames.fetch_add(1, Ordering::AcqRel);
         *seen = now;
         Ok(())
+    }
+
+    /// Turns [`Self::record_user`] on or off.
+    pub fn set_recording(&self, is_on: bool) {
+        self.is_recording.store(is_on, Ordering::Release);
+    }
+
+    /// Durably records an account's user. The owner calls this before it changes the account. Blocking.
+    pub(super) fn record_user(&self, account: AccountId, user: &str) -> nfs_compat::Result<()> {
+        if !self.is_recording.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let (directory, name) = (store::paths::recorded_users(self.homes.root()), account.to_string());
+        if read_note(&*self.fs, &directory.join(&name))? == [user] {
+            return Ok(());
+        }
+        write_note(&*self.fs, &directory, &name, &[user])
     }
 
     /// The directory that holds the deletion records.
@@ -126,6 +159,20 @@ impl AccountStorage for AccountDirectory {
             path.strip_prefix(self.homes.root()).map(|rest| self.real_root.join(rest)).unwrap_or(path)
         };
         Some((real(location.home), root.map(real)))
+    }
+
+    fn recorded_users(&self) -> Result<Vec<UserName>, Unavailable> {
+        if self.monitor.is_suspended() {
+            return Err(Unavailable(SUSPENDED.to_owned()));
+        }
+        let read = || -> nfs_compat::Result<Vec<_>> {
+            list_notes(&*self.fs, &store::paths::recorded_users(self.homes.root()))?
+                .iter()
+                .map(|note| read_note(&*self.fs, note))
+                .collect()
+        };
+        let notes = read().map_err(|error| Unavailable(error.to_string()))?;
+        Ok(notes.iter().flatten().filter_map(|name| UserName::parse(name, None).ok()).collect())
     }
 
     fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {

@@ -34,6 +34,7 @@ impl Account {
             self.rollback_check.known.exceed_uid_validity(deleted?);
         }
         self.check_name(is_new)?;
+        self.shared.directory.record_user(self.id, &self.user)?;
         match self.configured_location() {
             Ok(Some(configured)) => {
                 if self.location.mail.is_some() && home.configured_store().is_none() && is_new {

@@ -72,7 +72,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     if let Some(global) = &config.sieve.global {
         report.check_path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
     }
-    report.check_users(config, &fs);
+    report.check_users(config, &fs, &keys);
     report
 }
 
@@ -117,9 +117,18 @@ impl PreflightReport {
         }
     }
 
-    fn check_users(&mut self, config: &Config, fs: &dyn Fs) {
+    fn check_users(&mut self, config: &Config, fs: &dyn Fs, keys: &KeyFiles) {
         let mut weak = BTreeMap::<&str, usize>::new();
-        for passdb in config.auth.options([0; 32]).passdbs {
+        let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
+        for database in passdbs.iter().chain(&masters).chain(&userdbs) {
+            if let PassdbOptions::External(source) = database {
+                self.record_error("", options::user_source(source, keys).map(drop));
+            }
+        }
+        for file in config.auth.userdb.iter().filter_map(|userdb| userdb.path.as_ref()) {
+            self.check_path("auth.userdb", file, EntryKind::File, AccessFlags::R_OK);
+        }
+        for passdb in passdbs.into_iter().chain(masters) {
             let PassdbOptions::PasswdFile(file) = passdb else { continue };
             match PasswdFile::audit(&file, config.auth.default_realm.as_deref(), fs) {
                 Ok(audit) => {

@@ -1,4 +1,4 @@
-//! Certificates and keys that only root may read.
+//! Certificates, keys and database credentials that only root may read.
 //!
 //! A node that starts as root reads them before it becomes `node.run_as`, and uses those copies where that user is denied. A renewal
 //! of such a file takes effect at the next start.
@@ -29,7 +29,7 @@ impl KeyFiles {
         let copy = |path: &PathBuf| {
             Some((path.clone(), (fs.read(path, PEM_BYTES_MAX).ok()?, fs.metadata(path).ok()?.modified)))
         };
-        Self(paths.filter_map(copy).collect())
+        Self(paths.chain(config.auth.secret_files()).filter_map(copy).collect())
     }
 
     /// Reads a file, or its copy if this user is denied and the file is not known to have changed.

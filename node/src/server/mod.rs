@@ -426,7 +426,10 @@ fn assemble(
     let watch = Arc::<VolumeMonitor>::default();
     let secret = options::decoy_secret(&*fs, &config.node.state_dir)?;
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
-    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs), directory.clone())?;
+    let open = |source: &_| options::user_source(source, &keys).map_err(Into::into);
+    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs), directory.clone(), &open);
+    let auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
+    directory.set_recording(!auth.can_list());
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us);
     let remover = spool.remover();

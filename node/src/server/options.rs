@@ -1,16 +1,19 @@
 //! Converts the configuration into the options of the lower crates, which do not read it themselves.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use account::owner::ops::auto_create::ConfiguredMailbox;
 use account::owner::setup::Limits;
 use anyhow::Result;
+use auth::passdb::{ExternalOptions, UserSource};
 use config::{Config, Purpose};
 use model::{MailboxName, SpecialUse};
-use nfs_compat::Fs;
+use nfs_compat::{DiskFs, Fs};
 use store::dovecot::StoreKind;
 
 use crate::accounts::homes::kind;
+use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
 
 const DECOY_FILE: &str = "decoy-secret";
@@ -91,4 +94,13 @@ pub fn tls(config: &Config, host: &str) -> tls::Options {
 /// The node's name in greetings and logs, and as shown to other nodes.
 pub fn node_name(config: &Config) -> String {
     config.node.name.clone().unwrap_or_else(|| format!("{}{}", config.cluster.site, config.node.id))
+}
+
+/// Opens the client of an SQL or LDAP database. It connects when it is first used.
+pub fn user_source(options: &ExternalOptions, keys: &KeyFiles) -> Result<Arc<dyn UserSource>> {
+    let read = |path: &Path| keys.read(&DiskFs::new(), path).map_err(std::io::Error::other);
+    userdb::open(options, &read).map_err(|error| match &options.dovecot_file {
+        Some(file) => anyhow::anyhow!("user database {}: {error}", file.display()),
+        None => anyhow::anyhow!("user database: {error}"),
+    })
 }

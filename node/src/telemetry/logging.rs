@@ -12,7 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, reload};
 
 /// Libraries whose `info` is of no use to an operator.
-const CHATTY: [&str; 6] = ["sled", "h2", "hyper", "hyper_util", "tonic", "tower"];
+const CHATTY: [&str; 8] = ["sqlx", "ldap3", "sled", "h2", "hyper", "hyper_util", "tonic", "tower"];
 
 const CONSENSUS: &str = "openraft";
 

@@ -2,7 +2,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "a test is a stranger with files and sockets of its own, and stops at what it does not expect"
+    reason = "tests use their own files and sockets, and panic on unexpected results"
 )]
 
 // The fuzz targets that `corpus` compiles import their macro from a crate of this name.
@@ -80,3 +80,4 @@ mod sites;
 mod text;
 mod traced;
 mod uid_home;
+mod user_databases;

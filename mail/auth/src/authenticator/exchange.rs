@@ -2,9 +2,10 @@
 
 use std::time::Instant;
 
-use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, ResolvedUser, admits, record};
+use super::login::LoginNames;
+use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits};
 use crate::mechanism::{Mechanism, SaslMachine, SaslStep};
-use crate::passdb::{Secret, Unavailable};
+use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable};
 use crate::scheme::{Scheme, ScramDigest, ScramKeys, StoredPassword};
 use model::user::UserName;
 
@@ -15,7 +16,7 @@ pub struct SaslExchange {
     /// The user name as the client sent it for SCRAM. Empty until then.
     user: String,
     /// The user's entry. Set only if the user has SCRAM keys and may log in from this address.
-    entry: Option<ResolvedUser>,
+    entry: Option<PassdbEntry>,
 }
 
 /// The next step of a [`SaslExchange`].
@@ -66,6 +67,7 @@ impl Authenticator {
             },
             step @ (SaslStep::Challenge(_)
             | SaslStep::Verify { .. }
+            | SaslStep::VerifyMaster { .. }
             | SaslStep::Done { .. }
             | SaslStep::Failed(_)) => step,
         };
@@ -74,10 +76,18 @@ impl Authenticator {
             SaslStep::Verify { user, password } => {
                 SaslProgress::Finished(self.login(&user, &password, &exchange.facts, now).await)
             }
+            SaslStep::VerifyMaster { master, user, password } => {
+                let names = LoginNames { user: &master, acting_as: Some(&user) };
+                SaslProgress::Finished(self.login_with(names, &password, &exchange.facts, now).await)
+            }
             SaslStep::Done { .. } => {
                 let outcome = match exchange.entry.take() {
-                    Some(entry) if entry.login.nologin => LoginOutcome::Disabled,
-                    Some(entry) => LoginOutcome::Ok(record(entry.owner)),
+                    Some(entry) => {
+                        let lookup = Lookup::login(entry.user.clone(), &exchange.facts, None);
+                        self.authorize(&lookup, entry)
+                            .await
+                            .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why))
+                    }
                     None => LoginOutcome::BadCredentials,
                 };
                 self.finish(exchange, outcome, now)
@@ -102,19 +112,19 @@ impl Authenticator {
         user: String,
         digest: ScramDigest,
     ) -> Result<ScramKeys, Unavailable> {
-        let name = UserName::parse(&user, self.default_realm.as_deref());
+        let name = self.name(&user);
         let named = name.as_ref().map_or(user.as_str(), UserName::as_str).to_owned();
         // (RFC 5802 §9) The salt of a name is always the same, whether or not there is such a user.
         let mut salt = digest.hmac(&self.decoy_secret, named.as_bytes());
         salt.truncate(16);
         exchange.user = user;
         let entry = match name {
-            Ok(name) => self.find(name).await?,
-            Err(_) => None,
+            Some(name) => self.credentials(&Lookup::login(name, &exchange.facts, None)).await?,
+            None => None,
         };
         let remote = exchange.facts.remote;
-        let entry = entry.filter(|found| admits(&found.login, remote));
-        let stored = match entry.as_ref().map(|found| &found.login.password) {
+        let entry = entry.filter(|found| admits(found, remote));
+        let stored = match entry.as_ref().map(|found| &found.password) {
             Some(Secret::Stored(stored)) => Some(stored.clone()),
             Some(Secret::Any | Secret::Never) | None => None,
         };

@@ -9,6 +9,7 @@
 //! - The caller must wait for [`LoginVerdict::delay`] before it replies to the client, whatever the outcome.
 
 mod exchange;
+mod login;
 mod throttle;
 mod users;
 
@@ -24,22 +25,40 @@ use nfs_compat::Fs;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-use crate::mechanism::{Mechanism, Password};
+use crate::mechanism::Mechanism;
 use crate::passdb::{
-    AccountStorage, ListedUser, Network, Passdb, PassdbEntry, PasswdFile, PasswdFileOptions, Secret,
-    StaticPassdb, StaticPassdbOptions, Unavailable,
+    AccountStorage, ExternalDatabase, ExternalOptions, ListedUser, Lookup, Network, Passdb, PassdbEntry,
+    PasswdFile, PasswdFileOptions, StaticPassdb, StaticPassdbOptions, Unavailable, UserSource,
 };
 use crate::penalty::PenaltyOptions;
 use crate::scheme::{self, Scheme, SchemeError, StoredPassword};
+use crate::variables::Template;
 use throttle::{Attempt, Throttle};
-use users::{ResolvedUser, UserResolver};
+use users::UserResolver;
 
 pub use exchange::{SaslExchange, SaslProgress};
+
+/// Limits the blocking threads that wait for user databases, so that a slow one cannot take them all.
+const LOOKUPS_MAX: usize = 64;
+
+/// Opens the client of an SQL or LDAP database.
+pub type OpenSource<'a> =
+    &'a dyn Fn(&ExternalOptions) -> Result<Arc<dyn UserSource>, Box<dyn std::error::Error + Send + Sync>>;
 
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The user databases, in lookup order. The first one that has the user is used.
     pub passdbs: Vec<PassdbOptions>,
+    /// The databases of homes and quotas. If there are none, `passdbs` answer.
+    pub userdbs: Vec<PassdbOptions>,
+    /// The databases of master users, who may log in as any user.
+    pub masters: Vec<PassdbOptions>,
+    /// Separates the two names in `USER*MASTER`. Empty disables that form.
+    pub master_separator: String,
+    /// Rewrites each name before it is looked up.
+    pub username_format: Option<Template>,
+    /// How long a row from SQL or LDAP is reused.
+    pub cache: Duration,
     pub mechanisms: Vec<Mechanism>,
     /// The domain added to user names that have none.
     pub default_realm: Option<String>,
@@ -60,6 +79,11 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             passdbs: Vec::new(),
+            userdbs: Vec::new(),
+            masters: Vec::new(),
+            master_separator: "*".to_owned(),
+            username_format: None,
+            cache: Duration::ZERO,
             mechanisms: vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
             default_realm: None,
             plaintext_without_tls: PlaintextPolicy::Loopback,
@@ -83,6 +107,7 @@ pub fn fresh_secret() -> [u8; 32] {
 pub enum PassdbOptions {
     PasswdFile(PasswdFileOptions),
     Static(StaticPassdbOptions),
+    External(ExternalOptions),
 }
 
 /// The connections on which a client may send a password without TLS.
@@ -165,12 +190,17 @@ struct AtomicLoginCounters {
 pub enum StartError {
     #[error("passdb static: {0}")]
     Static(#[source] SchemeError),
+    #[error("{0}")]
+    External(Box<dyn std::error::Error + Send + Sync>),
     #[error("cannot create the decoy hash for unknown users: {0}")]
     Decoy(#[source] SchemeError),
 }
 
 pub struct Authenticator {
     users: Arc<UserResolver>,
+    lookups: Arc<Semaphore>,
+    master_separator: String,
+    username_format: Option<Template>,
     mechanisms: Vec<Mechanism>,
     default_realm: Option<String>,
     plaintext: PlaintextPolicy,
@@ -192,24 +222,37 @@ impl Authenticator {
         options: Options,
         fs: Arc<dyn Fs>,
         storage: Arc<dyn AccountStorage>,
+        open_source: OpenSource<'_>,
     ) -> Result<Self, StartError> {
-        let realm = options.default_realm.as_deref();
+        let (realm, cache_for) = (options.default_realm.as_deref(), options.cache);
         let open = |options: &PassdbOptions| -> Result<Arc<dyn Passdb>, StartError> {
             Ok(match options {
                 PassdbOptions::PasswdFile(options) => {
                     Arc::new(PasswdFile::new(options.clone(), realm, fs.clone(), storage.clone()))
                 }
+                PassdbOptions::External(options) => Arc::new(ExternalDatabase {
+                    source: open_source(options).map_err(StartError::External)?,
+                    storage: storage.clone(),
+                    realm: realm.map(str::to_owned),
+                    cache_for,
+                    cache: Mutex::default(),
+                }),
                 PassdbOptions::Static(options) => {
                     Arc::new(StaticPassdb::new(options, realm, storage.clone()).map_err(StartError::Static)?)
                 }
             })
         };
-        let passdbs = options.passdbs.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        let open_all = |all: &[PassdbOptions]| all.iter().map(open).collect::<Result<Vec<_>, _>>();
+        let (passdbs, masters) = (open_all(&options.passdbs)?, open_all(&options.masters)?);
+        let userdbs = if options.userdbs.is_empty() { passdbs.clone() } else { open_all(&options.userdbs)? };
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
         let permits = if options.verifications_max == 0 { processors } else { options.verifications_max };
         let decoy = scheme::hash(Scheme::Argon2id, "nobody's").map_err(StartError::Decoy)?;
         Ok(Self {
-            users: Arc::new(UserResolver { passdbs, storage }),
+            users: Arc::new(UserResolver { passdbs, userdbs, masters, storage }),
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            master_separator: options.master_separator,
+            username_format: options.username_format,
             mechanisms: options.mechanisms,
             plaintext: options.plaintext_without_tls,
             throttle: Mutex::new(Throttle::new(options.penalty)),
@@ -250,72 +293,54 @@ impl Authenticator {
         }
     }
 
-    /// Checks a name and a password: IMAP LOGIN, POP3 USER and PASS, SASL PLAIN and LOGIN.
-    pub async fn login(
-        &self,
-        user: &str,
-        password: &Password,
-        facts: &LoginContext,
-        now: Instant,
-    ) -> LoginVerdict {
-        if !self.plaintext_allowed(facts.tls, facts.remote.to_canonical().is_loopback()) {
-            return self.conclude(LoginOutcome::PlaintextForbidden, user, facts, now);
-        }
-        let outcome = self.check(user, password, facts.remote).await;
-        self.conclude(outcome, user, facts, now)
+    /// Looks up a user without a password, for commands, replication and other nodes.
+    pub async fn lookup(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
+        self.lookup_for(user, Lookup::INTERNAL_SERVICE).await
     }
 
-    /// Looks up a user without a password, for LMTP recipients and admin commands.
-    pub async fn lookup(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
-        let Ok(user) = UserName::parse(user, self.default_realm.as_deref()) else { return Ok(None) };
-        Ok(self.find(user).await?.map(|found| record(found.owner)))
+    /// Like [`Self::lookup`], for a service such as `lmtp`, which a query can disable for a user.
+    pub async fn lookup_for(
+        &self,
+        user: &str,
+        service: &'static str,
+    ) -> Result<Option<UserRecord>, Unavailable> {
+        let Some(user) = self.name(user) else { return Ok(None) };
+        Ok(self.resolve(move |users| users.find(&Lookup::by_service(user, service))).await?.map(record))
     }
 
     /// Like [`Self::lookup`], but a user who was removed from the databases gets the default home. Returns
     /// `None` if `user` is not a valid user name.
     pub async fn lookup_or_removed(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
-        let Some(user) = self.name(user) else { return Ok(None) };
-        let users = self.users.clone();
-        let entry = blocking(move || {
+        let Some(lookup) = self.name(user).map(Lookup::internal) else { return Ok(None) };
+        let entry = self.resolve(move |users| {
             let listed =
-                users.passdbs.iter().map(|passdb| passdb.lookup(&user)).collect::<Result<Vec<_>, _>>()?;
-            let found = if listed.iter().any(Option::is_some) { users.find(&user)? } else { None };
-            found.map_or_else(|| users.removed_entry(&user), |found| Ok(found.owner))
+                users.userdbs.iter().map(|userdb| userdb.query(&lookup)).collect::<Result<Vec<_>, _>>()?;
+            let found = if listed.iter().any(Option::is_some) { users.find(&lookup)? } else { None };
+            found.map_or_else(|| users.removed_entry(&lookup.user), Ok)
         });
-        Ok(Some(record(entry.await??)))
+        Ok(Some(record(entry.await?)))
     }
 
-    /// Returns the canonical form of a user name, with the default realm applied, or `None` if it is invalid.
+    /// Returns the canonical form of a user name, with the default realm and the format applied,
+    /// or `None` if it is invalid.
     pub fn name(&self, user: &str) -> Option<UserName> {
-        UserName::parse(user, self.default_realm.as_deref()).ok()
+        let name = UserName::parse(user, self.default_realm.as_deref()).ok()?;
+        self.username_format.as_ref().map_or(Some(name.clone()), |format| format.rename(name))
     }
 
     /// Lists one user for each account, from all databases that support listing.
     pub async fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
-        let users = self.users.clone();
-        blocking(move || users.list()).await?
+        self.resolve(UserResolver::list).await
+    }
+
+    /// Whether every database can list its users. If not, the node must record the users that it serves.
+    pub fn can_list(&self) -> bool {
+        self.users.userdbs.iter().all(|userdb| userdb.can_list())
     }
 
     /// Fails while a user database cannot be read.
     pub async fn check_readable(&self) -> Result<(), Unavailable> {
-        let users = self.users.clone();
-        blocking(move || users.check_readable()).await?
-    }
-
-    /// Why a login of this user from this address failed. For the operator: a client must not learn it.
-    pub async fn explain_failure(&self, user: &str, remote: IpAddr) -> Result<String, Unavailable> {
-        let found = match self.name(user) {
-            Some(user) => self.find(user).await?,
-            None => None,
-        };
-        Ok(match found.map(|found| found.login) {
-            None => "no such user".to_owned(),
-            Some(PassdbEntry { refusal: Some(refusal), .. }) => refusal,
-            Some(entry) if !entry.allows_address(remote) => {
-                "the user may log in only from certain networks".to_owned()
-            }
-            Some(_) => "the user has another password".to_owned(),
-        })
+        self.resolve(UserResolver::check_readable).await
     }
 
     /// Whether an address is in `auth.trusted_networks`.
@@ -335,54 +360,17 @@ impl Authenticator {
         }
     }
 
-    async fn check(&self, user: &str, password: &Password, remote: IpAddr) -> LoginOutcome {
-        let entry = match UserName::parse(user, self.default_realm.as_deref()) {
-            Ok(user) => match self.find(user).await {
-                Ok(entry) => entry,
-                Err(Unavailable(reason)) => return LoginOutcome::TemporaryFailure(reason),
-            },
-            Err(_) => None,
-        };
-        // An unknown user, or one at a disallowed address, is checked against the decoy so that the login
-        // still costs a hash.
-        let admitted = entry.filter(|found| admits(&found.login, remote));
-        let stored = match admitted.as_ref().map(|found| &found.login.password) {
-            Some(Secret::Any) => None,
-            Some(Secret::Stored(stored)) => Some(stored.clone()),
-            Some(Secret::Never) | None => Some(self.decoy().clone()),
-        };
-        let right = match stored {
-            None => Ok(Ok(true)),
-            Some(stored) => {
-                let password = password.clone();
-                self.run_hash(move || stored.verify(&password.0)).await
-            }
-        };
-        let entry = admitted.filter(|found| found.login.password != Secret::Never);
-        match (right, entry) {
-            (Err(Unavailable(reason)), _) => LoginOutcome::TemporaryFailure(reason),
-            (Ok(Err(error)), entry) => {
-                tracing::warn!(user = entry.as_ref().map(|found| found.login.user.as_str()), %error, "login failed: the stored password hash is unusable");
-                LoginOutcome::BadCredentials
-            }
-            (Ok(Ok(true)), Some(entry)) if entry.login.nologin => LoginOutcome::Disabled,
-            (Ok(Ok(true)), Some(entry)) => {
-                if let Secret::Stored(stored) = entry.login.password {
-                    *self.decoy() = stored;
-                }
-                LoginOutcome::Ok(record(entry.owner))
-            }
-            (Ok(Ok(true | false)), _) => LoginOutcome::BadCredentials,
-        }
-    }
-
-    fn decoy(&self) -> MutexGuard<'_, StoredPassword> {
-        self.decoy.lock()
-    }
-
-    async fn find(&self, user: UserName) -> Result<Option<ResolvedUser>, Unavailable> {
-        let users = self.users.clone();
-        blocking(move || users.find(&user)).await?
+    /// Runs a query of the user databases on a blocking thread.
+    async fn resolve<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&UserResolver) -> Result<T, Unavailable> + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        let (users, permit) = (self.users.clone(), self.lookups.clone().acquire_owned().await);
+        blocking(move || {
+            let _permit = permit;
+            query(&users)
+        })
+        .await?
     }
 
     /// Runs a hash computation on a blocking thread once a permit is free. Fails if the queue is full.

@@ -5,6 +5,7 @@ use std::path::Path;
 use nfs_compat::DiskFs;
 
 use super::*;
+use crate::Password;
 use crate::scheme::{ScramDigest, ScramKeys};
 
 struct AuthFixture {
@@ -30,8 +31,13 @@ fn fixture_with(users: &str, change: impl FnOnce(&mut Options)) -> AuthFixture {
     };
     change(&mut options);
     AuthFixture {
-        auth: Authenticator::new(options, Arc::new(DiskFs::new()), Arc::new(crate::passdb::NoStorage))
-            .unwrap(),
+        auth: Authenticator::new(
+            options,
+            Arc::new(DiskFs::new()),
+            Arc::new(crate::passdb::NoStorage),
+            &|_| unreachable!(),
+        )
+        .unwrap(),
         _dir: dir,
     }
 }
@@ -96,7 +102,7 @@ async fn the_decoy_has_the_cost_of_a_real_hash_and_admits_nobody() {
     let site = fixture();
     assert!(user_of(login(&site, "ada", "secret").await).is_some());
     let hash = StoredPassword::parse(USERS.split(':').nth(1).unwrap(), Scheme::Crypt).unwrap();
-    assert!(*site.auth.decoy() == hash);
+    assert!(*site.auth.decoy.lock() == hash);
     for user in ["nobody", "locked", "near", ""] {
         assert_eq!(login(&site, user, "secret").await, LoginOutcome::BadCredentials, "{user:?}");
     }

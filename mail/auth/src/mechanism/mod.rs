@@ -83,6 +83,12 @@ pub enum SaslStep {
         user: String,
         password: Password,
     },
+    /// Like `Verify`, but the password is that of `master`, who asks to act as `user`.
+    VerifyMaster {
+        master: String,
+        user: String,
+        password: Password,
+    },
     /// Look up this user's keys and pass them to [`SaslMachine::keys`]. For an unknown user, pass decoy
     /// keys.
     NeedKeys {
@@ -171,7 +177,10 @@ impl SaslMachine {
     fn end_if_final(&mut self, step: SaslStep) -> SaslStep {
         match step {
             SaslStep::Challenge(_) | SaslStep::NeedKeys { .. } => {}
-            SaslStep::Verify { .. } | SaslStep::Done { .. } | SaslStep::Failed(_) => self.state = State::Over,
+            SaslStep::Verify { .. }
+            | SaslStep::VerifyMaster { .. }
+            | SaslStep::Done { .. }
+            | SaslStep::Failed(_) => self.state = State::Over,
         }
         step
     }

@@ -28,9 +28,12 @@ fn plain_works_with_or_without_an_initial_response() {
 }
 
 #[test]
-fn plain_does_not_let_one_user_act_for_another() {
+fn plain_treats_acting_for_another_user_as_a_master_login() {
     let (_, step) = SaslMachine::start(Mechanism::Plain, Some(b"boss\0ada\0pw"));
-    assert_eq!(step, SaslStep::Failed(SaslFailure::ActingForOther));
+    assert_eq!(
+        step,
+        SaslStep::VerifyMaster { master: "ada".into(), user: "boss".into(), password: Password::new("pw") }
+    );
 }
 
 #[test]

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use super::name::folded;
-use super::{
-    AccountClaims, AccountStorage, ListedUser, Passdb, PassdbEntry, Population, Secret, Unavailable,
-};
+use super::{AccountStorage, ListedUser, Lookup, Passdb, PassdbEntry, Secret, Unavailable};
 use crate::scheme::{Scheme, SchemeError, ScramDigest, StoredPassword};
 use model::user::UserName;
 
@@ -51,7 +49,7 @@ impl StaticPassdb {
 }
 
 impl Passdb for StaticPassdb {
-    fn lookup(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
+    fn query(&self, Lookup { user, .. }: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let wanted = folded(user);
         let known =
             if self.everybody { Some(user) } else { self.users.iter().find(|known| folded(known) == wanted) };
@@ -59,18 +57,6 @@ impl Passdb for StaticPassdb {
             account: self.account(user),
             ..PassdbEntry::new(user.clone(), Secret::Stored(self.password.clone()))
         }))
-    }
-
-    fn users_sharing_home(&self, _: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable> {
-        Ok(Arc::default())
-    }
-
-    fn population(&self) -> Result<Population, Unavailable> {
-        Ok(Population::Users)
-    }
-
-    fn account_claims(&self) -> Result<Arc<AccountClaims>, Unavailable> {
-        Ok(Arc::default())
     }
 
     fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {

@@ -1,7 +1,10 @@
 //! User databases: the `Passdb` trait and its drivers, one per module.
 
+mod external;
+mod fields;
 mod fixed;
 pub mod fuzz;
+mod lookup;
 mod name;
 mod net;
 mod passwd_file;
@@ -11,7 +14,11 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub(crate) use external::ExternalDatabase;
+pub use external::{ExternalDriver, ExternalOptions, SecretText, UserFields, UserRow, UserSource};
+pub use fields::decode_text;
 pub use fixed::{StaticPassdb, StaticPassdbOptions};
+pub use lookup::{Lookup, LookupPurpose};
 pub use net::Network;
 pub use passwd_file::{PasswdAudit, PasswdFile, PasswdFileOptions};
 
@@ -77,6 +84,8 @@ pub trait AccountStorage: Send + Sync {
     fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)>;
     /// The index of the user whose account already has a journal in the home that they all share. Blocking.
     fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable>;
+    /// The users whose accounts this site has opened while a database could not list them. Blocking.
+    fn recorded_users(&self) -> Result<Vec<UserName>, Unavailable>;
 }
 
 /// Used when there is no mail volume. Home paths are compared as written.
@@ -97,6 +106,10 @@ impl AccountStorage for NoStorage {
 
     fn journal_owner(&self, _: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {
         Ok(None)
+    }
+
+    fn recorded_users(&self) -> Result<Vec<UserName>, Unavailable> {
+        Ok(Vec::new())
     }
 }
 
@@ -147,14 +160,28 @@ pub enum Population {
 
 /// One user database. Blocking.
 pub trait Passdb: Send + Sync {
-    fn lookup(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable>;
+    fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable>;
     /// Returns all users who have the same home as this one, in database order. Empty if the home is not
     /// shared.
-    fn users_sharing_home(&self, user: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable>;
+    fn users_sharing_home(&self, _user: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable> {
+        Ok(Arc::default())
+    }
     /// Whether the database has any user, and whether it had one earlier.
-    fn population(&self) -> Result<Population, Unavailable>;
+    fn population(&self) -> Result<Population, Unavailable> {
+        Ok(Population::Users)
+    }
+    /// Fails while the database cannot be read.
+    fn check_readable(&self) -> Result<(), Unavailable> {
+        self.population().map(drop)
+    }
+    /// False if [`Self::users`] depends on [`AccountStorage::recorded_users`].
+    fn can_list(&self) -> bool {
+        true
+    }
     /// Returns the accounts that are claimed by a user with a different name.
-    fn account_claims(&self) -> Result<Arc<AccountClaims>, Unavailable>;
+    fn account_claims(&self) -> Result<Arc<AccountClaims>, Unavailable> {
+        Ok(Arc::default())
+    }
     /// All users that can be listed, without aliases.
     fn users(&self) -> Result<Vec<ListedUser>, Unavailable>;
     /// Whether all users, as last loaded, can log in with SCRAM over `digest`. Does not block.

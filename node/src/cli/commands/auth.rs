@@ -47,7 +47,7 @@ pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Fai
     let record = match checked.outcome {
         LoginOutcome::Ok(record) => record,
         LoginOutcome::BadCredentials => {
-            let why = services.auth.explain_failure(&args.user, TEST_ADDRESS).await;
+            let why = services.auth.explain_failure(&args.user, &facts).await;
             let why = why.map_err(Failure::try_again)?;
             return Err(Failure::new(Exit::NotPermitted, why));
         }

@@ -521,11 +521,11 @@ impl Services {
             return Err(RecipientRefused::Unavailable(why.into()));
         }
         let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
-        if let Some(record) = self.auth.lookup(address).await.map_err(unavailable)? {
+        if let Some(record) = self.auth.lookup_for(address, "lmtp").await.map_err(unavailable)? {
             return Ok(record);
         }
         let bare = without_detail(address, &self.recipient_delimiter).ok_or(RecipientRefused::UnknownUser)?;
-        self.auth.lookup(&bare).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
+        self.auth.lookup_for(&bare, "lmtp").await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
     }
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.

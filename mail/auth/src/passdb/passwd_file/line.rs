@@ -8,9 +8,9 @@ use std::path::Path;
 
 use model::user::UserName;
 
-use super::fields;
+use crate::passdb::fields::{self, decode_text as text};
 use crate::passdb::{AccountClaims, PassdbEntry, Secret};
-use crate::scheme::{Scheme, SchemeError, StoredPassword};
+use crate::scheme::Scheme;
 
 const COLUMNS: usize = 8;
 
@@ -136,38 +136,11 @@ fn set_password(
     default: Scheme,
 ) -> Result<(), String> {
     fields::check_restrictions(entry, columns[2..COLUMNS - 1].iter().map(|column| text(column)))?;
-    let written = text(&columns[1]);
-    let hash = written.trim();
-    // passwd(5) locks an account with these.
-    let is_locked = default != Scheme::Plain && (hash.starts_with(['*', '!']) || hash == "x");
-    if let Some(field) = ["fail", "noauthenticate"].into_iter().find(|field| entry.extra.contains_key(*field))
-    {
-        entry.refusal = Some(format!("the user's line has the field {field}"));
-    } else if hash.is_empty() && fields::is_set(entry, "nopassword") {
-        entry.password = Secret::Any;
-    } else if hash.is_empty() || is_locked {
-        entry.refusal = Some("the user's password is empty or locked".to_owned());
-    } else {
-        entry.password = Secret::Stored(stored(&written, default).map_err(|error| error.to_string())?);
+    entry.refusal = fields::refusal(entry);
+    if entry.refusal.is_some() {
+        return Ok(());
     }
-    Ok(())
-}
-
-/// Parses the password column. Spaces around a hash are ignored, but trailing spaces are part of a plaintext
-/// password.
-fn stored(written: &str, default: Scheme) -> Result<StoredPassword, SchemeError> {
-    let stored = StoredPassword::parse(written.trim(), default)?;
-    stored.check()?;
-    if stored.scheme() != Scheme::Plain {
-        return Ok(stored);
-    }
-    let labelled = Some(written.trim_start()).filter(|text| text.starts_with('{'));
-    StoredPassword::parse(labelled.unwrap_or(written), default)
-}
-
-/// Decodes the bytes as UTF-8 if they are valid UTF-8, and as Latin-1 otherwise.
-pub(super) fn text(bytes: &[u8]) -> String {
-    std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
+    fields::set_password(entry, &text(&columns[1]), default).map_err(|error| error.to_string())
 }
 
 fn split(line: &[u8]) -> [Vec<u8>; COLUMNS] {

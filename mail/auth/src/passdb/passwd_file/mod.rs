@@ -9,7 +9,6 @@
 //! - A claim to an account (`userdb_account=NAME`) holds even if the rest of its line is broken, so no other
 //!   user gets that mail.
 
-mod fields;
 mod line;
 
 use std::collections::{BTreeMap, HashMap};
@@ -22,7 +21,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::name::folded;
 use super::{
-    AccountClaims, AccountStorage, ListedUser, Passdb, PassdbEntry, Population, Secret, Unavailable,
+    AccountClaims, AccountStorage, ListedUser, Lookup, Passdb, PassdbEntry, Population, Secret, Unavailable,
 };
 use crate::scheme::{Scheme, ScramDigest};
 use line::{LineWarning, ParsedPasswd, parse};
@@ -116,6 +115,15 @@ impl PasswdFile {
             }
         }
         Ok(audit)
+    }
+
+    fn lookup(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
+        let loaded = self.refresh()?;
+        let user = loaded.spelling(user);
+        match loaded.broken.get(&user) {
+            Some(remark) => Err(Unavailable(remark.at(&self.options.path))),
+            None => Ok(loaded.users.get(&user).cloned()),
+        }
     }
 
     /// Returns the user table, after reloading it if the file or the account renames have changed.
@@ -217,13 +225,8 @@ impl PasswdTable {
 }
 
 impl Passdb for PasswdFile {
-    fn lookup(&self, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
-        let loaded = self.refresh()?;
-        let user = loaded.spelling(user);
-        match loaded.broken.get(&user) {
-            Some(remark) => Err(Unavailable(remark.at(&self.options.path))),
-            None => Ok(loaded.users.get(&user).cloned()),
-        }
+    fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+        self.lookup(&lookup.user)
     }
 
     fn users_sharing_home(&self, user: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable> {

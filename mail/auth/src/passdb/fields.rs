@@ -1,4 +1,4 @@
-//! The extra fields of a passwd-file line, with Dovecot's names.
+//! The fields of a user's entry in any database, with Dovecot's names.
 //!
 //! A field that restricts logins is never ignored. If Roost cannot enforce it, the user cannot log in.
 
@@ -7,8 +7,9 @@ use std::path::{Component, PathBuf};
 
 use model::user::UserName;
 
-use super::line::text;
-use crate::passdb::{Network, PassdbEntry};
+use crate::passdb::{Lookup, Network, PassdbEntry, Secret};
+use crate::scheme::{Scheme, SchemeError, StoredPassword};
+use crate::variables::{Template, VariableSource};
 
 /// The restrictions that Roost enforces.
 const ENFORCED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate"];
@@ -35,7 +36,7 @@ const OTHERS: [&str; 12] = [
 pub(super) fn parse(bytes: &[u8]) -> BTreeMap<String, String> {
     let pair = |bytes: &[u8]| {
         // An extra colon before the first field is a common mistake.
-        let pair = text(bytes);
+        let pair = decode_text(bytes);
         let pair = pair.trim_start_matches(':');
         let (key, value) = pair.split_once('=').unwrap_or((pair.trim_end_matches(':'), "yes"));
         (!key.is_empty()).then(|| (key.to_ascii_lowercase(), value.to_owned()))
@@ -48,14 +49,14 @@ pub(super) fn is_known(key: &str) -> bool {
     is_restriction(key) || OTHERS.contains(&bare) || bare.starts_with("quota_rule")
 }
 
-fn is_restriction(key: &str) -> bool {
+pub(super) fn is_restriction(key: &str) -> bool {
     // A `userdb_` field can be any plugin's setting, so only the start of its name is matched.
     let word =
         |word: &&str| key.strip_prefix("userdb_").map_or(key.contains(*word), |bare| bare.starts_with(*word));
     key == "host" || RESTRICTING.iter().any(word)
 }
 
-pub(super) fn is_set(entry: &PassdbEntry, key: &str) -> bool {
+fn is_set(entry: &PassdbEntry, key: &str) -> bool {
     let is_no = |value: &str| ["n", "no", "false", "0"].iter().any(|no| value.eq_ignore_ascii_case(no));
     entry.extra.get(key).is_some_and(|value| !is_no(value))
 }
@@ -92,7 +93,10 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     }
     if field("username").or(field("domain")).is_some() {
         let local = field("username").map_or(target.local(), String::as_str);
-        let domain = field("domain").map(String::as_str).or(target.domain());
+        // Many schemas keep the whole address in `username`.
+        let (local, domain) =
+            local.split_once('@').map_or((local, target.domain()), |(local, domain)| (local, Some(domain)));
+        let domain = field("domain").map(String::as_str).or(domain);
         target =
             name("user", &domain.map_or_else(|| local.to_owned(), |domain| format!("{local}@{domain}")))?;
     }
@@ -117,26 +121,13 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
 
 /// Replaces Dovecot's variables for the user. Any other variable is an error, because it would give all users one home.
 fn expand(text: &str, user: &UserName) -> Result<String, String> {
-    let (whole, local, domain) = (user.as_str(), user.local(), user.domain().unwrap_or_default());
-    let variables = [
-        ("u", whole),
-        ("{user}", whole),
-        ("n", local),
-        ("{username}", local),
-        ("d", domain),
-        ("{domain}", domain),
-        ("%", "%"),
-    ];
-    let (mut expanded, mut rest) = (String::new(), text);
-    while let Some((before, after)) = rest.split_once('%') {
-        let after = after.strip_prefix('L').unwrap_or(after);
-        let known = variables.iter().find_map(|(name, value)| Some((*value, after.strip_prefix(name)?)));
-        let (value, after) =
-            known.ok_or_else(|| format!("{text:?} has an unknown variable: use %u, %n, %d or %%"))?;
-        expanded.extend([before, value]);
-        rest = after;
-    }
-    Ok(expanded + rest)
+    let template = Template::parse(text)
+        .ok()
+        .filter(|template| template.sources().all(|source| *source == VariableSource::User));
+    let template =
+        template.ok_or_else(|| format!("{text:?} has an unknown variable: use %u, %n, %d or %%"))?;
+    let lookup = Lookup::internal(user.clone());
+    Ok(template.expand(|variable| variable.value(&lookup)))
 }
 
 fn checked_home(text: &str) -> Result<PathBuf, String> {
@@ -146,4 +137,48 @@ fn checked_home(text: &str) -> Result<PathBuf, String> {
         return Err(format!("the home {text:?} is not an absolute path"));
     }
     Ok(path)
+}
+
+/// Why the entry's fields forbid any login.
+pub(super) fn refusal(entry: &PassdbEntry) -> Option<String> {
+    let failing = ["fail", "noauthenticate"].into_iter().find(|field| entry.extra.contains_key(*field));
+    failing
+        .map(|field| format!("the user's entry has the field {field}"))
+        .or_else(|| check_restrictions(entry, std::iter::empty()).err())
+}
+
+/// Sets the entry's password from its stored text, or records that it is empty or locked.
+pub(super) fn set_password(
+    entry: &mut PassdbEntry,
+    written: &str,
+    default: Scheme,
+) -> Result<(), SchemeError> {
+    let hash = written.trim();
+    // passwd(5) locks an account with these.
+    let is_locked = default != Scheme::Plain && (hash.starts_with(['*', '!']) || hash == "x");
+    if hash.is_empty() && is_set(entry, "nopassword") {
+        entry.password = Secret::Any;
+    } else if hash.is_empty() || is_locked {
+        entry.refusal = Some("the user's password is empty or locked".to_owned());
+    } else {
+        entry.password = Secret::Stored(stored(written, default)?);
+    }
+    Ok(())
+}
+
+/// Parses the password column. Spaces around a hash are ignored, but trailing spaces are part of a plaintext
+/// password.
+fn stored(written: &str, default: Scheme) -> Result<StoredPassword, SchemeError> {
+    let stored = StoredPassword::parse(written.trim(), default)?;
+    stored.check()?;
+    if stored.scheme() != Scheme::Plain {
+        return Ok(stored);
+    }
+    let labelled = Some(written.trim_start()).filter(|text| text.starts_with('{'));
+    StoredPassword::parse(labelled.unwrap_or(written), default)
+}
+
+/// Decodes the bytes as UTF-8 if they are valid UTF-8, and as Latin-1 otherwise.
+pub fn decode_text(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
 }

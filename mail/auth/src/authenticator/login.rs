@@ -1,0 +1,161 @@
+//! Checks a name and a password, for ordinary users and for master users.
+//!
+//! Invariants:
+//! - A login gets its account from the same lookup as a delivery does, so both use the same home.
+//! - A master login is checked only against the master databases, and is logged with both names.
+
+use std::time::Instant;
+
+use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits, record};
+use crate::mechanism::Password;
+use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable};
+
+/// The names in a login, as the client sent them.
+#[derive(Clone, Copy)]
+pub(super) struct LoginNames<'a> {
+    /// The user whose password is given.
+    pub(super) user: &'a str,
+    /// The other user whose account is requested.
+    pub(super) acting_as: Option<&'a str>,
+}
+
+impl Authenticator {
+    /// Checks a name and a password: IMAP LOGIN, POP3 USER and PASS, SASL PLAIN and LOGIN.
+    pub async fn login(
+        &self,
+        user: &str,
+        password: &Password,
+        facts: &LoginContext,
+        now: Instant,
+    ) -> LoginVerdict {
+        self.login_with(self.split_names(user), password, facts, now).await
+    }
+
+    pub(super) async fn login_with(
+        &self,
+        names: LoginNames<'_>,
+        password: &Password,
+        facts: &LoginContext,
+        now: Instant,
+    ) -> LoginVerdict {
+        if !self.plaintext_allowed(facts.tls, facts.remote.to_canonical().is_loopback()) {
+            return self.conclude(LoginOutcome::PlaintextForbidden, names.user, facts, now);
+        }
+        let outcome = self
+            .check(names, password, facts)
+            .await
+            .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why));
+        if let (Some(_), LoginOutcome::Ok(record)) = (names.acting_as, &outcome) {
+            let (user, LoginContext { service, remote, .. }) = (record.user.as_str(), facts);
+            tracing::info!(target: "audit", user, master = names.user, service, %remote, "master login");
+        }
+        self.conclude(outcome, names.user, facts, now)
+    }
+
+    /// Why a login failed. For the operator: a client must not learn it.
+    pub async fn explain_failure(&self, user: &str, facts: &LoginContext) -> Result<String, Unavailable> {
+        let Some(lookup) = self.login_lookup(self.split_names(user), None, facts) else {
+            return Ok("no such user".to_owned());
+        };
+        Ok(match self.credentials(&lookup).await? {
+            None if self.lookup(user).await?.is_some() => {
+                "the user receives mail, but no passdb accepts this login".to_owned()
+            }
+            None => "no such user".to_owned(),
+            Some(PassdbEntry { refusal: Some(refusal), .. }) => refusal,
+            Some(entry) if !entry.allows_address(facts.remote) => {
+                "the user may log in only from certain networks".to_owned()
+            }
+            Some(_) => "the user has another password".to_owned(),
+        })
+    }
+
+    fn split_names<'a>(&self, name: &'a str) -> LoginNames<'a> {
+        let is_enabled = !self.users.masters.is_empty() && !self.master_separator.is_empty();
+        match name.rsplit_once(&self.master_separator).filter(|_| is_enabled) {
+            Some((acting_as, user)) => LoginNames { user, acting_as: Some(acting_as) },
+            None => LoginNames { user: name, acting_as: None },
+        }
+    }
+
+    /// Returns `None` if either name is invalid.
+    fn login_lookup(
+        &self,
+        names: LoginNames<'_>,
+        password: Option<&Password>,
+        facts: &LoginContext,
+    ) -> Option<Lookup> {
+        let mut lookup = Lookup::login(self.name(names.user)?, facts, password.cloned());
+        if let Some(acting_as) = names.acting_as {
+            lookup.login_user = Some(self.name(acting_as)?);
+        }
+        Some(lookup)
+    }
+
+    async fn check(
+        &self,
+        names: LoginNames<'_>,
+        password: &Password,
+        facts: &LoginContext,
+    ) -> Result<LoginOutcome, Unavailable> {
+        let lookup = self.login_lookup(names, Some(password), facts);
+        let entry = match &lookup {
+            Some(lookup) => self.credentials(lookup).await?.filter(|entry| admits(entry, facts.remote)),
+            None => None,
+        };
+        let is_right = self.verify(entry.as_ref(), password.clone()).await?;
+        match lookup.zip(entry).filter(|_| is_right) {
+            Some((lookup, entry)) => self.authorize(&lookup, entry).await,
+            None => Ok(LoginOutcome::BadCredentials),
+        }
+    }
+
+    pub(super) async fn credentials(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+        let lookup = lookup.clone();
+        self.resolve(move |users| users.credentials(&lookup)).await
+    }
+
+    /// A user who is unknown or may not log in is checked against the decoy, so that the login still costs a hash.
+    async fn verify(&self, entry: Option<&PassdbEntry>, password: Password) -> Result<bool, Unavailable> {
+        let own = match entry.map(|entry| &entry.password) {
+            Some(Secret::Any) => return Ok(true),
+            Some(Secret::Stored(stored)) => Some(stored),
+            Some(Secret::Never) | None => None,
+        };
+        let stored = own.cloned().unwrap_or_else(|| self.decoy.lock().clone());
+        let matches = self.run_hash(move || stored.verify(&password.0)).await?.unwrap_or_else(|error| {
+            let user = entry.map(|entry| entry.user.as_str());
+            tracing::warn!(user, %error, "login failed: the stored password hash is unusable");
+            false
+        });
+        let Some(own) = own.filter(|_| matches) else { return Ok(false) };
+        self.decoy.lock().clone_from(own);
+        Ok(true)
+    }
+
+    /// Finds the account for a client that has proved its identity.
+    pub(super) async fn authorize(
+        &self,
+        lookup: &Lookup,
+        entry: PassdbEntry,
+    ) -> Result<LoginOutcome, Unavailable> {
+        if entry.nologin {
+            return Ok(LoginOutcome::Disabled);
+        }
+        let user = lookup.login_user.as_ref().or(entry.alias_of.as_ref()).unwrap_or(&entry.user).clone();
+        // Submission needs no mailbox, and existing user queries do not expect that service.
+        let is_submission = lookup.service == "smtp";
+        let settings =
+            if is_submission { Lookup::internal(user.clone()) } else { lookup.settings_of(user.clone()) };
+        Ok(match self.resolve(move |users| users.find(&settings)).await? {
+            Some(owner) => LoginOutcome::Ok(record(owner)),
+            None if is_submission && lookup.login_user.is_none() => {
+                LoginOutcome::Ok(record(PassdbEntry { user, ..entry }))
+            }
+            None => {
+                tracing::warn!(user = user.as_str(), "the password is right, but no userdb has the user");
+                LoginOutcome::Disabled
+            }
+        })
+    }
+}

@@ -1,0 +1,181 @@
+//! Turns the rows of an SQL or LDAP database into user entries, and caches them.
+//!
+//! The clients for those databases are in the `userdb` crate, so that this crate builds without them.
+//!
+//! Invariants:
+//! - A failure of the database is temporary, and never "no such user".
+//! - Only found users are cached, so mail for a new user does not bounce.
+//! - A result that depends on the client's password is not cached.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::user::UserName;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{
+    AccountStorage, ListedUser, Lookup, LookupPurpose, Passdb, PassdbEntry, Secret, Unavailable, fields,
+};
+use crate::scheme::{Scheme, ScramDigest};
+
+/// The cache is emptied when it has this many rows.
+const CACHE_ROWS_MAX: usize = 100_000;
+
+/// A client of a database that is queried for each user. Its methods block.
+pub trait UserSource: Send + Sync {
+    fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable>;
+    /// A text that determines the result of `fetch`, or `None` if the result must not be cached.
+    fn cache_key(&self, lookup: &Lookup) -> Option<String>;
+    fn can_list(&self) -> bool;
+    /// The fields that name each user.
+    fn list(&self) -> Result<Vec<UserFields>, Unavailable>;
+    /// Fails if the database cannot be reached.
+    fn ping(&self) -> Result<(), Unavailable>;
+    /// The scheme of a hash without `{SCHEME}`.
+    fn default_scheme(&self) -> Scheme;
+}
+
+/// Values by Dovecot's field names, in lower case. NULL values are absent.
+pub type UserFields = BTreeMap<String, String>;
+
+#[derive(Clone)]
+pub struct UserRow {
+    pub fields: UserFields,
+    /// Whether the password was right, if the database has checked it.
+    pub is_verified: Option<bool>,
+}
+
+/// The settings of a [`UserSource`], which the node reads while it opens the database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalOptions {
+    pub driver: ExternalDriver,
+    /// The lookups that the database must be able to answer.
+    pub purposes: &'static [LookupPurpose],
+    pub dovecot_file: Option<std::path::PathBuf>,
+    /// Settings under Dovecot's names, which override those in the file. `url` may be repeated.
+    pub settings: Vec<(&'static str, SecretText)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExternalDriver {
+    Sql,
+    Ldap,
+}
+
+/// A setting that can be kept out of the configuration file. Its `Debug` output hides it.
+#[derive(Clone, PartialEq, Eq)]
+pub enum SecretText {
+    Inline(String),
+    File(std::path::PathBuf),
+    Environment(String),
+}
+
+impl std::fmt::Debug for SecretText {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("SecretText(...)")
+    }
+}
+
+pub(crate) struct ExternalDatabase {
+    pub(crate) source: Arc<dyn UserSource>,
+    pub(crate) storage: Arc<dyn AccountStorage>,
+    pub(crate) realm: Option<String>,
+    pub(crate) cache_for: Duration,
+    pub(crate) cache: Mutex<HashMap<(LookupPurpose, String), (Instant, UserRow)>>,
+}
+
+impl ExternalDatabase {
+    fn row(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
+        let key = if self.cache_for.is_zero() { None } else { self.source.cache_key(lookup) };
+        let Some(key) = key.map(|key| (lookup.purpose, key)) else { return self.source.fetch(lookup) };
+        let now = Instant::now();
+        if let Some((_, row)) = self.cache.lock().get(&key).filter(|(expires, _)| now < *expires) {
+            return Ok(Some(row.clone()));
+        }
+        Ok(self.source.fetch(lookup)?.inspect(|row| {
+            let mut cache = self.cache.lock();
+            if cache.len() >= CACHE_ROWS_MAX {
+                cache.clear();
+            }
+            cache.insert(key, (now + self.cache_for, row.clone()));
+        }))
+    }
+
+    fn account(&self, user: &UserName) -> UserName {
+        self.storage.renamed(user).unwrap_or_else(|| user.clone())
+    }
+
+    fn listed_name(&self, row: &UserFields) -> Option<UserName> {
+        let name = row.get("user").or_else(|| row.get("username"))?;
+        let domain = row.get("domain").filter(|domain| !domain.is_empty());
+        UserName::parse(name, domain.or(self.realm.as_ref()).map(String::as_str)).ok()
+    }
+}
+
+impl Passdb for ExternalDatabase {
+    fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+        let Some(UserRow { fields: mut extra, is_verified }) = self.row(lookup)? else { return Ok(None) };
+        let (user, hash) = (&lookup.user, extra.remove("password").unwrap_or_default());
+        let invalid = |why: &str| Unavailable(format!("the database entry of {user} is unusable: {why}"));
+        // Without a view of all claims, a new user of the old name would get the same account.
+        if extra.contains_key("userdb_account") {
+            return Err(invalid("userdb_account works only in a passwd-file; use `roost account rename`"));
+        }
+        extra.retain(|name, value| !value.is_empty() || fields::is_restriction(name) || name == "nopassword");
+        let mut entry = PassdbEntry {
+            account: self.account(user),
+            extra,
+            ..PassdbEntry::new(user.clone(), Secret::Never)
+        };
+        fields::apply(&mut entry, "", self.realm.as_deref()).map_err(|why| invalid(&why))?;
+        entry.refusal = fields::refusal(&entry);
+        if entry.refusal.is_none() && lookup.purpose == LookupPurpose::Password {
+            match is_verified {
+                Some(true) => entry.password = Secret::Any,
+                Some(false) => entry.refusal = Some("the directory rejected the password".to_owned()),
+                None => {
+                    if let Err(error) = fields::set_password(&mut entry, &hash, self.source.default_scheme())
+                    {
+                        entry.refusal = Some(error.to_string());
+                    }
+                }
+            }
+        }
+        Ok(Some(entry))
+    }
+
+    fn check_readable(&self) -> Result<(), Unavailable> {
+        self.source.ping()
+    }
+
+    fn can_list(&self) -> bool {
+        self.source.can_list()
+    }
+
+    fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
+        let names = if self.can_list() {
+            let rows = self.source.list()?;
+            let names: Vec<_> = rows.iter().filter_map(|row| self.listed_name(row)).collect();
+            if names.is_empty() && !rows.is_empty() {
+                return Err(Unavailable(
+                    "the user listing must return a field named user or username".to_owned(),
+                ));
+            }
+            names
+        } else {
+            self.storage.recorded_users()?
+        };
+        Ok(names.into_iter().map(|user| ListedUser { account: self.account(&user), user }).collect())
+    }
+
+    /// The stored hashes cannot be inspected, so the default scheme stands for all of them.
+    fn supports_scram(&self, digest: ScramDigest) -> bool {
+        self.source.default_scheme()
+            == match digest {
+                ScramDigest::Sha256 => Scheme::ScramSha256,
+                ScramDigest::Sha1 => Scheme::ScramSha1,
+            }
+    }
+}

@@ -1,0 +1,71 @@
+//! One question to a user database, with the values that its queries can use.
+
+use std::net::IpAddr;
+
+use model::user::UserName;
+
+use crate::{LoginContext, Password};
+
+#[derive(Clone, Debug)]
+pub struct Lookup {
+    pub user: UserName,
+    pub purpose: LookupPurpose,
+    /// The service under Dovecot's name, because existing schemas use it in column names.
+    pub service: &'static str,
+    /// `TLS`, `secured` or empty, as in Dovecot's `%c`.
+    pub secured: &'static str,
+    pub remote: Option<IpAddr>,
+    /// If `user` is a master user, the user whose account it requests.
+    pub login_user: Option<UserName>,
+    password: Option<Password>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum LookupPurpose {
+    /// The credentials and login restrictions.
+    Password,
+    /// The home, mail location and quota.
+    User,
+}
+
+impl Lookup {
+    pub(crate) const INTERNAL_SERVICE: &str = "doveadm";
+
+    /// `password` is `None` if the mechanism does not reveal it.
+    pub fn login(user: UserName, context: &LoginContext, password: Option<Password>) -> Self {
+        let service = match context.service {
+            "managesieve" => "sieve",
+            "auth-test" => "imap",
+            other => other,
+        };
+        let secured = match context.tls {
+            // An MTA reports only whether the connection is secure, and not why.
+            true if service == "smtp" => "secured",
+            true => "TLS",
+            false if context.remote.to_canonical().is_loopback() => "secured",
+            false => "",
+        };
+        let (purpose, remote) = (LookupPurpose::Password, Some(context.remote));
+        Self { user, purpose, service, secured, remote, login_user: None, password }
+    }
+
+    /// A lookup by a command, by replication or for another node.
+    pub fn internal(user: UserName) -> Self {
+        Self::by_service(user, Self::INTERNAL_SERVICE)
+    }
+
+    pub(crate) fn by_service(user: UserName, service: &'static str) -> Self {
+        let purpose = LookupPurpose::User;
+        Self { user, purpose, service, secured: "", remote: None, login_user: None, password: None }
+    }
+
+    /// The lookup of `user`'s settings on the same connection.
+    pub(crate) fn settings_of(&self, user: UserName) -> Self {
+        Self { secured: self.secured, remote: self.remote, ..Self::by_service(user, self.service) }
+    }
+
+    /// The client's password, or an empty string.
+    pub fn password(&self) -> &str {
+        self.password.as_ref().map_or("", |password| &password.0)
+    }
+}

@@ -1,0 +1,84 @@
+//! Maps the attributes of an LDAP entry to user fields, as `pass_attrs`, `user_attrs` and `iterate_attrs` say.
+//!
+//! Each comma-separated item is `attribute=field`, `attribute=field=template` where `%$` is the value, or
+//! `=field=template`. An item that names an attribute applies only if the entry has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use auth::passdb::{Lookup, UserFields, decode_text};
+use auth::variables::{Template, VariableSource};
+use ldap3::SearchEntry;
+
+use crate::SettingsError;
+
+/// Requests no attribute (RFC 4511 §4.5.1.8). An empty list would request all of them.
+pub(super) const NONE: &str = "1.1";
+
+pub(super) struct AttributeMap(Vec<FieldMapping>);
+
+struct FieldMapping {
+    /// In lower case. Empty if the field is always set.
+    attribute: String,
+    field: String,
+    value: Template,
+}
+
+impl AttributeMap {
+    pub(super) fn parse(key: &'static str, text: &str) -> Result<Self, SettingsError> {
+        let mapping = |item: &str| {
+            let mut parts = item.splitn(3, '=').map(str::trim);
+            let attribute = parts.next().unwrap_or_default().to_ascii_lowercase();
+            let field = parts.next().unwrap_or(&attribute).to_ascii_lowercase();
+            if attribute.starts_with(['@', '!']) || field.starts_with(['@', '!']) {
+                return Err(SettingsError::invalid(key, "subqueries and pointers are not supported"));
+            }
+            let value = parts.next().unwrap_or(if attribute.is_empty() { "yes" } else { "%$" });
+            let value = ["%", "%L", "%U"].into_iter().fold(value.to_owned(), |value, prefix| {
+                value.replace(&format!("{prefix}$"), &format!("{prefix}{{ldap:{attribute}}}"))
+            });
+            Ok(FieldMapping { value: super::template(key, &value)?, attribute, field })
+        };
+        text.split(',')
+            .filter(|item| !item.trim().is_empty())
+            .map(mapping)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+
+    pub(super) fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.0.iter().map(|mapping| &mapping.value)
+    }
+
+    /// The attributes to request.
+    pub(super) fn names(&self) -> Vec<String> {
+        let mut names: BTreeSet<&str> = self.0.iter().map(|mapping| mapping.attribute.as_str()).collect();
+        for source in self.templates().flat_map(Template::sources) {
+            if let VariableSource::Attribute(name) = source {
+                names.insert(name);
+            }
+        }
+        names.remove("");
+        if names.is_empty() { vec![NONE.to_owned()] } else { names.into_iter().map(str::to_owned).collect() }
+    }
+
+    /// Uses the first value of each attribute. A field whose variables expand to nothing is left out.
+    pub(super) fn fields(&self, entry: SearchEntry, lookup: &Lookup) -> UserFields {
+        let text =
+            entry.attrs.into_iter().filter_map(|(name, values)| Some((name, values.into_iter().next()?)));
+        let binary = entry
+            .bin_attrs
+            .into_iter()
+            .filter_map(|(name, values)| Some((name, decode_text(values.first()?))));
+        let attributes: BTreeMap<_, _> =
+            text.chain(binary).map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+        self.0
+            .iter()
+            .filter(|mapping| mapping.attribute.is_empty() || attributes.contains_key(&mapping.attribute))
+            .filter_map(|mapping| {
+                let value = mapping.value.expand(|variable| variable.value_in(lookup, &attributes));
+                (!value.is_empty() || mapping.value.sources().next().is_none())
+                    .then(|| (mapping.field.clone(), value))
+            })
+            .collect()
+    }
+}

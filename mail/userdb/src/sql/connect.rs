@@ -1,0 +1,115 @@
+//! Translates Dovecot's `driver` and `connect` settings into one URL for each server.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::SettingsError;
+use crate::settings::unquote;
+
+/// The pool has its own limits, and always uses UTF-8.
+const IGNORED: [&str; 6] =
+    ["maxconns", "connect_timeout", "read_timeout", "write_timeout", "client_encoding", "charset"];
+/// MySQL clients treat `localhost` as the default socket, whose path depends on the distribution.
+const MYSQL_SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];
+
+type Parameters<'a> = BTreeMap<&'a str, String>;
+
+pub(super) fn urls(driver: &str, connect: &str) -> Result<Vec<String>, SettingsError> {
+    match driver.to_ascii_lowercase().as_str() {
+        "sqlite" => {
+            let is_option = |word: &&str| word.starts_with("journal_mode=") || word.starts_with("readonly=");
+            Ok(vec![format!(
+                "sqlite:{}",
+                connect.split(' ').filter(|word| !is_option(word)).collect::<Vec<_>>().join(" ")
+            )])
+        }
+        "pgsql" if connect.starts_with("postgres") => Ok(vec![connect.to_owned()]),
+        "pgsql" => {
+            let (hosts, parameters) = split(connect, "/var/run/postgresql")?;
+            Ok(hosts
+                .iter()
+                .map(|host| format!("postgres:///?host={}{}", encode(host), query(&parameters)))
+                .collect())
+        }
+        "mysql" => split(connect, "localhost").map(|(hosts, parameters)| mysql(&hosts, parameters)),
+        _ => Err(SettingsError::invalid("driver", "the supported values are: pgsql, mysql, sqlite")),
+    }
+}
+
+fn mysql(hosts: &[String], mut parameters: Parameters<'_>) -> Vec<String> {
+    let has_tls = parameters.keys().any(|key| key.starts_with("ssl_"));
+    let mut take = |key| encode(&parameters.remove(key).unwrap_or_default());
+    let [user, password, database, port, verify] =
+        ["user", "password", "dbname", "port", "ssl_verify_server_cert"].map(&mut take);
+    let mode = match has_tls {
+        false => "preferred",
+        true if verify == "no" => "required",
+        true => "verify_identity",
+    };
+    let rest = query(&parameters).replace("&ssl_", "&ssl-");
+    let url =
+        |host: &str| format!("mysql://{user}:{password}@{host}:{port}/{database}?ssl-mode={mode}{rest}");
+    let socket = |path: &str| format!("{}&socket={}", url("localhost"), encode(path));
+    let of_host = |host: &String| match host.as_str() {
+        "localhost" => {
+            let installed = MYSQL_SOCKETS.into_iter().find(|path| std::path::Path::new(path).exists());
+            installed.map(socket).into_iter().chain([url(host)]).collect()
+        }
+        path if path.starts_with('/') => vec![socket(path)],
+        address if address.contains(':') => vec![url(&format!("[{address}]"))],
+        name => vec![url(name)],
+    };
+    hosts.iter().flat_map(of_host).collect()
+}
+
+/// Splits `key=value` pairs into the hosts and the other parameters. A value can be in single quotes.
+fn split<'a>(connect: &'a str, default_host: &str) -> Result<(Vec<String>, Parameters<'a>), SettingsError> {
+    let (mut hosts, mut parameters, mut rest) = (Vec::new(), Parameters::new(), connect.trim());
+    while !rest.is_empty() {
+        let pair = rest.split_once('=').filter(|(key, _)| !key.contains(char::is_whitespace));
+        let (key, after) = pair.ok_or_else(|| {
+            SettingsError::invalid("connect", "expected key=value pairs, separated by spaces")
+        })?;
+        let end = match after.strip_prefix('\'') {
+            Some(quoted) => quoted.replace(r"\\", "__").replace(r"\'", "__").find('\'').map(|at| at + 2),
+            None => after.find(char::is_whitespace),
+        };
+        let (value, after) = after.split_at(end.unwrap_or(after.len()));
+        if key == "host" {
+            hosts.extend(unquote(value).split(',').map(str::to_owned));
+        } else if !IGNORED.contains(&key) {
+            parameters.insert(key, unquote(value));
+        }
+        rest = after.trim_start();
+    }
+    if hosts.is_empty() {
+        hosts.push(default_host.to_owned());
+    }
+    Ok((hosts, parameters))
+}
+
+fn query(parameters: &Parameters<'_>) -> String {
+    parameters.iter().map(|(key, value)| format!("&{key}={}", encode(value))).collect()
+}
+
+fn encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_host_becomes_a_url() {
+        assert_eq!(
+            urls("pgsql", r"host=a host=/s password='x \'y' maxconns=5").unwrap(),
+            ["postgres:///?host=a&password=x%20%27y", "postgres:///?host=%2Fs&password=x%20%27y"]
+        );
+        assert_eq!(
+            urls("mysql", "host=db port=3307 user=u password=p@ dbname=d ssl_ca=/ca").unwrap(),
+            ["mysql://u:p%40@db:3307/d?ssl-mode=verify_identity&ssl-ca=%2Fca"]
+        );
+    }
+}

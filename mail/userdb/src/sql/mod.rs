@@ -1,0 +1,129 @@
+//! Users in an SQL database, found with the operator's `password_query`, `user_query` and `iterate_query`.
+
+mod connect;
+mod query;
+mod server;
+
+use auth::passdb::{Lookup, LookupPurpose, UserFields, UserRow, UserSource};
+use auth::{Scheme, Unavailable};
+
+use crate::SettingsError;
+use crate::pool::{LIST_TIMEOUT, LOOKUP_TIMEOUT, Pool, unavailable};
+use crate::settings::Settings;
+use query::SqlQuery;
+use server::SqlServer;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dialect {
+    Postgres,
+    MySql,
+    Sqlite,
+}
+
+pub(crate) struct SqlUsers {
+    pool: Pool<SqlServer>,
+    password_query: Option<SqlQuery>,
+    user_query: Option<SqlQuery>,
+    iterate_query: Option<String>,
+    scheme: Scheme,
+}
+
+impl SqlUsers {
+    pub(crate) fn new(settings: &mut Settings, purposes: &[LookupPurpose]) -> Result<Self, SettingsError> {
+        let (driver, connect) = (settings.take("driver"), settings.take("connect"));
+        // MD5 is the default in Dovecot's files.
+        let scheme = settings.scheme(if driver.is_some() { "MD5" } else { "CRYPT" })?;
+        if let Some(connect) = connect.filter(|_| settings.urls.is_empty()) {
+            settings.urls = connect::urls(&driver.ok_or(SettingsError::Missing("driver"))?, &connect)?;
+        }
+        let servers = settings.urls.iter().map(|url| SqlServer::parse(url)).collect::<Result<Vec<_>, _>>()?;
+        let dialect = servers.first().ok_or(SettingsError::Missing("connect"))?.dialect();
+        if servers.iter().any(|server| server.dialect() != dialect) {
+            return Err(SettingsError::invalid("url", "all servers must be of the same kind"));
+        }
+        settings.ignore(&["userdb_warning_disable", "update_query"]);
+        let mut query = |key| {
+            let parsed = settings.take(key).map(|text| SqlQuery::parse(&text, dialect));
+            parsed.transpose().map_err(|error| SettingsError::invalid(key, error))
+        };
+        let (password_query, user_query) = (query("password_query")?, query("user_query")?);
+        if user_query.as_ref().is_some_and(SqlQuery::uses_password) {
+            return Err(SettingsError::invalid(
+                "user_query",
+                "it cannot use the password, because deliveries have none",
+            ));
+        }
+        let fixed = |query: SqlQuery| {
+            query.fixed().ok_or_else(|| SettingsError::invalid("iterate_query", "it cannot use variables"))
+        };
+        let iterate_query = query("iterate_query")?.map(fixed).transpose()?;
+        let users = Self { pool: Pool::new(servers), password_query, user_query, iterate_query, scheme };
+        purposes.iter().try_for_each(|purpose| users.query_for(*purpose).map(drop))?;
+        Ok(users)
+    }
+
+    fn query_for(&self, purpose: LookupPurpose) -> Result<&SqlQuery, SettingsError> {
+        let password_query = self.password_query.as_ref();
+        match purpose {
+            LookupPurpose::Password => password_query.ok_or(SettingsError::Missing("password_query")),
+            LookupPurpose::User => (self.user_query.as_ref())
+                .or(password_query.filter(|query| !query.uses_password()))
+                .ok_or(SettingsError::Missing("user_query")),
+        }
+    }
+}
+
+impl UserSource for SqlUsers {
+    fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
+        let query = self.query_for(lookup.purpose).map_err(unavailable)?;
+        // A NUL would end the statement early.
+        if query.uses_password() && (lookup.password().is_empty() || lookup.password().contains('\0')) {
+            return Ok(None);
+        }
+        let text = query.render(lookup);
+        let rows = self.pool.run(LOOKUP_TIMEOUT, async |connection| {
+            connection.rows(&text).await.map_err(|error| match error.as_database_error() {
+                // The server's message can quote the statement.
+                Some(error) if query.uses_password() => Unavailable(format!(
+                    "password_query failed with code {}",
+                    error.code().unwrap_or_default()
+                )),
+                Some(_) | None => unavailable(error),
+            })
+        })?;
+        if rows.len() > 1 && lookup.purpose == LookupPurpose::Password {
+            return Err(Unavailable(format!(
+                "password_query returned {} rows for {}",
+                rows.len(),
+                lookup.user
+            )));
+        }
+        Ok(rows.into_iter().next().map(|fields| UserRow { fields, is_verified: None }))
+    }
+
+    fn cache_key(&self, lookup: &Lookup) -> Option<String> {
+        self.query_for(lookup.purpose)
+            .ok()
+            .filter(|query| !query.uses_password())
+            .map(|query| query.render(lookup))
+    }
+
+    fn can_list(&self) -> bool {
+        self.iterate_query.is_some()
+    }
+
+    fn list(&self) -> Result<Vec<UserFields>, Unavailable> {
+        let Some(text) = &self.iterate_query else { return Ok(Vec::new()) };
+        self.pool.run(LIST_TIMEOUT, async |connection| connection.rows(text).await.map_err(unavailable))
+    }
+
+    fn ping(&self) -> Result<(), Unavailable> {
+        self.pool.run(LOOKUP_TIMEOUT, async |connection| {
+            connection.rows("SELECT 1").await.map(drop).map_err(unavailable)
+        })
+    }
+
+    fn default_scheme(&self) -> Scheme {
+        self.scheme
+    }
+}

@@ -185,6 +185,16 @@ fn listen(config: &Config, reader: &mut Reader<'_>) {
             );
         }
     }
+    for (name, _) in config.listen.all().filter(|(_, listener)| listener.proxy_protocol) {
+        if name == "sasl" {
+            reader.complain_at("listen.sasl", "this listener does not support proxy_protocol");
+        } else if config.auth.trusted_networks.is_empty() {
+            reader.complain_at(
+                &format!("listen.{name}"),
+                "proxy_protocol needs the load balancer in auth.trusted_networks",
+            );
+        }
+    }
     let loopback = |endpoint: &Endpoint| match endpoint {
         Endpoint::Tcp(address) => address.ip().is_loopback(),
         Endpoint::Unix(_) => true,

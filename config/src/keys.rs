@@ -222,6 +222,7 @@ section! {
         failure_forgive: Duration = seconds(MINUTE),
         /// Networks of webmail servers and proxies, such as "10.0.0.0/8". For these addresses, one user's
         /// failed logins do not delay other users, and limits.connections_unauthenticated does not apply.
+        /// Only they may connect to a listener that has proxy_protocol = true.
         trusted_networks: Vec<Network> = Vec::new(),
         /// Maximum number of password hashes computed concurrently. 0 means one per processor.
         hashes_max: u32 = 0,

@@ -1,4 +1,4 @@
-//! An entry of `[listen]`: an address, or a table that also gives a UNIX socket its owner and mode.
+//! An entry of `[listen]`: an address, or a table with the address and its options.
 
 use std::path::Path;
 
@@ -12,11 +12,13 @@ pub struct Listener {
     pub user: Option<String>,
     pub group: Option<String>,
     pub mode: Option<u32>,
+    /// True if each connection starts with a PROXY header.
+    pub proxy_protocol: bool,
 }
 
 impl From<Endpoint> for Listener {
     fn from(address: Endpoint) -> Self {
-        Self { address, user: None, group: None, mode: None }
+        Self { address, user: None, group: None, mode: None, proxy_protocol: false }
     }
 }
 
@@ -37,6 +39,7 @@ impl Value for Listener {
             let text = || String::read(value.get_ref(), base);
             match &**key.get_ref() {
                 "address" => {}
+                "proxy_protocol" => listener.proxy_protocol = bool::read(value.get_ref(), base)?,
                 "user" => listener.user = Some(text()?),
                 "group" => listener.group = Some(text()?),
                 "mode" => {
@@ -46,7 +49,7 @@ impl Value for Listener {
                 }
                 other => {
                     return Err(format!(
-                        "unknown key {other} in a listener; expected one of address, user, group, mode"
+                        "unknown key {other} in a listener; expected one of address, user, group, mode, proxy_protocol"
                     ));
                 }
             }
@@ -58,7 +61,7 @@ impl Value for Listener {
     }
 
     fn toml(&self) -> Option<String> {
-        if !self.has_permissions() {
+        if !self.has_permissions() && !self.proxy_protocol {
             return self.address.toml();
         }
         let mode = self.mode.map(|mode| quoted(&format!("{mode:04o}")));
@@ -67,6 +70,7 @@ impl Value for Listener {
             ("user", self.user.toml()),
             ("group", self.group.toml()),
             ("mode", mode),
+            ("proxy_protocol", self.proxy_protocol.then_some(true).toml()),
         ];
         let pairs: Vec<String> =
             pairs.into_iter().filter_map(|(key, value)| Some(format!("{key} = {}", value?))).collect();

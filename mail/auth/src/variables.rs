@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn both_syntaxes_expand() {
-        let context = LoginContext { service: "managesieve", remote: [192, 0, 2, 1].into(), tls: true };
+        let context = LoginContext::direct("managesieve", [192, 0, 2, 1].into(), true);
         let lookup = Lookup::login(UserName::parse("a%da@example.org", None).unwrap(), &context, None);
         for (text, expected) in [
             ("%u %n %d 5%%", "a%da@example.org a%da example.org 5%"),

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use auth::LoginContext;
 use nfs_compat::{DiskFs, Fs};
 use session::{CloseReason, Connection, Session, SessionActivity};
 use tokio::net::{TcpListener, UnixListener};
@@ -20,6 +21,7 @@ use crate::frontend::backend::Backend;
 use crate::frontend::connection::ClientConnection;
 use crate::frontend::lease_loss::ConnectionLease;
 use crate::frontend::protocols::SessionAdmitter;
+use crate::frontend::proxy_protocol;
 use crate::frontend::resume::ResumeContext;
 use crate::frontend::stream::Stream;
 use crate::services::Services;
@@ -27,6 +29,8 @@ use crate::telemetry::metrics::{ByProtocol, Metrics};
 
 /// Timeout for a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(30);
+/// Timeout for a PROXY header, which a load balancer sends as soon as it connects.
+const PROXY_HEADER: Duration = Duration::from_secs(5);
 /// Delay after a failed `accept`, to give descriptors time to be freed.
 pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -129,7 +133,7 @@ impl BoundListener {
 }
 
 /// Accepts connections until the node stops.
-pub async fn serve(bound: BoundListener, protocol: Protocol, front: Arc<Frontend>) {
+pub async fn serve(bound: BoundListener, protocol: Protocol, has_proxy_header: bool, front: Arc<Frontend>) {
     let mut stopping = front.stopping.clone();
     loop {
         let accepted = tokio::select! {
@@ -137,7 +141,14 @@ pub async fn serve(bound: BoundListener, protocol: Protocol, front: Arc<Frontend
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
         match accepted {
-            Ok((stream, remote)) => admit_connection(stream, remote, &protocol, &front),
+            Ok((stream, remote)) => {
+                let client = LoginContext::direct(protocol.name, remote, protocol.implicit_tls);
+                if has_proxy_header {
+                    tokio::spawn(admit_from_balancer(stream, client, protocol.clone(), Arc::clone(&front)));
+                } else {
+                    admit_connection(stream, client, &protocol, &front);
+                }
+            }
             Err(error) => {
                 tracing::warn!(protocol = protocol.name, %error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -146,7 +157,36 @@ pub async fn serve(bound: BoundListener, protocol: Protocol, front: Arc<Frontend
     }
 }
 
-fn admit_connection(stream: Stream, remote: IpAddr, protocol: &Protocol, front: &Arc<Frontend>) {
+/// Admits a connection under the client address in its PROXY header.
+async fn admit_from_balancer(
+    mut stream: Stream,
+    mut client: LoginContext,
+    protocol: Protocol,
+    front: Arc<Frontend>,
+) {
+    let header = if front.services.auth.is_trusted(client.peer) {
+        tokio::time::timeout(PROXY_HEADER, proxy_protocol::read(&mut stream))
+            .await
+            .unwrap_or_else(|_| Err(std::io::Error::other("it sent no PROXY header")))
+    } else {
+        Err(std::io::Error::other("its address is not in auth.trusted_networks"))
+    };
+    match header {
+        Ok(header) => {
+            client.remote = header.client.unwrap_or(client.peer).to_canonical();
+            client.tls |= header.tls;
+            admit_connection(stream, client, &protocol, &front);
+        }
+        // A TCP health check connects and closes.
+        Err(error) if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {}
+        Err(error) => {
+            tracing::warn!(protocol = protocol.name, remote = %client.peer, %error, "refused a connection to a proxy_protocol listener")
+        }
+    }
+}
+
+fn admit_connection(stream: Stream, client: LoginContext, protocol: &Protocol, front: &Arc<Frontend>) {
+    let remote = client.remote;
     let label = ByProtocol { protocol: protocol.name };
     // An MTA never logs in and opens many connections. It gets extra capacity, so that clients cannot lock it
     // out.
@@ -170,11 +210,10 @@ fn admit_connection(stream: Stream, remote: IpAddr, protocol: &Protocol, front: 
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
     // Register now, so that the per-address limit also covers the TLS handshake.
-    let registration =
-        front.services.sessions.register(front.run, protocol.name, remote, protocol.implicit_tls);
+    let registration = front.services.sessions.register(front.run, protocol.name, remote, client.tls);
     let (protocol, front) = (protocol.clone(), Arc::clone(front));
     tokio::spawn(async move {
-        serve_connection(stream, remote, registration, &protocol, &front).await;
+        serve_connection(stream, client, registration, &protocol, &front).await;
         front.metrics.connections.get_or_create(&label).dec();
         front.open.fetch_sub(1, Ordering::AcqRel);
     });
@@ -199,11 +238,12 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
 
 async fn serve_connection(
     mut stream: Stream,
-    remote: IpAddr,
+    client: LoginContext,
     registration: SessionRegistration,
     protocol: &Protocol,
     front: &Arc<Frontend>,
 ) {
+    let LoginContext { remote, tls, .. } = client;
     if protocol.implicit_tls {
         let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
         let encrypted = tokio::select! {
@@ -215,12 +255,11 @@ async fn serve_connection(
             return;
         }
     }
-    let tls = stream.is_tls();
     let span = tracing::info_span!("session", id = registration.id(), protocol = protocol.name);
     let resuming = front.resume_context(connection(front, remote, tls), registration.id());
     let conversation = ClientConnection {
         session: (protocol.begin)(connection(front, remote, tls)),
-        backend: Backend::new(Arc::clone(&front.services), protocol.name, remote, tls, registration.id()),
+        backend: Backend::new(Arc::clone(&front.services), client, registration.id()),
         stream,
         registration,
         acceptor: front.acceptor.clone(),

@@ -10,6 +10,7 @@ pub mod listener;
 pub mod lmtp_forward;
 pub mod protocols;
 pub mod proxy;
+mod proxy_protocol;
 pub mod proxy_server;
 pub mod resume;
 pub mod sasl_service;

@@ -161,7 +161,7 @@ fn greeting(sasl: &SaslService, number: u64) -> String {
 async fn begin(sasl: Arc<SaslService>, auth: Auth) -> ExchangeStep {
     let Auth { id, mechanism, remote, secured, initial } = auth;
     let remote = remote.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    let facts = LoginContext { service: SERVICE, remote, tls: secured };
+    let facts = LoginContext::direct(SERVICE, remote, secured);
     let begun = sasl.auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
     (id, apply_delay(begun).await)
 }

@@ -25,10 +25,6 @@ pub enum Stream {
 }
 
 impl Stream {
-    pub fn is_tls(&self) -> bool {
-        matches!(self, Self::Tls(_))
-    }
-
     /// Performs the TLS handshake. On failure the stream becomes `Gone`.
     pub async fn encrypt(&mut self, acceptor: &TlsAcceptor, within: Duration) -> io::Result<()> {
         let plain = std::mem::replace(self, Self::Gone);

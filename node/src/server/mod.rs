@@ -506,7 +506,7 @@ fn assemble(
 
 /// The listeners that start only once the node is ready.
 struct Listeners {
-    protocols: Vec<(&'static str, StdListener)>,
+    protocols: Vec<(&'static str, StdListener, bool)>,
     sasl: Vec<StdListener>,
     acceptor: tokio_rustls::TlsAcceptor,
     mount_stats: Option<nfs_compat::traffic::MountStats>,
@@ -535,11 +535,11 @@ fn listen(
         run: running.run,
     });
     let mut addresses = Vec::new();
-    for (name, bound) in sockets.protocols {
+    for (name, bound, has_proxy_header) in sockets.protocols {
         let bound = bound.into_async()?;
         addresses.extend(bound.address().map(|address| (name.to_owned(), address)));
         let protocol = protocols::protocol(name, config, &running.services.standby);
-        tokio::spawn(listener::serve(bound, protocol, Arc::clone(&front)));
+        tokio::spawn(listener::serve(bound, protocol, has_proxy_header, Arc::clone(&front)));
     }
     for bound in sockets.sasl {
         let (bound, Services { auth, metrics, .. }) = (bound.into_async()?, &*running.services);

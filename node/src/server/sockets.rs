@@ -19,8 +19,8 @@ use crate::server::privileges::RunAs;
 
 /// The listening sockets, and other resources that must be opened before privileges are dropped.
 pub struct Sockets {
-    /// Protocol name as in the configuration, and its socket.
-    pub protocols: Vec<(&'static str, StdListener)>,
+    /// Protocol name as in the configuration, its socket, and whether it expects a PROXY header.
+    pub protocols: Vec<(&'static str, StdListener, bool)>,
     /// Sockets of the SASL service for MTAs.
     pub sasl: Vec<StdListener>,
     pub http: Vec<TcpListener>,
@@ -52,7 +52,11 @@ impl Sockets {
         let (mut protocols, mut sasl) = (Vec::new(), Vec::new());
         for (name, listener) in listen.all() {
             let socket = bind(name, listener, run_as).with_context(|| format!("listen.{name}"))?;
-            if name == "sasl" { sasl.push(socket) } else { protocols.push((name, socket)) }
+            if name == "sasl" {
+                sasl.push(socket)
+            } else {
+                protocols.push((name, socket, listener.proxy_protocol))
+            }
         }
         let mut http = Vec::new();
         for endpoint in &listen.admin_http {

@@ -62,6 +62,7 @@ mod on_nfs;
 mod pair;
 mod passwd_files;
 mod policy;
+mod proxy_protocol;
 mod quiescence;
 mod quota;
 mod rebuild;

@@ -122,8 +122,7 @@ impl Authenticator {
             Some(name) => self.credentials(&Lookup::login(name, &exchange.facts, None)).await?,
             None => None,
         };
-        let remote = exchange.facts.remote;
-        let entry = entry.filter(|found| admits(found, remote));
+        let entry = entry.filter(|found| admits(found, &exchange.facts));
         let stored = match entry.as_ref().map(|found| &found.password) {
             Some(Secret::Stored(stored)) => Some(stored.clone()),
             Some(Secret::Any | Secret::Never) | None => None,

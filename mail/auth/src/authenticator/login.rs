@@ -63,7 +63,7 @@ impl Authenticator {
             }
             None => "no such user".to_owned(),
             Some(PassdbEntry { refusal: Some(refusal), .. }) => refusal,
-            Some(entry) if !entry.allows_address(facts.remote) => {
+            Some(entry) if !entry.allows_address(facts.remote, facts.peer) => {
                 "the user may log in only from certain networks".to_owned()
             }
             Some(_) => "the user has another password".to_owned(),
@@ -100,7 +100,7 @@ impl Authenticator {
     ) -> Result<LoginOutcome, Unavailable> {
         let lookup = self.login_lookup(names, Some(password), facts);
         let entry = match &lookup {
-            Some(lookup) => self.credentials(lookup).await?.filter(|entry| admits(entry, facts.remote)),
+            Some(lookup) => self.credentials(lookup).await?.filter(|entry| admits(entry, facts)),
             None => None,
         };
         let is_right = self.verify(entry.as_ref(), password.clone()).await?;

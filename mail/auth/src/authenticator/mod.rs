@@ -126,7 +126,16 @@ pub struct LoginContext {
     pub service: &'static str,
     /// The client's address. Loopback for a UNIX socket.
     pub remote: IpAddr,
+    /// The other end of the socket: the client, or a load balancer that reported the client's address.
+    pub peer: IpAddr,
     pub tls: bool,
+}
+
+impl LoginContext {
+    /// A connection without a load balancer in between.
+    pub fn direct(service: &'static str, remote: IpAddr, tls: bool) -> Self {
+        Self { service, remote, peer: remote, tls }
+    }
 }
 
 /// A user's settings, without the credentials.
@@ -450,9 +459,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 /// Whether the user's entry allows a login from this address. If not, the reason is logged.
-fn admits(entry: &PassdbEntry, remote: IpAddr) -> bool {
+fn admits(entry: &PassdbEntry, &LoginContext { remote, peer, .. }: &LoginContext) -> bool {
     let elsewhere =
-        (!entry.allows_address(remote)).then_some("the address is not in the user's allowed networks");
+        (!entry.allows_address(remote, peer)).then_some("the address is not in the user's allowed networks");
     let reason = entry.refusal.as_deref().or(elsewhere);
     if let Some(reason) = reason {
         tracing::info!(user = entry.user.as_str(), %remote, reason, "the user may not log in");

@@ -52,7 +52,7 @@ fn start() -> Instant {
 }
 
 fn from(remote: &str) -> LoginContext {
-    LoginContext { service: "imap", remote: remote.parse().unwrap(), tls: true }
+    LoginContext::direct("imap", remote.parse().unwrap(), true)
 }
 
 async fn login(site: &AuthFixture, user: &str, password: &str) -> LoginOutcome {

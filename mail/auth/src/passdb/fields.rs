@@ -105,13 +105,13 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     if let Some(account) = entry.extra.get("userdb_account") {
         entry.account = name("userdb_account", account)?;
     }
-    for key in ["allow_nets", "allow_real_nets"] {
-        if let Some(list) = entry.extra.get(key) {
-            entry
-                .allow_nets
-                .push(Network::parse_list(list).ok_or_else(|| format!("{key} is not a list of networks"))?);
-        }
-    }
+    let networks = |key: &str| {
+        let parse = |list: &String| {
+            Network::parse_list(list).ok_or_else(|| format!("{key} is not a list of networks"))
+        };
+        entry.extra.get(key).map(parse).transpose()
+    };
+    (entry.allow_nets, entry.allow_real_nets) = (networks("allow_nets")?, networks("allow_real_nets")?);
     entry.home = (!home.is_empty()).then(|| checked_home(&home)).transpose()?;
     entry.mail = mail;
     entry.nologin = is_set(entry, "nologin");

@@ -41,8 +41,10 @@ pub struct PassdbEntry {
     pub alias_of: Option<UserName>,
     /// True if the database has no line for this user, and only names the user in `user=`.
     pub is_implied: bool,
-    /// A client must be in one network of each list (`allow_nets`, `allow_real_nets`).
-    pub allow_nets: Vec<Vec<Network>>,
+    /// The networks that the client must be in.
+    pub allow_nets: Option<Vec<Network>>,
+    /// The networks that the socket's peer must be in, even if it is a load balancer.
+    pub allow_real_nets: Option<Vec<Network>>,
     /// True if the user receives mail but may not log in.
     pub nologin: bool,
     /// Why the password is [`Secret::Never`], for the operator.
@@ -62,15 +64,19 @@ impl PassdbEntry {
             mail: None,
             alias_of: None,
             is_implied: false,
-            allow_nets: Vec::new(),
+            allow_nets: None,
+            allow_real_nets: None,
             nologin: false,
             refusal: None,
             extra: BTreeMap::new(),
         }
     }
 
-    pub fn allows_address(&self, remote: IpAddr) -> bool {
-        self.allow_nets.iter().all(|nets| nets.iter().any(|net| net.contains(remote)))
+    pub fn allows_address(&self, remote: IpAddr, peer: IpAddr) -> bool {
+        let allows = |nets: &Option<Vec<Network>>, address| {
+            nets.as_ref().is_none_or(|nets| nets.iter().any(|net| net.contains(address)))
+        };
+        allows(&self.allow_nets, remote) && allows(&self.allow_real_nets, peer)
     }
 }
 

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     fn render(text: &str, dialect: Dialect) -> String {
-        let context = LoginContext { service: "imap", remote: [127, 0, 0, 1].into(), tls: false };
+        let context = LoginContext::direct("imap", [127, 0, 0, 1].into(), false);
         let user = UserName::parse("o'n\"@x", None).unwrap();
         SqlQuery::parse(text, dialect).unwrap().render(&Lookup::login(
             user,

@@ -41,7 +41,7 @@ pub(crate) fn test_arguments(user: &str, password: String, json: bool) -> Vec<St
 pub(crate) async fn test(context: &Context, args: &TestArgs) -> Result<Exit, Failure> {
     let Some(password) = &args.password else { return Err(Failure::usage("no password was given")) };
     let services = &context.running.services;
-    let facts = LoginContext { service: "auth-test", remote: TEST_ADDRESS, tls: true };
+    let facts = LoginContext::direct("auth-test", TEST_ADDRESS, true);
     let password = Password::new(password.as_str());
     let checked = services.auth.login(&args.user, &password, &facts, time::now()).await;
     let record = match checked.outcome {

@@ -163,21 +163,15 @@ impl Backend {
         user: String,
         session: String,
     ) -> Self {
-        let mut backend = Self::new(services, service, remote, tls, session);
+        let mut backend = Self::new(services, LoginContext::direct(service, remote, tls), session);
         backend.joined = Some(SessionAccount::new(account, user));
         backend
     }
 
-    pub fn new(
-        services: Arc<Services>,
-        service: &'static str,
-        remote: IpAddr,
-        tls: bool,
-        session: String,
-    ) -> Self {
+    pub fn new(services: Arc<Services>, facts: LoginContext, session: String) -> Self {
         Self {
             services,
-            facts: LoginContext { service, remote, tls },
+            facts,
             joined: None,
             exchange: None,
             incoming: None,

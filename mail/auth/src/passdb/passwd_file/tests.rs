@@ -37,8 +37,8 @@ fn a_full_line_in_dovecots_syntax_is_understood() {
     assert_eq!(entry.extra["userdb_quota_rule"], "*:storage=1G");
     assert_eq!(entry.extra["userdb_mail"], "maildir:~/Maildir");
     assert!(entry.nologin);
-    assert!(entry.allows_address("10.2.3.4".parse().unwrap()));
-    assert!(!entry.allows_address("192.0.2.1".parse().unwrap()));
+    assert!(entry.allows_address("10.2.3.4".parse().unwrap(), "10.2.3.4".parse().unwrap()));
+    assert!(!entry.allows_address("192.0.2.1".parse().unwrap(), "192.0.2.1".parse().unwrap()));
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn short_lines_comments_and_blank_lines_are_fine() {
     let (users, broken) = parsed("# comment\n\n  \nada:{PLAIN}x\r\ngrace@example.org:{PLAIN}y:::::\n");
     assert_eq!(broken, []);
     assert_eq!(users.len(), 2);
-    assert!(users[&user("ada")].allows_address("192.0.2.1".parse().unwrap()));
+    assert!(users[&user("ada")].allows_address("192.0.2.1".parse().unwrap(), "192.0.2.1".parse().unwrap()));
 }
 
 #[test]

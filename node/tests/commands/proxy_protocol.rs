@@ -1,0 +1,90 @@
+//! The PROXY protocol, behind Debian's HAProxy.
+
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command};
+
+use testkit::LineClient;
+
+use super::node::{ADA, GRACE, Node, TIMEOUT, eventually, write_file};
+use super::old_server::has_tool;
+use super::pair::{addresses, pki};
+
+const HAPROXY: &str = "/usr/sbin/haproxy";
+
+struct Balancer(Child);
+
+impl Drop for Balancer {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn node(imap: SocketAddr, imaps: SocketAddr) -> Node {
+    let mut node = Node::start();
+    node.edit_config("[auth]\n", "[auth]\nfailure_delay = \"0s\"\ntrusted_networks = [\"127.0.0.1\"]\n");
+    let listener =
+        |name, address| format!("{name} = [{{ address = \"{address}\", proxy_protocol = true }}]\n");
+    node.restart_with("imap = [\"unix:run/imap\"]\n", &(listener("imap", imap) + &listener("imaps", imaps)));
+    node
+}
+
+fn connect(address: SocketAddr) -> LineClient<TcpStream> {
+    let stream = eventually("the port is open", || TcpStream::connect(address).ok());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    LineClient::new(stream)
+}
+
+#[test]
+fn the_clients_address_and_tls_come_from_haproxy() {
+    if !has_tool(HAPROXY) || !has_tool("/usr/bin/curl") {
+        return;
+    }
+    let [imap, imaps, passing, terminating, plain] = addresses();
+    let (node, pki) = (node(imap, imaps), pki(&["a"]));
+    node.set_users(format!("{ADA}:{{PLAIN}}x::::::allow_nets=192.0.2.7 allow_real_nets=127.0.0.1\n\
+         {GRACE}:{{PLAIN}}x::::::allow_nets=127.0.0.1\nreal@example.org:{{PLAIN}}x::::::allow_real_nets=192.0.2.7\n"));
+    std::fs::copy(pki.path().join("a-1.key"), pki.path().join("a-1.pem.key")).unwrap();
+    let mut config =
+        "global\nmaxconn 50\ndefaults\nmode tcp\ntimeout connect 1m\ntimeout client 1m\ntimeout server 1m\n"
+            .to_owned();
+    for (front, tls, back, version) in [
+        (passing, "", imaps, ""),
+        (terminating, "ssl crt a-1.pem", imap, "-v2-ssl"),
+        (plain, "", imap, "-v2-ssl"),
+    ] {
+        config += &format!(
+            "listen p{}\nbind {front} {tls}\ntcp-request connection set-src ipv4(192.0.2.7)\nserver a {back} send-proxy{version}\n",
+            front.port()
+        );
+    }
+    let config = write_file(pki.path(), "haproxy.cfg", &config);
+    let _balancer =
+        Balancer(Command::new(HAPROXY).args(["-db", "-f", &config]).current_dir(pki.path()).spawn().unwrap());
+    // The client is not on loopback, although the balancer is.
+    assert!(connect(plain).command("a CAPABILITY", "a OK").contains("LOGINDISABLED"));
+    for front in [passing, terminating] {
+        let curl = |user| {
+            let words = ["-sk", "--noproxy", "*", "-u", &format!("{user}:x"), &format!("imaps://{front}/")];
+            Command::new("curl").args(words).output().unwrap().status.code().unwrap()
+        };
+        assert_eq!([ADA, GRACE, "real@example.org"].map(curl), [0, 67, 67]);
+    }
+    assert!(node.log().contains("remote=192.0.2.7 tls=true"));
+}
+
+#[test]
+fn a_header_is_required_and_must_come_from_a_trusted_network() {
+    let [imap, imaps] = addresses();
+    let mut node = node(imap, imaps);
+    let is_greeted = |line| {
+        let mut client = connect(imap);
+        client.send_line(line);
+        client.try_read_reply("* OK").is_ok()
+    };
+    let header = "PROXY TCP4 192.0.2.7 127.0.0.1 1 143";
+    assert_eq!([header, "a LOGIN ada secret", "PROXY TCP4 x y 1 143"].map(is_greeted), [true, false, false]);
+    node.restart_with("[\"127.0.0.1\"]", "[\"192.0.2.0/24\"]");
+    assert!(!is_greeted(header));
+    assert!(node.log().contains("not in auth.trusted_networks"));
+}

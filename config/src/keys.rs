@@ -423,6 +423,8 @@ section! {
         /// Header fields added on top of each delivered message: "Return-Path", "Delivered-To" and "Received". Delivered-To is added only
         /// when the message has one recipient.
         headers: Vec<DeliveryHeader> = vec![DeliveryHeader::ReturnPath, DeliveryHeader::DeliveredTo],
+        /// If `true`, mail for user+folder@domain goes to that mailbox instead of INBOX, if it exists.
+        detail_mailbox: bool = false,
     }
 }
 

@@ -39,6 +39,10 @@ pub trait Account {
     fn internal_name(&self, typed: &str) -> String {
         typed.to_owned()
     }
+    /// The mailbox into which `keep` files the message.
+    fn default_mailbox(&self) -> MailboxName {
+        MailboxName::inbox()
+    }
     /// Returns the mailbox with this special use (RFC 6154).
     fn mailbox_for(&self, purpose: SpecialUse) -> Option<MailboxName>;
     /// Looks up one of the account's scripts for `include`. The error explains why an existing script is

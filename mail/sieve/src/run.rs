@@ -125,7 +125,7 @@ impl<'a> Run<'a> {
     fn finish(&mut self) -> Result<(), SieveError> {
         if self.is_kept {
             let flags = self.flags.clone();
-            self.store(flags::store(MailboxName::inbox(), false, &flags))?;
+            self.store(flags::store(self.account.default_mailbox(), false, &flags))?;
         }
         let is_reject = |action: &Action| matches!(action, Action::Reject(_));
         if self.actions.len() > 1 && self.actions.iter().any(is_reject) {
@@ -281,7 +281,7 @@ impl<'a> Run<'a> {
                     self.flags = flags;
                 } else {
                     self.cancel_keep();
-                    self.store(flags::store(MailboxName::inbox(), false, &flags))?;
+                    self.store(flags::store(self.account.default_mailbox(), false, &flags))?;
                 }
             }
             Statement::FileInto(fileinto) => fileinto.run(self)?,

@@ -25,7 +25,8 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
     }
     let socket = socket?;
     let arguments = arguments(command, globals, words)?;
-    let takes_input = matches!(command, Command::Save(_) | Command::Sieve(SieveCommand::Put(_)));
+    let takes_input =
+        matches!(command, Command::Save(_) | Command::Deliver(_) | Command::Sieve(SieveCommand::Put(_)));
     if takes_input && std::io::stdin().is_terminal() {
         eprint_line("roost: reading from the terminal; end it with Ctrl-D");
     }

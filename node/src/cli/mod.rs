@@ -139,6 +139,7 @@ pub(crate) enum Command {
     Flags(commands::flags::FlagsCommand),
     /// Store a message read from standard input
     Save(commands::save::SaveArgs),
+    Deliver(commands::deliver::DeliverArgs),
     /// Serve another server's mail store in place
     Adopt(commands::adopt::AdoptArgs),
     /// Export an account as a store that Dovecot can open
@@ -219,6 +220,9 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         Command::Cluster(commands::cluster::ClusterCommand::Rebuild) => {
             commands::cluster::rebuild::run(&cli.globals, cli.globals.json)
         }
+        command @ Command::Deliver(_) => client::run(&command, &cli.globals, words)
+            .map(commands::deliver::exit_for_mta)
+            .map_err(Failure::try_again),
         command @ (Command::Config(commands::config::ConfigCommand::Reload)
         | Command::Auth(_)
         | Command::Who(_)
@@ -271,6 +275,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Undelete(args) => commands::undelete_message::run(context, &args).await,
         Command::Move(args) => commands::move_messages::run(context, &args).await,
         Command::Flags(command) => commands::flags::run(context, command).await,
+        Command::Deliver(args) => commands::deliver::run(context, &args).await,
         Command::Save(args) => commands::save::run(context, &args).await,
         Command::Adopt(args) => commands::adopt::run(context, &args).await,
         Command::Release(args) => commands::release::run(context, &args).await,

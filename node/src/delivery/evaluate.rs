@@ -67,6 +67,7 @@ pub(super) struct SieveInput {
     pub body: Arc<Spooled>,
     pub snapshot: Arc<Snapshot>,
     pub envelope: Envelope,
+    pub default_mailbox: MailboxName,
     pub steps: StepKeys,
     pub compiled: Arc<ScriptCache>,
     pub global: Arc<GlobalScripts>,
@@ -177,6 +178,10 @@ impl Account for SieveInput {
         // Depending on when it was written, a script may use the internal or the configured separator.
         let separator = if typed.contains(SEPARATOR) { SEPARATOR } else { self.names.separator };
         MailboxNaming { separator, ..self.names }.resolve_script_name(typed)
+    }
+
+    fn default_mailbox(&self) -> MailboxName {
+        self.default_mailbox.clone()
     }
 
     fn has_mailbox(&self, name: &MailboxName) -> bool {

@@ -63,6 +63,7 @@ pub struct Filter {
     submission: Option<Submission>,
     log_limiter: SieveLogLimiter,
     delimiter: Arc<str>,
+    detail_mailbox: bool,
     names: MailboxNaming,
     host: Arc<str>,
     /// Header fields that scripts may not edit.
@@ -156,6 +157,7 @@ impl Filter {
             full_tempfail: config.quota.full_tempfail,
             spool,
             threads,
+            detail_mailbox: config.lmtp.detail_mailbox,
             compiled: Arc::default(),
             global: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
             submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
@@ -196,6 +198,20 @@ impl Filter {
         report: &DeliveryReport,
     ) -> Result<(), DeliveryError> {
         let snapshot = account.snapshot();
+        let exists = |name: &MailboxName| {
+            snapshot
+                .as_ref()
+                .and_then(|snapshot| snapshot.by_name(name))
+                .is_some_and(|entry| entry.view.is_some())
+        };
+        let requested = if append.mailbox.is_inbox() {
+            envelope.and_then(|envelope| self.detail_mailbox(envelope, &account.user))
+        } else {
+            Some(append.mailbox)
+        };
+        // The sender chooses this name, so the mailbox is not created.
+        let append =
+            Append { mailbox: requested.filter(exists).unwrap_or_else(MailboxName::inbox), ..append };
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
         let has_scripts = script.is_some() || self.global.has_before_or_after();
         let Some(envelope) = envelope.filter(|_| has_scripts) else {
@@ -226,6 +242,16 @@ impl Filter {
         self.apply_actions(&arrival, judged, Some(turn)).await
     }
 
+    /// The mailbox that `user+folder@domain` names, if `lmtp.detail_mailbox` is on.
+    fn detail_mailbox(&self, Envelope { recipient, .. }: &Envelope, user: &str) -> Option<MailboxName> {
+        if !self.detail_mailbox || self.delimiter.is_empty() || recipient.eq_ignore_ascii_case(user) {
+            return None;
+        }
+        let local = recipient.rsplit_once('@').map_or(&**recipient, |(local, _)| local);
+        let (_, detail) = local.trim_matches('"').split_once(&*self.delimiter)?;
+        MailboxName::new(&self.names.resolve_script_name(detail)).ok()
+    }
+
     /// Evaluates the scripts on a volume I/O thread.
     async fn evaluate_scripts(
         &self,
@@ -242,6 +268,7 @@ impl Filter {
             body,
             snapshot,
             envelope: arrival.envelope.clone(),
+            default_mailbox: arrival.append.mailbox.clone(),
             steps: arrival.steps.clone(),
             compiled: Arc::clone(&self.compiled),
             global: Arc::clone(&self.global),

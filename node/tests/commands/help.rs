@@ -43,6 +43,7 @@ const COMMANDS: &[&[&str]] = &[
     &["flags", "remove"],
     &["flags", "replace"],
     &["save"],
+    &["deliver"],
     &["adopt"],
     &["release"],
     &["altmove"],

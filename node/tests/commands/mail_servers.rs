@@ -107,6 +107,38 @@ fn the_documented_postfix_works_in_debians_chroot() {
         &block("roost.toml, for Postfix").replace("/var/spool/postfix", queue.to_str().unwrap()),
     );
     check_mta(&node, address);
+
+    // Switch to the documented pipe transport. The mail user may be unable to reach the build directory.
+    std::fs::copy(super::node::ROOST, node.path("roost")).unwrap();
+    let program = format!("{} --config {}", node.path("roost").display(), node.path("roost.toml").display());
+    let (_, pipe) =
+        include_str!("../../../docs/protocols.md").split_once("# /etc/postfix/master.cf\n").unwrap();
+    let pipe = pipe
+        .split("```")
+        .next()
+        .unwrap()
+        .replace("vmail", "nobody")
+        .replace("/usr/local/bin/roost", &program);
+    succeed(&mut postfix("stop"));
+    for (file, more) in [
+        ("master.cf", &*pipe),
+        ("main.cf", "virtual_transport = roost\nroost_destination_recipient_limit = 1\n"),
+    ] {
+        write_file(&etc, file, &(std::fs::read_to_string(etc.join(file)).unwrap() + more));
+    }
+    succeed(&mut postfix("start"));
+    let reply = smtp(
+        address,
+        &["MAIL FROM:<>", &format!("RCPT TO:<{ADA}>"), "DATA", "Subject: piped\r\n\r\nhello\r\n."],
+    );
+    assert!(reply.starts_with("250"), "{reply}");
+    eventually("the pipe delivers", || {
+        std::fs::read_to_string(etc.join("log"))
+            .unwrap()
+            .contains("delivered via roost service")
+            .then_some(())
+    });
+    assert_eq!(node.inbox_subjects(ADA), ["by the MTA", "piped"]);
 }
 
 #[test]

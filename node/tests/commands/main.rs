@@ -23,6 +23,7 @@ mod conflicts;
 mod connections;
 mod corpus;
 mod dbox;
+mod deliver_command;
 mod delivery;
 mod demo;
 mod doctor;

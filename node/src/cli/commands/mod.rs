@@ -8,6 +8,7 @@ pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod conflicts;
+pub(crate) mod deliver;
 pub(crate) mod doctor;
 pub(crate) mod dsync;
 pub(crate) mod dump;

@@ -34,7 +34,7 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
     let mailbox = mailbox.map_err(|error| Failure::usage(format!("{}: {error}", args.mailbox)))?;
     let record = find_user(context, &args.user).await?;
     let one = open(context, record, false).await?;
-    let body = Arc::new(receive(context).await?);
+    let body = Arc::new(receive(context, Vec::new(), Exit::CannotCreate).await?);
     let message = NewMessage { body, flags: Vec::new(), internal_date: None };
     let append = Append { mailbox: mailbox.clone(), create: false, messages: vec![message], delivery: None };
     let response = one.account.request(Request::Append(append)).await?;
@@ -48,14 +48,20 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
 }
 
 /// Spools standard input. Fails if the stream is interrupted, so that a partial message is never saved.
-async fn receive(context: &mut Context) -> Result<Spooled, Failure> {
+/// `head` is input that was already read, and `too_large` is the exit code for an oversized message.
+pub(super) async fn receive(
+    context: &mut Context,
+    head: Vec<u8>,
+    too_large: Exit,
+) -> Result<Spooled, Failure> {
     let limit = context.running.config.limits.message_size.0;
     let mut incoming = context.running.services.spool.begin();
     let Some(input) = &mut context.input else {
         return Err(Failure::new(Exit::Data, "standard input is not available"));
     };
+    let mut head = Some(bytes::Bytes::from(head)).filter(|head| !head.is_empty());
     loop {
-        let next = input.next().await;
+        let next = if head.is_some() { Ok(head.take()) } else { input.next().await };
         let Some(octets) = next.map_err(|error| Failure::try_again(format!("nothing was saved: {error}")))?
         else {
             break;
@@ -63,7 +69,7 @@ async fn receive(context: &mut Context) -> Result<Spooled, Failure> {
         if incoming.size().saturating_add(octets.len() as u64) > limit {
             let message =
                 format!("the message is larger than limits.message_size, {limit} bytes: nothing was saved");
-            return Err(Failure::new(Exit::CannotCreate, message));
+            return Err(Failure::new(too_large, message));
         }
         incoming = context
             .running

@@ -447,7 +447,9 @@ impl Backend {
 
     fn find_recipient(&self, ticket: Ticket, address: String) -> BackendFuture {
         let services = Arc::clone(&self.services);
-        Box::pin(async move { (ticket, BackendStep::Recipient(services.find_recipient(&address).await)) })
+        Box::pin(
+            async move { (ticket, BackendStep::Recipient(services.find_recipient(&address, "lmtp").await)) },
+        )
     }
 
     fn deliver(
@@ -510,16 +512,20 @@ impl Backend {
 
 impl Services {
     /// Looks up the user for an address, first as given and then without the detail after the delimiter.
-    async fn find_recipient(&self, address: &str) -> Result<UserRecord, RecipientRefused> {
+    pub async fn find_recipient(
+        &self,
+        address: &str,
+        service: &'static str,
+    ) -> Result<UserRecord, RecipientRefused> {
         if let Some(why) = self.standby.reason() {
             return Err(RecipientRefused::Unavailable(why.into()));
         }
         let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
-        if let Some(record) = self.auth.lookup_for(address, "lmtp").await.map_err(unavailable)? {
+        if let Some(record) = self.auth.lookup_for(address, service).await.map_err(unavailable)? {
             return Ok(record);
         }
         let bare = without_detail(address, &self.recipient_delimiter).ok_or(RecipientRefused::UnknownUser)?;
-        self.auth.lookup_for(&bare, "lmtp").await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
+        self.auth.lookup_for(&bare, service).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
     }
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.

@@ -1,0 +1,108 @@
+//! `roost deliver` delivers a message from standard input, in place of `dovecot-lda`.
+//!
+//! It takes the same path as LMTP: Sieve, quota, the delivery log, and forwarding to the account's owner.
+
+use std::sync::Arc;
+
+use account::api::{Append, NewMessage};
+use clap::Args;
+use message::header;
+use model::{DeliveryKey, MailboxName};
+use session::{Envelope, RecipientRefused};
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+
+/// How much of the message is searched for header fields.
+const HEAD_BYTES: usize = 64 << 10;
+const FIELD_BYTES_MAX: usize = 255;
+
+/// Deliver a message from standard input through Sieve, as dovecot-lda does
+#[derive(Debug, Args)]
+pub(crate) struct DeliverArgs {
+    /// Destination user
+    #[arg(short = 'd', value_name = "USER", allow_hyphen_values = true)]
+    user: String,
+    /// Envelope sender [default: from the message's "From " line or Return-Path]
+    #[arg(short = 'f', value_name = "SENDER", allow_hyphen_values = true)]
+    sender: Option<String>,
+    /// Envelope recipient, with any detail [default: USER]
+    #[arg(short = 'a', value_name = "ORIGINAL_RECIPIENT", allow_hyphen_values = true)]
+    recipient: Option<String>,
+    /// Mailbox to use instead of INBOX, if it exists
+    #[arg(short = 'm', value_name = "MAILBOX", allow_hyphen_values = true)]
+    mailbox: Option<String>,
+    /// Exit with 77 if the message is rejected; this is also the default
+    #[arg(short = 'e')]
+    _exit_on_rejection: bool,
+}
+
+/// An MTA bounces a message for every exit code except 75, so a fault of this host must become that code.
+pub(crate) fn exit_for_mta(exit: Exit) -> Exit {
+    if matches!(exit, Exit::Ok | Exit::NoUser | Exit::NotPermitted) { exit } else { Exit::TryAgain }
+}
+
+pub(crate) async fn run(context: &mut Context, args: &DeliverArgs) -> Result<Exit, Failure> {
+    let services = Arc::clone(&context.running.services);
+    let record = services.find_recipient(&args.user, "lda").await.map_err(|refused| match refused {
+        RecipientRefused::UnknownUser | RecipientRefused::BadAddress => Failure::no_user(&args.user),
+        RecipientRefused::Unavailable(why) => Failure::try_again(why),
+    })?;
+    let mut head = read_head(context).await?;
+    let from_line = take_from_line(&mut head);
+    let fields = &head[..header::header_len(&head)];
+    let field = |name: &[u8]| {
+        header::fields_named(fields, name)
+            .next()
+            .map(|field| String::from_utf8_lossy(&field.unfolded(FIELD_BYTES_MAX)).into_owned())
+    };
+    let sender = args.sender.clone().or(from_line).or_else(|| field(b"Return-Path"));
+    let envelope = Envelope {
+        // MTAs pass the null sender under this name.
+        sender: address(&sender.filter(|sender| sender != "MAILER-DAEMON").unwrap_or_default()),
+        recipient: address(
+            args.recipient.as_ref().filter(|recipient| !recipient.is_empty()).unwrap_or(&args.user),
+        ),
+        message_id: field(b"Message-ID").unwrap_or_default().into(),
+    };
+    let typed = args.mailbox.as_deref().unwrap_or_default();
+    let mailbox =
+        MailboxName::new(&services.names.resolve_script_name(typed)).unwrap_or_else(|_| MailboxName::inbox());
+    // Postfix passes the detail only in -m, so two recipients of one message can differ in nothing else.
+    let destination = format!("{}{typed}", envelope.recipient.to_lowercase());
+    let delivery = message::received::queue_id(fields).map(|id| DeliveryKey::derive(&id, &destination));
+    let body = Arc::new(super::save::receive(context, head, Exit::NotPermitted).await?);
+    let messages = vec![NewMessage { body, flags: Vec::new(), internal_date: None }];
+    let append = Append { mailbox, create: true, messages, delivery };
+    services.deliver("lda", record, append, envelope).await.map(|()| Exit::Ok).map_err(|reply| {
+        Failure::new(if reply.code >= 500 { Exit::NotPermitted } else { Exit::TryAgain }, reply.text)
+    })
+}
+
+async fn read_head(context: &mut Context) -> Result<Vec<u8>, Failure> {
+    let mut head = Vec::new();
+    while head.len() < HEAD_BYTES
+        && let Some(input) = &mut context.input
+        && let Some(octets) = input.next().await.map_err(Failure::try_again)?
+    {
+        head.extend_from_slice(&octets);
+    }
+    Ok(head)
+}
+
+/// Removes a leading mbox separator, and returns the sender that it names.
+fn take_from_line(head: &mut Vec<u8>) -> Option<String> {
+    let end = head.iter().position(|octet| *octet == b'\n')?;
+    let line = String::from_utf8_lossy(head[..end].strip_prefix(b"From ")?).into_owned();
+    // `From : x` is an obsolete form of the header field.
+    if line.trim_start().starts_with(':') {
+        return None;
+    }
+    head.drain(..=end);
+    line.split(' ').next().map(str::to_owned)
+}
+
+/// Drops angle brackets, and control characters that could end a header field in an automatic reply.
+fn address(text: &str) -> Arc<str> {
+    text.trim().trim_matches(['<', '>']).replace(char::is_control, "").into()
+}

@@ -84,7 +84,7 @@ impl Authenticator {
                 let outcome = match exchange.entry.take() {
                     Some(entry) => {
                         let lookup = Lookup::login(entry.user.clone(), &exchange.facts, None);
-                        self.authorize(&lookup, entry)
+                        self.authorize(&lookup, entry, &exchange.facts)
                             .await
                             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why))
                     }

@@ -105,7 +105,7 @@ impl Authenticator {
         };
         let is_right = self.verify(entry.as_ref(), password.clone()).await?;
         match lookup.zip(entry).filter(|_| is_right) {
-            Some((lookup, entry)) => self.authorize(&lookup, entry).await,
+            Some((lookup, entry)) => self.authorize(&lookup, entry, facts).await,
             None => Ok(LoginOutcome::BadCredentials),
         }
     }
@@ -138,6 +138,7 @@ impl Authenticator {
         &self,
         lookup: &Lookup,
         entry: PassdbEntry,
+        facts: &LoginContext,
     ) -> Result<LoginOutcome, Unavailable> {
         if entry.nologin {
             return Ok(LoginOutcome::Disabled);
@@ -147,7 +148,12 @@ impl Authenticator {
         let is_submission = lookup.service == "smtp";
         let settings =
             if is_submission { Lookup::internal(user.clone()) } else { lookup.settings_of(user.clone()) };
+        // An alias and a master user have their own restrictions, instead of those of the account's user.
+        let forbids = |owner: &PassdbEntry| {
+            owner.user == entry.user && (owner.nologin || !owner.allows_address(facts.remote, facts.peer))
+        };
         Ok(match self.resolve(move |users| users.find(&settings)).await? {
+            Some(owner) if forbids(&owner) => LoginOutcome::Disabled,
             Some(owner) => LoginOutcome::Ok(record(owner)),
             None if is_submission && lookup.login_user.is_none() => {
                 LoginOutcome::Ok(record(PassdbEntry { user, ..entry }))

@@ -123,9 +123,13 @@ impl<'a> Client<'a> {
     }
 
     /// Retries until the bucket is granted and a witness is accepted, or until the timeout.
+    ///
+    /// Each attempt uses the next node. A grant can succeed after its client has timed out and left, and no
+    /// client then releases the bucket at that node.
     pub(super) fn grant_and_witness(mut self, timeout: Duration) -> Result<(), String> {
         let done = crate::wait::until(timeout, || {
-            self.epoch = None;
+            (self.epoch, self.line) = (None, None);
+            self.node = (self.node + 1) % self.arena.addresses.len();
             self.grant();
             let before = self.arena.accepted.load(Ordering::Acquire);
             let epoch = self.epoch?;

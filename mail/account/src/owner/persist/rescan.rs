@@ -342,7 +342,14 @@ fn external_flag_changes(
 
 /// Files that the mailbox has no message for.
 impl Owner {
-    fn ingest_unknown(&mut self, now: Now, id: MailboxId, unknown: Vec<ObservedFile>) -> Result<(), Refused> {
+    fn ingest_unknown(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        mut unknown: Vec<ObservedFile>,
+    ) -> Result<(), Refused> {
+        // A scan lists files in hash order. A fixed order lets a seeded simulation repeat its I/O.
+        unknown.sort_unstable_by(|a, b| a.base.cmp(&b.base));
         let mut new = Vec::new();
         let (homes, on_their_way) = (self.find_foreign_bases(id, &unknown), self.bases_in_transit(id));
         for file in unknown {

@@ -58,6 +58,7 @@ impl Owner {
         self.remove_metadata(stamp, named.id);
         self.remove_access(stamp, named.id);
         self.issue_delete(stamp, stamp.into(), named.id);
+        self.resolve_uids(now)?;
         Ok(Reply::Done)
     }
 

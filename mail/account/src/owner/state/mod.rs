@@ -80,9 +80,10 @@ impl AccountImage {
                 self.writeback.subscriptions |= matches!(record.op, Op::Subscribe { .. });
                 self.view_builder.invalidate_op(&self.state, &record.op);
                 self.view_builder.pending.arriving = arriving_bodies(record, foreign);
-                // Messages can appear out of UID order if they come from a peer or waited for their body.
+                // Messages can appear out of UID order if they come from a peer or waited for their body. So can
+                // one that two sites moved to different mailboxes, when the mailbox that won is deleted (V1).
                 let is_filled = matches!(record.op, Op::Filled { .. });
-                let can_be_late = foreign || is_filled;
+                let can_be_late = foreign || is_filled || matches!(record.op, Op::MailboxDelete { .. });
                 // A peer's `Filled` changes nothing that clients see here. Neither does a visible message
                 // losing or regaining its body.
                 self.view_builder.pending.overtakes = !foreign && releases_waiting(record);

@@ -222,3 +222,28 @@ fn a_standby_site_is_home_to_no_mailbox() {
     }
     assert_eq!(home(&mut pair.a), Some(pair.b.world.site));
 }
+
+#[test]
+fn deleting_the_winner_of_two_concurrent_moves_shows_the_message_under_a_new_uid() {
+    for deleter in 0..2 {
+        let mut pair = Pair::new(Volume::Private);
+        let sent = pair.a.world.deliver("moved", 1);
+        pair.a.run(sent);
+        pair.agree();
+        pair.link(false);
+        pair.b.world.later(60);
+        for (site, to) in [(&mut pair.a, "loser"), (&mut pair.b, "winner")] {
+            site.run(Request::Create { name: name(to), special_use: None });
+            let inbox = id_of(site.owner(), "INBOX");
+            site.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name(to) });
+        }
+        assert_eq!(pair.check()[0].texts("loser"), [(1, "moved")]);
+        pair.link(true);
+        assert_eq!(pair.agree().texts("loser"), []);
+        let site = if deleter == 0 { &mut pair.a } else { &mut pair.b };
+        site.run(Request::Delete { name: name("winner") });
+        pair.check();
+        (pair.a.owner, pair.b.owner) = (None, None);
+        assert_eq!(pair.agree().texts("loser"), [(2, "moved")]);
+    }
+}

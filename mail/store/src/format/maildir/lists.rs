@@ -238,10 +238,13 @@ pub(crate) fn read_subscriptions(
 pub(crate) fn parse_subscriptions(bytes: &[u8], separator: char, exists: Exists<'_>) -> Vec<MailboxName> {
     let text = text::decoded(bytes);
     let mut lines = text.lines().peekable();
+    let is_dotted = separator == '.';
     let separator = lines.next_if(|line| is_version_2(line)).map_or(separator, |_| '\t');
     let name = |line: &str| {
         let level = |level| decode_utf7(unescape(level).as_bytes()).unwrap_or_else(|_| unescape(level));
-        MailboxName::new(&line.split(separator).map(level).collect::<Vec<_>>().join("/")).ok()
+        // In Maildir++, only a shared mailbox's name can have a slash. Dovecot splits it at its owner's dots.
+        let joiner = if is_dotted && line.contains('/') { "." } else { "/" };
+        MailboxName::new(&line.split(separator).map(level).collect::<Vec<_>>().join(joiner)).ok()
     };
     lines.filter_map(|line| subscribed_name(line, name, exists)).collect()
 }

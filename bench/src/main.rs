@@ -8,6 +8,7 @@
 
 mod bounds;
 mod chart;
+mod database_logins;
 mod growth;
 mod loads;
 mod machine;
@@ -84,6 +85,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let scale = arguments.messages.map_or(Scale::FULL, Scale::at_most);
     if arguments.list {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
+        println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
         for axis in &growth::AXES {
             println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
         }
@@ -97,6 +99,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         bail!(missing);
     }
     ensure!(arguments.rounds > 0, "--rounds must be at least 1");
+    if only == database_logins::NAME {
+        return database_logins::measure(Stores::open(&arguments.data)?.path(), arguments.rounds);
+    }
     let chosen: Vec<&Load> = ALL.iter().filter(|load| load.name.contains(only)).collect();
     ensure!(!chosen.is_empty(), "no load matches {only}: see --list");
 

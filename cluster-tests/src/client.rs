@@ -153,7 +153,13 @@ pub fn deliver(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: 
     };
     let octets = new_message(rng, oracle, token);
     let delivery = (!keyless).then_some(key);
-    let append = Append { mailbox, create: rng.random_bool(0.3), messages: Vec::new(), delivery };
+    let append = Append {
+        mailbox,
+        create: rng.random_bool(0.3),
+        messages: Vec::new(),
+        delivery,
+        ignores_quota: false,
+    };
     PlannedRequest::Append(append, vec![(octets, BTreeSet::new())], None)
 }
 
@@ -173,7 +179,7 @@ fn retry(rng: &mut StdRng, oracle: &mut Oracle, elapsed_us: u64, keyless: bool) 
     let (content, token) = picked;
     let (mailbox, delivery) = (token.mailbox.clone(), token.key.filter(|_| !keyless));
     let octets = oracle.octets.get(content).cloned().unwrap_or_default();
-    let append = Append { mailbox, create: true, messages: Vec::new(), delivery };
+    let append = Append { mailbox, create: true, messages: Vec::new(), delivery, ignores_quota: false };
     PlannedRequest::Append(append, vec![(octets, BTreeSet::new())], None)
 }
 
@@ -194,7 +200,8 @@ fn append(rng: &mut StdRng, oracle: &mut Oracle, now_us: u64, elapsed_us: u64) -
         };
         messages.push((new_message(rng, oracle, token), flags));
     }
-    let append = Append { mailbox, create: false, messages: Vec::new(), delivery: None };
+    let append =
+        Append { mailbox, create: false, messages: Vec::new(), delivery: None, ignores_quota: false };
     PlannedRequest::Append(append, messages, internal_date)
 }
 

@@ -504,13 +504,14 @@ fn clone_request(request: &Request) -> Request {
                 flags: message.flags.clone(),
                 internal_date: message.internal_date,
             };
-            let Append { mailbox, create, messages, delivery } = append;
+            let Append { mailbox, create, messages, delivery, ignores_quota } = append;
             let messages = messages.iter().map(copy).collect();
             Request::Append(Append {
                 mailbox: mailbox.clone(),
                 create: *create,
                 messages,
                 delivery: *delivery,
+                ignores_quota: *ignores_quota,
             })
         }
         Request::Replace { from, uid, append } => {

@@ -300,6 +300,7 @@ impl SimOpener {
             configured: MailboxName::new("Archive")
                 .into_iter()
                 .map(|name| account::owner::ops::auto_create::ConfiguredMailbox {
+                    subscribe: true,
                     name,
                     special_use: None,
                     create: true,

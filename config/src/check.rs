@@ -21,6 +21,7 @@ pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     mailboxes(&config.mail, reader);
     sieve(config, reader);
     acl(config, reader);
+    crate::check_hooks::check(config, reader);
     listen(config, reader);
     tls(config, reader);
     auth(config, reader);
@@ -186,8 +187,8 @@ fn listen(config: &Config, reader: &mut Reader<'_>) {
         }
     }
     for (name, _) in config.listen.all().filter(|(_, listener)| listener.proxy_protocol) {
-        if name == "sasl" {
-            reader.complain_at("listen.sasl", "this listener does not support proxy_protocol");
+        if matches!(name, "sasl" | "quota_policy") {
+            reader.complain_at(&format!("listen.{name}"), "this listener does not support proxy_protocol");
         } else if config.auth.trusted_networks.is_empty() {
             reader.complain_at(
                 &format!("listen.{name}"),
@@ -298,6 +299,13 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
             );
         }
     }
+    let has_no_users = |entry: &PassdbEntry| matches!(entry.driver, Driver::Oauth2 | Driver::Http);
+    if config.auth.userdb.is_empty() && !passdb.is_empty() && passdb.iter().all(has_no_users) {
+        reader.complain_at(
+            "auth.passdb",
+            "these passdbs only check logins; add an [[auth.userdb]] that knows the users",
+        );
+    }
     check_duration(reader, "auth.cache", config.auth.cache, Duration::ZERO, Duration::from_secs(3600));
     if config.auth.username_format.as_deref().is_some_and(|format| !is_stable_format(format)) {
         reader.complain_at(
@@ -323,9 +331,21 @@ fn is_stable_format(format: &str) -> bool {
 }
 
 fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
+    let is_userdb = path.starts_with("auth.userdb");
+    let is_general = |key: &str| match key {
+        "deny" | "continue_on_failure" | "mechanisms" => !is_userdb,
+        "settings" => !matches!(entry.driver, Driver::PasswdFile | Driver::Static),
+        _ => ["driver", "master", "username_format", "default_fields", "override_fields"].contains(&key),
+    };
     let needed = match entry.driver {
         Driver::PasswdFile => ["path", "default_scheme"].as_slice(),
+        Driver::Static if is_userdb && entry.password.is_none() => &["allow_all_users"],
         Driver::Static => &["password", "users"],
+        Driver::Pam => &["service"],
+        Driver::Passwd => &[],
+        Driver::Http => &["url", "tls_ca_cert_file"],
+        Driver::Dict => &["default_scheme", "dovecot_file", "url"],
+        Driver::Oauth2 => &["dovecot_file", "url", "jwks_url", "issuers", "audience", "tls_ca_cert_file"],
         Driver::Sql => {
             &["default_scheme", "dovecot_file", "url", "password_query", "user_query", "iterate_query"]
         }
@@ -348,13 +368,18 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
             "tls_ca_cert_file",
         ],
     };
-    if needed.contains(&"url") && entry.url.is_none() && entry.dovecot_file.is_none() {
+    if needed.contains(&"url")
+        && entry.url.is_none()
+        && entry.dovecot_file.is_none()
+        && entry.jwks_url.is_none()
+        && entry.settings.is_empty()
+    {
         reader.complain_at(
             &format!("{path}.url"),
             format!("{} needs url or dovecot_file", entry.driver.name()),
         );
     }
-    for &key in PassdbEntry::KEYS.iter().filter(|key| !["driver", "master"].contains(key)) {
+    for &key in PassdbEntry::KEYS.iter().filter(|key| !is_general(key)) {
         let place = format!("{path}.{key}");
         if reader.has(&place) && !needed.contains(&key) {
             reader.complain_at(
@@ -376,7 +401,20 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
             format!("unknown scheme; expected one of {known}"),
         );
     }
-    if entry.driver == Driver::Static {
+    if entry.username_format.as_deref().is_some_and(|format| Template::of_user(format).is_none()) {
+        reader.complain_at(&format!("{path}.username_format"), "use only %u, %n and %d");
+    }
+    let checks_only_passwords = matches!(entry.driver, Driver::Pam | Driver::Oauth2 | Driver::Http);
+    if entry.deny == Some(true) && (checks_only_passwords || entry.master == Some(true)) {
+        reader.complain_at(
+            &format!("{path}.deny"),
+            "this passdb cannot be a deny list; use a separate passwd-file",
+        );
+    }
+    if is_userdb && entry.driver == Driver::Oauth2 {
+        reader.complain_at(&format!("{path}.driver"), "oauth2 can only be a passdb");
+    }
+    if needed.contains(&"password") && entry.deny != Some(true) {
         let password = format!("{path}.password");
         match entry.password.as_deref().unwrap_or_default() {
             "" => reader.complain_at(&password, "static needs password = \"...\""),
@@ -589,7 +627,13 @@ fn is_uidl_format(format: &str) -> bool {
     is_unique && length <= 70
 }
 
-fn check_duration(reader: &mut Reader<'_>, key: &str, value: Duration, least: Duration, most: Duration) {
+pub(crate) fn check_duration(
+    reader: &mut Reader<'_>,
+    key: &str,
+    value: Duration,
+    least: Duration,
+    most: Duration,
+) {
     if value < least || value > most {
         reader.complain_at(key, format!("write a duration from {least:?} to {most:?}"));
     }

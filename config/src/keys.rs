@@ -2,6 +2,7 @@
 //!
 //! The doc comments on the keys are written for operators: `roost config show --defaults` prints them.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,10 +10,13 @@ use auth::passdb::{Network, SecretText};
 
 use crate::listener::Listener;
 use crate::location::MailLocation;
+use crate::scripts::{PersonalScripts, ScriptSource};
 use crate::section::{Tables, reserved, section};
+use crate::user_path::UserPath;
 use crate::value::{
-    DatabaseUrl, DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat,
-    Mechanism, Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
+    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause, LogFormat,
+    LogLevel, MailFormat, Mechanism, Plaintext, Purpose, QuotaResource, ReplicationMode, ScoreType,
+    Separator, Service, SiteRole, Size, TlsVersion,
 };
 
 const SECOND: u64 = 1;
@@ -38,6 +42,8 @@ section! {
         tls: Tls = Tls::default(),
         /// Authentication and user databases.
         auth: Auth = Auth::default(),
+        /// Key-value tables shared with other programs, for quota usage, last logins and Sieve scripts.
+        dict: Tables<Dict> = Tables::default(),
         /// The nodes of this site.
         cluster: Cluster = Cluster::default(),
         /// Replication with other sites.
@@ -78,8 +84,8 @@ section! {
         state_dir: PathBuf = "/var/lib/roost".into(),
         /// UNIX socket on which this node accepts `roost` commands.
         admin_socket: PathBuf = "/run/roost/admin.sock".into(),
-        /// The "user" or "user:group" to switch to after binding the listeners. Required when started as
-        /// root.
+        /// The "user" or "user:group" to switch to after binding the listeners, by name or number. Required
+        /// when started as root.
         run_as: Option<String> = None,
     }
 }
@@ -103,6 +109,8 @@ section! {
         /// LAYOUT= and ALT=, as in "mdbox:~/store:ALT=/old/%d/%n". It applies to accounts that have a store
         /// at that location and have never had mail in another store.
         location: Option<MailLocation> = None,
+        /// Whether a new account's Maildir is created at location too, instead of in its home.
+        create_at_location: bool = false,
         /// With "fsync", an acknowledged change is on stable storage. With "relaxed", it may be lost if the
         /// machine crashes.
         durability: Durability = Durability::Fsync,
@@ -138,9 +146,11 @@ section! {
         /// Special use advertised to clients: "archive", "drafts", "junk", "sent" or "trash". It is stored on
         /// a mailbox that has never had a special use. A user's own choice is not overridden.
         special_use: Option<Purpose> = None,
-        /// Whether to create and subscribe the mailbox in accounts that have never had it. It is not
+        /// Whether to create the mailbox in accounts that have never had it. It is not
         /// recreated after the user deletes it.
         create: bool = false,
+        /// Whether a mailbox that is created this way is also subscribed.
+        subscribe: bool = true,
     }
 }
 
@@ -162,6 +172,8 @@ section! {
         /// Dovecot's auth-client protocol, which Postfix and Exim use to check passwords. Must be a loopback
         /// address or a UNIX socket.
         sasl: Vec<Listener> = Vec::new(),
+        /// Postfix's policy protocol, to refuse mail for full accounts before it is accepted.
+        quota_policy: Vec<Listener> = Vec::new(),
         /// HTTP for /metrics, /healthz, /readyz and the status page at /. A non-loopback address requires
         /// metrics.token.
         admin_http: Vec<Endpoint> = Vec::new(),
@@ -179,6 +191,8 @@ section! {
         key: Option<PathBuf> = None,
         /// Minimum TLS version: "1.2" or "1.3".
         min_version: TlsVersion = TlsVersion::V12,
+        /// Whether plain listeners offer STARTTLS.
+        starttls: bool = true,
         /// Additional certificates, selected by the server name that the client requests (SNI).
         sni: Tables<Sni> = Tables::default(),
     }
@@ -201,9 +215,10 @@ section! {
     Auth requires [] {
         /// SASL mechanisms: PLAIN, LOGIN, SCRAM-SHA-256, SCRAM-SHA-1. SCRAM is offered only if every user's
         /// stored password supports it ({SCRAM-SHA-256} or {PLAIN}). Clients prefer SCRAM, so offering it
-        /// would lock out users with other hashes.
+        /// would lock out users with other hashes. OAUTHBEARER and XOAUTH2 are added if a passdb is "oauth2".
         mechanisms: Vec<Mechanism> = vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
-        /// When plaintext passwords are accepted without TLS: "never", "loopback" or "always".
+        /// When plaintext passwords are accepted without TLS: "never", "loopback", "trusted" (loopback and
+        /// trusted_networks) or "always".
         plaintext_without_tls: Plaintext = Plaintext::Loopback,
         /// Domain appended to user names that have none.
         default_realm: Option<String> = None,
@@ -222,10 +237,17 @@ section! {
         failure_forgive: Duration = seconds(MINUTE),
         /// Networks of webmail servers and proxies, such as "10.0.0.0/8". For these addresses, one user's
         /// failed logins do not delay other users, and limits.connections_unauthenticated does not apply.
-        /// Only they may connect to a listener that has proxy_protocol = true.
+        /// Only they may connect to a listener that has proxy_protocol = true, or name a client's address with
+        /// XCLIENT or ID.
         trusted_networks: Vec<Network> = Vec::new(),
         /// Maximum number of password hashes computed concurrently. 0 means one per processor.
         hashes_max: u32 = 0,
+        /// The dictionary that receives the time of each login, in UNIX seconds.
+        last_login_to: Option<String> = None,
+        /// The key of that time, below "shared/". %s is the service.
+        last_login_key: String = "last-login/%u".to_owned(),
+        /// The services that count as a login: "imap", "pop3", "sieve", "lmtp" and "lda".
+        last_login_services: Vec<Service> = vec![Service::Imap, Service::Pop3],
         /// User databases, tried in order. The first that contains the user decides.
         passdb: Tables<PassdbEntry> = Tables::default(),
         /// Databases of homes, mail locations and quotas, tried in order. Without any, the passdbs answer.
@@ -236,7 +258,7 @@ section! {
 section! {
     /// `[[auth.passdb]]` and `[[auth.userdb]]`
     PassdbEntry requires ["driver"] {
-        /// "passwd-file", "static", "sql" or "ldap".
+        /// "passwd-file", "static", "sql", "ldap", "pam", "passwd", "oauth2", "http" or "dict".
         driver: Driver = Driver::PasswdFile,
         /// passwd-file: the file, in Dovecot's syntax: user:{SCHEME}hash:uid:gid::home::extra
         path: Option<PathBuf> = None,
@@ -249,10 +271,26 @@ section! {
         users: Option<Vec<String>> = None,
         /// If `true`, the users of this passdb may log in as any user, but not as themselves.
         master: Option<bool> = None,
-        /// sql, ldap: a Dovecot 2.3 file such as dovecot-sql.conf.ext. The keys below override its settings.
+        /// If `true`, the users of this passdb cannot log in, whatever the other passdbs say.
+        deny: Option<bool> = None,
+        /// If `true`, a login that this passdb rejects is tried against the next one.
+        continue_on_failure: Option<bool> = None,
+        /// The mechanisms whose logins this passdb checks. By default, "oauth2" checks tokens, and the
+        /// others check passwords.
+        mechanisms: Option<Vec<Mechanism>> = None,
+        /// Rewrites the name for this database only. "%n" drops the domain.
+        username_format: Option<String> = None,
+        /// Fields for users who lack them, such as { home = "/var/vmail/%d/%n" }.
+        default_fields: BTreeMap<String, String> = BTreeMap::new(),
+        /// Fields that replace those in the database.
+        override_fields: BTreeMap<String, String> = BTreeMap::new(),
+        /// static userdb: if `true`, every name is a user. Otherwise a passdb must have the user.
+        allow_all_users: Option<bool> = None,
+        /// sql, ldap, oauth2, dict: a Dovecot 2.3 file such as dovecot-sql.conf.ext.
+        /// The keys below override its settings.
         dovecot_file: Option<PathBuf> = None,
-        /// sql, ldap: the servers, in order of preference: postgres://, mysql://, sqlite:PATH, ldap:// or
-        /// ldaps://. "file:PATH" and "env:NAME" read the URL from there.
+        /// The servers, in order of preference: postgres://, mysql://, sqlite:PATH, ldap://, ldaps://,
+        /// https://, redis:// or proxy:SOCKET:NAME. "file:PATH" and "env:NAME" read the URL from there.
         url: Option<Vec<DatabaseUrl>> = None,
         /// sql: the query for a user's password and login restrictions.
         password_query: Option<String> = None,
@@ -284,8 +322,60 @@ section! {
         auth_bind: Option<bool> = None,
         /// ldap: if `true`, ldap:// connections require STARTTLS.
         tls: Option<bool> = None,
-        /// ldap: the PEM file of the CA that signed the server's certificate. Defaults to the system's CAs.
+        /// ldap, oauth2, http: the PEM file of the CA that signed the server's certificate.
+        /// Defaults to the system's CAs.
         tls_ca_cert_file: Option<PathBuf> = None,
+        /// pam: the file in /etc/pam.d. Defaults to "roost".
+        service: Option<String> = None,
+        /// oauth2: the provider's signing keys, to verify tokens without a request for each login.
+        jwks_url: Option<String> = None,
+        /// oauth2: the accepted values of the iss claim. Required with jwks_url.
+        issuers: Option<Vec<String>> = None,
+        /// oauth2: the accepted values of the aud claim. Required with jwks_url.
+        audience: Option<Vec<String>> = None,
+        /// Any other setting that a dovecot_file could have, such as { scope = "email" }. Values may be
+        /// "file:PATH" or "env:NAME".
+        settings: BTreeMap<String, SecretText> = BTreeMap::new(),
+    }
+}
+
+section! {
+    /// `[[dict]]`
+    Dict requires ["name", "driver"] {
+        /// The name by which other keys refer to the dictionary.
+        name: String = String::new(),
+        /// "sql", "redis", "socket" (Dovecot's dict protocol) or "file".
+        driver: DictDriver = DictDriver::Sql,
+        /// sql, redis: the servers, in order of preference.
+        url: Option<Vec<DatabaseUrl>> = None,
+        /// sql: a Dovecot 2.3 file with a connect line and map blocks.
+        dovecot_file: Option<PathBuf> = None,
+        /// sql: "mysql", "pgsql" or "sqlite", for the connect line of dovecot_file.
+        sql_driver: Option<String> = None,
+        /// redis: text in front of every key.
+        prefix: Option<String> = None,
+        /// socket, file: the path. That of a file may contain ~, %u, %n and %d.
+        path: Option<UserPath> = None,
+        /// socket: the dictionary's name at the server. Defaults to name.
+        remote_name: Option<String> = None,
+        /// sql: where each key is stored.
+        map: Tables<DictMap> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[[dict.map]]`
+    DictMap requires ["pattern", "table", "value_field"] {
+        /// The key, such as "priv/quota/storage" or "shared/last-login/$user".
+        pattern: String = String::new(),
+        /// The table or view.
+        table: String = String::new(),
+        /// The column with the value.
+        value_field: String = String::new(),
+        /// The column with the user's name, for keys below "priv/".
+        username_field: Option<String> = None,
+        /// The column of each variable in the pattern, such as { username = "$user" }.
+        fields: BTreeMap<String, String> = BTreeMap::new(),
     }
 }
 
@@ -414,6 +504,38 @@ section! {
         /// Whether delivery to a full account fails temporarily (452), so that the MTA retries, instead of
         /// bouncing (552).
         full_tempfail: bool = false,
+        /// The grace as a size. It replaces grace_percent.
+        grace: Option<Size> = None,
+        /// Defaults for the fields quota_rule, quota_rule2 and so on, such as "Trash:storage=+100M".
+        rules: Vec<String> = Vec::new(),
+        /// The dictionary that receives priv/quota/storage and priv/quota/messages after each change.
+        report_to: Option<String> = None,
+        /// Whether to keep the file maildirsize up to date, for panels that read it.
+        maildirsize: bool = false,
+        /// The policy service's action for a message that fits.
+        policy_success: String = "DUNNO".to_owned(),
+        /// Its action for an unknown recipient.
+        policy_nouser: String = "DUNNO".to_owned(),
+        /// Its action for a full account.
+        policy_overquota: String = "552 5.2.2 Mailbox is full".to_owned(),
+        /// Its action for a message that is larger than the whole quota. Defaults to policy_overquota.
+        policy_toolarge: Option<String> = None,
+        /// Programs to run when usage crosses a threshold. Only the first entry that a change crosses runs.
+        warning: Tables<QuotaWarning> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[[quota.warning]]`
+    QuotaWarning requires ["percent", "command"] {
+        /// The threshold, as a percentage of the account's limit.
+        percent: u32 = 0,
+        /// "storage" or "messages".
+        resource: QuotaResource = QuotaResource::Storage,
+        /// If `true`, the program runs when usage falls below the threshold.
+        below: bool = false,
+        /// The program's absolute path and its arguments, which may contain %u, %n and %d.
+        command: Vec<String> = Vec::new(),
     }
 }
 
@@ -425,6 +547,10 @@ section! {
         headers: Vec<DeliveryHeader> = vec![DeliveryHeader::ReturnPath, DeliveryHeader::DeliveredTo],
         /// If `true`, mail for user+folder@domain goes to that mailbox instead of INBOX, if it exists.
         detail_mailbox: bool = false,
+        /// Whether a missing mailbox is created for user+folder, `roost deliver -m` and Sieve's fileinto.
+        create_mailboxes: bool = false,
+        /// Whether a mailbox that a delivery creates is also subscribed.
+        subscribe_mailboxes: bool = false,
     }
 }
 
@@ -435,18 +561,87 @@ section! {
         /// SMTP without TLS or authentication, as a local MTA does. If unset, redirected messages stay in
         /// INBOX and no mail is sent.
         submission: Option<String> = None,
-        /// Script files that run for every user before the user's own script, which runs only if they keep
-        /// the message. They are reloaded when they change, and must be the same on all nodes.
-        before: Vec<PathBuf> = Vec::new(),
-        /// Script files that run for every user after the user's own script, if it keeps the message or does
-        /// not exist. They are reloaded when they change, and must be the same on all nodes.
-        after: Vec<PathBuf> = Vec::new(),
+        /// Scripts that run before the user's own script, which runs only if they keep the message. Each is a
+        /// file, a directory or "dict:NAME". A path with ~, %u, %n or %d, or after "optional:", may be missing.
+        /// Changes apply at once. Files must be the same on all nodes.
+        before: Vec<ScriptSource> = Vec::new(),
+        /// Like before, for scripts that run after the user's own, if it keeps the message or does not exist.
+        after: Vec<ScriptSource> = Vec::new(),
+        /// Like before, for a script that runs only if the user has no active script.
+        default: Option<ScriptSource> = None,
+        /// Dovecot's sieve setting, such as "file:/var/sieve/%u;active=/var/sieve/%u.sieve". The scripts there
+        /// are copied into an account when it is first opened.
+        personal: Option<PersonalScripts> = None,
         /// Directory of NAME.sieve files that scripts can use with 'include :global "NAME"'. They are
         /// reloaded when they change, and must be the same on all nodes.
         global: Option<PathBuf> = None,
         /// Header fields that no script can add or delete (addheader, deleteheader), such as "X-Verified". Received and Auto-Submitted
         /// are never deleted.
         protected_headers: Vec<String> = Vec::new(),
+        /// Maximum size of a script uploaded by ManageSieve, up to 2M.
+        max_script_size: Size = Size::mebibytes(1),
+        /// Maximum actions for one message.
+        max_actions: u32 = 32,
+        /// Maximum redirects of one message. 0 forbids redirects.
+        max_redirects: u32 = 4,
+        /// Whether a redirect has the recipient as its envelope sender, so that it passes SPF.
+        redirect_from_recipient: bool = false,
+        /// Whether a vacation reply has the recipient as its envelope sender, instead of the null sender.
+        vacation_from_recipient: bool = false,
+        /// Whether vacation replies only to mail that names the user in To or Cc.
+        vacation_check_recipient: bool = true,
+        /// Directory of the programs that the operator's scripts may run with vnd.dovecot.pipe.
+        pipe_dir: Option<PathBuf> = None,
+        /// The same for vnd.dovecot.filter.
+        filter_dir: Option<PathBuf> = None,
+        /// The same for vnd.dovecot.execute.
+        execute_dir: Option<PathBuf> = None,
+        /// The time after which such a program is killed.
+        program_timeout: Duration = seconds(10 * SECOND),
+        /// The ManageSieve URL for the IMAPSIEVE capability. If set, users can run their own scripts on IMAP
+        /// events.
+        imap_url: Option<String> = None,
+        /// The header field that spamtest reads.
+        spamtest: ScoreHeader = ScoreHeader::default(),
+        /// The header field that virustest reads.
+        virustest: ScoreHeader = ScoreHeader::default(),
+        /// Scripts and programs that run on IMAP events, for example to train a spam filter.
+        imap: Tables<ImapSieve> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[sieve.spamtest]` and `[sieve.virustest]`
+    ScoreHeader requires [] {
+        /// The field's name, optionally with a colon and a regular expression whose first group is the value.
+        header: Option<String> = None,
+        /// "score" (a number), "strlen" (the value's length) or "text".
+        kind: ScoreType = ScoreType::Score,
+        /// The value that means certain spam or a certain virus, such as "5.0", or a field to read it from.
+        max: String = "10".to_owned(),
+        /// text: the value for each result, starting with result 0.
+        texts: Vec<String> = Vec::new(),
+    }
+}
+
+section! {
+    /// `[[sieve.imap]]`
+    ImapSieve requires [] {
+        /// The mailbox that has received the message. It may contain *.
+        mailbox: String = "*".to_owned(),
+        /// Mailboxes to which the entry does not apply, such as "Trash".
+        except: Vec<String> = Vec::new(),
+        /// The mailbox from which the message must have been copied or moved.
+        from: Option<String> = None,
+        /// "APPEND", "COPY" (which includes MOVE) and "FLAG".
+        causes: Vec<ImapCause> = vec![ImapCause::Append, ImapCause::Copy],
+        /// A script to run before the user's own.
+        before: Option<ScriptSource> = None,
+        /// A script to run after the user's own.
+        after: Option<ScriptSource> = None,
+        /// A program that gets the message on standard input: its absolute path and its arguments, which may
+        /// contain %u, %n and %d.
+        command: Vec<String> = Vec::new(),
     }
 }
 
@@ -552,11 +747,12 @@ section! {
 }
 
 impl Listen {
-    /// The listeners of the mail protocols and of SASL, each with its key.
+    /// The listeners of the mail protocols and of the services for MTAs, each with its key.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &Listener)> {
-        let Self { imap, imaps, pop3, pop3s, lmtp, managesieve, sasl, admin_http: _, peer: _ } = self;
-        let names = ["imap", "imaps", "pop3", "pop3s", "lmtp", "managesieve", "sasl"];
-        let lists = names.into_iter().zip([imap, imaps, pop3, pop3s, lmtp, managesieve, sasl]);
+        let Self { imap, imaps, pop3, pop3s, lmtp, managesieve, sasl, quota_policy, admin_http: _, peer: _ } =
+            self;
+        let names = ["imap", "imaps", "pop3", "pop3s", "lmtp", "managesieve", "sasl", "quota_policy"];
+        let lists = names.into_iter().zip([imap, imaps, pop3, pop3s, lmtp, managesieve, sasl, quota_policy]);
         lists.flat_map(|(name, list)| list.iter().map(move |listener| (name, listener)))
     }
 }

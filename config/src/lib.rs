@@ -10,6 +10,7 @@
 //! options of `auth`, and `node` builds the others.
 
 mod check;
+mod check_hooks;
 mod file;
 mod keys;
 mod listener;
@@ -17,19 +18,26 @@ mod location;
 mod nearest;
 mod options;
 mod reference;
+mod scripts;
 mod section;
+mod user_path;
 mod value;
 
 pub use file::{ConfigError, load};
 pub use keys::{
-    Acl, Auth, Cluster, ClusterTls, Config, Limits, Listen, Lmtp, Log, Mail, Mailbox, Member, Metrics, Node,
-    PassdbEntry, Quirks, Quota, Replication, ReplicationSite, ReplicationUsers, Search, Sieve, Sni, Tls,
+    Acl, Auth, Cluster, ClusterTls, Config, Dict, DictMap, ImapSieve, Limits, Listen, Lmtp, Log, Mail,
+    Mailbox, Member, Metrics, Node, PassdbEntry, Quirks, Quota, QuotaWarning, Replication, ReplicationSite,
+    ReplicationUsers, ScoreHeader, Search, Sieve, Sni, Tls,
 };
 pub use listener::Listener;
-pub use location::{MailLayout, MailLocation, UserPath};
+pub use location::{MailLayout, MailLocation};
+pub use options::PAM_SERVICE;
 pub use reference::show;
+pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
+pub use user_path::UserPath;
 pub use value::{
-    DatabaseUrl, DeliveryHeader, Direction, Driver, Durability, Endpoint, LogFormat, LogLevel, MailFormat,
-    Mechanism, Plaintext, Purpose, ReplicationMode, Separator, SiteRole, Size, TlsVersion,
+    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause, LogFormat,
+    LogLevel, MailFormat, Mechanism, Plaintext, Purpose, QuotaResource, ReplicationMode, ScoreType,
+    Separator, Service, SiteRole, Size, TlsVersion,
 };

@@ -14,11 +14,13 @@ pub struct Listener {
     pub mode: Option<u32>,
     /// True if each connection starts with a PROXY header.
     pub proxy_protocol: bool,
+    /// Whether to create a UNIX socket's directory, with mode 0755, if it is missing.
+    pub create_directory: bool,
 }
 
 impl From<Endpoint> for Listener {
     fn from(address: Endpoint) -> Self {
-        Self { address, user: None, group: None, mode: None, proxy_protocol: false }
+        Self { address, user: None, group: None, mode: None, proxy_protocol: false, create_directory: false }
     }
 }
 
@@ -40,6 +42,7 @@ impl Value for Listener {
             match &**key.get_ref() {
                 "address" => {}
                 "proxy_protocol" => listener.proxy_protocol = bool::read(value.get_ref(), base)?,
+                "create_directory" => listener.create_directory = bool::read(value.get_ref(), base)?,
                 "user" => listener.user = Some(text()?),
                 "group" => listener.group = Some(text()?),
                 "mode" => {
@@ -49,7 +52,8 @@ impl Value for Listener {
                 }
                 other => {
                     return Err(format!(
-                        "unknown key {other} in a listener; expected one of address, user, group, mode, proxy_protocol"
+                        "unknown key {other} in a listener; expected one of address, user, group, mode, \
+                         proxy_protocol, create_directory"
                     ));
                 }
             }
@@ -61,7 +65,7 @@ impl Value for Listener {
     }
 
     fn toml(&self) -> Option<String> {
-        if !self.has_permissions() && !self.proxy_protocol {
+        if !self.has_permissions() && !self.proxy_protocol && !self.create_directory {
             return self.address.toml();
         }
         let mode = self.mode.map(|mode| quoted(&format!("{mode:04o}")));
@@ -70,6 +74,7 @@ impl Value for Listener {
             ("user", self.user.toml()),
             ("group", self.group.toml()),
             ("mode", mode),
+            ("create_directory", self.create_directory.then_some(true).toml()),
             ("proxy_protocol", self.proxy_protocol.then_some(true).toml()),
         ];
         let pairs: Vec<String> =

@@ -5,17 +5,26 @@
 //!   refused with advice.
 //! - No two accounts share a path, and a user name cannot escape its directory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use toml::de::DeValue;
 
+use crate::user_path::{Scope, UserPath};
 use crate::value::{MailFormat, Value, quoted};
 
 const EXAMPLE: &str = "write it as Dovecot's mail_location, such as \"maildir:~/Maildir:LAYOUT=fs\"";
 /// Options that concern only Dovecot's caches, locks and internals. `UTF-8` is not needed because such names
 /// are detected automatically.
-const IGNORED_OPTIONS: [&str; 7] =
-    ["INDEXCACHE", "VOLATILEDIR", "ITERINDEX", "NO-NOSELECT", "NO-FS-VALIDATION", "ALTNOCHECK", "UTF-8"];
+const IGNORED_OPTIONS: [&str; 8] = [
+    "INDEXPVT",
+    "INDEXCACHE",
+    "VOLATILEDIR",
+    "ITERINDEX",
+    "NO-NOSELECT",
+    "NO-FS-VALIDATION",
+    "ALTNOCHECK",
+    "UTF-8",
+];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MailLocation {
@@ -34,38 +43,6 @@ pub enum MailLayout {
     MaildirPlusPlus,
     Fs,
     Index,
-}
-
-/// A path template that is expanded for each user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UserPath {
-    is_in_home: bool,
-    parts: Vec<PathSegment>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum PathSegment {
-    Text(String),
-    /// A `%` variable, truncated to `width` characters.
-    Variable {
-        of: Variable,
-        width: Option<usize>,
-        is_lower: bool,
-    },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Variable {
-    User,
-    Local,
-    Domain,
-}
-
-/// The users that a location applies to.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
-    AllUsers,
-    OneUser,
 }
 
 impl MailLocation {
@@ -110,7 +87,8 @@ impl MailLocation {
             ("LAYOUT", "fs") => self.layout = Some(MailLayout::Fs),
             ("LAYOUT", "index") => self.layout = Some(MailLayout::Index),
             ("ALT", path) if !is_maildir => self.alternative = Some(UserPath::parse(path, scope)?),
-            ("INDEX", "MEMORY") if is_maildir => {}
+            // A Maildir's UIDs and flags are not in its index.
+            ("INDEX", _) if is_maildir => {}
             ("DIRNAME", "dbox-Mails") | ("MAILBOXDIR", "mailboxes") if !is_maildir => {}
             ("INDEX" | "CONTROL" | "INBOX", path)
                 if UserPath::parse(path, scope).as_ref() == Ok(&self.root) => {}
@@ -140,84 +118,6 @@ impl Value for MailLocation {
 
     fn toml(&self) -> Option<String> {
         Some(quoted(&self.text))
-    }
-}
-
-impl UserPath {
-    /// Expands the template for a user. Returns `None` if the user name would escape its directory.
-    pub fn expand(&self, home: &Path, user: &str) -> Option<PathBuf> {
-        let (local, domain) = user.rsplit_once('@').unwrap_or((user, ""));
-        let mut path = String::new();
-        for part in &self.parts {
-            match part {
-                PathSegment::Text(text) => path.push_str(text),
-                PathSegment::Variable { of, width, is_lower } => {
-                    let value = match of {
-                        Variable::User => user,
-                        Variable::Local => local,
-                        Variable::Domain => domain,
-                    };
-                    let value: String = value.chars().take(width.unwrap_or(usize::MAX)).collect();
-                    if value.contains('/') || matches!(value.as_str(), "." | "..") {
-                        return None;
-                    }
-                    path.push_str(&if *is_lower { value.to_lowercase() } else { value });
-                }
-            }
-        }
-        let path = if self.is_in_home { home.join(path.trim_start_matches('/')) } else { path.into() };
-        Some(path.components().collect())
-    }
-
-    fn parse(text: &str, scope: Scope) -> Result<Self, String> {
-        let in_home = ["~", "%h", "%{home}"].iter().find_map(|home| text.strip_prefix(home));
-        let in_home = in_home.filter(|rest| rest.is_empty() || rest.starts_with('/'));
-        let (mut rest, mut parts) = (in_home.unwrap_or(text).trim_end_matches('/'), Vec::new());
-        while let Some((before, after)) = rest.split_once('%') {
-            let unknown = || {
-                format!(
-                    "{text} has a variable that is not known: write %u, %n or %d, or name each home in the user database and write ~"
-                )
-            };
-            let (variable, behind) = PathSegment::variable(after).ok_or_else(unknown)?;
-            parts.extend([PathSegment::Text(before.to_owned()), variable]);
-            rest = behind;
-        }
-        parts.push(PathSegment::Text(rest.to_owned()));
-        let is_own = |part: &PathSegment| {
-            matches!(part, PathSegment::Variable { of: Variable::User | Variable::Local, width: None, .. })
-        };
-        let is_apart = match in_home {
-            Some(rest) => !rest.split('/').any(|level| level == ".."),
-            None => text.starts_with('/') && (scope == Scope::OneUser || parts.iter().any(is_own)),
-        };
-        if !is_apart || text.contains(['\n', '\0']) {
-            return Err(format!(
-                "{text:?} does not give each account its own directory; use a path below ~/, or \
-                 an absolute path containing %u or %n"
-            ));
-        }
-        Ok(Self { is_in_home: in_home.is_some(), parts })
-    }
-}
-
-impl PathSegment {
-    /// Parses the variable after a `%` and returns it with the remaining text.
-    fn variable(text: &str) -> Option<(Self, &str)> {
-        let digits = text.find(|letter: char| !letter.is_ascii_digit())?;
-        let (width, text) = text.split_at(digits);
-        let (is_lower, text) = text.strip_prefix('L').map_or((false, text), |text| (true, text));
-        let (name, rest) = match text.strip_prefix('{') {
-            Some(long) => long.split_once('}')?,
-            None => text.split_at_checked(1)?,
-        };
-        let of = match name {
-            "u" | "user" => Variable::User,
-            "n" | "username" => Variable::Local,
-            "d" | "domain" => Variable::Domain,
-            _ => return None,
-        };
-        Some((Self::Variable { of, width: width.parse().ok(), is_lower }, rest))
     }
 }
 

@@ -2,22 +2,41 @@
 
 use std::path::PathBuf;
 
-use auth::passdb::{ExternalDriver, ExternalOptions, LookupPurpose, SecretText};
+use auth::passdb::{DatabaseRules, ExternalDriver, ExternalOptions, LookupPurpose, SecretText};
 use auth::variables::Template;
 use auth::{PassdbOptions, PasswdFileOptions, PenaltyOptions, Scheme, StaticPassdbOptions};
 
-use crate::keys::{Auth, PassdbEntry};
-use crate::value::{Driver, Plaintext};
+use crate::keys::{Auth, Config, PassdbEntry};
+use crate::value::{Driver, Mechanism, Plaintext};
 
-impl Auth {
+/// The PAM service of a passdb that names none.
+pub const PAM_SERVICE: &str = "roost";
+
+impl Config {
     /// The files with database credentials, which may be readable only by root.
     pub fn secret_files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.passdb.iter().chain(self.userdb.iter()).flat_map(|entry| {
-            let secrets = entry.url.iter().flatten().map(|url| &url.0).chain(&entry.dnpass);
-            secrets
-                .filter_map(|secret| if let SecretText::File(path) = secret { Some(path) } else { None })
-                .chain(&entry.dovecot_file)
-        })
+        let databases = || self.auth.passdb.iter().chain(self.auth.userdb.iter());
+        let urls = databases()
+            .map(|entry| &entry.url)
+            .chain(self.dict.iter().map(|dict| &dict.url))
+            .flatten()
+            .flatten();
+        let secrets = databases()
+            .flat_map(|entry| entry.settings.values().chain(&entry.dnpass))
+            .chain(urls.map(|url| &url.0));
+        let files = databases()
+            .map(|entry| &entry.dovecot_file)
+            .chain(self.dict.iter().map(|dict| &dict.dovecot_file));
+        secrets
+            .filter_map(|secret| if let SecretText::File(path) = secret { Some(path) } else { None })
+            .chain(files.flatten())
+    }
+}
+
+impl Auth {
+    pub fn pam_services(&self) -> Vec<String> {
+        let entries = self.passdb.iter().filter(|entry| entry.driver == Driver::Pam);
+        entries.map(|entry| entry.service.as_deref().unwrap_or(PAM_SERVICE).to_owned()).collect()
     }
 
     /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
@@ -27,25 +46,32 @@ impl Auth {
             self.passdb
                 .iter()
                 .filter(|entry| entry.master.unwrap_or(false) == is_master)
-                .filter_map(|entry| passdb(entry, purposes))
+                .filter_map(|entry| Some((passdb(entry, purposes)?, rules(entry))))
                 .collect()
         };
+        let mut offered = mechanisms(&self.mechanisms);
+        if self.passdb.iter().any(|entry| entry.driver == Driver::Oauth2)
+            && !offered.iter().any(|one| one.is_bearer())
+        {
+            offered.extend(mechanisms(&BEARER));
+        }
         auth::Options {
             passdbs: passdbs(false, if self.userdb.is_empty() { &[Password, User][..] } else { &[Password] }),
             masters: passdbs(true, &[Password]),
-            userdbs: self.userdb.iter().filter_map(|entry| passdb(entry, &[User])).collect(),
+            userdbs: self
+                .userdb
+                .iter()
+                .filter_map(|entry| Some((passdb(entry, &[User])?, rules(entry))))
+                .collect(),
             master_separator: self.master_separator.clone(),
             username_format: self.username_format.as_deref().and_then(|format| Template::parse(format).ok()),
             cache: self.cache,
-            mechanisms: self
-                .mechanisms
-                .iter()
-                .filter_map(|mechanism| auth::Mechanism::from_name(mechanism.name()))
-                .collect(),
+            mechanisms: offered,
             default_realm: self.default_realm.clone(),
             plaintext_without_tls: match self.plaintext_without_tls {
                 Plaintext::Never => auth::PlaintextPolicy::Never,
                 Plaintext::Loopback => auth::PlaintextPolicy::Loopback,
+                Plaintext::Trusted => auth::PlaintextPolicy::Trusted,
                 Plaintext::Always => auth::PlaintextPolicy::Always,
             },
             penalty: PenaltyOptions {
@@ -62,6 +88,24 @@ impl Auth {
     }
 }
 
+const BEARER: [Mechanism; 2] = [Mechanism::OauthBearer, Mechanism::Xoauth2];
+
+fn mechanisms(list: &[Mechanism]) -> Vec<auth::Mechanism> {
+    list.iter().filter_map(|mechanism| auth::Mechanism::from_name(mechanism.name())).collect()
+}
+
+fn rules(entry: &PassdbEntry) -> DatabaseRules {
+    let default: &[Mechanism] = if entry.driver == Driver::Oauth2 { &BEARER } else { &[] };
+    DatabaseRules {
+        mechanisms: mechanisms(entry.mechanisms.as_deref().unwrap_or(default)),
+        deny: entry.deny == Some(true),
+        continue_on_failure: entry.continue_on_failure == Some(true),
+        username_format: entry.username_format.as_deref().and_then(Template::of_user),
+        default_fields: entry.default_fields.clone(),
+        override_fields: entry.override_fields.clone(),
+    }
+}
+
 /// Returns `None` for an incomplete entry, which `check` has already refused.
 fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<PassdbOptions> {
     let external = |driver| {
@@ -75,6 +119,14 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
     match entry.driver {
         Driver::Sql => external(ExternalDriver::Sql),
         Driver::Ldap => external(ExternalDriver::Ldap),
+        Driver::Pam => external(ExternalDriver::Pam),
+        Driver::Passwd => external(ExternalDriver::Passwd),
+        Driver::Oauth2 => external(ExternalDriver::Oauth2),
+        Driver::Http => external(ExternalDriver::Http),
+        Driver::Dict => external(ExternalDriver::Dict),
+        Driver::Static if purposes == [LookupPurpose::User] && entry.password.is_none() => {
+            Some(PassdbOptions::StaticUserdb { allow_all_users: entry.allow_all_users == Some(true) })
+        }
         Driver::PasswdFile => Some(PassdbOptions::PasswdFile(PasswdFileOptions {
             path: entry.path.clone()?,
             default_scheme: entry
@@ -84,14 +136,14 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
                 .unwrap_or(Scheme::Crypt),
         })),
         Driver::Static => Some(PassdbOptions::Static(StaticPassdbOptions {
-            password: entry.password.clone()?,
+            password: entry.password.clone().or_else(|| entry.deny.map(|_| "unused".to_owned()))?,
             users: entry.users.clone().unwrap_or_default(),
         })),
     }
 }
 
 /// The entry's keys under the names that they have in Dovecot's files.
-fn settings(entry: &PassdbEntry) -> Vec<(&'static str, SecretText)> {
+fn settings(entry: &PassdbEntry) -> Vec<(String, SecretText)> {
     let flag = |value: Option<bool>| value.map(|is_on| if is_on { "yes" } else { "no" }.to_owned());
     let texts = [
         ("default_pass_scheme", entry.default_scheme.clone()),
@@ -109,11 +161,16 @@ fn settings(entry: &PassdbEntry) -> Vec<(&'static str, SecretText)> {
         ("iterate_attrs", entry.iterate_attrs.clone()),
         ("auth_bind", flag(entry.auth_bind)),
         ("tls", flag(entry.tls)),
+        ("service", entry.service.clone()),
+        ("jwks_url", entry.jwks_url.clone()),
+        ("issuers", entry.issuers.as_ref().map(|list| list.join(" "))),
+        ("audience", entry.audience.as_ref().map(|list| list.join(" "))),
         ("tls_ca_cert_file", entry.tls_ca_cert_file.as_ref().map(|path| path.display().to_string())),
     ];
     let texts = texts.into_iter().filter_map(|(key, text)| Some((key, SecretText::Inline(text?))));
     let urls = entry.url.iter().flatten().map(|url| ("url", url.0.clone()));
-    texts.chain(urls).chain(entry.dnpass.clone().map(|password| ("dnpass", password))).collect()
+    let own = texts.chain(urls).chain(entry.dnpass.clone().map(|password| ("dnpass", password)));
+    entry.settings.clone().into_iter().chain(own.map(|(key, value)| (key.to_owned(), value))).collect()
 }
 
 #[cfg(test)]
@@ -150,7 +207,11 @@ mod tests {
         assert_eq!((options.verifications_max, options.decoy_secret), (3, [7; 32]));
         let file = PasswdFileOptions { path: "/etc/users".into(), default_scheme: Scheme::Ssha512 };
         let fixed = StaticPassdbOptions { password: "{PLAIN}x".to_owned(), users: vec!["ada".to_owned()] };
-        assert_eq!(options.passdbs, [PassdbOptions::PasswdFile(file), PassdbOptions::Static(fixed)]);
+        assert_eq!(
+            options.passdbs,
+            [PassdbOptions::PasswdFile(file), PassdbOptions::Static(fixed)]
+                .map(|driver| (driver, DatabaseRules::default()))
+        );
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Types of configuration values: parsing, printing and error messages.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -112,6 +113,26 @@ impl<V: Value> Value for Vec<V> {
 
     fn toml(&self) -> Option<String> {
         Some(format!("[{}]", self.iter().filter_map(Value::toml).collect::<Vec<_>>().join(", ")))
+    }
+}
+
+impl<V: Value> Value for BTreeMap<String, V> {
+    fn read(value: &DeValue<'_>, base: &Path) -> Result<Self, String> {
+        let Some(table) = value.as_table() else {
+            return wrong_type("a table such as { name = \"value\" }", value);
+        };
+        table
+            .iter()
+            .map(|(key, value)| Ok((key.get_ref().to_ascii_lowercase(), V::read(value.get_ref(), base)?)))
+            .collect()
+    }
+
+    fn toml(&self) -> Option<String> {
+        let pairs: Vec<_> = self
+            .iter()
+            .filter_map(|(key, value)| Some(format!("{} = {}", quoted(key), value.toml()?)))
+            .collect();
+        (!pairs.is_empty()).then(|| format!("{{ {} }}", pairs.join(", ")))
     }
 }
 
@@ -262,7 +283,7 @@ impl Value for DatabaseUrl {
     fn toml(&self) -> Option<String> {
         if let SecretText::Inline(url) = &self.0
             && !url.contains('@')
-            && !url.contains("password")
+            && !["pass", "secret", "token", "key="].iter().any(|word| url.contains(word))
         {
             return url.toml();
         }
@@ -345,7 +366,7 @@ choices! {
 }
 choices! {
     /// When plaintext passwords are accepted without TLS.
-    Plaintext { Never = "never", Loopback = "loopback", Always = "always" }
+    Plaintext { Never = "never", Loopback = "loopback", Trusted = "trusted", Always = "always" }
 }
 choices! {
     /// The hierarchy separator in mailbox names.
@@ -358,11 +379,43 @@ choices! {
         Login = "LOGIN",
         ScramSha256 = "SCRAM-SHA-256",
         ScramSha1 = "SCRAM-SHA-1",
+        OauthBearer = "OAUTHBEARER",
+        Xoauth2 = "XOAUTH2",
     }
 }
 choices! {
     /// Kinds of user databases.
-    Driver { PasswdFile = "passwd-file", Static = "static", Sql = "sql", Ldap = "ldap" }
+    Driver {
+        PasswdFile = "passwd-file",
+        Static = "static",
+        Sql = "sql",
+        Ldap = "ldap",
+        Pam = "pam",
+        Passwd = "passwd",
+        Oauth2 = "oauth2",
+        Http = "http",
+        Dict = "dict",
+    }
+}
+choices! {
+    /// Kinds of dictionaries.
+    DictDriver { Sql = "sql", Redis = "redis", Socket = "socket", File = "file" }
+}
+choices! {
+    /// The ways to use an account, under Dovecot's names.
+    Service { Imap = "imap", Pop3 = "pop3", Sieve = "sieve", Lmtp = "lmtp", Lda = "lda" }
+}
+choices! {
+    /// What a quota limits.
+    QuotaResource { Storage = "storage", Messages = "messages" }
+}
+choices! {
+    /// The IMAP events that run a script (RFC 6785).
+    ImapCause { Append = "APPEND", Copy = "COPY", Flag = "FLAG" }
+}
+choices! {
+    /// How a scanner's header field gives its result.
+    ScoreType { Score = "score", Length = "strlen", Text = "text" }
 }
 choices! {
     /// Whether an acknowledgement waits for a peer site.

@@ -9,8 +9,10 @@ pub mod cli;
 pub mod cluster;
 pub mod delivery;
 pub mod descriptors;
+pub mod dicts;
 pub mod frontend;
 pub mod pool;
+pub mod programs;
 pub mod rebalance;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded_bugs;

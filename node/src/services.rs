@@ -5,6 +5,8 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use auth::passdb::Lookup;
+use auth::variables::Template;
 use auth::{Authenticator, UserRecord};
 use codec::imap::MailboxNaming;
 use model::ownership::OwnerNode;
@@ -16,6 +18,7 @@ use store::spool::{Incoming, Spool};
 use store::volume_io::{IoClass, NotRun, VolumeIo};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
+use userdb::dict::DictUser;
 
 use crate::accounts::directory::AccountDirectory;
 use crate::accounts::error::AccountError;
@@ -26,6 +29,7 @@ use crate::cluster::departures::Departures;
 use crate::cluster::router::Router;
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
+use crate::dicts::{Dicts, QueuedDict};
 use crate::telemetry::metrics::Metrics;
 use crate::volume::io_pool::IoPool;
 
@@ -43,6 +47,8 @@ pub struct Services {
     pub recipient_delimiter: String,
     pub filter: Filter,
     pub quotas: Quotas,
+    pub dicts: Dicts,
+    pub last_login: Option<LastLogin>,
     pub metrics: Arc<Metrics>,
     pub router: Router,
     /// Buckets that are being handed over to other nodes.
@@ -56,7 +62,39 @@ pub struct Services {
     pub names: MailboxNaming,
 }
 
+/// Where the times of logins are written.
+pub struct LastLogin {
+    dict: Arc<QueuedDict>,
+    key: Template,
+    services: Vec<config::Service>,
+}
+
+impl LastLogin {
+    pub fn new(auth: &config::Auth, dicts: &Dicts) -> Option<Self> {
+        let (dict, key) = (
+            dicts.get(auth.last_login_to.as_ref()?)?,
+            Template::parse(&format!("shared/{}", auth.last_login_key)).ok()?,
+        );
+        Some(Self { dict: Arc::clone(dict), key, services: auth.last_login_services.clone() })
+    }
+}
+
 impl Services {
+    /// Queues the time of a login or a delivery for `auth.last_login_to`.
+    pub fn record_login(&self, record: &UserRecord, service: &'static str) {
+        let service = if service == "managesieve" { "sieve" } else { service };
+        if let Some(last) = &self.last_login
+            && last.services.iter().any(|counted| counted.name() == service)
+            && let Ok(home) = self.homes.home(record)
+        {
+            let key = last.key.render(&Lookup::by_service(record.user.clone(), service));
+            last.dict.set(
+                DictUser { name: record.user.to_string(), home },
+                vec![(key, crate::time::unix_s().to_string())],
+            );
+        }
+    }
+
     /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
     pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         let account = self.unopened(record).await?;

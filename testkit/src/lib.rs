@@ -5,6 +5,7 @@
 //! named here. Without these variables, as under `cargo test`, a test runs as it does in the gate.
 //! The product does not depend on this crate.
 
+pub mod databases;
 mod line_client;
 mod ports;
 mod seeds;

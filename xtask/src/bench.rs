@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use crate::cargo;
 use crate::runner::{self, Limits, Report};
 
-/// Environment variable that names an existing binary to measure instead of building one.
+/// Environment variable that names an existing binary to use instead of building one.
 const SERVER: &str = "ROOST_BIN";
 const RELEASE_BYTES_MAX: u64 = 40_000_000;
 /// Name prefixes of the tests that call `testkit::time_limit`.
@@ -31,21 +31,16 @@ const TIMED: [&str; 14] = [
 ];
 
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
-    let server = match std::env::var_os(SERVER) {
-        Some(server) => PathBuf::from(server),
-        None if options.iter().any(|option| option.starts_with("--profile")) => {
-            build(root, "profiling", "roost")?
-        }
-        None => {
-            let server = build(root, "release", "roost")?;
-            let bytes = server.metadata()?.len();
-            ensure!(
-                bytes < RELEASE_BYTES_MAX,
-                "the release binary has {bytes} bytes; the limit is {RELEASE_BYTES_MAX}"
-            );
-            server
-        }
-    };
+    let is_profiled =
+        options.iter().any(|option| option.starts_with("--profile")) && std::env::var_os(SERVER).is_none();
+    let server = if is_profiled { build(root, "profiling", "roost")? } else { release_binary(root)? };
+    if !is_profiled && std::env::var_os(SERVER).is_none() {
+        let bytes = server.metadata()?.len();
+        ensure!(
+            bytes < RELEASE_BYTES_MAX,
+            "the release binary has {bytes} bytes; the limit is {RELEASE_BYTES_MAX}"
+        );
+    }
     let status = Command::new(build(root, "release", "bench")?)
         .args(options)
         .current_dir(root)
@@ -76,6 +71,10 @@ pub(crate) fn time_limits(root: &Path) -> Result<()> {
         report.add(outcome);
     })?;
     report.conclude()
+}
+
+pub(crate) fn release_binary(root: &Path) -> Result<PathBuf> {
+    std::env::var_os(SERVER).map_or_else(|| build(root, "release", "roost"), |server| Ok(server.into()))
 }
 
 fn build(root: &Path, profile: &str, package: &str) -> Result<PathBuf> {

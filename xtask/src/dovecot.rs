@@ -19,7 +19,8 @@ use crate::packages::is_root_on_debian;
 const SUITE: &str = "trixie";
 /// `util-linux` provides `setpriv`, which the tests use to drop root after switching to the unpacked tree's
 /// programs.
-const PACKAGES: [&str; 2] = ["dovecot-imapd", "util-linux"];
+const PACKAGES: [&str; 6] =
+    ["dovecot-imapd", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-pgsql", "dovecot-ldap", "util-linux"];
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// The directory under `target` where `node/tests/commands/old_server.rs` expects the tree.
 const UNPACKED: &str = "dovecot-2.4";
@@ -32,11 +33,9 @@ pub(crate) fn unpack_if_possible(root: &Path) -> Result<()> {
         println!("unpacking Dovecot 2.4 needs root on Debian; the tests that use it will be skipped");
         return Ok(());
     }
-    if !unpacked.exists() {
+    if !PACKAGES.iter().all(|name| unpacked.join("usr/share/doc").join(name).exists()) {
         let making = target_directory(root).join(format!("{UNPACKED}.making"));
-        if making.exists() {
-            fs::remove_dir_all(&making)?;
-        }
+        [&making, &unpacked].into_iter().filter(|old| old.exists()).try_for_each(fs::remove_dir_all)?;
         download(&making)?;
         extract(&making, &unpacked)?;
     }
@@ -92,7 +91,7 @@ fn mirror() -> Result<String> {
     Ok(sources.lines().next().context("apt has no source for this Debian release")?.to_owned())
 }
 
-fn output(command: &mut Command) -> Result<String> {
+pub(crate) fn output(command: &mut Command) -> Result<String> {
     let ran = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot run {command:?}"))?;
     ensure!(ran.status.success(), "{command:?} failed ({})", ran.status);
     Ok(String::from_utf8_lossy(&ran.stdout).into_owned())

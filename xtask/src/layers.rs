@@ -8,7 +8,7 @@ const LAYERS: [(&str, &str); 2] = [
     (
         "node/src/",
         "main lib cli server frontend rebalance account_admin services delivery accounts cluster volume \
-         descriptors pool telemetry time seeded_bugs",
+         dicts programs descriptors pool telemetry time seeded_bugs",
     ),
     ("mail/account/src/", "lib inspect owner handle reader api snapshot"),
 ];

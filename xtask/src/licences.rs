@@ -24,13 +24,37 @@ const PERMISSIVE: &[&str] = &[
     "Zlib",
 ];
 
-pub(crate) fn run(root: &Path) -> Result<()> {
+fn packages(root: &Path) -> Result<Vec<Value>> {
     let output = crate::cargo::command(root, &["metadata", "--format-version", "1"])
         .output()
         .context("cannot run cargo metadata")?;
     let metadata: Value =
         serde_json::from_slice(&output.stdout).context("cargo metadata did not print valid JSON")?;
-    let packages = metadata["packages"].as_array().context("cargo metadata listed no packages")?;
+    metadata["packages"].as_array().cloned().context("cargo metadata listed no packages")
+}
+
+/// The licence files of the dependencies, which a distributed binary must carry. Each text appears once.
+pub(crate) fn notices(root: &Path) -> Result<String> {
+    let mut texts = std::collections::BTreeMap::<Vec<u8>, String>::new();
+    for package in packages(root)?.iter().filter(|package| !package["source"].is_null()) {
+        let manifest = Path::new(package["manifest_path"].as_str().context("a package has no manifest")?);
+        for file in
+            std::fs::read_dir(manifest.with_file_name(""))?.flatten().filter(|file| file.path().is_file())
+        {
+            let name = file.file_name().to_string_lossy().to_uppercase();
+            if ["LICEN", "COPYING", "NOTICE"].iter().any(|start| name.starts_with(start)) {
+                *texts.entry(std::fs::read(file.path())?).or_default() += &format!(" {}", package["name"]);
+            }
+        }
+    }
+    Ok(texts
+        .iter()
+        .map(|(text, names)| format!("===={names}\n\n{}\n", String::from_utf8_lossy(text)))
+        .collect())
+}
+
+pub(crate) fn run(root: &Path) -> Result<()> {
+    let packages = &packages(root)?;
     let mut bad = Vec::new();
     for package in packages {
         let licence = package["license"].as_str().unwrap_or("none");

@@ -4,6 +4,7 @@
 mod bench;
 mod cargo;
 mod ci;
+mod dist;
 mod dovecot;
 mod exim;
 mod layers;
@@ -27,6 +28,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   release COMMIT      Add a commit to the list of releases and record its fixtures
   bench               Compare Roost with Debian's Dovecot (see bench --help)
   bench time-limits   Run the tests that have time limits one at a time, and enforce the limits
+  package             Build a .deb and a tarball in target/dist
   tidy                Check sizes of files and functions, headers, and words that must not be committed
   licences            Check that every dependency has a permissive licence
   readme              Run the commands in README.md
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
         ["release", commit] => release::record(&root, commit),
         ["bench", "time-limits"] => bench::time_limits(&root),
         ["bench", options @ ..] => bench::run(&root, options),
+        ["package"] => dist::run(&root),
         ["tidy"] => tidy::run(&root),
         ["licences"] => licences::run(&root),
         ["readme"] => readme::run(&root),

@@ -12,14 +12,16 @@ use crate::runner::{self, Job, Lane, Limits, Report};
 use crate::{ci, release, seeds};
 
 const MINUTES_MAX: u64 = 7 * 24 * 60;
-/// Name prefixes of the server tests that have a seed or a size. The other server tests do the same on every run.
-const VARYING: [&str; 8] = [
+/// Name prefixes of the server tests that have a seed or a size, and of the switches from Dovecot. The other
+/// server tests do the same on every run.
+const VARYING: [&str; 9] = [
     "jepsen/suite::clients::",
     "jepsen/suite::kill::",
     "jepsen/suite::lock::",
     "locking/lib::",
     "locking/site::schedule::",
     "roost/commands::faults::",
+    "roost/commands::installations::",
     "roost/commands::killed::",
     "rpc/suite::garbage::",
 ];

@@ -8,6 +8,7 @@
 //! - A user name has one canonical form ([`UserName`]). Client input is converted to it or rejected.
 //! - Login attempts do not reveal whether an account exists (RFC 5802 §9).
 
+pub mod app_password;
 pub mod authenticator;
 pub mod mechanism;
 pub mod passdb;

@@ -15,16 +15,16 @@ use crate::passdb::Lookup;
 pub struct UnknownVariable(String);
 
 /// A text with variables.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template(pub Vec<TemplatePart>);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TemplatePart {
     Text(String),
     Variable(Variable),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Variable {
     pub source: VariableSource,
     filters: Vec<Filter>,
@@ -43,10 +43,12 @@ pub enum VariableSource {
     Attribute(String),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Filter {
     Lower,
     Upper,
+    /// Puts a backslash before each quote and backslash.
+    Escape,
     LocalPart,
     Domain,
     /// A length of 0 means the rest of the value.
@@ -84,7 +86,19 @@ impl Template {
     /// Uses the text as a format for user names. Returns `None` if the result is not a valid name.
     pub fn rename(&self, user: UserName) -> Option<UserName> {
         let lookup = Lookup::internal(user);
-        UserName::parse(&self.expand(|variable| variable.value(&lookup)), None).ok()
+        UserName::parse(&self.render(&lookup), None).ok()
+    }
+
+    /// Expands the text for a use that needs no escaping.
+    pub fn render(&self, lookup: &Lookup) -> String {
+        self.expand(|variable| variable.value(lookup))
+    }
+
+    /// Parses a text whose only variables are the user's name and its parts.
+    pub fn of_user(text: &str) -> Option<Self> {
+        Self::parse(text)
+            .ok()
+            .filter(|template| template.sources().all(|source| *source == VariableSource::User))
     }
 
     /// Replaces each variable with the result of `value`, which must do any escaping.
@@ -132,13 +146,18 @@ impl Variable {
             }
             VariableSource::Attribute(name) => attributes.get(name).cloned().unwrap_or_default(),
         };
+        self.filtered(value)
+    }
+
+    /// Applies the modifiers to the value of the source.
+    pub fn filtered(&self, value: String) -> String {
         self.filters.iter().fold(value, |value, filter| filter.apply(value))
     }
 
-    /// Parses `[[OFFSET.]LENGTH][L|U]`, followed by a letter or by `{NAME | FILTER ...}`.
+    /// Parses `[[OFFSET.]LENGTH][L|U|E]`, followed by a letter or by `{NAME | FILTER ...}`.
     fn parse(text: &str) -> Option<(Self, &str)> {
         let (range, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (cases, rest) = rest.split_at(rest.find(|c| c != 'L' && c != 'U')?);
+        let (cases, rest) = rest.split_at(rest.find(|c| !"LUE".contains(c))?);
         let (expression, rest) = match rest.strip_prefix('{') {
             Some(long) => long.split_once('}')?,
             None => rest.split_at_checked(1)?,
@@ -147,7 +166,11 @@ impl Variable {
         let (source, implied) = Self::named(words.next()?)?;
         let mut filters =
             implied.map(Some).into_iter().chain(words.map(Filter::named)).collect::<Option<Vec<_>>>()?;
-        filters.extend(cases.chars().map(|case| if case == 'L' { Filter::Lower } else { Filter::Upper }));
+        filters.extend(cases.chars().map(|case| match case {
+            'L' => Filter::Lower,
+            'U' => Filter::Upper,
+            _ => Filter::Escape,
+        }));
         if !range.is_empty() {
             filters.push(Filter::substring(range.split_once('.').unwrap_or(("0", range)))?);
         }
@@ -199,6 +222,7 @@ impl Filter {
         match self {
             Self::Lower => value.to_ascii_lowercase(),
             Self::Upper => value.to_ascii_uppercase(),
+            Self::Escape => value.replace('\\', r"\\").replace('"', "\\\"").replace('\'', "\\'"),
             Self::LocalPart => value.split('@').next().unwrap_or_default().to_owned(),
             Self::Domain => value.split_once('@').unwrap_or_default().1.to_owned(),
             Self::Substring { offset, length: 0 } => value.chars().skip(*offset).collect(),

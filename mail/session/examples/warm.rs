@@ -166,8 +166,13 @@ impl Account {
                 let body = Arc::new(incoming.complete()?);
                 messages.push(NewMessage { body, flags: Vec::new(), internal_date: None });
             }
-            let append =
-                Append { mailbox: MailboxName::new("INBOX")?, create: true, messages, delivery: None };
+            let append = Append {
+                mailbox: MailboxName::new("INBOX")?,
+                create: true,
+                messages,
+                delivery: None,
+                ignores_quota: false,
+            };
             if let BackendReply::Account(Err(refused)) = self.request(Request::Append(append))? {
                 return Err(refused.into());
             }
@@ -222,6 +227,7 @@ impl Client {
             tls: true,
             tls_available: true,
             plaintext_without_tls: false,
+            may_forward: false,
             mechanisms_plain: Arc::new([]),
             mechanisms_tls: Arc::new(["PLAIN".to_owned()]),
             host: "localhost".into(),
@@ -237,6 +243,7 @@ impl Client {
             names: codec::imap::MailboxNaming::default(),
             sharing: None,
             reads_only: false,
+            sieve_url: None,
         };
         let (now, unix_s) = (now(), i64::try_from(unix_time().as_secs())?);
         let mut client = Self { session: Imap::new(connection, options, now, unix_s), now };

@@ -30,6 +30,7 @@ use store::spool::Spooled;
 use export::SessionExport;
 
 pub mod export;
+mod forwarding;
 pub mod imap;
 pub mod lmtp;
 pub mod managesieve;
@@ -181,6 +182,8 @@ pub enum BackendRequest {
     },
     /// The client's next SASL message, decoded.
     SaslResponse(Vec<u8>),
+    /// A trusted proxy has named its client's address. No reply.
+    SetClientAddress(IpAddr),
     /// Abort the SASL exchange.
     SaslCancel,
     /// IMAP LOGIN, POP3 USER and PASS.
@@ -454,6 +457,8 @@ pub enum SpoolFailed {
 #[derive(Clone, Debug)]
 pub struct Connection {
     pub remote: IpAddr,
+    /// Whether the client is a trusted proxy, which may name its own client's address.
+    pub may_forward: bool,
     pub tls: bool,
     /// STARTTLS or STLS can be offered.
     pub tls_available: bool,

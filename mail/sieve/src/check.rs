@@ -12,12 +12,14 @@ use crate::text::{Text, decode_characters};
 use crate::tree::Node;
 use crate::{
     Program, SieveError, SieveErrors, body, date, duplicate, editheader, environment, extension, extracttext,
-    flags, foreverypart, include, mailbox, notify, redirect, regexes, reject, vacation, variables,
+    flags, foreverypart, include, mailbox, metadata, notify, old_notify, programs, redirect, regexes, reject,
+    spamtest, vacation, variables,
 };
 
 /// The compiler's state for one script.
 #[derive(Default)]
 pub(crate) struct Checker {
+    is_trusted: bool,
     required: BTreeSet<&'static str>,
     errors: Vec<SieveError>,
     regexes: regexes::RegexUsage,
@@ -29,8 +31,8 @@ pub(crate) struct Checker {
 }
 
 /// Validates and compiles a whole script.
-pub(crate) fn program(tree: &[Node]) -> Result<Program, SieveErrors> {
-    let mut checker = Checker::default();
+pub(crate) fn program(tree: &[Node], is_trusted: bool) -> Result<Program, SieveErrors> {
+    let mut checker = Checker { is_trusted, ..Checker::default() };
     let rest = checker.requires(tree);
     let block = checker.block(rest);
     match SieveErrors::of(checker.errors) {
@@ -57,7 +59,7 @@ impl Checker {
         ensure_leaf(node)?;
         let mut arguments = Arguments::of(node);
         for name in arguments.texts("the name of an extension")? {
-            match extension::known(name) {
+            match extension::known(name, self.is_trusted) {
                 Some(known) => self.add(known),
                 // Each error lists every supported extension, so limit how many are built.
                 None if self.errors.len() >= ERRORS_MAX => break,
@@ -75,10 +77,14 @@ impl Checker {
 
     fn add(&mut self, extension: &'static str) {
         self.required.insert(extension);
-        if extension == "vacation-seconds" {
-            // RFC 6131 §2: `vacation-seconds` implies `vacation`.
-            self.required.insert("vacation");
-        }
+        // Some extensions imply another (RFC 6131 §2, RFC 5235 §3.2).
+        self.required.insert(match extension {
+            "vacation-seconds" => "vacation",
+            "spamtestplus" => "spamtest",
+            "imapflags" => "imap4flags",
+            "vnd.dovecot.environment" => "environment",
+            other => other,
+        });
     }
 
     pub(crate) fn has(&self, extension: &str) -> bool {
@@ -179,6 +185,18 @@ impl Checker {
             "setflag" | "addflag" | "removeflag" => Statement::Flags(flags::change(self, a)?),
             "set" => Statement::Set(variables::set(self, a)?),
             "vacation" => Statement::Vacation(Box::new(vacation::vacation(self, a)?)),
+            "mark" | "unmark" => Statement::Flags(flags::mark(self, a)?),
+            "pipe" | "filter" | "execute" => Statement::Program(programs::read(self, a)?),
+            "debug_log" => {
+                self.needs("vnd.dovecot.debug", "'debug_log'", line)?;
+                a.text("the message")?;
+                // The text could quote the message, so it is not logged.
+                Statement::If(Vec::new())
+            }
+            "denotify" => Statement::Denotify(Box::new(old_notify::read_denotify(self, a)?)),
+            "notify" if self.has("notify") && !self.has("enotify") => {
+                Statement::OldNotify(Box::new(old_notify::read(self, a)?))
+            }
             "notify" => Statement::Notify(Box::new(notify::notify(self, a)?)),
             "include" => Statement::Include(include::include(self, a)?),
             "break" => Statement::Break(foreverypart::read_break(self, a)?),
@@ -238,6 +256,11 @@ impl Checker {
             "specialuse_exists" => Test::SpecialUseExists(mailbox::special_use_exists(self, a)?),
             "valid_notify_method" => Test::ValidNotifyMethod(notify::valid(self, a)?),
             "notify_method_capability" => Test::NotifyCapability(notify::capability(self, a)?),
+            "filter" | "execute" => Test::Program(programs::read(self, a)?),
+            "spamtest" | "virustest" => Test::Score(spamtest::read(self, a)?),
+            "metadata" | "metadataexists" | "servermetadata" | "servermetadataexists" => {
+                Test::Metadata(metadata::read(self, a)?)
+            }
             "ihave" => self.ihave(a)?,
             name => return Err(SieveError::new(node.line, format!("there is no test '{name}'"))),
         };
@@ -264,7 +287,8 @@ impl Checker {
     fn ihave(&mut self, a: &mut Arguments<'_>) -> Result<Test, SieveError> {
         self.needs("ihave", "'ihave'", a.line)?;
         let names = a.texts("the name of an extension")?;
-        let known: Option<Vec<_>> = names.into_iter().map(extension::known).collect();
+        let known: Option<Vec<_>> =
+            names.into_iter().map(|name| extension::known(name, self.is_trusted)).collect();
         let has_all = known.is_some();
         self.is_missing |= !has_all;
         known.into_iter().flatten().for_each(|extension| self.add(extension));

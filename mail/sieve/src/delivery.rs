@@ -2,7 +2,7 @@
 
 use model::{MailboxName, SpecialUse};
 
-use crate::{Key, Script};
+use crate::{Key, ProgramResult, ScoreSource, Script};
 
 /// A message in wire form.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +30,44 @@ pub struct Delivery<'a> {
     pub host: &'a str,
     /// Names of header fields that scripts cannot add or delete (RFC 5293 §6).
     pub protected: &'a [String],
+    pub options: &'a RunOptions,
+}
+
+/// The operator's settings for all runs.
+#[derive(Debug)]
+pub struct RunOptions {
+    pub actions_max: usize,
+    pub redirects_max: usize,
+    /// Whether `fileinto` creates a missing mailbox without `:create`.
+    pub creates_mailboxes: bool,
+    /// Whether `vacation` replies only to mail that names the user (RFC 5230 §4.5).
+    pub vacation_checks_recipient: bool,
+    pub spam: Option<ScoreSource>,
+    pub virus: Option<ScoreSource>,
+}
+
+/// The limits match Pigeonhole's.
+impl Default for RunOptions {
+    fn default() -> Self {
+        Self {
+            actions_max: 32,
+            redirects_max: 4,
+            creates_mailboxes: false,
+            vacation_checks_recipient: true,
+            spam: None,
+            virus: None,
+        }
+    }
+}
+
+/// The IMAP command that has started a run (RFC 6785).
+#[derive(Clone, Debug)]
+pub struct ImapEvent {
+    pub cause: &'static str,
+    /// The mailbox with the message, as the user writes its name.
+    pub mailbox: String,
+    pub flags: Vec<String>,
+    pub changed_flags: String,
 }
 
 /// The account data that a script can query.
@@ -52,4 +90,24 @@ pub trait Account {
     fn global_script(&self, name: &str) -> Result<Option<Script>, String>;
     /// Returns whether an earlier [`Outcome`](crate::Outcome) recorded `key` and it has not expired.
     fn remembers(&self, key: Key) -> bool;
+
+    /// The user's login name.
+    fn user(&self) -> &str {
+        ""
+    }
+
+    /// A metadata entry (RFC 5464) of a mailbox, or of the server if `mailbox` is `None`.
+    fn metadata(&self, _mailbox: Option<&MailboxName>, _entry: &str) -> Option<String> {
+        None
+    }
+
+    /// `None` during a delivery.
+    fn imap_event(&self) -> Option<&ImapEvent> {
+        None
+    }
+
+    /// The programs that have run for this message.
+    fn program_results(&self) -> &[ProgramResult] {
+        &[]
+    }
 }

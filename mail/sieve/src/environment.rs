@@ -28,13 +28,19 @@ impl EnvironmentTest {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
         let item = run.text(&self.item)?.to_ascii_lowercase();
         let host = run.delivery.host;
-        let value = match item.as_str() {
-            "host" => host,
-            "domain" => host.split_once('.').map_or("", |(_, domain)| domain),
-            "location" => "MDA",
-            "phase" => "during",
-            "name" => "Roost",
-            "version" => env!("CARGO_PKG_VERSION"),
+        let value = match (item.as_str(), run.account.imap_event()) {
+            ("host", _) => host,
+            ("domain", _) => host.split_once('.').map_or("", |(_, domain)| domain),
+            ("location", None) => "MDA",
+            ("location", Some(_)) => "MS",
+            ("phase", None) => "during",
+            ("phase", Some(_)) => "post",
+            ("name", _) => "Roost",
+            ("version", _) => env!("CARGO_PKG_VERSION"),
+            ("vnd.dovecot.username", _) | ("imap.user" | "imap.email", Some(_)) => run.account.user(),
+            ("imap.cause", Some(event)) => event.cause,
+            ("imap.mailbox", Some(event)) => &event.mailbox,
+            ("imap.changedflags", Some(event)) => &event.changed_flags,
             // "If an item is unknown, the test evaluates to false" (RFC 5183 §4). That includes the items
             // about the MTA's remote client.
             _ => return Ok(false),

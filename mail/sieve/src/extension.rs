@@ -31,12 +31,35 @@ pub const EXTENSIONS: &[&str] = &[
     "mime",
     "foreverypart",
     "extracttext",
+    "spamtest",
+    "spamtestplus",
+    "virustest",
+    "mboxmetadata",
+    "servermetadata",
+    "imapsieve",
 ];
 
 /// Comparators that are always available but may still appear in `require` (RFC 5228 §2.7.3).
 const BUILT_IN: [&str; 2] = ["comparator-i;octet", "comparator-i;ascii-casemap"];
 
+/// Drafts that old scripts use. They are not advertised, so that editors write the standard forms.
+const OBSOLETE: [&str; 2] = ["imapflags", "notify"];
+/// Extensions that only the operator's scripts may use.
+const TRUSTED: [&str; 5] = [
+    "vnd.dovecot.pipe",
+    "vnd.dovecot.filter",
+    "vnd.dovecot.execute",
+    "vnd.dovecot.environment",
+    "vnd.dovecot.debug",
+];
+
 /// Returns the extension's static name if it is supported.
-pub(crate) fn known(name: &str) -> Option<&'static str> {
-    EXTENSIONS.iter().chain(&BUILT_IN).copied().find(|known| *known == name)
+pub(crate) fn known(name: &str, is_trusted: bool) -> Option<&'static str> {
+    EXTENSIONS
+        .iter()
+        .chain(&BUILT_IN)
+        .chain(&OBSOLETE)
+        .chain(TRUSTED.iter().filter(|_| is_trusted))
+        .copied()
+        .find(|known| *known == name)
 }

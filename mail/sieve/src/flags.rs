@@ -57,6 +57,13 @@ pub(crate) fn change(checker: &Checker, a: &mut Arguments<'_>) -> Result<FlagCom
     Ok(FlagCommand { kind, variable, flags: checker.texts(&flags, a.line)? })
 }
 
+/// `mark` and `unmark` of the `imapflags` draft.
+pub(crate) fn mark(checker: &Checker, a: &Arguments<'_>) -> Result<FlagCommand, SieveError> {
+    checker.needs("imapflags", &format!("'{}'", a.name), a.line)?;
+    let kind = if a.name == "mark" { FlagCommandKind::Add } else { FlagCommandKind::Remove };
+    Ok(FlagCommand { kind, variable: None, flags: vec![Text::plain("\\Flagged")] })
+}
+
 fn variable(checker: &Checker, name: &str, a: &Arguments<'_>) -> Result<String, SieveError> {
     checker.needs("variables", "the name of a variable before the flags", a.line)?;
     if !is_identifier(name) {

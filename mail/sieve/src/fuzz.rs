@@ -50,6 +50,7 @@ pub fn script(text: &[u8], mail: &[u8]) {
         zone_minutes: 60,
         host: "mx.example.org",
         protected: &[],
+        options: &crate::RunOptions::default(),
     };
     let account = SieveFuzzAccount(script.clone());
     let outcome = script.run(mail, delivery, &account);

@@ -32,18 +32,22 @@ mod index;
 mod lexer;
 mod mailbox;
 mod matching;
+mod metadata;
 mod mime;
 mod notify;
+mod old_notify;
 mod outcome;
 mod parts;
 mod posix;
 mod program;
+mod programs;
 mod redirect;
 mod regexes;
 mod reject;
 mod relation;
 mod reply;
 mod run;
+mod spamtest;
 mod steps;
 mod text;
 mod tree;
@@ -51,16 +55,18 @@ mod vacation;
 mod variables;
 mod wildcard;
 
-pub use delivery::{Account, Delivery, Mail};
+pub use delivery::{Account, Delivery, ImapEvent, Mail, RunOptions};
 pub use diagnostic::{SieveError, SieveErrors};
 pub use extension::EXTENSIONS;
 pub use outcome::{Action, ExpiringKey, Key, Outcome, RunDiagnostic, Store};
+pub use programs::{ProgramCall, ProgramInput, ProgramKind, ProgramResult};
 pub use reply::GeneratedMail;
+pub use spamtest::{ScoreKind, ScoreSource};
 
 use std::sync::Arc;
 
-/// Maximum size of a script. Matches Pigeonhole's `sieve_max_script_size`.
-pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a script.
+pub const SCRIPT_BYTES_MAX: usize = 2 << 20;
 /// Maximum nesting of blocks. RFC 5228 §2.10.5 requires 15.
 pub const BLOCKS_MAX: usize = 32;
 /// Maximum nesting of tests. RFC 5228 §2.10.5 requires 15.
@@ -82,11 +88,20 @@ struct Program {
 /// The time grows with the length of the script and with its regular expressions, which `regexes.rs` limits.
 /// The worst case is a few seconds, so do not call this on a thread that other tasks are waiting for.
 pub fn check(text: &[u8]) -> Result<Script, SieveErrors> {
+    compile(text, false)
+}
+
+/// Like [`check()`], for a script of the operator, which may also run programs.
+pub fn check_trusted(text: &[u8]) -> Result<Script, SieveErrors> {
+    compile(text, true)
+}
+
+fn compile(text: &[u8], is_trusted: bool) -> Result<Script, SieveErrors> {
     if text.len() > SCRIPT_BYTES_MAX {
         let text = format!("the script is longer than {SCRIPT_BYTES_MAX} octets; shorten it");
         return Err(SieveError::new(1, text).into());
     }
-    Ok(Script(Arc::new(check::program(&tree::read(text)?)?)))
+    Ok(Script(Arc::new(check::program(&tree::read(text)?, is_trusted)?)))
 }
 
 impl Script {

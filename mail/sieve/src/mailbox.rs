@@ -64,7 +64,10 @@ impl FileInto {
         let meant = purpose.and_then(|purpose| run.account.mailbox_for(purpose)).or_else(|| find(run, &name));
         let (mailbox, create) = match (meant, MailboxName::new(&run.account.internal_name(&name))) {
             (Some(mailbox), _) => (mailbox, false),
-            (None, Ok(mailbox)) if self.create => (mailbox, true),
+            (None, Ok(mailbox)) if self.create || run.delivery.options.creates_mailboxes => (mailbox, true),
+            (None, _) if run.account.imap_event().is_some() => {
+                return Err(run.failure(format!("there is no folder \"{}\"", text::cut(&name, 200))));
+            }
             (None, Ok(_)) => {
                 run.warn(format!(
                     "there is no folder \"{}\", so the message goes to INBOX; ':create' would create it",
@@ -85,7 +88,7 @@ impl FileInto {
 }
 
 /// Resolves a name in a script to an existing mailbox.
-fn find(run: &Run<'_>, name: &str) -> Option<MailboxName> {
+pub(crate) fn find(run: &Run<'_>, name: &str) -> Option<MailboxName> {
     let slashed = name.replace('.', "/");
     let below = |name: &'_ str| {
         let (first, rest) = name.split_once('/')?;

@@ -113,6 +113,10 @@ pub(crate) fn encoded(text: &str) -> String {
 }
 
 impl Notify {
+    pub(crate) fn to(method: String) -> Self {
+        Self { from: None, message: None, method: Text::plain(method) }
+    }
+
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
         let method = run.text(&self.method)?;
         let Some(mailto) = Mailto::read(&method) else { return Err(run.failure(invalid_method(&method))) };

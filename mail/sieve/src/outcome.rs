@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use model::{Keyword, MailboxName, SystemFlags};
 
-use crate::SieveError;
 use crate::reply::GeneratedMail;
+use crate::{ProgramCall, SieveError};
 
 /// The actions to take for a message. They include the implicit keep, so a caller that performs them all
 /// loses no mail.
@@ -19,6 +19,10 @@ pub struct Outcome {
     /// Run-time warnings and errors. If the run failed, the last entry is the cause and the message is kept
     /// (RFC 5228 §2.10.6).
     pub diagnostics: Vec<RunDiagnostic>,
+    /// If set, the outcome is not final. The caller should run this program and then evaluate again.
+    pub pending: Option<ProgramCall>,
+    /// The index of the program result whose output replaces the message.
+    pub filtered: Option<usize>,
 }
 
 /// A run-time warning or error.

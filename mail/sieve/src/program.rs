@@ -3,8 +3,8 @@
 use crate::headers::{AddressTest, EnvelopeTest, ExistsTest, HeaderTest};
 use crate::text::Text;
 use crate::{
-    SieveError, body, date, duplicate, editheader, environment, extracttext, flags, include, mailbox, notify,
-    redirect, vacation, variables,
+    SieveError, body, date, duplicate, editheader, environment, extracttext, flags, include, mailbox,
+    metadata, notify, old_notify, programs, redirect, spamtest, vacation, variables,
 };
 
 /// A sequence of statements, each with its line number.
@@ -28,6 +28,9 @@ pub(crate) enum Statement {
     Vacation(Box<vacation::Vacation>),
     Notify(Box<notify::Notify>),
     Include(include::Include),
+    OldNotify(Box<old_notify::OldNotify>),
+    Denotify(Box<old_notify::Denotify>),
+    Program(programs::ProgramCommand),
     ForEveryPart(Block),
     /// Exits the innermost loop and this many enclosing loops.
     Break(usize),
@@ -60,6 +63,9 @@ pub(crate) enum Test {
     Environment(environment::EnvironmentTest),
     Duplicate(duplicate::DuplicateTest),
     MailboxExists(Vec<Text>),
+    Program(programs::ProgramCommand),
+    Score(spamtest::ScoreTest),
+    Metadata(metadata::MetadataTest),
     ValidNotifyMethod(Vec<Text>),
     NotifyCapability(notify::Capability),
     SpecialUseExists(mailbox::SpecialUseExists),

@@ -162,6 +162,7 @@ mod tests {
             zone_minutes: 60,
             host: "mx",
             protected: &[],
+            options: &crate::RunOptions::default(),
         });
         let message = message::parse(&wire, &message::Limits::default());
         let header = String::from_utf8(message.root.header.of(&wire).to_vec()).unwrap();

@@ -7,18 +7,15 @@ use model::MailboxName;
 
 use crate::include::IncludeTarget;
 use crate::matching::{Keys, Matcher};
+use crate::old_notify::QueuedNotification;
 use crate::outcome::{Action, ExpiringKey, Outcome, RunDiagnostic, Store};
 use crate::parts::FlatPart;
 use crate::program::{Block, Statement, Test};
+use crate::programs::ProgramState;
 use crate::steps::{Exhausted, Steps};
 use crate::text::Text;
 use crate::variables::VariableScope;
-use crate::{Account, Delivery, Mail, Script, SieveError, flags, foreverypart};
-
-/// Maximum number of actions in a run. Matches Pigeonhole's `sieve_max_actions`.
-const ACTIONS_MAX: usize = 32;
-/// Maximum number of redirects for a message. Matches Pigeonhole's `sieve_max_redirects`.
-const REDIRECTS_MAX: usize = 4;
+use crate::{Account, Delivery, GeneratedMail, Mail, RunOptions, Script, SieveError, flags, foreverypart};
 
 /// Where execution continues after a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +32,7 @@ pub(crate) struct Run<'a> {
     pub(crate) mail: Mail<'a>,
     pub(crate) delivery: Delivery<'a>,
     pub(crate) account: &'a dyn Account,
-    steps: Steps,
+    pub(crate) steps: Steps,
     /// The line of the current statement.
     pub(crate) line: u32,
     pub(crate) scope: VariableScope,
@@ -56,7 +53,10 @@ pub(crate) struct Run<'a> {
     pub(crate) script: usize,
     /// The index of the script that produced a vacation reply.
     pub(crate) answered: Option<usize>,
-    is_kept: bool,
+    pub(crate) programs: ProgramState,
+    /// Notifications of the old `notify`, which `denotify` can still cancel.
+    pub(crate) notifications: Vec<QueuedNotification>,
+    pub(crate) is_kept: bool,
     /// `Some` if another script follows. An explicit `keep` then sets it to `true` and leaves the decision to
     /// that script.
     deferred: Option<bool>,
@@ -78,7 +78,9 @@ impl<'a> Run<'a> {
             size: mail.size,
             parts: None,
             part: None,
-            flags: Vec::new(),
+            flags: account.imap_event().map(|event| event.flags.clone()).unwrap_or_default(),
+            programs: ProgramState::default(),
+            notifications: Vec::new(),
             included: Vec::new(),
             within: Vec::new(),
             script: 0,
@@ -94,14 +96,27 @@ impl<'a> Run<'a> {
     pub(crate) fn evaluate(mut self, scripts: &[Script]) -> Outcome {
         let ended = self.run_scripts(scripts).and_then(|()| self.finish());
         match ended {
-            Ok(()) => {
-                Outcome { actions: self.actions, remember: self.remember, diagnostics: self.diagnostics }
-            }
+            Ok(()) => Outcome {
+                actions: self.actions,
+                remember: self.remember,
+                pending: None,
+                filtered: self.programs.filtered,
+                diagnostics: self.diagnostics,
+            },
             Err(error) => {
                 // "An implementation MUST do an implicit keep" (RFC 5228 §2.10.6). Drop all other actions.
                 self.diagnostics.push(RunDiagnostic { script: self.script, error });
-                let keep = Action::Store(flags::store(MailboxName::inbox(), false, &[]));
-                Outcome { actions: vec![keep], remember: Vec::new(), diagnostics: self.diagnostics }
+                let keep = Action::Store(match self.account.imap_event() {
+                    Some(event) => flags::store(self.account.default_mailbox(), false, &event.flags),
+                    None => flags::store(MailboxName::inbox(), false, &[]),
+                });
+                Outcome {
+                    actions: vec![keep],
+                    pending: self.programs.pending,
+                    filtered: None,
+                    remember: Vec::new(),
+                    diagnostics: self.diagnostics,
+                }
             }
         }
     }
@@ -123,6 +138,8 @@ impl<'a> Run<'a> {
 
     /// Applies the implicit keep (RFC 5228 §2.10.2) and checks for incompatible actions.
     fn finish(&mut self) -> Result<(), SieveError> {
+        self.send_notifications()?;
+        self.run_pipes()?;
         if self.is_kept {
             let flags = self.flags.clone();
             self.store(flags::store(self.account.default_mailbox(), false, &flags))?;
@@ -168,12 +185,18 @@ impl<'a> Run<'a> {
         if self.actions.contains(&action) {
             return Ok(());
         }
-        let is_redirect = |action: &&Action| matches!(action, Action::Redirect { .. });
-        if is_redirect(&&action) && self.actions.iter().filter(is_redirect).count() >= REDIRECTS_MAX {
-            return Err(self.failure(format!("too many redirects; the limit is {REDIRECTS_MAX}")));
+        let is_reply =
+            matches!(&action, Action::Reject(_) | Action::Write(GeneratedMail { remembered: Some(_), .. }));
+        if is_reply && self.account.imap_event().is_some() {
+            return Err(self.failure("reject and vacation cannot be used on an IMAP event"));
         }
-        if self.actions.len() >= ACTIONS_MAX {
-            return Err(self.failure(format!("too many actions; the limit is {ACTIONS_MAX}")));
+        let RunOptions { actions_max, redirects_max, .. } = *self.delivery.options;
+        let is_redirect = |action: &&Action| matches!(action, Action::Redirect { .. });
+        if is_redirect(&&action) && self.actions.iter().filter(is_redirect).count() >= redirects_max {
+            return Err(self.failure(format!("too many redirects; the limit is {redirects_max}")));
+        }
+        if self.actions.len() >= actions_max {
+            return Err(self.failure(format!("too many actions; the limit is {actions_max}")));
         }
         self.actions.push(action);
         Ok(())
@@ -209,6 +232,18 @@ impl<'a> Run<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Continues with a filter's output. It contains the header edits, and replaces the message in earlier
+    /// actions too.
+    pub(crate) fn replace_message(&mut self, octets: &'a [u8]) {
+        self.mail = Mail { octets, size: octets.len() as u64 };
+        (self.size, self.changed_header, self.parts) = (self.mail.size, None, None);
+        for action in &mut self.actions {
+            if let Action::Store(Store { header, .. }) | Action::Redirect { header, .. } = action {
+                *header = None;
+            }
+        }
     }
 
     pub(crate) fn remember(&mut self, remembered: ExpiringKey) {
@@ -297,6 +332,9 @@ impl<'a> Run<'a> {
             Statement::Set(set) => set.run(self)?,
             Statement::Vacation(vacation) => vacation.run(self)?,
             Statement::Notify(notify) => notify.run(self)?,
+            Statement::OldNotify(notify) => notify.run(self)?,
+            Statement::Denotify(denotify) => denotify.run(self)?,
+            Statement::Program(program) => _ = program.run(self)?,
             Statement::Global(names) => self.scope.share(names),
             Statement::Fail(text) => {
                 let text = self.text(text)?;
@@ -358,6 +396,9 @@ impl<'a> Run<'a> {
             Test::ValidNotifyMethod(methods) => crate::notify::all_valid(self, methods),
             Test::NotifyCapability(test) => test.run(self),
             Test::SpecialUseExists(test) => test.run(self),
+            Test::Program(test) => test.run(self),
+            Test::Score(test) => test.run(self),
+            Test::Metadata(test) => test.run(self),
             Test::Unknown(error) => Err(error.clone()),
         }
     }

@@ -161,6 +161,9 @@ impl Run<'_> {
 
     /// "Vacation MUST NOT respond unless the recipient is in a To, Cc, Bcc or Resent- field" (RFC 5230 §4.5).
     fn is_addressed(&mut self, own: &[String]) -> Result<bool, SieveError> {
+        if !self.delivery.options.vacation_checks_recipient {
+            return Ok(true);
+        }
         for name in ["To", "Cc", "Bcc", "Resent-To", "Resent-Cc", "Resent-Bcc"] {
             for field in self.field(name)? {
                 let named = addresses(&field);

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use nfs_compat::{Error, Fs, Result};
 
-use crate::dovecot::{Layout, Location, StoreKind, names};
+use crate::dovecot::{Layout, Location, ScriptPaths, StoreKind, names};
 use crate::location;
 
 /// Roost's private directory in a home.
@@ -38,6 +38,7 @@ pub struct Home {
     maildir: PathBuf,
     has_maildir: bool,
     configured: Option<Location>,
+    scripts: Option<ScriptPaths>,
 }
 
 impl Home {
@@ -53,6 +54,7 @@ impl Home {
                 home: home.to_owned(),
                 maildir: at.root.clone(),
                 has_maildir: true,
+                scripts: None,
                 configured,
             });
         }
@@ -60,7 +62,22 @@ impl Home {
         let is_inside = fs.exists(&inner)?;
         let itself = !is_inside && fs.exists(&home.join("cur"))?;
         let maildir = if itself { home.to_owned() } else { inner };
-        Ok(Self { home: home.to_owned(), maildir, has_maildir: is_inside || itself, configured })
+        Ok(Self {
+            home: home.to_owned(),
+            maildir,
+            has_maildir: is_inside || itself,
+            scripts: None,
+            configured,
+        })
+    }
+
+    /// Names other places than the default ones for the previous server's Sieve scripts.
+    pub fn with_scripts(self, scripts: Option<ScriptPaths>) -> Self {
+        Self { scripts, ..self }
+    }
+
+    pub fn scripts(&self) -> ScriptPaths {
+        self.scripts.clone().unwrap_or_else(|| ScriptPaths::in_home(&self.home))
     }
 
     pub fn home(&self) -> &Path {

@@ -4,7 +4,7 @@
 //! - Every request ends within a time limit.
 //! - A server that is unreachable or silent is skipped, except by one request every few seconds.
 //! - A failed query does not mark its server as down, because a client's input can cause the failure.
-//! - A request that fails on a reused connection is repeated on a new one. Requests must be read-only.
+//! - A request that fails on a reused connection is repeated on a new one. Requests must be idempotent.
 
 use std::time::Duration;
 

@@ -6,26 +6,32 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use auth::Scheme;
-use auth::passdb::{ExternalOptions, SecretText, decode_text};
+use auth::passdb::SecretText;
+use dovecot_conf::{Block, read_extension, read_text};
 
 use crate::{ReadFile, SettingsError};
-
-const INCLUDE_DEPTH_MAX: usize = 8;
 
 #[derive(Default)]
 pub(crate) struct Settings {
     values: BTreeMap<String, String>,
     /// The servers of Roost's `url` key.
     pub(crate) urls: Vec<String>,
+    /// The blocks of the file, such as `map { }`.
+    pub(crate) blocks: Block,
 }
 
 impl Settings {
-    pub(crate) fn load(options: &ExternalOptions, read: ReadFile<'_>) -> Result<Self, SettingsError> {
+    pub(crate) fn load(
+        file: Option<&Path>,
+        overrides: &[(String, SecretText)],
+        read: ReadFile<'_>,
+    ) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
-        if let Some(file) = &options.dovecot_file {
-            settings.read_file(file, read, 0)?;
+        if let Some(file) = file {
+            settings.blocks = read_extension(file, read)?;
+            settings.values = std::mem::take(&mut settings.blocks.settings).into_iter().collect();
         }
-        for (key, value) in &options.settings {
+        for (key, value) in overrides {
             let value = match value {
                 SecretText::Inline(text) => text.clone(),
                 SecretText::File(file) => read_text(file, read)?.trim().to_owned(),
@@ -36,7 +42,7 @@ impl Settings {
             if *key == "url" {
                 settings.urls.push(value);
             } else {
-                settings.values.insert((*key).to_owned(), value);
+                settings.values.insert(key.clone(), value);
             }
         }
         Ok(settings)
@@ -84,75 +90,12 @@ impl Settings {
     }
 
     pub(crate) fn finish(self) -> Result<(), SettingsError> {
+        if let Some(block) = self.blocks.blocks.into_iter().find(|block| !block.settings.is_empty()) {
+            return Err(SettingsError::Unsupported(block.kind));
+        }
         let unused = self.values.into_iter().find(|(_, value)| !value.is_empty());
         unused.map_or(Ok(()), |(key, _)| Err(SettingsError::Unsupported(key)))
     }
-
-    fn read_file(&mut self, file: &Path, read: ReadFile<'_>, depth: usize) -> Result<(), SettingsError> {
-        for (line, text) in logical_lines(&read_text(file, read)?) {
-            let syntax = |why| SettingsError::Syntax { file: file.to_owned(), line, why };
-            if let Some(included) = text.strip_prefix("!include ") {
-                if depth == INCLUDE_DEPTH_MAX {
-                    return Err(syntax("!include is nested too deeply"));
-                }
-                self.read_file(&file.with_file_name(included.trim()), read, depth + 1)?;
-                continue;
-            }
-            let is_key = |key: &str| key.trim().chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-            let pair = text.split_once('=').filter(|(key, _)| is_key(key));
-            let (key, value) =
-                pair.ok_or_else(|| syntax("expected `key = value`; end a line with \\ to continue it"))?;
-            self.values.insert(key.trim().to_ascii_lowercase(), unquote(value.trim()));
-        }
-        Ok(())
-    }
-}
-
-fn read_text(file: &Path, read: ReadFile<'_>) -> Result<String, SettingsError> {
-    let bytes = read(file)?;
-    if bytes.contains(&0) {
-        let why = "the file is binary or in UTF-16: save it as UTF-8";
-        return Err(SettingsError::Syntax { file: file.to_owned(), line: 1, why });
-    }
-    Ok(decode_text(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes)))
-}
-
-/// Removes comments and joins continued lines. Returns each line with the number of its first part.
-fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let (mut lines, mut continues) = (Vec::<(usize, String)>::new(), false);
-    let physical =
-        text.split(if text.contains('\n') { '\n' } else { '\r' }).map(|line| without_comment(line).trim());
-    for (number, line) in (1..).zip(physical).filter(|(_, line)| !line.is_empty()) {
-        let content = line.strip_suffix('\\').unwrap_or(line).trim_end();
-        match lines.last_mut().filter(|_| continues) {
-            Some((_, joined)) => joined.extend([" ", content]),
-            None => lines.push((number, content.to_owned())),
-        }
-        continues = line.ends_with('\\');
-    }
-    lines
-}
-
-fn without_comment(line: &str) -> &str {
-    let (mut quote, mut characters) = (None, line.char_indices());
-    while let Some((at, character)) = characters.next() {
-        match (quote, character) {
-            (None, '#') => return &line[..at],
-            (None, '\'' | '"') => quote = Some(character),
-            (Some(_), '\\') => _ = characters.next(),
-            (Some(open), _) if open == character => quote = None,
-            _ => {}
-        }
-    }
-    line
-}
-
-/// Removes the quotes around a whole value, and the backslash escapes inside them.
-pub(crate) fn unquote(value: &str) -> String {
-    let inside = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-    let Some(mut characters) = inside.map(str::chars) else { return value.to_owned() };
-    std::iter::from_fn(|| characters.next().and_then(|c| if c == '\\' { characters.next() } else { Some(c) }))
-        .collect()
 }
 
 #[cfg(test)]
@@ -160,8 +103,8 @@ mod tests {
     use super::*;
 
     fn parse(bytes: &[u8]) -> Result<BTreeMap<String, String>, SettingsError> {
-        let mut settings = Settings::default();
-        settings.read_file(Path::new("sql.conf"), &|_| Ok(bytes.to_vec()), 0).map(|()| settings.values)
+        Settings::load(Some(Path::new("sql.conf")), &[], &|_| Ok(bytes.to_vec()))
+            .map(|settings| settings.values)
     }
 
     #[test]

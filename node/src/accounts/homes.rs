@@ -21,6 +21,8 @@ pub struct AccountLocation {
     pub home: PathBuf,
     /// The user's own mail location, which overrides `mail.location`.
     pub mail: Option<String>,
+    /// The user's own script location, which overrides `sieve.personal`.
+    pub sieve: Option<String>,
 }
 
 /// Why a user's home or mail location cannot be resolved.
@@ -52,7 +54,11 @@ impl Homes {
     }
 
     pub fn location(&self, record: &UserRecord) -> Result<AccountLocation, HomePathError> {
-        Ok(AccountLocation { home: self.home(record)?, mail: record.mail.clone() })
+        Ok(AccountLocation {
+            home: self.home(record)?,
+            mail: record.mail.clone(),
+            sieve: record.extra.get("userdb_sieve").or(record.extra.get("sieve")).cloned(),
+        })
     }
 
     /// Resolves a home from the individual fields of a user record.

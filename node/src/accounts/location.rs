@@ -13,7 +13,7 @@ use auth::passdb::AccountStorage as _;
 use model::user::account_id;
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
-use store::dovecot::Location;
+use store::dovecot::{Location, ScriptPaths};
 use store::location::ConfiguredLocation;
 use store::paths::Home;
 
@@ -37,7 +37,10 @@ impl Account {
         self.shared.directory.record_user(self.id, &self.user)?;
         match self.configured_location() {
             Ok(Some(configured)) => {
-                if self.location.mail.is_some() && home.configured_store().is_none() && is_new {
+                if (self.location.mail.is_some() || self.shared.create_at_location)
+                    && home.configured_store().is_none()
+                    && is_new
+                {
                     configured.create(fs)?;
                 }
                 home = configured.apply(fs, &self.location.home, self.id, &self.shared.claims)?;
@@ -47,6 +50,20 @@ impl Account {
             Ok(None) | Err(_) => {}
         }
         home.check_mounted(fs).map(|()| home).map_err(AccountError::from)
+    }
+
+    /// Where the previous server kept the user's Sieve scripts, if not in the default places.
+    pub(super) fn script_paths(&self) -> Option<ScriptPaths> {
+        let configured = self.shared.personal_scripts.as_ref();
+        let own = self.location.sieve.as_ref().and_then(|text| {
+            let parsed = config::PersonalScripts::parse(text, configured);
+            parsed.inspect_err(|why| tracing::warn!(user = self.user, "ignoring the field sieve: {why}")).ok()
+        });
+        let (scripts, home) = (own.as_ref().or(configured)?, &self.location.home);
+        Some(ScriptPaths {
+            directory: scripts.directory.expand(home, &self.user)?,
+            active: scripts.active.expand(home, &self.user)?,
+        })
     }
 
     fn configured_location(&self) -> Result<Option<ConfiguredLocation>, AccountError> {

@@ -105,6 +105,9 @@ pub struct RegistryContext {
     /// The storage format for new accounts.
     pub format: StoreKind,
     pub location: Option<config::MailLocation>,
+    pub create_at_location: bool,
+    pub personal_scripts: Option<config::PersonalScripts>,
+    pub usage_reports: Option<quota::reports::UsageReports>,
     /// Directory that records which account owns each store outside a home.
     pub claims: PathBuf,
     /// Directory of the field caches, in the node's own `state_dir`.
@@ -507,7 +510,7 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
         let epoch = shared.epochs.epoch(self.id)?;
-        let home = self.find_home()?;
+        let home = self.find_home()?.with_scripts(self.script_paths());
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded_bugs::volume::witness(&witness, &fs, &home)?;
@@ -568,15 +571,20 @@ impl Account {
         });
         if let Some(this) = self.this.upgrade().filter(|_| is_new) {
             self.shared.replicator.notify_changed(&this.replica());
+            self.report_usage();
         }
     }
 
     fn commit(&self, owner: &mut Owner, waiting: Vec<(Request, ReplySender)>) {
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
+        let usage_before = self.usage_for_warnings().filter(|_| requests.iter().any(is_user_change));
         let answers = owner.commit(now(), requests);
         self.assign_fallback_uids(owner);
         self.publish(owner);
+        if let Some(before) = usage_before {
+            self.run_warning(before);
+        }
         for (answer, sender) in answers.into_iter().zip(senders) {
             // The session may have ended.
             let _ = sender.send(answer);

@@ -2,7 +2,7 @@
 //! prints the output.
 
 use std::ffi::OsString;
-use std::io::{ErrorKind, IsTerminal as _, Write as _};
+use std::io::{ErrorKind, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use rpc::admin::{AdminClient, CallError, ConnectError, Event};
@@ -16,6 +16,16 @@ use crate::server::load_config;
 
 /// Runs the command on the node and prints its output.
 pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, Failure> {
+    run_to(command, globals, words, &mut std::io::stdout())
+}
+
+/// Like [`run`], with another destination for the standard output.
+pub(super) fn run_to(
+    command: &Command,
+    globals: &Globals,
+    words: Vec<OsString>,
+    stdout: &mut dyn Write,
+) -> Result<Exit, Failure> {
     let socket = socket(globals);
     if let Command::Adopt(args) = command
         && args.dry_run
@@ -31,7 +41,7 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
         eprint_line("roost: reading from the terminal; end it with Ctrl-D");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome = runtime.block_on(call(&socket, arguments, takes_input));
+    let outcome = runtime.block_on(call(&socket, arguments, takes_input, stdout));
     // A pending read of standard input must not keep the process alive.
     runtime.shutdown_background();
     outcome
@@ -73,7 +83,12 @@ fn socket(globals: &Globals) -> Result<PathBuf, Failure> {
     }
 }
 
-async fn call(socket: &Path, arguments: Vec<String>, takes_input: bool) -> Result<Exit, Failure> {
+async fn call(
+    socket: &Path,
+    arguments: Vec<String>,
+    takes_input: bool,
+    stdout: &mut dyn Write,
+) -> Result<Exit, Failure> {
     let mut client = AdminClient::connect(socket).await?;
     let mut replies = if takes_input {
         client.run(arguments, tokio::io::stdin()).await?
@@ -89,7 +104,7 @@ async fn call(socket: &Path, arguments: Vec<String>, takes_input: bool) -> Resul
         match event {
             Some(Event::Stdout(bytes)) => {
                 display.clear();
-                let mut stdout = std::io::stdout().lock();
+
                 match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
                     // The reader, such as `head`, closed the pipe. Exit silently, as on SIGPIPE.
                     Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Exit::Disk),

@@ -13,7 +13,7 @@ use store::volume_io::NotRun;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     Ok,
-    /// `roost doctor` found a problem that can lose mail.
+    /// The command's check has found a problem.
     Refused,
     Usage,
     /// The data is damaged, or the request is impossible.

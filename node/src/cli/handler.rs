@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use rpc::admin::{Call, Declined, Events, Input};
+use rpc::admin::{Call, Declined, Event, Events, Input};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::{self, Cli, Context, Output};
@@ -26,6 +26,32 @@ impl CommandRunner for AdminCommands {
         match node {
             Ok(running) => run(running, call, input, events).await,
             Err(why) => finish(&events, Err(Failure::try_again(&*why))).await,
+        }
+    }
+
+    async fn query(&self, node: &Arc<NodeContext>, words: &[&str]) -> Result<serde_json::Value, String> {
+        let words: Vec<String> = ["--json"].iter().chain(words).map(|word| (*word).to_owned()).collect();
+        let command = Cli::from_arguments(&words).map_err(|failure| failure.message)?.command;
+        let ((events, mut captured), mut text) = (rpc::admin::captured(), Vec::new());
+        let context = Context {
+            running: Arc::clone(node),
+            out: Output::new(events),
+            input: None,
+            json: true,
+            words,
+            forwarded: None,
+        };
+        let collect = async {
+            while let Some(event) = captured.next().await {
+                if let Event::Stdout(bytes) | Event::Stderr(bytes) = event {
+                    text.extend_from_slice(&bytes);
+                }
+            }
+        };
+        match tokio::join!(cli::forward::run(context, command), collect).0 {
+            Ok(Exit::Ok) => serde_json::from_slice(&text).map_err(|error| error.to_string()),
+            Ok(_) => Err(String::from_utf8_lossy(&text).trim().to_owned()),
+            Err(failure) => Err(failure.message),
         }
     }
 

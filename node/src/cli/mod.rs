@@ -11,6 +11,7 @@
 mod client;
 pub(crate) mod commands;
 pub mod demo;
+mod doveadm;
 pub(crate) mod exit;
 mod fields;
 pub(crate) mod forward;
@@ -57,7 +58,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 success, 1 storage unsafe for mail, 64 usage error, 65 damaged data or impossible \
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 a check found a problem, 64 usage error, 65 damaged data or impossible \
  request, 67 no such user, 68 no such mailbox, message or node, 70 internal error, 73 cannot \
  create, 74 I/O error, 75 try again, 77 not permitted, 78 configuration error";
 
@@ -105,6 +106,9 @@ pub(crate) enum Command {
     Doctor(commands::doctor::DoctorArgs),
     /// Hash a password
     Pw(commands::pw::PwArgs),
+    /// Manage app passwords
+    #[command(subcommand)]
+    Password(commands::password::PasswordCommand),
     /// Test a login
     #[command(subcommand)]
     Auth(commands::auth::AuthCommand),
@@ -140,6 +144,7 @@ pub(crate) enum Command {
     /// Store a message read from standard input
     Save(commands::save::SaveArgs),
     Deliver(commands::deliver::DeliverArgs),
+    Doveadm(doveadm::DoveadmArgs),
     /// Serve another server's mail store in place
     Adopt(commands::adopt::AdoptArgs),
     /// Export an account as a store that Dovecot can open
@@ -188,7 +193,20 @@ pub(crate) enum Command {
 
 /// Parses the process arguments and runs the command.
 pub fn main() -> ExitCode {
-    let words: Vec<OsString> = std::env::args_os().collect();
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    if words.get(1).is_some_and(|word| word == pam::HELPER_ARGUMENT) {
+        let arguments: Vec<String> =
+            words[2..].iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        return pam::run_helper(&arguments)
+            .map_or_else(|error| Failure::from(error).report(), |()| Exit::Ok)
+            .into();
+    }
+    // A link with the name of one of Dovecot's programs stands in for that program.
+    match words.first().and_then(|program| std::path::Path::new(program).file_name()?.to_str()) {
+        Some("doveadm") => words.insert(1, "doveadm".into()),
+        Some("dovecot-lda" | "deliver") => words.insert(1, "deliver".into()),
+        Some(_) | None => {}
+    }
     match Cli::try_parse_from(&words) {
         Ok(cli) => run(cli, words),
         Err(error) => {
@@ -210,6 +228,10 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         Command::Config(commands::config::ConfigCommand::Show(args)) => {
             commands::config::show(&args, &cli.globals)
         }
+        Command::Config(commands::config::ConfigCommand::Import(args)) => {
+            commands::config::import(&args, cli.globals.json)
+        }
+        Command::Doveadm(args) => doveadm::run(args, &cli.globals),
         Command::Doctor(args) => commands::doctor::run(&args, &cli.globals),
         Command::Pw(args) => commands::pw::run(&args, cli.globals.json),
         Command::Completions(args) => commands::man::completions(&args),
@@ -225,6 +247,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
             .map_err(Failure::try_again),
         command @ (Command::Config(commands::config::ConfigCommand::Reload)
         | Command::Auth(_)
+        | Command::Password(_)
         | Command::Who(_)
         | Command::Kick(_)
         | Command::Mailbox(_)
@@ -263,6 +286,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
     match command {
         Command::Config(commands::config::ConfigCommand::Reload) => commands::config::reload(context).await,
         Command::Auth(commands::auth::AuthCommand::Test(args)) => commands::auth::test(context, &args).await,
+        Command::Password(command) => commands::password::run(context, command).await,
         Command::Who(args) => commands::who::run(context, &args).await,
         Command::Kick(args) => commands::kick::run(context, &args).await,
         Command::Mailbox(command) => commands::mailbox::run(context, command).await,
@@ -323,10 +347,13 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Demo(_)
         | Command::Serve(_)
         | Command::Config(
-            commands::config::ConfigCommand::Check(_) | commands::config::ConfigCommand::Show(_),
+            commands::config::ConfigCommand::Check(_)
+            | commands::config::ConfigCommand::Show(_)
+            | commands::config::ConfigCommand::Import(_),
         )
         | Command::Doctor(_)
         | Command::Pw(_)
+        | Command::Doveadm(_)
         | Command::Completions(_)
         | Command::Man(_) => Err(Failure::usage("this command does not run inside a node")),
     }

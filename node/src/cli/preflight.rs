@@ -11,6 +11,8 @@ use config::{Config, Endpoint};
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use nix::unistd::{AccessFlags, access};
 
+use crate::delivery::global_scripts::GlobalScripts;
+use crate::delivery::run_scripts;
 use crate::descriptors::{self, FileLimit};
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
@@ -66,8 +68,11 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     if config.cluster.tls.certificate.is_some() {
         report.record_error("cluster.tls: ", peer_listener::tls(config, &fs, &keys).map(drop));
     }
-    for (key, scripts) in [("sieve.before", &config.sieve.before), ("sieve.after", &config.sieve.after)] {
-        scripts.iter().for_each(|script| report.check_path(key, script, EntryKind::File, AccessFlags::R_OK));
+    report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
+    report.record_error("", run_scripts::options(config).map(drop));
+    report.record_error("", options::quotas(config).map(drop));
+    for dict in config.dict.iter() {
+        report.record_error("", options::dict(dict, &keys).map(drop));
     }
     if let Some(global) = &config.sieve.global {
         report.check_path("sieve.global", global, EntryKind::Directory, AccessFlags::X_OK);
@@ -96,13 +101,15 @@ impl PreflightReport {
 
     fn check_sockets(&mut self, config: &Config, fs: &dyn Fs) {
         let mut paths = vec![("node.admin_socket".to_owned(), &config.node.admin_socket)];
+        let mut created = vec![config.node.admin_socket.parent(), Some(&config.node.state_dir)];
         for (name, listener) in config.listen.all() {
             self.record_error(&format!("listen.{name}: "), sockets::owner(listener).map(drop));
             if let Endpoint::Unix(path) = &listener.address {
                 paths.push((format!("listen.{name}"), path));
+                created.push(path.parent().filter(|_| listener.create_directory));
             }
         }
-        let created = [config.node.admin_socket.parent(), Some(&config.node.state_dir)];
+
         for (key, path) in paths {
             if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
                 self.errors
@@ -120,7 +127,7 @@ impl PreflightReport {
     fn check_users(&mut self, config: &Config, fs: &dyn Fs, keys: &KeyFiles) {
         let mut weak = BTreeMap::<&str, usize>::new();
         let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
-        for database in passdbs.iter().chain(&masters).chain(&userdbs) {
+        for (database, _) in passdbs.iter().chain(&masters).chain(&userdbs) {
             if let PassdbOptions::External(source) = database {
                 self.record_error("", options::user_source(source, keys).map(drop));
             }
@@ -128,7 +135,7 @@ impl PreflightReport {
         for file in config.auth.userdb.iter().filter_map(|userdb| userdb.path.as_ref()) {
             self.check_path("auth.userdb", file, EntryKind::File, AccessFlags::R_OK);
         }
-        for passdb in passdbs.into_iter().chain(masters) {
+        for (passdb, _) in passdbs.into_iter().chain(masters) {
             let PassdbOptions::PasswdFile(file) = passdb else { continue };
             match PasswdFile::audit(&file, config.auth.default_realm.as_deref(), fs) {
                 Ok(audit) => {

@@ -92,6 +92,7 @@ impl Command {
             Self::Move(args) => args.target(),
             Self::Flags(command) => command.target(),
             Self::Save(args) => args.target(),
+            Self::Password(command) => CommandTarget::User(command.user()),
             Self::Adopt(args) => CommandTarget::User(&args.user),
             Self::Release(args) => CommandTarget::User(&args.user),
             Self::Altmove(args) => args.target(),
@@ -112,6 +113,7 @@ impl Command {
             | Self::Config(_)
             | Self::Doctor(_)
             | Self::Pw(_)
+            | Self::Doveadm(_)
             | Self::Auth(_)
             | Self::Deliver(_)
             | Self::Who(_)
@@ -145,6 +147,7 @@ impl Command {
             | Self::Config(_)
             | Self::Doctor(_)
             | Self::Pw(_)
+            | Self::Doveadm(_)
             | Self::Auth(_)
             | Self::Deliver(_)
             | Self::Mailbox(_)
@@ -158,6 +161,7 @@ impl Command {
             | Self::Move(_)
             | Self::Flags(_)
             | Self::Save(_)
+            | Self::Password(_)
             | Self::Adopt(_)
             | Self::Release(_)
             | Self::Altmove(_)

@@ -267,6 +267,10 @@ impl SessionRegistration {
         }
     }
 
+    pub fn set_remote(&self, remote: IpAddr) {
+        self.sessions.edit(self.number, |who| who.remote = remote);
+    }
+
     /// Marks the session as proxied to `node`.
     pub fn mark_proxied(&self, user: String, node: u8) {
         self.sessions.edit(self.number, |who| {

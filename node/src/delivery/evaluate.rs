@@ -5,13 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use account::Snapshot;
+use account::snapshot::metadata::MetadataKey;
 use codec::imap::MailboxNaming;
 use message::{header, wire};
 use model::name::SEPARATOR;
 use model::{MailboxName, SpecialUse};
 use parking_lot::Mutex;
 use session::Envelope;
-use sieve::{Account, Action, Delivery, Mail, Outcome, Script, SieveErrors};
+use sieve::{
+    Account, Action, Delivery, ImapEvent, Mail, Outcome, ProgramCall, ProgramResult, RunOptions, Script,
+};
 use store::spool::Spooled;
 
 use super::global_scripts::{GlobalScript, GlobalScripts};
@@ -30,30 +33,37 @@ const REGEX_BYTES_MAX: usize = 256 << 20;
 /// Header field added to a redirected message. It names the redirecting user, for loop detection.
 pub(super) const REDIRECT_FIELD: &str = "X-Sieve-Redirected-From";
 
-/// Cache of compiled scripts, keyed by source text.
+/// Cache of compiled scripts, keyed by source text and by whether they are the operator's.
 #[derive(Default)]
 pub(super) struct ScriptCache(Mutex<ScriptCacheState>);
 
+/// A script's text, and whether it is the operator's.
+type ScriptKey = (Arc<[u8]>, bool);
+
 #[derive(Default)]
 struct ScriptCacheState {
-    scripts: HashMap<Arc<[u8]>, Result<Script, Arc<SieveErrors>>>,
+    scripts: HashMap<ScriptKey, Result<Script, String>>,
     bytes: usize,
     regex_bytes: usize,
 }
 
 impl ScriptCache {
-    fn get(&self, text: &Arc<[u8]>) -> Result<Script, Arc<SieveErrors>> {
-        if let Some(known) = self.0.lock().scripts.get(text) {
+    /// Fails with the script's first error.
+    pub(super) fn get(&self, text: &Arc<[u8]>, is_trusted: bool) -> Result<Script, String> {
+        let key = (Arc::clone(text), is_trusted);
+        if let Some(known) = self.0.lock().scripts.get(&key) {
             return known.clone();
         }
-        let script = sieve::check(text).map_err(Arc::new);
+        let script = if is_trusted { sieve::check_trusted(text) } else { sieve::check(text) };
+        let script =
+            script.map_err(|errors| errors.iter().next().map(ToString::to_string).unwrap_or_default());
         let mut known = self.0.lock();
         let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
         if known.bytes + text.len() > COMPILED_BYTES_MAX || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
         {
             *known = ScriptCacheState::default();
         }
-        if known.scripts.insert(Arc::clone(text), script.clone()).is_none() {
+        if known.scripts.insert(key, script.clone()).is_none() {
             known.bytes += text.len();
             known.regex_bytes += regex_bytes;
         }
@@ -61,9 +71,24 @@ impl ScriptCache {
     }
 }
 
+/// An entry in the sequence of scripts for a message.
+#[derive(Clone)]
+pub(super) enum ScriptStep {
+    Required(PathBuf),
+    Optional(PathBuf),
+    /// An operator's script from a dictionary, with a name for the log.
+    Fetched(PathBuf, Arc<[u8]>),
+    /// The user's script with this name.
+    Own(String),
+}
+
 /// The inputs for evaluating the scripts on one message.
 pub(super) struct SieveInput {
     pub user: String,
+    pub scripts: Vec<ScriptStep>,
+    pub event: Option<ImapEvent>,
+    pub results: Vec<ProgramResult>,
+    pub options: Arc<RunOptions>,
     pub body: Arc<Spooled>,
     pub snapshot: Arc<Snapshot>,
     pub envelope: Envelope,
@@ -95,6 +120,9 @@ pub(super) struct SieveEvaluation {
     pub warnings: Vec<ScriptWarning>,
     /// True if this user's script has already redirected the message, which indicates a loop.
     pub was_sent_on: bool,
+    /// See [`Outcome`].
+    pub pending: Option<ProgramCall>,
+    pub filtered: Option<usize>,
 }
 
 impl SieveEvaluation {
@@ -107,29 +135,42 @@ impl SieveEvaluation {
 }
 
 impl SieveInput {
-    /// Runs the global scripts and the user's active script. Blocks on the mail volume.
+    /// Loads the scripts with their paths. One that cannot be used is skipped, which keeps the message.
+    fn load(&self, warnings: &mut Vec<ScriptWarning>) -> nfs_compat::Result<Vec<(Script, Option<PathBuf>)>> {
+        let (mut all, named) = (Vec::new(), |GlobalScript { script, path }| (script, Some(path)));
+        for step in &self.scripts {
+            match step {
+                ScriptStep::Required(path) => all.extend(self.global.required(path).into_iter().map(named)),
+                ScriptStep::Optional(path) => {
+                    all.extend(self.global.optional(path, &self.compiled)?.into_iter().map(named))
+                }
+                ScriptStep::Fetched(name, text) => {
+                    all.push((self.compiled.get(text, true), Some(name.clone())))
+                }
+                ScriptStep::Own(name) => {
+                    let missing = "the active script is missing, so messages stay in INBOX; activate another one, or none";
+                    let script = self.script(name).map_err(|first| {
+                        format!("the script has errors, so messages stay in INBOX; {first}")
+                    });
+                    all.push((script.and_then(|script| script.ok_or_else(|| missing.to_owned())), None));
+                }
+            }
+        }
+        let mut usable = Vec::new();
+        for (script, path) in all {
+            match script {
+                Ok(script) => usable.push((script, path)),
+                Err(text) => warnings.push(ScriptWarning { path, text }),
+            }
+        }
+        Ok(usable)
+    }
+
+    /// Runs the scripts. Blocks on the mail volume.
     pub(super) fn evaluate(&self) -> nfs_compat::Result<SieveEvaluation> {
-        let scripts = &self.snapshot.scripts;
-        let active = scripts.active().map(|active| self.compiled.get(&active.text));
-        // Global scripts run even if the user's script is missing or invalid. Skipping it leaves the implicit
-        // keep in effect.
-        let (own, wrong) = match (active, &scripts.activated) {
-            (Some(Ok(script)), _) => (Some(script), None),
-            (Some(Err(errors)), _) => {
-                let first = errors.iter().next().map(ToString::to_string).unwrap_or_default();
-                (None, Some(format!("the script has errors, so messages stay in INBOX; {first}")))
-            }
-            (None, Some(_)) => {
-                let why =
-                    "the active script is missing, so messages stay in INBOX; activate another one, or none";
-                (None, Some(why.to_owned()))
-            }
-            (None, None) => (None, None),
-        };
-        let named = |ran: GlobalScript| (ran.script, Some(ran.path));
-        let scripts = self.global.before().into_iter().map(named).chain(own.map(|own| (own, None)));
+        let mut warnings = Vec::new();
         let (scripts, paths): (Vec<Script>, Vec<Option<PathBuf>>) =
-            scripts.chain(self.global.after().into_iter().map(named)).unzip();
+            self.load(&mut warnings)?.into_iter().unzip();
         let reads_body = scripts.iter().any(Script::reads_body);
         let octets = read(&self.body, reads_body)?;
         let octets = if wire::is_wire(&octets) { octets } else { wire::convert(&octets) };
@@ -142,19 +183,20 @@ impl SieveInput {
             zone_minutes: self.zone_minutes,
             host: &self.host,
             protected: &self.protected,
+            options: &self.options,
         };
         let mut fields = header::fields(&octets).filter(|field| field.is(REDIRECT_FIELD.as_bytes()));
         let was_sent_on = fields.any(|field| field.unfolded(1024) == self.user.as_bytes());
-        let Outcome { actions, remember, diagnostics } = sieve::run(&scripts, mail, delivery, self);
+        let Outcome { actions, remember, diagnostics, pending, filtered } =
+            sieve::run(&scripts, mail, delivery, self);
         let diagnostics = diagnostics.iter().map(|diagnostic| ScriptWarning {
             path: paths.get(diagnostic.script).cloned().flatten(),
             text: diagnostic.to_string(),
         });
-        let wrong = wrong.map(|text| ScriptWarning { path: None, text });
-        let diagnostics = wrong.into_iter().chain(diagnostics).collect();
+        warnings.extend(diagnostics);
         let mut claims = HistoryClaims::default();
         remember.into_iter().for_each(|new| claims.add(new, !self.remembers(new.key)));
-        Ok(SieveEvaluation { actions, claims, warnings: diagnostics, was_sent_on })
+        Ok(SieveEvaluation { actions, claims, warnings, pending, filtered, was_sent_on })
     }
 }
 
@@ -171,6 +213,15 @@ pub(super) fn read(message: &Spooled, with_body: bool) -> nfs_compat::Result<Vec
         }
     }
     Ok(octets)
+}
+
+/// A metadata entry of a mailbox, or of the account if `mailbox` is `None`.
+pub(super) fn metadata(snapshot: &Snapshot, mailbox: Option<&MailboxName>, entry: &str) -> Option<String> {
+    let of = match mailbox {
+        Some(name) => Some(snapshot.by_name(name)?.view.as_ref()?.id),
+        None => None,
+    };
+    Some(String::from_utf8_lossy(snapshot.metadata.get(of, &MetadataKey::new(entry).ok()?)?).into_owned())
 }
 
 impl Account for SieveInput {
@@ -197,13 +248,27 @@ impl Account for SieveInput {
     }
 
     fn script(&self, name: &str) -> Result<Option<Script>, String> {
-        let script = self.snapshot.scripts.get(name).map(|script| self.compiled.get(&script.text));
-        let first = |errors: Arc<SieveErrors>| errors.iter().next().map(ToString::to_string);
-        script.transpose().map_err(|errors| first(errors).unwrap_or_default())
+        self.snapshot.scripts.get(name).map(|script| self.compiled.get(&script.text, false)).transpose()
     }
 
     fn global_script(&self, name: &str) -> Result<Option<Script>, String> {
         self.global.included(name)
+    }
+
+    fn user(&self) -> &str {
+        &self.user
+    }
+
+    fn metadata(&self, mailbox: Option<&MailboxName>, entry: &str) -> Option<String> {
+        metadata(&self.snapshot, mailbox, entry)
+    }
+
+    fn imap_event(&self) -> Option<&ImapEvent> {
+        self.event.as_ref()
+    }
+
+    fn program_results(&self) -> &[ProgramResult] {
+        &self.results
     }
 
     fn remembers(&self, key: sieve::Key) -> bool {

@@ -1,7 +1,7 @@
-//! Global Sieve scripts: those that run for every user, and those available to `include :global`.
+//! The operator's Sieve scripts in files and directories, including those for `include :global`.
 //!
 //! Invariants:
-//! - A node starts only if all global scripts compile.
+//! - A node starts only if all required scripts compile.
 //! - A changed file is reloaded for the next message. If it is invalid or unreadable, the previous version
 //!   stays in use and the error is logged once.
 
@@ -11,26 +11,27 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result};
-use nfs_compat::Fs;
-use parking_lot::{Mutex, MutexGuard};
+use config::ScriptSource;
+use nfs_compat::{EntryKind, ErrorKind, Fs};
+use parking_lot::Mutex;
 use sieve::Script;
+
+use super::evaluate::ScriptCache;
 
 /// File name suffix of the scripts in `sieve.global`.
 const ENDING: &str = ".sieve";
 
-pub(super) struct GlobalScripts {
+pub(crate) struct GlobalScripts {
     fs: Arc<dyn Fs>,
-    /// Scripts that run before the user's script, in order.
-    before: Vec<WatchedScript>,
-    after: Vec<WatchedScript>,
+
     global: Option<PathBuf>,
-    /// Keyed by the name used in `include :global`.
-    included: Mutex<HashMap<String, Arc<WatchedScript>>>,
+    /// The required and the included scripts. Optional ones can be many, so they are read for each message.
+    watched: Mutex<HashMap<PathBuf, Arc<WatchedScript>>>,
 }
 
 /// A compiled global script and its path.
 pub(super) struct GlobalScript {
-    pub script: Script,
+    pub script: Result<Script, String>,
     pub path: PathBuf,
 }
 
@@ -48,38 +49,41 @@ struct LoadedScript {
 type ScriptStamp = Option<(SystemTime, u64)>;
 
 impl GlobalScripts {
-    pub(super) fn read(config: &config::Sieve, fs: Arc<dyn Fs>) -> Result<Self> {
-        let all = |paths: &[PathBuf], key: &'static str| -> Result<Vec<WatchedScript>> {
-            paths.iter().map(|path| WatchedScript::read(&*fs, path).context(key)).collect()
-        };
-        let (before, after) = (all(&config.before, "sieve.before")?, all(&config.after, "sieve.after")?);
-        let mut included = HashMap::new();
-        if let Some(directory) = &config.global {
-            for entry in fs.read_dir(directory).context("sieve.global")? {
-                let Some(name) = entry.name.to_str().and_then(|name| name.strip_suffix(ENDING)) else {
-                    continue;
-                };
-                if is_valid_name(name) {
-                    let loaded =
-                        WatchedScript::read(&*fs, &directory.join(&entry.name)).context("sieve.global")?;
-                    included.insert(name.to_owned(), Arc::new(loaded));
-                }
+    pub(crate) fn read(config: &config::Sieve, fs: Arc<dyn Fs>) -> Result<Self> {
+        let required = config.sources().filter_map(|(key, source)| {
+            if let ScriptSource::Required(path) = source { Some((key, path)) } else { None }
+        });
+        let mut watched = HashMap::new();
+        for (key, path) in required.chain(config.global.iter().map(|path| ("sieve.global", path))) {
+            for file in script_files(&*fs, path).context(key)? {
+                watched.insert(file.clone(), Arc::new(WatchedScript::read(&*fs, &file).context(key)?));
             }
         }
-        Ok(Self { before, after, global: config.global.clone(), included: Mutex::new(included), fs })
+        Ok(Self { global: config.global.clone(), watched: Mutex::new(watched), fs })
     }
 
-    /// Whether any script runs for every user.
-    pub(super) fn has_before_or_after(&self) -> bool {
-        !(self.before.is_empty() && self.after.is_empty())
+    pub(super) fn required(&self, path: &Path) -> Vec<GlobalScript> {
+        let files = script_files(&*self.fs, path).unwrap_or_else(|_| vec![path.to_owned()]);
+        files.into_iter().map(|file| self.latest(file)).collect()
     }
 
-    pub(super) fn before(&self) -> Vec<GlobalScript> {
-        self.before.iter().map(|loaded| loaded.latest(&*self.fs)).collect()
-    }
-
-    pub(super) fn after(&self) -> Vec<GlobalScript> {
-        self.after.iter().map(|loaded| loaded.latest(&*self.fs)).collect()
+    /// A missing path has no scripts. A storage fault is an error, so that no mail bypasses a user's rules.
+    pub(super) fn optional(
+        &self,
+        path: &Path,
+        compiled: &ScriptCache,
+    ) -> nfs_compat::Result<Vec<GlobalScript>> {
+        let read = |path: PathBuf| {
+            let text = self.fs.read(&path, sieve::SCRIPT_BYTES_MAX as u64 + 1)?;
+            Ok(GlobalScript { script: compiled.get(&text.into(), true), path })
+        };
+        match script_files(&*self.fs, path).and_then(|files| files.into_iter().map(read).collect()) {
+            Err(error) if error.is_not_found() || error.kind == ErrorKind::NotADirectory => Ok(Vec::new()),
+            Err(error) if error.kind == ErrorKind::NotPermitted => {
+                Ok(vec![GlobalScript { script: Err(error.to_string()), path: error.path }])
+            }
+            scripts => scripts,
+        }
     }
 
     /// Resolves `include :global`. Fails if the script exists but cannot be loaded.
@@ -87,23 +91,36 @@ impl GlobalScripts {
         let Some(directory) = self.global.as_ref().filter(|_| is_valid_name(name)) else { return Ok(None) };
         let path = directory.join(format!("{name}{ENDING}"));
         if matches!(self.fs.exists(&path), Ok(false)) {
-            self.lock_included().remove(name);
+            self.watched.lock().remove(&path);
             return Ok(None);
         }
-        let known = self.lock_included().get(name).cloned();
-        let loaded = match known {
-            Some(loaded) => loaded,
-            None => {
-                let loaded = WatchedScript::read(&*self.fs, &path).map_err(|error| format!("{error:#}"))?;
-                Arc::clone(self.lock_included().entry(name.to_owned()).or_insert_with(|| Arc::new(loaded)))
-            }
-        };
-        Ok(Some(loaded.latest(&*self.fs).script))
+        self.latest(path).script.map(Some)
     }
 
-    fn lock_included(&self) -> MutexGuard<'_, HashMap<String, Arc<WatchedScript>>> {
-        self.included.lock()
+    fn latest(&self, path: PathBuf) -> GlobalScript {
+        let known = self.watched.lock().get(&path).cloned();
+        match known.map_or_else(|| WatchedScript::read(&*self.fs, &path).map(Arc::new), Ok) {
+            Ok(loaded) => {
+                self.watched.lock().entry(path).or_insert_with(|| Arc::clone(&loaded));
+                loaded.latest(&*self.fs)
+            }
+            Err(error) => GlobalScript { script: Err(format!("{error:#}")), path },
+        }
     }
+}
+
+/// The file itself, or the scripts in a directory in the order of their names.
+fn script_files(fs: &dyn Fs, path: &Path) -> nfs_compat::Result<Vec<PathBuf>> {
+    if fs.metadata(path)?.kind != EntryKind::Directory {
+        return Ok(vec![path.to_owned()]);
+    }
+    let names = fs.read_dir(path)?.into_iter().filter_map(|entry| entry.name.into_string().ok());
+    let mut files: Vec<PathBuf> = names
+        .filter(|name| name.strip_suffix(ENDING).is_some_and(is_valid_name))
+        .map(|name| path.join(name))
+        .collect();
+    files.sort();
+    Ok(files)
 }
 
 /// Whether a script name is safe to use in a file name.
@@ -134,7 +151,7 @@ impl WatchedScript {
             }
             current.seen = seen;
         }
-        GlobalScript { script: current.script.clone(), path: self.path.clone() }
+        GlobalScript { script: Ok(current.script.clone()), path: self.path.clone() }
     }
 }
 
@@ -144,7 +161,7 @@ fn file_stamp(fs: &dyn Fs, path: &Path) -> ScriptStamp {
 
 fn read(fs: &dyn Fs, path: &Path) -> Result<Script> {
     let text = fs.read(path, sieve::SCRIPT_BYTES_MAX as u64 + 1)?;
-    sieve::check(&text).with_context(|| format!("{} has errors", path.display()))
+    sieve::check_trusted(&text).with_context(|| format!("{} has errors", path.display()))
 }
 
 #[cfg(test)]
@@ -163,7 +180,10 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = |name: &str| home.path().join(name);
         std::fs::write(path("bad.sieve"), "keep;\nmagic;").unwrap();
-        let bad = config::Sieve { after: vec![path("bad.sieve")], ..config::Sieve::default() };
+        let bad = config::Sieve {
+            after: vec![ScriptSource::Required(path("bad.sieve"))],
+            ..config::Sieve::default()
+        };
         let error = read(&bad).err().unwrap();
         assert!(
             error.starts_with("sieve.after: ") && error.ends_with("line 2: there is no command 'magic'"),
@@ -171,7 +191,10 @@ mod tests {
         );
         let global = config::Sieve { global: Some(path("")), ..config::Sieve::default() };
         assert!(read(&global).err().unwrap().starts_with("sieve.global: "));
-        let missing = config::Sieve { before: vec![path("none.sieve")], ..config::Sieve::default() };
+        let missing = config::Sieve {
+            before: vec![ScriptSource::Required(path("none.sieve"))],
+            ..config::Sieve::default()
+        };
         assert!(read(&missing).err().unwrap().starts_with("sieve.before: "));
         let missing = config::Sieve { global: Some(path("none")), ..config::Sieve::default() };
         assert!(read(&missing).err().unwrap().starts_with("sieve.global: "));

@@ -16,10 +16,12 @@
 pub(crate) mod edit_header;
 pub(crate) mod evaluate;
 pub(crate) mod global_scripts;
+mod imap_events;
 pub(crate) mod log_limit;
 mod outgoing;
 pub(crate) mod progress;
 mod report;
+pub(crate) mod run_scripts;
 mod submission;
 
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use std::time::Duration;
 
 use account::api::{Append, NewMessage};
 use account::snapshot::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
-use account::{Refused, Request, Snapshot};
+use account::{Refused, Request};
 use anyhow::Result;
 use codec::imap::MailboxNaming;
 use model::{DeliveryKey, Flag, MailboxName};
@@ -36,13 +38,16 @@ use session::Envelope;
 use session::refused::{self, LmtpReply};
 use sieve::{Action, GeneratedMail, Store};
 use store::spool::Spool;
+use tokio::sync::Semaphore;
 
 use crate::accounts::Account;
 use crate::accounts::sieve_lock::EvaluationGuard;
+use crate::dicts::Dicts;
+use crate::programs::Programs;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
-use evaluate::{REDIRECT_FIELD, ScriptCache, ScriptWarning, SieveEvaluation, SieveInput};
+use evaluate::{REDIRECT_FIELD, ScriptCache, ScriptStep, ScriptWarning, SieveEvaluation};
 use global_scripts::GlobalScripts;
 use log_limit::SieveLogLimiter;
 use outgoing::Outgoing;
@@ -56,14 +61,22 @@ const REDIRECTS_TIMEOUT: Duration = Duration::from_secs(240);
 /// Time limit for all auto-replies and notifications for one message. The delivering MTA waits for them.
 const AUTO_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Messages of IMAP events that are handled at the same time. Deliveries need the other program slots.
+const IMAP_EVENTS_MAX: usize = 8;
+
 /// Node-wide Sieve settings and caches.
 pub struct Filter {
+    config: config::Sieve,
+    options: Arc<sieve::RunOptions>,
+    dicts: Dicts,
+    programs: Programs,
+    imap_events: Semaphore,
     compiled: Arc<ScriptCache>,
     global: Arc<GlobalScripts>,
     submission: Option<Submission>,
     log_limiter: SieveLogLimiter,
     delimiter: Arc<str>,
-    detail_mailbox: bool,
+    lmtp: config::Lmtp,
     names: MailboxNaming,
     host: Arc<str>,
     /// Header fields that scripts may not edit.
@@ -119,9 +132,36 @@ struct DeliveryContext<'a> {
     /// The name of the active script, for logging.
     script: Option<String>,
     report: &'a DeliveryReport,
+    /// True if the message is in a mailbox already. An action that fails then does not store it in INBOX.
+    is_stored: bool,
 }
 
-impl DeliveryContext<'_> {
+impl<'a> DeliveryContext<'a> {
+    fn new(
+        account: &'a Arc<Account>,
+        append: Append,
+        envelope: &'a Envelope,
+        script: Option<String>,
+        report: &'a DeliveryReport,
+    ) -> Self {
+        let steps = StepKeys::of(&append, envelope);
+        Self {
+            account,
+            append,
+            envelope,
+            steps,
+            changed: EditedCopies::default(),
+            script,
+            report,
+            is_stored: false,
+        }
+    }
+
+    /// Fails if INBOX must not take the message in place of a failed action.
+    fn check_fallback(&self) -> Result<(), Refused> {
+        if self.is_stored { Err(run_scripts::unavailable("an action of the script failed")) } else { Ok(()) }
+    }
+
     fn is_done(&self, step: SieveHistoryKey) -> bool {
         let snapshot = self.account.snapshot();
         snapshot.is_some_and(|snapshot| snapshot.scripts.sieve_history.contains(step, time::unix_s()))
@@ -148,16 +188,21 @@ impl Filter {
         host: &str,
         names: MailboxNaming,
         sharing: Option<MailboxName>,
-        fs: Arc<dyn Fs>,
-        spool: Arc<Spool>,
-        threads: Arc<IoPool>,
+        (fs, spool, threads): (Arc<dyn Fs>, Arc<Spool>, Arc<IoPool>),
+        dicts: Dicts,
+        programs: Programs,
     ) -> Result<Self> {
         Ok(Self {
             sharing,
             full_tempfail: config.quota.full_tempfail,
             spool,
             threads,
-            detail_mailbox: config.lmtp.detail_mailbox,
+            lmtp: config.lmtp.clone(),
+            config: config.sieve.clone(),
+            options: Arc::new(run_scripts::options(config)?),
+            dicts,
+            programs,
+            imap_events: Semaphore::new(IMAP_EVENTS_MAX),
             compiled: Arc::default(),
             global: Arc::new(GlobalScripts::read(&config.sieve, fs)?),
             submission: config.sieve.submission.as_ref().map(|to| Submission::new(to)),
@@ -209,28 +254,32 @@ impl Filter {
         } else {
             Some(append.mailbox)
         };
-        // The sender chooses this name, so the mailbox is not created.
-        let append =
-            Append { mailbox: requested.filter(exists).unwrap_or_else(MailboxName::inbox), ..append };
+        let mailbox = match requested {
+            Some(name)
+                if exists(&name)
+                    || (self.lmtp.create_mailboxes && self.create_mailbox(account, &name).await?) =>
+            {
+                name
+            }
+            Some(_) | None => MailboxName::inbox(),
+        };
+        let append = Append { mailbox, ..append };
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
-        let has_scripts = script.is_some() || self.global.has_before_or_after();
-        let Some(envelope) = envelope.filter(|_| has_scripts) else {
+        let mut scripts = self.steps_of(&self.config.before, account).await?;
+        match &script {
+            Some(name) => scripts.push(ScriptStep::Own(name.clone())),
+            None => scripts.extend(self.steps_of(self.config.default.as_slice(), account).await?),
+        }
+        scripts.extend(self.steps_of(&self.config.after, account).await?);
+        let Some(envelope) = envelope.filter(|_| !scripts.is_empty()) else {
             let mailbox = append.mailbox.clone();
             account.request(Request::Append(append)).await?;
             report.stored(&mailbox);
             return Ok(());
         };
-        let steps = StepKeys::of(&append, envelope);
-        let arrival = DeliveryContext {
-            account,
-            append,
-            envelope,
-            steps,
-            changed: EditedCopies::default(),
-            script,
-            report,
-        };
-        let judged = self.evaluate_scripts(&arrival, snapshot).await?;
+        let mut arrival = DeliveryContext::new(account, append, envelope, script, report);
+        let input = self.sieve_input(&arrival, snapshot, scripts)?;
+        let (judged, mut input) = self.evaluate_scripts(&mut arrival, input).await?;
         if !judged.depends_on_history() {
             return self.apply_actions(&arrival, judged, None).await;
         }
@@ -238,49 +287,40 @@ impl Filter {
         // under the locks, so that the second sees the history that the first has committed.
         let _in_hand = account.sieve_locks.lock_message(arrival.steps.message()).await;
         let turn = account.sieve_locks.lock_evaluation().await;
-        let judged = self.evaluate_scripts(&arrival, account.snapshot()).await?;
+        input.snapshot =
+            account.snapshot().ok_or_else(|| run_scripts::unavailable("the account was closed"))?;
+        let (judged, _) = self.evaluate_scripts(&mut arrival, input).await?;
         self.apply_actions(&arrival, judged, Some(turn)).await
+    }
+
+    /// A mailbox in the shared namespace would hide other users' mailboxes.
+    fn may_create(&self, name: &MailboxName) -> bool {
+        !self.sharing.as_ref().is_some_and(|prefix| name == prefix || name.is_below(prefix))
+    }
+
+    /// Creates a mailbox for a delivery. Returns whether it exists afterwards.
+    async fn create_mailbox(&self, account: &Account, name: &MailboxName) -> Result<bool, Refused> {
+        if !self.may_create(name) {
+            return Ok(false);
+        }
+        match account.request(Request::Create { name: name.clone(), special_use: None }).await {
+            Ok(_) if self.lmtp.subscribe_mailboxes => {
+                account.request(Request::Subscribe { name: name.clone(), on: true }).await.map(|_| true)
+            }
+            Ok(_) | Err(Refused::MailboxExists(_)) => Ok(true),
+            Err(refused) if is_mailbox_error(&refused) => Ok(false),
+            Err(refused) => Err(refused),
+        }
     }
 
     /// The mailbox that `user+folder@domain` names, if `lmtp.detail_mailbox` is on.
     fn detail_mailbox(&self, Envelope { recipient, .. }: &Envelope, user: &str) -> Option<MailboxName> {
-        if !self.detail_mailbox || self.delimiter.is_empty() || recipient.eq_ignore_ascii_case(user) {
+        if !self.lmtp.detail_mailbox || self.delimiter.is_empty() || recipient.eq_ignore_ascii_case(user) {
             return None;
         }
         let local = recipient.rsplit_once('@').map_or(&**recipient, |(local, _)| local);
         let (_, detail) = local.trim_matches('"').split_once(&*self.delimiter)?;
         MailboxName::new(&self.names.resolve_script_name(detail)).ok()
-    }
-
-    /// Evaluates the scripts on a volume I/O thread.
-    async fn evaluate_scripts(
-        &self,
-        arrival: &DeliveryContext<'_>,
-        snapshot: Option<Arc<Snapshot>>,
-    ) -> Result<SieveEvaluation, DeliveryError> {
-        let unavailable = |why: String| DeliveryError::Refused(Refused::Unavailable(why));
-        let body = arrival.append.messages.first().map(|message| Arc::clone(&message.body));
-        let (Some(snapshot), Some(body)) = (snapshot, body) else {
-            return Err(unavailable("the account was closed".into()));
-        };
-        let case = SieveInput {
-            user: arrival.account.user.clone(),
-            body,
-            snapshot,
-            envelope: arrival.envelope.clone(),
-            default_mailbox: arrival.append.mailbox.clone(),
-            steps: arrival.steps.clone(),
-            compiled: Arc::clone(&self.compiled),
-            global: Arc::clone(&self.global),
-            delimiter: Arc::clone(&self.delimiter),
-            names: self.names,
-            host: Arc::clone(&self.host),
-            protected: Arc::clone(&self.protected),
-            now_s: time::unix_s(),
-            zone_minutes: time::zone_minutes(),
-        };
-        let judged = self.threads.run(move || case.evaluate()).await;
-        judged.map_err(|why| unavailable(why.to_string()))?.map_err(|error| unavailable(error.to_string()))
     }
 
     /// Executes the actions in order: store, commit the history, release the evaluation lock, redirect, send
@@ -335,7 +375,7 @@ impl Filter {
         arrival: &DeliveryContext<'_>,
         judged: SieveEvaluation,
     ) -> Result<DeliveryPlan, DeliveryError> {
-        let SieveEvaluation { actions, mut claims, warnings, was_sent_on } = judged;
+        let SieveEvaluation { actions, mut claims, warnings, was_sent_on, .. } = judged;
         for ScriptWarning { path, text } in warnings {
             match path {
                 Some(path) => {
@@ -378,6 +418,7 @@ impl Filter {
         };
         if let Some(why) = stays {
             self.warn_active_script(arrival, &format!("{why}; messages stay in INBOX"));
+            arrival.check_fallback()?;
             redirects.clear();
             keep(&mut stores);
         }
@@ -433,7 +474,7 @@ impl Filter {
     async fn store_or_keep(&self, arrival: &DeliveryContext<'_>, store: &Store) -> Result<(), Refused> {
         let refused = match self.store_in_mailbox(arrival, store).await {
             Ok(()) => return Ok(()),
-            Err(refused) if is_mailbox_error(&refused) => refused,
+            Err(refused) if is_mailbox_error(&refused) && !arrival.is_stored => refused,
             Err(refused) => return Err(refused),
         };
         let name = store.mailbox.as_str();
@@ -446,9 +487,10 @@ impl Filter {
 
     async fn store_in_mailbox(&self, arrival: &DeliveryContext<'_>, store: &Store) -> Result<(), Refused> {
         let mut delivery = append(&arrival.append, store);
-        // A mailbox created in the shared namespace would hide other users' mailboxes.
-        let shared = self.sharing.as_ref();
-        delivery.create &= !shared.is_some_and(|of| store.mailbox == *of || store.mailbox.is_below(of));
+        delivery.create &= self.may_create(&store.mailbox);
+        if store.create && self.lmtp.subscribe_mailboxes {
+            self.create_mailbox(arrival.account, &store.mailbox).await?;
+        }
         for message in &mut delivery.messages {
             message.body = self.with_header(arrival, &message.body, store.header.as_ref()).await?;
         }
@@ -477,7 +519,11 @@ impl Filter {
             }
             let body = self.with_header_to_send(arrival, &message.body, header.as_ref()).await?;
             let outgoing = Outgoing::redirected(&self.threads, &arrival.account.user, &body);
-            match submission.send(&arrival.envelope.sender, to, outgoing, until).await {
+            // A bounce keeps its null sender, or it could start a loop.
+            let Envelope { sender, recipient, .. } = arrival.envelope;
+            let sender =
+                if self.config.redirect_from_recipient && !sender.is_empty() { recipient } else { sender };
+            match submission.send(sender, to, outgoing, until).await {
                 Ok(()) => {
                     arrival.report.action(format!("redirect {to}"));
                     if index + 1 < redirects.len() {
@@ -487,6 +533,7 @@ impl Filter {
                     }
                 }
                 Err(SubmissionError::Never(why)) => {
+                    arrival.check_fallback()?;
                     stays = true;
                     self.warn_active_script(
                         arrival,
@@ -522,7 +569,12 @@ impl Filter {
         let Some(submission) = &self.submission else { return unanswered };
         let until = time::now() + AUTO_REPLIES_TIMEOUT;
         for GeneratedMail { to, message, remembered } in letters {
-            match submission.send("", &to, Outgoing::generated(&self.threads, message), until).await {
+            let sender = if self.config.vacation_from_recipient && remembered.is_some() {
+                &*arrival.envelope.recipient
+            } else {
+                ""
+            };
+            match submission.send(sender, &to, Outgoing::generated(&self.threads, message), until).await {
                 Ok(()) => {
                     let action = if remembered.is_some() { "vacation" } else { "notify" };
                     arrival.report.action(format!("{action} {to}"));
@@ -596,11 +648,14 @@ fn keep(stores: &mut Vec<Store>) {
     }
 }
 
+fn flags_of(store: &Store) -> impl Iterator<Item = Flag> {
+    store.flags.iter().map(Flag::System).chain(store.keywords.iter().cloned().map(Flag::Keyword))
+}
+
 /// Builds the append request for one mailbox. INBOX uses the same delivery key as a delivery without a
 /// script.
 fn append(delivered: &Append, store: &Store) -> Append {
-    let system = store.flags.iter().map(Flag::System);
-    let flags: Vec<Flag> = system.chain(store.keywords.iter().cloned().map(Flag::Keyword)).collect();
+    let flags: Vec<Flag> = flags_of(store).collect();
     let key = |key: DeliveryKey| match store.mailbox.is_inbox() {
         true => key,
         false => DeliveryKey::derive(&key.0.to_le_bytes(), store.mailbox.as_str()),
@@ -614,6 +669,7 @@ fn append(delivered: &Append, store: &Store) -> Append {
             .map(|message| NewMessage { flags: flags.clone(), ..message.clone() })
             .collect(),
         delivery: delivered.delivery.map(key),
+        ignores_quota: delivered.ignores_quota,
     }
 }
 

@@ -403,6 +403,10 @@ impl ClientConnection {
                     }
                 }
                 Some(Output::Request(ticket, request)) => {
+                    if let session::BackendRequest::SetClientAddress(remote) = request {
+                        self.registration.set_remote(remote);
+                        self.resuming.connection.remote = remote;
+                    }
                     if let Some(work) = Box::pin(self.backend.submit(ticket, request)).await {
                         working.push(work);
                     }

@@ -29,7 +29,7 @@ impl KeyFiles {
         let copy = |path: &PathBuf| {
             Some((path.clone(), (fs.read(path, PEM_BYTES_MAX).ok()?, fs.metadata(path).ok()?.modified)))
         };
-        Self(paths.chain(config.auth.secret_files()).filter_map(copy).collect())
+        Self(paths.chain(config.secret_files()).filter_map(copy).collect())
     }
 
     /// Reads a file, or its copy if this user is denied and the file is not known to have changed.

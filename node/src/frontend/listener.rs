@@ -52,6 +52,7 @@ pub struct Frontend {
     pub services: Arc<Services>,
     pub admit: Arc<SessionAdmitter>,
     pub acceptor: Option<TlsAcceptor>,
+    pub offers_starttls: bool,
     pub host: Arc<str>,
     pub connections_max: usize,
     /// Maximum unauthenticated connections per client address.
@@ -86,6 +87,18 @@ pub fn bind_tcp(address: SocketAddr) -> Result<std::net::TcpListener> {
         std::net::TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
     lengthen_backlog(&listener)?;
     listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// Like [`bind_tcp`], for an IPv6 address whose port another listener has for IPv4.
+pub fn bind_ipv6_only(address: SocketAddr) -> Result<std::net::TcpListener> {
+    let socket = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::STREAM, None)?;
+    socket.set_only_v6(true)?;
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into()).with_context(|| format!("cannot listen on {address}"))?;
+    let listener = socket.into();
+    lengthen_backlog(&listener)?;
     Ok(listener)
 }
 
@@ -151,6 +164,40 @@ pub async fn serve(bound: BoundListener, protocol: Protocol, has_proxy_header: b
             }
             Err(error) => {
                 tracing::warn!(protocol = protocol.name, %error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+/// Serves each connection of a service for MTAs in its own task, until the node stops.
+pub async fn serve_mtas<F>(
+    bound: BoundListener,
+    mut stopping: watch::Receiver<bool>,
+    converse: impl Fn(Stream) -> F,
+) where
+    F: Future<Output = std::io::Result<()>> + Send + 'static,
+{
+    loop {
+        let accepted = tokio::select! {
+            accepted = bound.accept() => accepted,
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                let (conversation, mut stopping) = (converse(stream), stopping.clone());
+                tokio::spawn(async move {
+                    let ended = tokio::select! {
+                        ended = conversation => ended,
+                        _ = stopping.wait_for(|stopping| *stopping) => Ok(()),
+                    };
+                    if let Err(why) = ended {
+                        tracing::info!("an MTA's connection ended: {why}");
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an MTA's connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -280,12 +327,13 @@ async fn serve_connection(
 
 fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
     let auth = &front.services.auth;
-    let loopback = remote.is_loopback();
+    let loopback = auth.is_local(remote);
     let mechanisms = |tls| auth.mechanisms(tls, loopback).into_iter().map(str::to_owned).collect();
     Connection {
         remote,
         tls,
-        tls_available: front.acceptor.is_some(),
+        may_forward: auth.is_trusted(remote),
+        tls_available: front.offers_starttls && front.acceptor.is_some(),
         plaintext_without_tls: auth.plaintext_allowed(false, loopback),
         mechanisms_plain: mechanisms(false),
         mechanisms_tls: mechanisms(true),

@@ -66,6 +66,7 @@ impl RecipientDelivery {
             mailbox: self.append.mailbox.as_str().to_owned(),
             delivery: self.append.delivery.map(|key| key.0),
             address: self.envelope.recipient.to_string(),
+            ignores_quota: self.append.ignores_quota,
         }
     }
 }

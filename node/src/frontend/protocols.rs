@@ -126,6 +126,7 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
         names: names(config),
         sharing: sharing(&config.acl),
         reads_only: false,
+        sieve_url: config.sieve.imap_url.as_deref().map(Arc::from),
     };
     ImapOptions { all, standby: Arc::clone(standby) }
 }
@@ -172,6 +173,7 @@ fn managesieve_options(config: &Config) -> managesieve::Options {
     managesieve::Options {
         before_login: config.limits.login_timeout,
         idle: config.limits.managesieve_idle_timeout,
+        script_bytes_max: config.sieve.max_script_size.0,
         login_failures_max: config.limits.login_attempts,
     }
 }

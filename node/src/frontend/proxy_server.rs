@@ -342,6 +342,7 @@ impl ProxyServer {
             create: true,
             messages: vec![NewMessage { body, flags: Vec::new(), internal_date: None }],
             delivery: recipient.delivery.map(DeliveryKey),
+            ignores_quota: recipient.ignores_quota,
         };
         match self.front.services.store(record, append, envelope.as_ref()).await {
             Ok(()) => Outcome::Stored,
@@ -422,6 +423,7 @@ fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
         // The client's TLS ends at the edge.
         tls_available: false,
         plaintext_without_tls: false,
+        may_forward: false,
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
         host: Arc::clone(&front.host),

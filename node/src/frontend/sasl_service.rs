@@ -23,7 +23,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 use tracing::Instrument;
 
-use crate::frontend::listener::{ACCEPT_RETRY_DELAY, BoundListener};
+use crate::frontend::listener::{BoundListener, serve_mtas};
 use crate::frontend::stream::Stream;
 use crate::telemetry::metrics::{ByResult, Metrics};
 use crate::time;
@@ -47,35 +47,13 @@ pub struct SaslService {
 }
 
 /// Accepts connections until the node stops.
-pub async fn serve(bound: BoundListener, sasl: Arc<SaslService>, mut stopping: watch::Receiver<bool>) {
-    loop {
-        let accepted = tokio::select! {
-            accepted = bound.accept() => accepted,
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-        };
-        match accepted {
-            Ok((stream, _)) => {
-                let (sasl, mut stopping) = (Arc::clone(&sasl), stopping.clone());
-                let number = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
-                let span = tracing::info_span!("mta", number);
-                let conversation = async move {
-                    tokio::select! {
-                        ended = serve_connection(stream, &sasl, number) => {
-                            if let Err(why) = ended {
-                                tracing::info!("an MTA's connection ended: {why}");
-                            }
-                        }
-                        _ = stopping.wait_for(|stopping| *stopping) => {}
-                    }
-                };
-                tokio::spawn(conversation.instrument(span));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept an MTA's connection");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
-        }
-    }
+pub async fn serve(bound: BoundListener, sasl: Arc<SaslService>, stopping: watch::Receiver<bool>) {
+    serve_mtas(bound, stopping, |stream| {
+        let (sasl, number) = (Arc::clone(&sasl), CONNECTIONS.fetch_add(1, Ordering::Relaxed));
+        async move { serve_connection(stream, &sasl, number).await }
+            .instrument(tracing::info_span!("mta", number))
+    })
+    .await;
 }
 
 async fn serve_connection(stream: Stream, sasl: &Arc<SaslService>, number: u64) -> std::io::Result<()> {
@@ -138,7 +116,10 @@ fn take_exchange(waiting: &mut VecDeque<(u32, SaslExchange)>, id: u32) -> Option
 }
 
 /// Reads the rest of a line into `line`, without the LF. Returns false if the MTA has disconnected.
-async fn next_line<R: AsyncBufReadExt + Unpin>(read: &mut R, line: &mut Vec<u8>) -> std::io::Result<bool> {
+pub(crate) async fn next_line<R: AsyncBufReadExt + Unpin>(
+    read: &mut R,
+    line: &mut Vec<u8>,
+) -> std::io::Result<bool> {
     let space = (LINE_BYTES_MAX + 1).saturating_sub(line.len()) as u64;
     let count = read.take(space).read_until(b'\n', line).await?;
     if line.pop_if(|last| *last == b'\n').is_some() {

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use auth::Unavailable;
 use rpc::PeerIdentity;
 use rpc::admin::{AdminSocket, AdmittedCommand, Call, Declined, Events, ForwardHandler, Handler, Input};
 use tokio::sync::watch;
@@ -29,6 +30,9 @@ pub trait CommandRunner: Sync {
         input: Input,
         events: Events,
     ) -> u8;
+
+    /// Runs a command for the node itself, on the owner of its account, and returns its JSON output.
+    async fn query(&self, node: &Arc<NodeContext>, words: &[&str]) -> Result<serde_json::Value, String>;
 
     /// Checks that this node can run a command that another node has forwarded.
     async fn admit(&self, node: &Arc<NodeContext>, call: &Call) -> Result<(), Declined>;
@@ -56,6 +60,23 @@ pub async fn serve(
     {
         tracing::error!(%error, "the admin socket failed and no longer accepts commands");
     }
+}
+
+/// Lets logins read app passwords, which only the owner of an account can see.
+pub(super) fn connect_app_passwords(node: &Arc<NodeContext>) {
+    let weak = Arc::downgrade(node);
+    node.services.auth.use_app_passwords(Box::new(move |user| {
+        let node = weak.upgrade();
+        Box::pin(async move {
+            let node = node.ok_or_else(|| Unavailable("this node is stopping".to_owned()))?;
+            let reply = node
+                .runner
+                .query(&node, &["password", "list", "--for-login", "--", user.as_str()])
+                .await
+                .map_err(Unavailable)?;
+            serde_json::from_value(reply).map_err(|error| Unavailable(error.to_string()))
+        })
+    }));
 }
 
 struct AdminHandler {

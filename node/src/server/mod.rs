@@ -15,6 +15,7 @@ pub mod journal_scan;
 pub mod options;
 pub mod peer_listener;
 pub mod privileges;
+mod quota_policy;
 pub mod rebuild_cluster;
 pub mod reload;
 mod replication_host;
@@ -48,7 +49,7 @@ use tokio::task::JoinHandle;
 
 use crate::accounts::directory::{self, AccountDirectory};
 use crate::accounts::homes::Homes;
-use crate::accounts::quota::Quotas;
+use crate::accounts::quota::reports::UsageReports;
 use crate::accounts::takeovers::TakeOvers;
 use crate::accounts::witness::RaftWitness;
 use crate::accounts::{Registry, RegistryContext, caches};
@@ -58,15 +59,17 @@ use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
 use crate::descriptors::{self, FileLimit};
+use crate::dicts::{Dicts, QueuedDict};
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, Frontend};
 use crate::frontend::proxy_server::ProxyServer;
 use crate::frontend::{protocols, sasl_service, tls};
 use crate::pool::Pool;
+use crate::programs::Programs;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::sockets::{Sockets, StdListener};
-use crate::services::{LocalSharedQueue, Services};
+use crate::services::{LastLogin, LocalSharedQueue, Services};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::ballast::Ballast;
@@ -88,6 +91,8 @@ const SUPERBLOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Grace period for admin commands that are running at shutdown.
 const COMMANDS_WAIT: Duration = Duration::from_secs(1);
 
+/// Time limit for a quota warning's program.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for confirming a quorum at shutdown. It allows for a leader election.
 const MAJORITY_WAIT: Duration = Duration::from_secs(3);
 
@@ -102,6 +107,7 @@ pub struct NodeContext {
     /// The TLS identity for connections between nodes.
     pub node_tls: NodeTls,
     pub keys: Arc<KeyFiles>,
+    pub runner: &'static dyn CommandRunner,
     pub fs: Arc<dyn Fs>,
     pub volume: Arc<VolumeMonitor>,
     pub replicator: Arc<Replicator>,
@@ -134,6 +140,10 @@ pub fn run(config: Config, config_file: PathBuf, runner: &'static dyn CommandRun
     let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
     sockets::prepare_directories(&config, run_as)?;
     let sockets = Sockets::bind(&config, run_as)?;
+    let pam_services = config.auth.pam_services();
+    if !pam_services.is_empty() {
+        pam::start(&pam_services).context("cannot start the PAM helper")?;
+    }
     if let Some(run_as) = run_as {
         run_as.drop_privileges()?;
     }
@@ -253,7 +263,7 @@ impl Node {
         let (stop, stopping) = watch::channel(false);
         let (close, closing) = watch::channel(false);
         let (end, ended) = watch::channel(false);
-        let Sockets { protocols, sasl, http, peer: peers, admin, mount_stats, keys } = sockets;
+        let Sockets { protocols, http, peer: peers, admin, mount_stats, keys } = sockets;
         let keys = Arc::new(keys);
         let node_tls = peer_listener::tls(&config, &*disk, &keys)?;
         let certificates = options::tls(&config, &options::node_name(&config));
@@ -279,13 +289,13 @@ impl Node {
             metrics,
             fs,
             (locking, node_tls, keys, replicator),
-            (router, balances),
+            (router, balances, runner),
             &pool,
         )?);
         crate::server::share_volume::prepare(&running).await?;
         let phases = ShutdownPhases { stopping, closing, ended };
         let mut addresses =
-            listen(&running, Listeners { protocols, sasl, acceptor, mount_stats }, &handlers, &phases)?;
+            listen(&running, Listeners { protocols, acceptor, mount_stats }, &handlers, &phases)?;
         started.send_replace(Some(Arc::clone(&running)));
         addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
@@ -300,6 +310,9 @@ impl Node {
         self.close.send_replace(true);
         drain(&self.running).await;
         let closed = self.running.services.registry.stop().await;
+        let flushes = self.running.services.dicts.values().cloned().map(QueuedDict::flush);
+        // A dictionary that is down must not hold up the stop.
+        let _ = tokio::time::timeout(COMMANDS_WAIT, futures::future::join_all(flushes)).await;
         // Do this while peers can still reach the node. If two of three nodes remain, each needs the other's
         // replies to lead.
         self.running.locking.shutdown().await;
@@ -413,23 +426,37 @@ async fn write_superblock(fs: &dyn Fs, config: &Config, block: &volume::Superblo
     }
 }
 
+fn open_databases(
+    config: &Config,
+    fs: &Arc<dyn Fs>,
+    keys: &KeyFiles,
+    directory: &Arc<AccountDirectory>,
+) -> Result<(Authenticator, Dicts)> {
+    let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;
+    let open = |source: &_| options::user_source(source, keys).map_err(Into::into);
+    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(fs), directory.clone(), &open);
+    let auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
+    directory.set_recording(!auth.can_list());
+    let start = |dict: &config::Dict| {
+        Ok((dict.name.clone(), QueuedDict::start(&dict.name, options::dict(dict, keys)?)))
+    };
+    Ok((auth, config.dict.iter().map(start).collect::<Result<_>>().map_err(Misconfigured::of)?))
+}
+
 fn assemble(
     config: Config,
     config_file: PathBuf,
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
     (locking, node_tls, keys, replicator): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
-    (router, balances): (Router, bool),
+    (router, balances, runner): (Router, bool, &'static dyn CommandRunner),
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
     let started_us = time::unix_us();
     let watch = Arc::<VolumeMonitor>::default();
-    let secret = options::decoy_secret(&*fs, &config.node.state_dir)?;
+
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
-    let open = |source: &_| options::user_source(source, &keys).map_err(Into::into);
-    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(&fs), directory.clone(), &open);
-    let auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
-    directory.set_recording(!auth.can_list());
+    let (auth, mut dicts) = open_databases(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us);
     let remover = spool.remover();
@@ -438,6 +465,7 @@ fn assemble(
     fs.create_dir_all(&caches)?;
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
+    let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -451,6 +479,9 @@ fn assemble(
         configured: options::mailboxes(&config),
         format: options::format(&config),
         location: config.mail.location.clone(),
+        create_at_location: config.mail.create_at_location,
+        personal_scripts: config.sieve.personal.clone(),
+        usage_reports: UsageReports::new(&config.quota, &mut dicts, &fs, programs(WARNING_TIMEOUT)),
         claims: config.mail.root.join(".roost/stores"),
         caches,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
@@ -464,8 +495,9 @@ fn assemble(
     let (spool, names) = (Arc::new(spool), protocols::names(&config));
     let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
     let host = options::node_name(&config);
-    let filter =
-        Filter::new(&config, &host, names, sharing.clone(), fs.clone(), spool.clone(), threads.clone())?;
+    let (volume, programs) =
+        ((fs.clone(), spool.clone(), threads.clone()), programs(config.sieve.program_timeout));
+    let filter = Filter::new(&config, &host, names, sharing.clone(), volume, dicts.clone(), programs)?;
     let services = Services {
         auth: Arc::new(auth),
         registry: Registry::new(shared, Arc::clone(pool)),
@@ -476,7 +508,9 @@ fn assemble(
         sessions: Arc::new(SessionTable::default()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
-        quotas: Quotas::new(&config),
+        quotas: options::quotas(&config).map_err(Misconfigured::of)?,
+        last_login: LastLogin::new(&config.auth, &dicts),
+        dicts,
         filter,
         metrics: Arc::clone(&metrics),
         router,
@@ -494,6 +528,7 @@ fn assemble(
         services: Arc::new(services),
         locking,
         node_tls,
+        runner,
         keys,
         fs,
         volume: watch,
@@ -507,7 +542,7 @@ fn assemble(
 /// The listeners that start only once the node is ready.
 struct Listeners {
     protocols: Vec<(&'static str, StdListener, bool)>,
-    sasl: Vec<StdListener>,
+
     acceptor: tokio_rustls::TlsAcceptor,
     mount_stats: Option<nfs_compat::traffic::MountStats>,
 }
@@ -524,6 +559,7 @@ fn listen(
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
         acceptor: Some(sockets.acceptor),
+        offers_starttls: config.tls.starttls,
         host: running.name.as_str().into(),
         connections_max: FileLimit::current().connections(config.limits.connections),
         unauthenticated_max: config.limits.connections_unauthenticated as usize,
@@ -534,18 +570,27 @@ fn listen(
         metrics: Arc::clone(&running.metrics),
         run: running.run,
     });
+    admin::connect_app_passwords(running);
     let mut addresses = Vec::new();
     for (name, bound, has_proxy_header) in sockets.protocols {
         let bound = bound.into_async()?;
         addresses.extend(bound.address().map(|address| (name.to_owned(), address)));
-        let protocol = protocols::protocol(name, config, &running.services.standby);
-        tokio::spawn(listener::serve(bound, protocol, has_proxy_header, Arc::clone(&front)));
-    }
-    for bound in sockets.sasl {
-        let (bound, Services { auth, metrics, .. }) = (bound.into_async()?, &*running.services);
-        let sasl = sasl_service::SaslService { auth: Arc::clone(auth), metrics: Arc::clone(metrics) };
-        addresses.extend(bound.address().map(|address| ("sasl".to_owned(), address)));
-        tokio::spawn(sasl_service::serve(bound, Arc::new(sasl), stopping.clone()));
+        let (node, Services { auth, metrics, standby, .. }) = (Arc::clone(running), &*running.services);
+        match name {
+            "sasl" => {
+                let sasl = sasl_service::SaslService { auth: Arc::clone(auth), metrics: Arc::clone(metrics) };
+                tokio::spawn(sasl_service::serve(bound, Arc::new(sasl), stopping.clone()))
+            }
+            "quota_policy" => tokio::spawn(listener::serve_mtas(bound, stopping.clone(), move |stream| {
+                quota_policy::serve_connection(stream, Arc::clone(&node))
+            })),
+            _ => tokio::spawn(listener::serve(
+                bound,
+                protocols::protocol(name, config, standby),
+                has_proxy_header,
+                Arc::clone(&front),
+            )),
+        };
     }
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
     tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));

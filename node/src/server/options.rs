@@ -13,6 +13,7 @@ use nfs_compat::{DiskFs, Fs};
 use store::dovecot::StoreKind;
 
 use crate::accounts::homes::kind;
+use crate::accounts::quota::Quotas;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
 
@@ -55,6 +56,7 @@ pub fn mailboxes(config: &Config) -> Vec<ConfiguredMailbox> {
             name: MailboxName::new(&mailbox.name).ok()?,
             special_use: mailbox.special_use.map(purpose),
             create: mailbox.create,
+            subscribe: mailbox.subscribe,
         })
     };
     config.mail.mailbox.iter().filter_map(configured).collect()
@@ -103,4 +105,16 @@ pub fn user_source(options: &ExternalOptions, keys: &KeyFiles) -> Result<Arc<dyn
         Some(file) => anyhow::anyhow!("user database {}: {error}", file.display()),
         None => anyhow::anyhow!("user database: {error}"),
     })
+}
+
+/// Opens the client of a dictionary. It connects when it is first used.
+pub fn dict(options: &config::Dict, keys: &KeyFiles) -> Result<Arc<dyn userdb::dict::Dict>> {
+    let read = |path: &Path| keys.read(&DiskFs::new(), path).map_err(std::io::Error::other);
+    userdb::dict::open(options, &read)
+        .map_err(|error| anyhow::anyhow!("dictionary {}: {error}", options.name))
+}
+
+pub fn quotas(config: &Config) -> Result<Quotas> {
+    let quotas = Quotas::new(config);
+    quotas.rule_errors().first().map_or(Ok(quotas), |error| Err(anyhow::anyhow!("quota.rules: {error}")))
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use nfs_compat::{DiskFs, Fs};
-use nix::unistd::{Gid, Group, Uid, User, chown, geteuid, initgroups, setgid, setuid};
+use nix::unistd::{Gid, Group, Uid, User, chown, geteuid, initgroups, setgid, setgroups, setuid};
 
 /// The user and group that own the mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,17 +36,23 @@ pub fn run_as(setting: Option<&str>) -> Result<Option<RunAs>> {
 /// Fails unless the user and the group of a `node.run_as` setting exist.
 pub fn look_up(setting: &str) -> Result<RunAs> {
     let (user, group) = setting.split_once(':').map_or((setting, None), |(user, group)| (user, Some(group)));
-    let user = User::from_name(user)?.with_context(|| format!("node.run_as: there is no user {user}"))?;
+    // A mail user often has a number but no entry in /etc/passwd.
+    let number = user.parse().ok().map(Uid::from_raw);
+    let entry = number.map_or_else(|| User::from_name(user), User::from_uid)?;
+    let uid = number
+        .or(entry.as_ref().map(|entry| entry.uid))
+        .with_context(|| format!("node.run_as: there is no user {user}"))?;
     let gid = match group {
-        None => user.gid,
-        Some(name) => {
-            Group::from_name(name)?.with_context(|| format!("node.run_as: there is no group {name}"))?.gid
-        }
+        None => entry.with_context(|| format!("node.run_as: name the group too, as in \"{uid}:{uid}\""))?.gid,
+        Some(name) => Group::from_name(name)?
+            .map(|group| group.gid)
+            .or(name.parse().ok().map(Gid::from_raw))
+            .with_context(|| format!("node.run_as: there is no group {name}"))?,
     };
-    if user.uid.is_root() {
+    if uid.is_root() {
         bail!("node.run_as must not be root");
     }
-    Ok(RunAs { uid: user.uid, gid })
+    Ok(RunAs { uid, gid })
 }
 
 impl RunAs {
@@ -70,8 +76,11 @@ impl RunAs {
     /// Permanently switches all threads to this user. The user's supplementary groups, such as `ssl-cert`,
     /// apply.
     pub fn drop_privileges(self) -> Result<()> {
-        let user = User::from_uid(self.uid)?.context("the user of node.run_as is gone")?;
-        initgroups(&CString::new(user.name)?, self.gid).context("cannot drop root's supplementary groups")?;
+        let groups = match User::from_uid(self.uid)? {
+            Some(user) => initgroups(&CString::new(user.name)?, self.gid),
+            None => setgroups(&[self.gid]),
+        };
+        groups.context("cannot drop root's supplementary groups")?;
         setgid(self.gid).context("cannot drop root's group")?;
         setuid(self.uid).context("cannot drop root privileges")?;
         if setuid(Uid::from_raw(0)).is_ok() {

@@ -14,15 +14,14 @@ use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, stat};
 use nix::unistd::{Gid, Group, Uid, User, chown};
 
 use crate::frontend::key_files::KeyFiles;
-use crate::frontend::listener::{BoundListener, bind_tcp, bind_unix};
+use crate::frontend::listener::{BoundListener, bind_ipv6_only, bind_tcp, bind_unix};
 use crate::server::privileges::RunAs;
 
 /// The listening sockets, and other resources that must be opened before privileges are dropped.
 pub struct Sockets {
     /// Protocol name as in the configuration, its socket, and whether it expects a PROXY header.
     pub protocols: Vec<(&'static str, StdListener, bool)>,
-    /// Sockets of the SASL service for MTAs.
-    pub sasl: Vec<StdListener>,
+
     pub http: Vec<TcpListener>,
     pub peer: Option<TcpListener>,
     pub admin: UnixListener,
@@ -49,14 +48,10 @@ impl StdListener {
 impl Sockets {
     pub fn bind(config: &Config, run_as: Option<RunAs>) -> Result<Self> {
         let listen = &config.listen;
-        let (mut protocols, mut sasl) = (Vec::new(), Vec::new());
+        let mut protocols = Vec::new();
         for (name, listener) in listen.all() {
-            let socket = bind(name, listener, run_as).with_context(|| format!("listen.{name}"))?;
-            if name == "sasl" {
-                sasl.push(socket)
-            } else {
-                protocols.push((name, socket, listener.proxy_protocol))
-            }
+            let socket = bind(listen, name, listener, run_as).with_context(|| format!("listen.{name}"))?;
+            protocols.push((name, socket, listener.proxy_protocol));
         }
         let mut http = Vec::new();
         for endpoint in &listen.admin_http {
@@ -72,16 +67,33 @@ impl Sockets {
         };
         let admin = unix(&config.node.admin_socket, run_as).context("node.admin_socket")?;
         let keys = if run_as.is_some() { KeyFiles::copy(config) } else { KeyFiles::default() };
-        Ok(Self { protocols, sasl, http, peer, admin, mount_stats: MountStats::open(), keys })
+        Ok(Self { protocols, http, peer, admin, mount_stats: MountStats::open(), keys })
     }
 }
 
-fn bind(name: &str, listener: &Listener, run_as: Option<RunAs>) -> Result<StdListener> {
+fn bind(
+    listen: &config::Listen,
+    name: &str,
+    listener: &Listener,
+    run_as: Option<RunAs>,
+) -> Result<StdListener> {
+    let has_ipv4 = |port| {
+        listen.all().any(|(_, other)| matches!(other.address, Endpoint::Tcp(address) if address.is_ipv4() && address.port() == port))
+    };
     let path = match &listener.address {
+        Endpoint::Tcp(address) if address.is_ipv6() && has_ipv4(address.port()) => {
+            return bind_ipv6_only(*address).map(StdListener::Tcp);
+        }
         Endpoint::Tcp(address) => return bind_tcp(*address).map(StdListener::Tcp),
         Endpoint::Unix(path) => path,
     };
     let (user, group) = owner(listener)?;
+    if let Some(directory) =
+        path.parent().filter(|directory| listener.create_directory && !directory.exists())
+    {
+        DiskFs::new().create_dir_all(directory)?;
+        set_mode(directory, 0o755)?;
+    }
     let socket = unix(path, run_as)?;
     if name == "sasl" && group.is_none() {
         give_to_group(path)?;
@@ -89,7 +101,7 @@ fn bind(name: &str, listener: &Listener, run_as: Option<RunAs>) -> Result<StdLis
     // The MTA runs as another user. By default, an LMTP socket is protected by its directory, and a SASL
     // socket is open to the directory's group.
     let default = match name {
-        "lmtp" if !listener.has_permissions() => Some(0o666),
+        "lmtp" | "quota_policy" if !listener.has_permissions() => Some(0o666),
         _ if name == "sasl" || listener.has_permissions() => Some(0o660),
         _ => None,
     };

@@ -61,5 +61,9 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Error => LevelFilter::ERROR,
     };
     let targets = Targets::new().with_default(ours).with_targets(CHATTY.map(|library| (library, theirs)));
-    targets.with_target(CONSENSUS, consensus).with_target(AUDIT, LevelFilter::INFO)
+    // The HTTP client would log URLs and bodies, which contain tokens and passwords.
+    targets
+        .with_target("ureq", LevelFilter::OFF)
+        .with_target(CONSENSUS, consensus)
+        .with_target(AUDIT, LevelFilter::INFO)
 }

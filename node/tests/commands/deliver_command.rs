@@ -7,10 +7,6 @@ fn deliver(node: &Node, words: &[&str], message: &str) -> CliOutput {
     node.roost_with(&[&["deliver", "-d"], words].concat(), message.as_bytes())
 }
 
-fn count(node: &Node, mailbox: &str) -> usize {
-    node.roost(&["fetch", ADA, "uid", "mailbox", mailbox]).ok().matches("uid: ").count()
-}
-
 fn activate(node: &Node, script: &str) {
     node.roost_with(&["sieve", "put", ADA, "main"], script.as_bytes()).ok();
     node.roost(&["sieve", "activate", ADA, "main"]).ok();
@@ -53,7 +49,7 @@ fn a_detail_or_an_option_selects_an_existing_mailbox() {
     let mut node = Node::start();
     node.roost(&["mailbox", "create", ADA, "Lists"]).ok();
     node.deliver_to("ada+Lists@example.org", "off");
-    assert_eq!(count(&node, "INBOX"), 1);
+    assert_eq!(node.count_in("INBOX"), 1);
     node.restart_with("[log]", "[lmtp]\ndetail_mailbox = true\n[log]");
     for round in [1, 2] {
         for name in ["Lists", "Missing"] {
@@ -62,7 +58,7 @@ fn a_detail_or_an_option_selects_an_existing_mailbox() {
             );
             deliver(&node, &[ADA, "-m", name], &format!("Received: by mx id P{round}\n\nhello\n")).ok();
         }
-        assert_eq!([count(&node, "Lists"), count(&node, "INBOX")], [2 * round, 2 * round + 1]);
+        assert_eq!([node.count_in("Lists"), node.count_in("INBOX")], [2 * round, 2 * round + 1]);
         activate(&node, "keep;");
     }
 }

@@ -82,14 +82,19 @@ fn the_documented_postfix_works_in_debians_chroot() {
     if !nix::unistd::geteuid().is_root() || !Path::new(MASTER_CF).exists() {
         return testkit::skip("Postfix, or root to start it, is missing");
     }
-    let (mut node, address) = (Node::start(), testkit::reserve_port());
+    let (mut node, [address, policy]) = (Node::start(), super::pair::addresses());
+    node.edit_config(
+        "[listen]\n",
+        &format!("[quota]\nmessages = 2\n[listen]\nquota_policy = \"{policy}\"\n"),
+    );
     let [etc, queue, data] = ["etc", "queue", "data"].map(|name| node.path(name));
     [&etc, &queue].iter().for_each(|directory| std::fs::create_dir(directory).unwrap());
     let master = std::fs::read_to_string(MASTER_CF).unwrap();
     write_file(&etc, "master.cf", &master.replacen("\nsmtp      inet", &format!("\n{address} inet"), 1));
     let own = format!(
         "compatibility_level = 3.6\nqueue_directory = {}\ndata_directory = {}\nmyhostname = mx.example.net\nmydestination =\nalias_maps =\n\
-         inet_protocols = ipv4\nsmtpd_peername_lookup = no\nmaillog_file = {}/log\nmaillog_file_prefixes = /\n",
+         inet_protocols = ipv4\nsmtpd_peername_lookup = no\nmaillog_file = {}/log\nmaillog_file_prefixes = /\n\
+         smtpd_recipient_restrictions = check_policy_service inet:{policy}\n",
         queue.display(),
         data.display(),
         etc.display(),
@@ -113,12 +118,8 @@ fn the_documented_postfix_works_in_debians_chroot() {
     let program = format!("{} --config {}", node.path("roost").display(), node.path("roost.toml").display());
     let (_, pipe) =
         include_str!("../../../docs/protocols.md").split_once("# /etc/postfix/master.cf\n").unwrap();
-    let pipe = pipe
-        .split("```")
-        .next()
-        .unwrap()
-        .replace("vmail", "nobody")
-        .replace("/usr/local/bin/roost", &program);
+    let pipe =
+        pipe.split("```").next().unwrap().replace("vmail", "nobody").replace("/usr/bin/roost", &program);
     succeed(&mut postfix("stop"));
     for (file, more) in [
         ("master.cf", &*pipe),
@@ -139,6 +140,8 @@ fn the_documented_postfix_works_in_debians_chroot() {
             .then_some(())
     });
     assert_eq!(node.inbox_subjects(ADA), ["by the MTA", "piped"]);
+    let reply = smtp(address, &["MAIL FROM:<>", &format!("RCPT TO:<{ADA}>")]);
+    assert!(reply.starts_with("552 5.2.2"), "{reply}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Fixture: a single `roost serve` process for one test, with helpers that run commands and connect to it.
 
 use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -183,6 +184,32 @@ impl Node {
         std::fs::write(self.path("roost.toml"), config.replacen(old, new, 1)).unwrap();
     }
 
+    /// Restarts the node with more sections in its configuration.
+    pub(crate) fn restart_adding(&mut self, sections: &str) {
+        self.restart_with("[log]", &format!("{sections}\n[log]"));
+    }
+
+    /// Writes a file and its parent directories. `@DIR@` in the text is the node's directory, and a text that
+    /// starts with `#!` is made executable.
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        let path = self.path(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, text.replace("@DIR@", self.directory.path().to_str().unwrap())).unwrap();
+        if text.starts_with("#!") {
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        }
+    }
+
+    /// The text of a file, which is empty if the file is missing.
+    pub(crate) fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    /// The number of messages in one of Ada's mailboxes.
+    pub(crate) fn count_in(&self, mailbox: &str) -> usize {
+        self.roost(&["fetch", ADA, "uid", "mailbox", mailbox]).ok().matches("uid: ").count()
+    }
+
     /// Replaces the passwd-file atomically.
     pub(crate) fn set_users(&self, text: impl AsRef<[u8]>) {
         std::fs::write(self.path("users.new"), text).unwrap();
@@ -309,6 +336,32 @@ impl Drop for Node {
 }
 
 pub(crate) type SocketClient = testkit::LineClient<UnixStream>;
+
+/// Waits until the port is open.
+pub(crate) fn connect_tcp(address: SocketAddr) -> testkit::LineClient<TcpStream> {
+    let stream = eventually("the port is open", || TcpStream::connect(address).ok());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    testkit::LineClient::new(stream)
+}
+
+/// Stops a process with SIGTERM when it is dropped.
+pub(crate) struct ChildGuard(pub(crate) Child);
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM);
+        let _ = self.0.wait();
+    }
+}
+
+/// True for root. Otherwise records a skipped test.
+pub(crate) fn has_root() -> bool {
+    let is_root = nix::unistd::geteuid().is_root();
+    if !is_root {
+        testkit::skip("the test needs root");
+    }
+    is_root
+}
 
 pub(crate) fn write_file(directory: &Path, name: &str, text: &str) -> String {
     let path = directory.join(name);

@@ -1,24 +1,13 @@
-//! The PROXY protocol, behind Debian's HAProxy.
+//! The PROXY protocol, behind Debian's HAProxy, and the forwarding of addresses with XCLIENT and ID.
 
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command};
+use std::net::SocketAddr;
+use std::process::Command;
 
-use testkit::LineClient;
-
-use super::node::{ADA, GRACE, Node, TIMEOUT, eventually, write_file};
+use super::node::{ADA, ChildGuard, GRACE, Node, connect_tcp, write_file};
 use super::old_server::has_tool;
 use super::pair::{addresses, pki};
 
 const HAPROXY: &str = "/usr/sbin/haproxy";
-
-struct Balancer(Child);
-
-impl Drop for Balancer {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn node(imap: SocketAddr, imaps: SocketAddr) -> Node {
     let mut node = Node::start();
@@ -27,12 +16,6 @@ fn node(imap: SocketAddr, imaps: SocketAddr) -> Node {
         |name, address| format!("{name} = [{{ address = \"{address}\", proxy_protocol = true }}]\n");
     node.restart_with("imap = [\"unix:run/imap\"]\n", &(listener("imap", imap) + &listener("imaps", imaps)));
     node
-}
-
-fn connect(address: SocketAddr) -> LineClient<TcpStream> {
-    let stream = eventually("the port is open", || TcpStream::connect(address).ok());
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    LineClient::new(stream)
 }
 
 #[test]
@@ -59,10 +42,11 @@ fn the_clients_address_and_tls_come_from_haproxy() {
         );
     }
     let config = write_file(pki.path(), "haproxy.cfg", &config);
-    let _balancer =
-        Balancer(Command::new(HAPROXY).args(["-db", "-f", &config]).current_dir(pki.path()).spawn().unwrap());
+    let _balancer = ChildGuard(
+        Command::new(HAPROXY).args(["-db", "-f", &config]).current_dir(pki.path()).spawn().unwrap(),
+    );
     // The client is not on loopback, although the balancer is.
-    assert!(connect(plain).command("a CAPABILITY", "a OK").contains("LOGINDISABLED"));
+    assert!(connect_tcp(plain).command("a CAPABILITY", "a OK").contains("LOGINDISABLED"));
     for front in [passing, terminating] {
         let curl = |user| {
             let words = ["-sk", "--noproxy", "*", "-u", &format!("{user}:x"), &format!("imaps://{front}/")];
@@ -78,7 +62,7 @@ fn a_header_is_required_and_must_come_from_a_trusted_network() {
     let [imap, imaps] = addresses();
     let mut node = node(imap, imaps);
     let is_greeted = |line| {
-        let mut client = connect(imap);
+        let mut client = connect_tcp(imap);
         client.send_line(line);
         client.try_read_reply("* OK").is_ok()
     };
@@ -87,4 +71,27 @@ fn a_header_is_required_and_must_come_from_a_trusted_network() {
     node.restart_with("[\"127.0.0.1\"]", "[\"192.0.2.0/24\"]");
     assert!(!is_greeted(header));
     assert!(node.log().contains("not in auth.trusted_networks"));
+}
+
+#[test]
+fn only_a_trusted_proxy_names_its_client_and_only_once() {
+    let mut node = Node::start();
+    node.set_users(format!("{ADA}:{{PLAIN}}secret::::::allow_nets=192.0.2.7\n"));
+    let id = |address| format!("a ID (\"x-originating-ip\" \"{address}\")\r\n");
+    let logins = |node: &Node| {
+        [
+("imap", format!("{}{}b LOGIN {ADA} secret\r\nc LOGOUT", id("192.0.2.7"), id("192.0.2.8")), "b OK"),
+("pop3", format!("XCLIENT PORT=1 ADDR=192.0.2.7\r\nXCLIENT ADDR=::1\r\nUSER {ADA}\r\nPASS secret\r\nQUIT"), "Maildrop has"),
+("managesieve", "XCLIENT ADDR=192.0.2.7\r\nAUTHENTICATE \"PLAIN\" \"AGFkYUBleGFtcGxlLm9yZwBzZWNyZXQ=\"\r\nCAPABILITY\r\nLOGOUT".to_owned(), "OWNER"),
+("lmtp", "LHLO x\r\nXCLIENT ADDR=IPV6:2001:db8::1\r\nQUIT".to_owned(), "\r\n220 "),
+].map(|(protocol, lines, success)| { let mut client = node.connect(protocol); client.send_line(&lines); String::from_utf8(client.read_rest()).unwrap().contains(success) })
+    };
+    node.restart_with("[auth]\n", "[auth]\nfailure_delay = \"0s\"\ntrusted_networks = [\"10.0.0.1\"]\n");
+    assert_eq!(logins(&node), [false; 4]);
+    node.restart_with("10.0.0.1", "127.0.0.1");
+    assert_eq!(logins(&node), [true; 4]);
+    assert_eq!(node.log().matches("remote=192.0.2.7 tls=false").count(), 3);
+    let mut open = node.connect("imap");
+    open.command(&format!("{}b LOGIN {ADA} secret", id("192.0.2.7")), "b OK");
+    assert!(node.roost(&["who"]).ok().contains("192.0.2.7"));
 }

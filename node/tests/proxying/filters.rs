@@ -306,7 +306,8 @@ fn sieve_before_runs_for_every_user_ahead_of_the_users_script() {
     let path = directory.path().join("spam.sieve");
     let script = "require [\"fileinto\", \"mailbox\"]; if exists \"X-Spam\" { fileinto :create \"Junk\"; }";
     std::fs::write(&path, script).unwrap();
-    let node = InProcessNode::alone_with(|config| config.sieve.before = vec![path]);
+    let node =
+        InProcessNode::alone_with(|config| config.sieve.before = vec![config::ScriptSource::Required(path)]);
     activate(&node, ADA, "fileinto :create \"Own\";");
     for user in [ADA, EVE] {
         assert!(deliver(&node, user, "Q1", "X-Spam: yes\r\nSubject: spam").starts_with("250 "));
@@ -330,7 +331,7 @@ fn sieve_after_runs_if_the_users_script_keeps_the_message() {
     let script = "require [\"fileinto\", \"mailbox\"]; if exists \"List-Id\" { fileinto :create \"Lists\"; }";
     std::fs::write(&lists, script).unwrap();
     let node = InProcessNode::alone_with(|config| {
-        config.sieve.after = vec![after];
+        config.sieve.after = vec![config::ScriptSource::Required(after)];
         config.sieve.global = lists.parent().map(Into::into);
     });
     activate(&node, ADA, "if header \"subject\" \"mine\" { fileinto :create \"Own\"; } else { keep; stop; }");

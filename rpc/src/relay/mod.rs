@@ -158,6 +158,7 @@ pub struct Recipient {
     pub delivery: Option<u64>,
     /// The `RCPT TO` address. Empty if the edge does not send this field.
     pub address: String,
+    pub ignores_quota: bool,
 }
 
 /// The result of a delivery for one recipient.
@@ -264,6 +265,7 @@ impl Envelope {
             mailbox: recipient.mailbox.clone(),
             delivery_key: recipient.delivery,
             address: recipient.address.clone(),
+            ignores_quota: recipient.ignores_quota,
         };
         wire::Envelope {
             version: VERSION,
@@ -288,12 +290,12 @@ impl Envelope {
             return Err("a Message-ID that is too long");
         }
         let recipient = |recipient: wire::Recipient| {
-            let wire::Recipient { user, mailbox, delivery_key, address } = recipient;
+            let wire::Recipient { user, mailbox, delivery_key, address, ignores_quota } = recipient;
             let fits = !user.is_empty()
                 && user.len() <= USER_BYTES_MAX
                 && mailbox.len() <= MAILBOX_BYTES_MAX
                 && address.len() <= ADDRESS_BYTES_MAX;
-            fits.then_some(Recipient { user, mailbox, delivery: delivery_key, address })
+            fits.then_some(Recipient { user, mailbox, delivery: delivery_key, address, ignores_quota })
                 .ok_or("an invalid recipient")
         };
         let recipients = recipients.into_iter().map(recipient).collect::<Result<_, _>>()?;

@@ -317,6 +317,7 @@ async fn an_owner_that_declines_says_why() {
 
 fn envelope(users: &[&str]) -> Envelope {
     let recipient = |user: &&str| relay::Recipient {
+        ignores_quota: false,
         user: (*user).to_owned(),
         mailbox: "INBOX".into(),
         delivery: Some(9),

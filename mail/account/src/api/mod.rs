@@ -145,6 +145,8 @@ pub struct Append {
     pub messages: Vec<NewMessage>,
     /// A retry with the same key is acknowledged but not stored again (L-CM2).
     pub delivery: Option<DeliveryKey>,
+    /// Stores the messages even in a full account, as a quota warning needs.
+    pub ignores_quota: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -7,10 +7,10 @@ use model::state::ShownScript;
 use super::Refused;
 use crate::snapshot::scripts::{SCRIPT_NAME_BYTES_MAX, ScriptName, ScriptNameError, Scripts};
 
-/// Maximum size of one script, matching the limits of `sieve` and of Pigeonhole.
-pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of one script, matching the limit of `sieve`.
+pub const SCRIPT_BYTES_MAX: usize = 2 << 20;
 /// Maximum total size of an account's scripts. They are held in memory and written to every checkpoint.
-pub const SCRIPTS_BYTES_MAX: usize = 4 << 20;
+pub const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 /// Maximum scripts of one account, including conflict copies.
 pub const SCRIPTS_MAX: usize = 64;
 

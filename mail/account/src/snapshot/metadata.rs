@@ -13,6 +13,9 @@ pub const KEY_BYTES_MAX: usize = 256;
 /// Prefix of Roost's internal entries, below `/private` and `/shared`.
 const RESERVED: &str = "/vendor/roost/";
 
+/// Prefix of the account entries that hold app passwords. The label follows.
+const APP_PASSWORD: &str = "/private/vendor/roost/app-password/";
+
 /// A metadata entry name, such as `/private/comment`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MetadataKey(Arc<str>);
@@ -49,6 +52,11 @@ impl MetadataKey {
         Ok(Self(key.into()))
     }
 
+    /// The internal entry of an app password, which no client can name.
+    pub fn of_app_password(label: &str) -> Self {
+        Self(format!("{APP_PASSWORD}{label}").into())
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -65,6 +73,7 @@ pub struct Metadata {
     values: RedBlackTreeMapSync<Option<MailboxId>, Values>,
     /// Internal metadata adopted from a legacy server.
     pub legacy: LegacyMetadata,
+    pub app_passwords: Values,
 }
 
 /// Values by name.
@@ -82,6 +91,11 @@ impl Metadata {
             self.values.insert_mut(of, values);
         }
         self.legacy.update(state, of);
+        if of.is_none() {
+            let entries = state.metadata().filter(|(key, _)| key.starts_with(APP_PASSWORD));
+            self.app_passwords =
+                entries.map(|(key, value)| (MetadataKey(key.into()), value.into())).collect();
+        }
     }
 
     /// The entries of a mailbox, or of the account if `of` is `None`.
@@ -90,7 +104,7 @@ impl Metadata {
     }
 
     pub fn get(&self, of: Option<MailboxId>, key: &MetadataKey) -> Option<&Arc<[u8]>> {
-        self.values.get(&of)?.get(key)
+        self.app_passwords.get(key).or_else(|| self.values.get(&of)?.get(key))
     }
 
     pub(crate) fn bytes(&self) -> usize {

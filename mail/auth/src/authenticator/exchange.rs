@@ -12,11 +12,22 @@ use model::user::UserName;
 /// One client's SASL exchange. Drop it to cancel the exchange.
 pub struct SaslExchange {
     machine: SaslMachine,
+    mechanism: Mechanism,
+    /// The refusal of a token, until the client has acknowledged the error challenge.
+    refusal: Option<LoginVerdict>,
     facts: LoginContext,
     /// The user name as the client sent it for SCRAM. Empty until then.
     user: String,
     /// The user's entry. Set only if the user has SCRAM keys and may log in from this address.
     entry: Option<PassdbEntry>,
+}
+
+impl SaslExchange {
+    fn lookup(&self, user: UserName) -> Lookup {
+        let mut lookup = Lookup::login(user, &self.facts, None);
+        lookup.mechanism = self.mechanism;
+        lookup
+    }
 }
 
 /// The next step of a [`SaslExchange`].
@@ -39,10 +50,11 @@ impl Authenticator {
     ) -> Option<(SaslExchange, SaslProgress)> {
         let mechanism =
             Mechanism::from_name(mechanism).filter(|mechanism| self.mechanisms.contains(mechanism))?;
-        let loopback = facts.remote.to_canonical().is_loopback();
+        let loopback = self.is_local(facts.sender());
         let forbidden = mechanism.is_plaintext() && !self.plaintext_allowed(facts.tls, loopback);
         let (machine, step) = SaslMachine::start(mechanism, initial);
-        let mut exchange = SaslExchange { machine, facts, user: String::new(), entry: None };
+        let mut exchange =
+            SaslExchange { machine, mechanism, refusal: None, facts, user: String::new(), entry: None };
         if forbidden {
             let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
             return Some((exchange, SaslProgress::Finished(checked)));
@@ -53,6 +65,9 @@ impl Authenticator {
 
     /// Continues the exchange with the client's decoded response to the last challenge.
     pub async fn step(&self, exchange: &mut SaslExchange, response: &[u8], now: Instant) -> SaslProgress {
+        if let Some(verdict) = exchange.refusal.take() {
+            return SaslProgress::Finished(verdict);
+        }
         let step = exchange.machine.respond(response);
         self.advance(exchange, step, now).await
     }
@@ -74,16 +89,27 @@ impl Authenticator {
         match step {
             SaslStep::Challenge(challenge) => SaslProgress::Challenge(challenge),
             SaslStep::Verify { user, password } => {
-                SaslProgress::Finished(self.login(&user, &password, &exchange.facts, now).await)
+                let verdict = self
+                    .login_with(self.split_names(&user), exchange.mechanism, &password, &exchange.facts, now)
+                    .await;
+                if !exchange.mechanism.is_bearer() || verdict.outcome != LoginOutcome::BadCredentials {
+                    return SaslProgress::Finished(verdict);
+                }
+                // RFC 7628 §3.2.2: this challenge tells the client to get a new token.
+                exchange.refusal = Some(verdict);
+                let status = if exchange.mechanism == Mechanism::Xoauth2 { "401" } else { "invalid_token" };
+                SaslProgress::Challenge(format!(r#"{{"status":"{status}","schemes":"bearer"}}"#).into_bytes())
             }
             SaslStep::VerifyMaster { master, user, password } => {
                 let names = LoginNames { user: &master, acting_as: Some(&user) };
-                SaslProgress::Finished(self.login_with(names, &password, &exchange.facts, now).await)
+                SaslProgress::Finished(
+                    self.login_with(names, exchange.mechanism, &password, &exchange.facts, now).await,
+                )
             }
             SaslStep::Done { .. } => {
                 let outcome = match exchange.entry.take() {
                     Some(entry) => {
-                        let lookup = Lookup::login(entry.user.clone(), &exchange.facts, None);
+                        let lookup = exchange.lookup(entry.user.clone());
                         self.authorize(&lookup, entry, &exchange.facts)
                             .await
                             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why))
@@ -119,7 +145,7 @@ impl Authenticator {
         salt.truncate(16);
         exchange.user = user;
         let entry = match name {
-            Some(name) => self.credentials(&Lookup::login(name, &exchange.facts, None)).await?,
+            Some(name) => self.credentials(&exchange.lookup(name)).await?,
             None => None,
         };
         let entry = entry.filter(|found| admits(found, &exchange.facts));

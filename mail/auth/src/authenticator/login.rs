@@ -7,8 +7,9 @@
 use std::time::Instant;
 
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits, record};
-use crate::mechanism::Password;
-use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable};
+use crate::app_password::AppPassword;
+use crate::mechanism::{Mechanism, Password};
+use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable, refusal};
 
 /// The names in a login, as the client sent them.
 #[derive(Clone, Copy)]
@@ -28,21 +29,22 @@ impl Authenticator {
         facts: &LoginContext,
         now: Instant,
     ) -> LoginVerdict {
-        self.login_with(self.split_names(user), password, facts, now).await
+        self.login_with(self.split_names(user), Mechanism::Plain, password, facts, now).await
     }
 
     pub(super) async fn login_with(
         &self,
         names: LoginNames<'_>,
+        mechanism: Mechanism,
         password: &Password,
         facts: &LoginContext,
         now: Instant,
     ) -> LoginVerdict {
-        if !self.plaintext_allowed(facts.tls, facts.remote.to_canonical().is_loopback()) {
+        if !self.plaintext_allowed(facts.tls, self.is_local(facts.sender())) {
             return self.conclude(LoginOutcome::PlaintextForbidden, names.user, facts, now);
         }
         let outcome = self
-            .check(names, password, facts)
+            .check(names, mechanism, password, facts)
             .await
             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why));
         if let (Some(_), LoginOutcome::Ok(record)) = (names.acting_as, &outcome) {
@@ -70,7 +72,7 @@ impl Authenticator {
         })
     }
 
-    fn split_names<'a>(&self, name: &'a str) -> LoginNames<'a> {
+    pub(super) fn split_names<'a>(&self, name: &'a str) -> LoginNames<'a> {
         let is_enabled = !self.users.masters.is_empty() && !self.master_separator.is_empty();
         match name.rsplit_once(&self.master_separator).filter(|_| is_enabled) {
             Some((acting_as, user)) => LoginNames { user, acting_as: Some(acting_as) },
@@ -95,24 +97,66 @@ impl Authenticator {
     async fn check(
         &self,
         names: LoginNames<'_>,
+        mechanism: Mechanism,
         password: &Password,
         facts: &LoginContext,
     ) -> Result<LoginOutcome, Unavailable> {
-        let lookup = self.login_lookup(names, Some(password), facts);
-        let entry = match &lookup {
-            Some(lookup) => self.credentials(lookup).await?.filter(|entry| admits(entry, facts)),
-            None => None,
+        let Some(mut lookup) = self.login_lookup(names, Some(password), facts) else {
+            return self.verify(None, password.clone()).await.map(|_| LoginOutcome::BadCredentials);
         };
-        let is_right = self.verify(entry.as_ref(), password.clone()).await?;
-        match lookup.zip(entry).filter(|_| is_right) {
-            Some((lookup, entry)) => self.authorize(&lookup, entry, facts).await,
-            None => Ok(LoginOutcome::BadCredentials),
+        lookup.mechanism = mechanism;
+        if let Some(outcome) = self.check_app_password(&lookup, facts).await? {
+            return Ok(outcome);
         }
+        let (mut next, mut failure) = (Some(0), Ok(LoginOutcome::BadCredentials));
+        while let Some(start) = next {
+            let query = lookup.clone();
+            let (found, after) = self.resolve(move |users| Ok(users.credentials(&query, start))).await?;
+            next = after;
+            match found.map(|entry| entry.filter(|entry| admits(entry, facts))) {
+                // The wrong password has already cost a hash, as an unknown user does.
+                Ok(None) if start > 0 => {}
+                Ok(entry) => {
+                    let is_right = self.verify(entry.as_ref(), password.clone()).await?;
+                    if let Some(entry) = entry.filter(|_| is_right) {
+                        return self.authorize(&lookup, entry, facts).await;
+                    }
+                }
+                Err(unavailable) => failure = Err(unavailable),
+            }
+        }
+        failure
+    }
+
+    /// Returns `None` unless the password is an app password of a user who may log in.
+    async fn check_app_password(
+        &self,
+        lookup: &Lookup,
+        facts: &LoginContext,
+    ) -> Result<Option<LoginOutcome>, Unavailable> {
+        let applies = AppPassword::has_form(lookup.password())
+            && lookup.login_user.is_none()
+            && !lookup.mechanism.is_bearer();
+        let Some(fetch) = self.app_passwords.get().filter(|_| applies) else { return Ok(None) };
+        // If no passdb answers without the main password, the userdb alone decides who may log in.
+        let entry = if self.users.passdbs.iter().all(|passdb| passdb.driver.needs_password()) {
+            let bare = PassdbEntry::new(lookup.user.clone(), Secret::Never);
+            Some(self.users.passdbs.iter().try_fold(bare, |entry, passdb| passdb.with_fields(entry))?)
+        } else {
+            self.credentials(&lookup.without_password()).await?
+        };
+        let Some(entry) = entry.filter(|entry| admits(entry, facts)) else { return Ok(None) };
+        let LoginOutcome::Ok(record) = self.authorize(lookup, entry, facts).await? else { return Ok(None) };
+        let stored = fetch(record.user.clone()).await?;
+        Ok(stored.iter().find(|stored| stored.accepts(lookup.password(), lookup.service)).map(|stored| {
+            tracing::info!(user = record.user.as_str(), label = stored.label, "app password accepted");
+            LoginOutcome::Ok(record)
+        }))
     }
 
     pub(super) async fn credentials(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let lookup = lookup.clone();
-        self.resolve(move |users| users.credentials(&lookup)).await
+        self.resolve(move |users| users.credentials(&lookup, 0).0).await
     }
 
     /// A user who is unknown or may not log in is checked against the decoy, so that the login still costs a hash.
@@ -144,13 +188,27 @@ impl Authenticator {
             return Ok(LoginOutcome::Disabled);
         }
         let user = lookup.login_user.as_ref().or(entry.alias_of.as_ref()).unwrap_or(&entry.user).clone();
+        if !self.users.denied.is_empty() {
+            let (login, user) = (lookup.clone(), user.clone());
+            if self
+                .resolve(move |users| {
+                    Ok(users.is_denied(&login, &login.user)? || users.is_denied(&login, &user)?)
+                })
+                .await?
+            {
+                return Ok(LoginOutcome::Disabled);
+            }
+        }
         // Submission needs no mailbox, and existing user queries do not expect that service.
         let is_submission = lookup.service == "smtp";
         let settings =
             if is_submission { Lookup::internal(user.clone()) } else { lookup.settings_of(user.clone()) };
         // An alias and a master user have their own restrictions, instead of those of the account's user.
         let forbids = |owner: &PassdbEntry| {
-            owner.user == entry.user && (owner.nologin || !owner.allows_address(facts.remote, facts.peer))
+            owner.user == entry.user
+                && (owner.nologin
+                    || refusal(owner).is_some()
+                    || !owner.allows_address(facts.remote, facts.peer))
         };
         Ok(match self.resolve(move |users| users.find(&settings)).await? {
             Some(owner) if forbids(&owner) => LoginOutcome::Disabled,

@@ -16,8 +16,8 @@ mod users;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use model::user::UserName;
@@ -25,10 +25,11 @@ use nfs_compat::Fs;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
+use crate::app_password::FetchPasswords;
 use crate::mechanism::Mechanism;
 use crate::passdb::{
-    AccountStorage, ExternalDatabase, ExternalOptions, ListedUser, Lookup, Network, Passdb, PassdbEntry,
-    PasswdFile, PasswdFileOptions, StaticPassdb, StaticPassdbOptions, Unavailable, UserSource,
+    AccountStorage, DatabaseRules, ExternalOptions, ListedUser, Lookup, Network, PassdbEntry,
+    PasswdFileOptions, StaticPassdbOptions, Unavailable, UserSource,
 };
 use crate::penalty::PenaltyOptions;
 use crate::scheme::{self, Scheme, SchemeError, StoredPassword};
@@ -48,11 +49,11 @@ pub type OpenSource<'a> =
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The user databases, in lookup order. The first one that has the user is used.
-    pub passdbs: Vec<PassdbOptions>,
+    pub passdbs: Vec<(PassdbOptions, DatabaseRules)>,
     /// The databases of homes and quotas. If there are none, `passdbs` answer.
-    pub userdbs: Vec<PassdbOptions>,
+    pub userdbs: Vec<(PassdbOptions, DatabaseRules)>,
     /// The databases of master users, who may log in as any user.
-    pub masters: Vec<PassdbOptions>,
+    pub masters: Vec<(PassdbOptions, DatabaseRules)>,
     /// Separates the two names in `USER*MASTER`. Empty disables that form.
     pub master_separator: String,
     /// Rewrites each name before it is looked up.
@@ -108,6 +109,7 @@ pub enum PassdbOptions {
     PasswdFile(PasswdFileOptions),
     Static(StaticPassdbOptions),
     External(ExternalOptions),
+    StaticUserdb { allow_all_users: bool },
 }
 
 /// The connections on which a client may send a password without TLS.
@@ -116,6 +118,8 @@ pub enum PlaintextPolicy {
     Never,
     /// Only connections from this machine.
     Loopback,
+    /// Connections from this machine and from the trusted networks.
+    Trusted,
     Always,
 }
 
@@ -128,13 +132,20 @@ pub struct LoginContext {
     pub remote: IpAddr,
     /// The other end of the socket: the client, or a load balancer that reported the client's address.
     pub peer: IpAddr,
+    /// The proxy or webmail server that reported the client's address with XCLIENT or ID.
+    pub forwarder: Option<IpAddr>,
     pub tls: bool,
 }
 
 impl LoginContext {
     /// A connection without a load balancer in between.
     pub fn direct(service: &'static str, remote: IpAddr, tls: bool) -> Self {
-        Self { service, remote, peer: remote, tls }
+        Self { service, remote, peer: remote, forwarder: None, tls }
+    }
+
+    /// The host that sends the password.
+    pub fn sender(&self) -> IpAddr {
+        self.forwarder.unwrap_or(self.remote)
     }
 }
 
@@ -207,6 +218,7 @@ pub enum StartError {
 
 pub struct Authenticator {
     users: Arc<UserResolver>,
+    app_passwords: OnceLock<FetchPasswords>,
     lookups: Arc<Semaphore>,
     master_separator: String,
     username_format: Option<Template>,
@@ -233,32 +245,13 @@ impl Authenticator {
         storage: Arc<dyn AccountStorage>,
         open_source: OpenSource<'_>,
     ) -> Result<Self, StartError> {
-        let (realm, cache_for) = (options.default_realm.as_deref(), options.cache);
-        let open = |options: &PassdbOptions| -> Result<Arc<dyn Passdb>, StartError> {
-            Ok(match options {
-                PassdbOptions::PasswdFile(options) => {
-                    Arc::new(PasswdFile::new(options.clone(), realm, fs.clone(), storage.clone()))
-                }
-                PassdbOptions::External(options) => Arc::new(ExternalDatabase {
-                    source: open_source(options).map_err(StartError::External)?,
-                    storage: storage.clone(),
-                    realm: realm.map(str::to_owned),
-                    cache_for,
-                    cache: Mutex::default(),
-                }),
-                PassdbOptions::Static(options) => {
-                    Arc::new(StaticPassdb::new(options, realm, storage.clone()).map_err(StartError::Static)?)
-                }
-            })
-        };
-        let open_all = |all: &[PassdbOptions]| all.iter().map(open).collect::<Result<Vec<_>, _>>();
-        let (passdbs, masters) = (open_all(&options.passdbs)?, open_all(&options.masters)?);
-        let userdbs = if options.userdbs.is_empty() { passdbs.clone() } else { open_all(&options.userdbs)? };
+        let users = Arc::new(UserResolver::open(&options, &fs, storage, open_source)?);
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
         let permits = if options.verifications_max == 0 { processors } else { options.verifications_max };
         let decoy = scheme::hash(Scheme::Argon2id, "nobody's").map_err(StartError::Decoy)?;
         Ok(Self {
-            users: Arc::new(UserResolver { passdbs, userdbs, masters, storage }),
+            users,
+            app_passwords: OnceLock::new(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             master_separator: options.master_separator,
             username_format: options.username_format,
@@ -285,7 +278,9 @@ impl Authenticator {
         self.mechanisms
             .iter()
             .filter(|mechanism| match mechanism.scram_digest() {
-                Some(digest) => self.users.passdbs.iter().all(|passdb| passdb.supports_scram(digest)),
+                Some(digest) => self.users.passdbs.iter().all(|passdb| {
+                    passdb.driver.supports_scram(digest) || passdb.handles(Mechanism::OauthBearer)
+                }),
                 None => plaintext,
             })
             .map(|mechanism| mechanism.name())
@@ -297,9 +292,20 @@ impl Authenticator {
     pub fn plaintext_allowed(&self, tls: bool, loopback: bool) -> bool {
         match self.plaintext {
             PlaintextPolicy::Never => tls,
-            PlaintextPolicy::Loopback => tls || loopback,
+            PlaintextPolicy::Loopback | PlaintextPolicy::Trusted => tls || loopback,
             PlaintextPolicy::Always => true,
         }
+    }
+
+    /// Whether the plaintext policy treats this address like loopback.
+    pub fn is_local(&self, address: IpAddr) -> bool {
+        address.to_canonical().is_loopback()
+            || (self.plaintext == PlaintextPolicy::Trusted && self.is_trusted(address))
+    }
+
+    /// Enables logins with app passwords. Only the first call has an effect.
+    pub fn use_app_passwords(&self, fetch: FetchPasswords) {
+        let _ = self.app_passwords.set(fetch);
     }
 
     /// Looks up a user without a password, for commands, replication and other nodes.
@@ -344,7 +350,7 @@ impl Authenticator {
 
     /// Whether every database can list its users. If not, the node must record the users that it serves.
     pub fn can_list(&self) -> bool {
-        self.users.userdbs.iter().all(|userdb| userdb.can_list())
+        self.users.userdbs.iter().all(|userdb| userdb.driver.can_list())
     }
 
     /// Fails while a user database cannot be read.

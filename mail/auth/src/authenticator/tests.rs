@@ -25,7 +25,10 @@ fn fixture_with(users: &str, change: impl FnOnce(&mut Options)) -> AuthFixture {
     let path = dir.path().join("users");
     DiskFs::new().create(&path).unwrap().write_at(users.as_bytes(), 0).unwrap();
     let mut options = Options {
-        passdbs: vec![PassdbOptions::PasswdFile(PasswdFileOptions { path, default_scheme: Scheme::Crypt })],
+        passdbs: vec![(
+            PassdbOptions::PasswdFile(PasswdFileOptions { path, default_scheme: Scheme::Crypt }),
+            DatabaseRules::default(),
+        )],
         default_realm: Some("example.org".to_owned()),
         ..Options::default()
     };
@@ -260,10 +263,13 @@ async fn lookups_and_lists_need_no_password() {
 #[tokio::test]
 async fn an_unreadable_user_database_is_a_temporary_failure() {
     let site = fixture_with(USERS, |options| {
-        options.passdbs = vec![PassdbOptions::PasswdFile(PasswdFileOptions {
-            path: "/nonexistent/users".into(),
-            default_scheme: Scheme::Crypt,
-        })];
+        options.passdbs = vec![(
+            PassdbOptions::PasswdFile(PasswdFileOptions {
+                path: "/nonexistent/users".into(),
+                default_scheme: Scheme::Crypt,
+            }),
+            DatabaseRules::default(),
+        )];
     });
     assert!(
         matches!(login(&site, "ada", "secret").await, LoginOutcome::TemporaryFailure(reason) if reason.contains("users"))
@@ -276,13 +282,15 @@ async fn an_unreadable_user_database_is_a_temporary_failure() {
 async fn the_first_database_that_knows_the_user_decides() {
     let site = fixture_with(USERS, |options| {
         let everybody = StaticPassdbOptions { password: "{PLAIN}master".to_owned(), users: Vec::new() };
-        options.passdbs.push(PassdbOptions::Static(everybody));
+        options.passdbs.push((PassdbOptions::Static(everybody), DatabaseRules::default()));
     });
     assert!(matches!(login(&site, "stranger", "master").await, LoginOutcome::Ok(_)));
     assert_eq!(login(&site, "grace", "master").await, LoginOutcome::BadCredentials);
     let listed =
         StaticPassdbOptions { password: "pw".to_owned(), users: vec!["bob".to_owned(), "a b".to_owned()] };
-    let site = fixture_with("", |options| options.passdbs = vec![PassdbOptions::Static(listed)]);
+    let site = fixture_with("", |options| {
+        options.passdbs = vec![(PassdbOptions::Static(listed), DatabaseRules::default())]
+    });
     assert!(matches!(login(&site, "bob", "pw").await, LoginOutcome::Ok(_)));
     assert_eq!(login(&site, "stranger", "pw").await, LoginOutcome::BadCredentials);
     assert_eq!(site.auth.users().await.unwrap().len(), 1);

@@ -6,30 +6,113 @@
 use std::sync::Arc;
 
 use model::user::UserName;
+use nfs_compat::Fs;
 
+use super::{OpenSource, Options, PassdbOptions, StartError};
 use crate::passdb::{
-    AccountStorage, ListedUser, Lookup, Passdb, PassdbEntry, Population, Secret, Unavailable,
+    AccountStorage, Database, DatabaseRules, ExternalDatabase, ListedUser, Lookup, Passdb, PassdbEntry,
+    PasswdFile, Secret, StaticPassdb, StaticUserdb, Unavailable, check_populated,
 };
 
 /// How many `user=` fields are followed for one name.
 const ALIASES_MAX: usize = 8;
 
 pub(super) struct UserResolver {
-    pub(super) passdbs: Vec<Arc<dyn Passdb>>,
+    pub(super) passdbs: Vec<Database>,
     /// The same databases as `passdbs`, unless the configuration lists others.
-    pub(super) userdbs: Vec<Arc<dyn Passdb>>,
-    pub(super) masters: Vec<Arc<dyn Passdb>>,
+    pub(super) userdbs: Vec<Database>,
+    pub(super) masters: Vec<Database>,
+    pub(super) denied: Vec<Database>,
     pub(super) storage: Arc<dyn AccountStorage>,
 }
 
 impl UserResolver {
-    /// Returns the entry that a login is checked against.
-    pub(super) fn credentials(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+    pub(super) fn open(
+        options: &Options,
+        fs: &Arc<dyn Fs>,
+        storage: Arc<dyn AccountStorage>,
+        open_source: OpenSource<'_>,
+    ) -> Result<Self, StartError> {
+        let realm = &options.default_realm;
+        let open = |(driver, rules): &(PassdbOptions, DatabaseRules), passdbs: &[Database]| {
+            let stores_realm = !matches!(driver, PassdbOptions::External(_));
+            let driver: Arc<dyn Passdb> = match driver {
+                PassdbOptions::PasswdFile(file) => {
+                    Arc::new(PasswdFile::new(file.clone(), realm.as_deref(), fs.clone(), storage.clone()))
+                }
+                PassdbOptions::External(source) => Arc::new(ExternalDatabase {
+                    source: open_source(source).map_err(StartError::External)?,
+                    storage: storage.clone(),
+                    realm: realm.clone(),
+                    cache_for: options.cache,
+                    cache: Default::default(),
+                }),
+                PassdbOptions::Static(fixed) => Arc::new(
+                    StaticPassdb::new(fixed, realm.as_deref(), storage.clone())
+                        .map_err(StartError::Static)?,
+                ),
+                PassdbOptions::StaticUserdb { allow_all_users } => Arc::new(StaticUserdb {
+                    passdbs: passdbs
+                        .iter()
+                        .filter(|passdb| !passdb.driver.needs_password())
+                        .cloned()
+                        .collect(),
+                    allow_all_users: *allow_all_users,
+                    storage: storage.clone(),
+                }),
+            };
+            Ok(Database {
+                driver,
+                rules: rules.clone(),
+                realm: realm.clone(),
+                stores_realm,
+                storage: storage.clone(),
+            })
+        };
+        let open_all = |all: &[_], passdbs: &[Database]| {
+            all.iter().map(|one| open(one, passdbs)).collect::<Result<Vec<_>, StartError>>()
+        };
+        let (denied, passdbs): (Vec<_>, Vec<_>) =
+            open_all(&options.passdbs, &[])?.into_iter().partition(|passdb| passdb.rules.deny);
+        let userdbs =
+            if options.userdbs.is_empty() { passdbs.clone() } else { open_all(&options.userdbs, &passdbs)? };
+        Ok(Self { masters: open_all(&options.masters, &[])?, passdbs, userdbs, denied, storage })
+    }
+
+    /// Returns the first entry that a login can be checked against, and the place to go on from if that fails.
+    /// `start` is such a place, or 0.
+    pub(super) fn credentials(
+        &self,
+        lookup: &Lookup,
+        start: usize,
+    ) -> (Result<Option<PassdbEntry>, Unavailable>, Option<usize>) {
         let databases = if lookup.login_user.is_some() { &self.masters } else { &self.passdbs };
-        match first_entry(databases, lookup)? {
-            Some((entry, _)) => Ok(Some(entry)),
-            None => check_populated(databases).map(|()| None),
+        for (index, database) in databases
+            .iter()
+            .enumerate()
+            .skip(start)
+            .filter(|(_, database)| database.handles(lookup.mechanism))
+        {
+            match database.query(lookup) {
+                Ok(None | Some(PassdbEntry { is_implied: true, .. })) => {}
+                found => {
+                    return (
+                        found,
+                        Some(index + 1)
+                            .filter(|next| database.rules.continue_on_failure && *next < databases.len()),
+                    );
+                }
+            }
         }
+        (check_populated(databases).map(|()| None), None)
+    }
+
+    /// Whether a deny database has this name.
+    pub(super) fn is_denied(&self, login: &Lookup, name: &UserName) -> Result<bool, Unavailable> {
+        let mut lookup = login.without_password();
+        lookup.user = name.clone();
+        let mut databases = self.denied.iter().filter(|database| database.handles(lookup.mechanism));
+        databases.try_fold(false, |found, database| Ok(found || database.query(&lookup)?.is_some()))
     }
 
     /// Returns the entry of the user to whom the name's account belongs.
@@ -61,14 +144,17 @@ impl UserResolver {
     /// Lists one user for each account.
     pub(super) fn list(&self) -> Result<Vec<ListedUser>, Unavailable> {
         let mut users = Vec::new();
-        let holders =
-            self.userdbs.iter().map(|passdb| passdb.account_claims()).collect::<Result<Vec<_>, _>>()?;
+        let holders = self
+            .userdbs
+            .iter()
+            .map(|passdb| passdb.driver.account_claims())
+            .collect::<Result<Vec<_>, _>>()?;
         for passdb in &self.userdbs {
-            for listed in passdb.users()? {
+            for listed in passdb.driver.users()? {
                 let holder = holders.iter().find_map(|holders| holders.get(&listed.account));
                 if holder.is_none_or(|holder| *holder == listed.user)
                     && self
-                        .home_owner(&**passdb, &listed.user)?
+                        .home_owner(passdb, &listed.user)?
                         .is_none_or(|founder| founder.user == listed.user)
                 {
                     users.push(listed);
@@ -85,14 +171,14 @@ impl UserResolver {
         let separate = self
             .userdbs
             .iter()
-            .filter(|userdb| !self.passdbs.iter().any(|passdb| Arc::ptr_eq(passdb, userdb)));
-        self.passdbs.iter().chain(separate).try_for_each(|database| database.check_readable())
+            .filter(|userdb| !self.passdbs.iter().any(|passdb| Arc::ptr_eq(&passdb.driver, &userdb.driver)));
+        self.passdbs.iter().chain(separate).try_for_each(|database| database.driver.check_readable())
     }
 
     /// Returns the user whose account occupies a shared home, or `None` if the home is not shared.
-    fn home_owner(&self, passdb: &dyn Passdb, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
-        let sharers = passdb.users_sharing_home(user)?;
-        if sharers.is_empty() {
+    fn home_owner(&self, passdb: &Database, user: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
+        let sharers = passdb.driver.users_sharing_home(user)?;
+        if sharers.is_empty() || passdb.rules.override_fields.contains_key("home") {
             return Ok(None);
         }
         let Some(account) =
@@ -102,13 +188,13 @@ impl UserResolver {
         };
         let claimed =
             sharers.iter().find(|entry| entry.account == *account && self.check_claim(entry).is_ok());
-        Ok(claimed.cloned())
+        claimed.map(|entry| passdb.with_fields(entry.clone())).transpose()
     }
 
     /// Fails if another user has claimed this account with `userdb_account`.
     fn check_claim(&self, entry: &PassdbEntry) -> Result<(), Unavailable> {
         for passdb in &self.userdbs {
-            match passdb.account_claims()?.get(&entry.account) {
+            match passdb.driver.account_claims()?.get(&entry.account) {
                 Some(holder) if *holder != entry.user && self.storage.renamed(&entry.user).is_none() => {
                     return Err(Unavailable(format!(
                         "the account of {} is claimed by {holder}: give one of them \
@@ -125,28 +211,16 @@ impl UserResolver {
 }
 
 fn first_entry<'a>(
-    databases: &'a [Arc<dyn Passdb>],
+    databases: &'a [Database],
     lookup: &Lookup,
-) -> Result<Option<(PassdbEntry, &'a dyn Passdb)>, Unavailable> {
+) -> Result<Option<(PassdbEntry, &'a Database)>, Unavailable> {
     let mut implied = None;
     for passdb in databases {
         match passdb.query(lookup)? {
-            Some(entry) if entry.is_implied => implied = implied.or(Some((entry, &**passdb))),
-            Some(entry) => return Ok(Some((entry, &**passdb))),
+            Some(entry) if entry.is_implied => implied = implied.or(Some((entry, passdb))),
+            Some(entry) => return Ok(Some((entry, passdb))),
             None => {}
         }
     }
     Ok(implied)
-}
-
-/// Fails if a database has lost all its users, or if no database has any. Mail is then deferred instead
-/// of bounced.
-fn check_populated(databases: &[Arc<dyn Passdb>]) -> Result<(), Unavailable> {
-    let all = databases.iter().map(|passdb| passdb.population()).collect::<Result<Vec<_>, _>>()?;
-    if all.contains(&Population::Emptied)
-        || (all.contains(&Population::Empty) && !all.contains(&Population::Users))
-    {
-        return Err(Unavailable("a user database has no users".to_owned()));
-    }
-    Ok(())
 }

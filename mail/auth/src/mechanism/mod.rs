@@ -3,6 +3,7 @@
 //! PLAIN and LOGIN end with `Verify`, which leaves the password check to the caller. SCRAM requests the
 //! user's keys and checks the proof itself.
 
+mod bearer;
 mod login;
 mod plain;
 mod scram;
@@ -22,10 +23,13 @@ pub enum Mechanism {
     Login,
     ScramSha256,
     ScramSha1,
+    OauthBearer,
+    Xoauth2,
 }
 
 impl Mechanism {
-    pub const ALL: [Self; 4] = [Self::ScramSha256, Self::ScramSha1, Self::Plain, Self::Login];
+    pub const ALL: [Self; 6] =
+        [Self::ScramSha256, Self::ScramSha1, Self::Plain, Self::Login, Self::OauthBearer, Self::Xoauth2];
 
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
@@ -37,22 +41,26 @@ impl Mechanism {
             Self::Login => "LOGIN",
             Self::ScramSha256 => "SCRAM-SHA-256",
             Self::ScramSha1 => "SCRAM-SHA-1",
+            Self::OauthBearer => "OAUTHBEARER",
+            Self::Xoauth2 => "XOAUTH2",
         }
     }
 
-    /// Whether the client sends the password itself.
+    /// Whether the client sends an OAuth 2 token.
+    pub fn is_bearer(self) -> bool {
+        matches!(self, Self::OauthBearer | Self::Xoauth2)
+    }
+
+    /// Whether the client sends the password or the token itself.
     pub fn is_plaintext(self) -> bool {
-        match self {
-            Self::Plain | Self::Login => true,
-            Self::ScramSha256 | Self::ScramSha1 => false,
-        }
+        self.scram_digest().is_none()
     }
 
     pub fn scram_digest(self) -> Option<ScramDigest> {
         match self {
             Self::ScramSha256 => Some(ScramDigest::Sha256),
             Self::ScramSha1 => Some(ScramDigest::Sha1),
-            Self::Plain | Self::Login => None,
+            Self::Plain | Self::Login | Self::OauthBearer | Self::Xoauth2 => None,
         }
     }
 }
@@ -126,6 +134,7 @@ pub struct SaslMachine {
 #[derive(Debug)]
 enum State {
     Plain,
+    Bearer(Mechanism),
     Login(login::Login),
     Scram(Box<Scram>),
     Over,
@@ -137,6 +146,7 @@ impl SaslMachine {
     pub fn start(mechanism: Mechanism, initial: Option<&[u8]>) -> (Self, SaslStep) {
         let state = match mechanism {
             Mechanism::Plain => State::Plain,
+            Mechanism::OauthBearer | Mechanism::Xoauth2 => State::Bearer(mechanism),
             Mechanism::Login => State::Login(login::Login::default()),
             Mechanism::ScramSha256 => State::Scram(Box::new(Scram::new(ScramDigest::Sha256))),
             Mechanism::ScramSha1 => State::Scram(Box::new(Scram::new(ScramDigest::Sha1))),
@@ -145,7 +155,9 @@ impl SaslMachine {
         let step = match (initial, &mut conversation.state) {
             (Some(response), _) => conversation.respond(response),
             (None, State::Login(login)) => login.prompt(),
-            (None, State::Plain | State::Scram(_) | State::Over) => SaslStep::Challenge(Vec::new()),
+            (None, State::Plain | State::Bearer(_) | State::Scram(_) | State::Over) => {
+                SaslStep::Challenge(Vec::new())
+            }
         };
         (conversation, step)
     }
@@ -158,6 +170,7 @@ impl SaslMachine {
         }
         let step = match &mut self.state {
             State::Plain => plain::respond(response),
+            State::Bearer(mechanism) => bearer::respond(*mechanism, response),
             State::Login(login) => login.respond(response),
             State::Scram(scram) => scram.respond(response),
             State::Over => SaslStep::Failed(SaslFailure::OutOfOrder),
@@ -169,7 +182,9 @@ impl SaslMachine {
     pub fn keys(&mut self, keys: ScramKeys) -> SaslStep {
         let step = match &mut self.state {
             State::Scram(scram) => scram.keys(keys),
-            State::Plain | State::Login(_) | State::Over => SaslStep::Failed(SaslFailure::OutOfOrder),
+            State::Plain | State::Bearer(_) | State::Login(_) | State::Over => {
+                SaslStep::Failed(SaslFailure::OutOfOrder)
+            }
         };
         self.end_if_final(step)
     }

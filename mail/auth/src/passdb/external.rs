@@ -1,4 +1,4 @@
-//! Turns the rows of an SQL or LDAP database into user entries, and caches them.
+//! Turns the rows of an external database, such as SQL or LDAP, into user entries, and caches them.
 //!
 //! The clients for those databases are in the `userdb` crate, so that this crate builds without them.
 //!
@@ -27,14 +27,33 @@ const CACHE_ROWS_MAX: usize = 100_000;
 pub trait UserSource: Send + Sync {
     fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable>;
     /// A text that determines the result of `fetch`, or `None` if the result must not be cached.
-    fn cache_key(&self, lookup: &Lookup) -> Option<String>;
-    fn can_list(&self) -> bool;
+    fn cache_key(&self, _lookup: &Lookup) -> Option<String> {
+        None
+    }
+
+    /// See [`Passdb::needs_password`].
+    fn needs_password(&self) -> bool {
+        false
+    }
+
+    fn can_list(&self) -> bool {
+        false
+    }
+
     /// The fields that name each user.
-    fn list(&self) -> Result<Vec<UserFields>, Unavailable>;
+    fn list(&self) -> Result<Vec<UserFields>, Unavailable> {
+        Ok(Vec::new())
+    }
+
     /// Fails if the database cannot be reached.
-    fn ping(&self) -> Result<(), Unavailable>;
+    fn ping(&self) -> Result<(), Unavailable> {
+        Ok(())
+    }
+
     /// The scheme of a hash without `{SCHEME}`.
-    fn default_scheme(&self) -> Scheme;
+    fn default_scheme(&self) -> Scheme {
+        Scheme::Crypt
+    }
 }
 
 /// Values by Dovecot's field names, in lower case. NULL values are absent.
@@ -47,6 +66,13 @@ pub struct UserRow {
     pub is_verified: Option<bool>,
 }
 
+impl UserRow {
+    /// A row from a database that has accepted the password.
+    pub fn verified(fields: UserFields) -> Self {
+        Self { fields, is_verified: Some(true) }
+    }
+}
+
 /// The settings of a [`UserSource`], which the node reads while it opens the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExternalOptions {
@@ -55,13 +81,18 @@ pub struct ExternalOptions {
     pub purposes: &'static [LookupPurpose],
     pub dovecot_file: Option<std::path::PathBuf>,
     /// Settings under Dovecot's names, which override those in the file. `url` may be repeated.
-    pub settings: Vec<(&'static str, SecretText)>,
+    pub settings: Vec<(String, SecretText)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExternalDriver {
     Sql,
     Ldap,
+    Pam,
+    Passwd,
+    Oauth2,
+    Http,
+    Dict,
 }
 
 /// A setting that can be kept out of the configuration file. Its `Debug` output hides it.
@@ -134,7 +165,7 @@ impl Passdb for ExternalDatabase {
         if entry.refusal.is_none() && lookup.purpose == LookupPurpose::Password {
             match is_verified {
                 Some(true) => entry.password = Secret::Any,
-                Some(false) => entry.refusal = Some("the directory rejected the password".to_owned()),
+                Some(false) => {}
                 None => {
                     if let Err(error) = fields::set_password(&mut entry, &hash, self.source.default_scheme())
                     {
@@ -144,6 +175,10 @@ impl Passdb for ExternalDatabase {
             }
         }
         Ok(Some(entry))
+    }
+
+    fn needs_password(&self) -> bool {
+        self.source.needs_password()
     }
 
     fn check_readable(&self) -> Result<(), Unavailable> {

@@ -9,7 +9,7 @@ use model::user::UserName;
 
 use crate::passdb::{Lookup, Network, PassdbEntry, Secret};
 use crate::scheme::{Scheme, SchemeError, StoredPassword};
-use crate::variables::{Template, VariableSource};
+use crate::variables::Template;
 
 /// The restrictions that Roost enforces.
 const ENFORCED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail", "noauthenticate"];
@@ -17,7 +17,9 @@ const ENFORCED: [&str; 5] = ["allow_nets", "allow_real_nets", "nologin", "fail",
 const RESTRICTING: [&str; 8] =
     ["allow_", "deny", "disable", "nologin", "noauth", "fail", "delay_until", "proxy"];
 /// The other known fields. These may also have the prefix `userdb_`.
-const OTHERS: [&str; 12] = [
+const OTHERS: [&str; 14] = [
+    "sieve",
+    "mail_path",
     "nopassword",
     "nodelay",
     "reason",
@@ -101,7 +103,9 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
             name("user", &domain.map_or_else(|| local.to_owned(), |domain| format!("{local}@{domain}")))?;
     }
     let home = expand(field("home").map_or(home, String::as_str), &target)?;
-    let mail = field("mail").cloned();
+    // Dovecot 2.4 has two fields for the location.
+    let driver = field("mail_driver").map_or("maildir", String::as_str);
+    let mail = field("mail").cloned().or_else(|| Some(format!("{driver}:{}", field("mail_path")?)));
     if let Some(account) = entry.extra.get("userdb_account") {
         entry.account = name("userdb_account", account)?;
     }
@@ -121,13 +125,10 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
 
 /// Replaces Dovecot's variables for the user. Any other variable is an error, because it would give all users one home.
 fn expand(text: &str, user: &UserName) -> Result<String, String> {
-    let template = Template::parse(text)
-        .ok()
-        .filter(|template| template.sources().all(|source| *source == VariableSource::User));
-    let template =
-        template.ok_or_else(|| format!("{text:?} has an unknown variable: use %u, %n, %d or %%"))?;
+    let template = Template::of_user(text)
+        .ok_or_else(|| format!("{text:?} has an unknown variable: use %u, %n, %d or %%"))?;
     let lookup = Lookup::internal(user.clone());
-    Ok(template.expand(|variable| variable.value(&lookup)))
+    Ok(template.render(&lookup))
 }
 
 fn checked_home(text: &str) -> Result<PathBuf, String> {
@@ -140,7 +141,7 @@ fn checked_home(text: &str) -> Result<PathBuf, String> {
 }
 
 /// Why the entry's fields forbid any login.
-pub(super) fn refusal(entry: &PassdbEntry) -> Option<String> {
+pub(crate) fn refusal(entry: &PassdbEntry) -> Option<String> {
     let failing = ["fail", "noauthenticate"].into_iter().find(|field| entry.extra.contains_key(*field));
     failing
         .map(|field| format!("the user's entry has the field {field}"))

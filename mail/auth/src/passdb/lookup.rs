@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use model::user::UserName;
 
-use crate::{LoginContext, Password};
+use crate::{LoginContext, Mechanism, Password};
 
 #[derive(Clone, Debug)]
 pub struct Lookup {
@@ -17,6 +17,8 @@ pub struct Lookup {
     pub remote: Option<IpAddr>,
     /// If `user` is a master user, the user whose account it requests.
     pub login_user: Option<UserName>,
+    /// The mechanism of a login. IMAP LOGIN and POP3 PASS count as PLAIN.
+    pub mechanism: Mechanism,
     password: Option<Password>,
 }
 
@@ -42,11 +44,20 @@ impl Lookup {
             // An MTA reports only whether the connection is secure, and not why.
             true if service == "smtp" => "secured",
             true => "TLS",
-            false if context.remote.to_canonical().is_loopback() => "secured",
+            false if context.sender().to_canonical().is_loopback() => "secured",
             false => "",
         };
         let (purpose, remote) = (LookupPurpose::Password, Some(context.remote));
-        Self { user, purpose, service, secured, remote, login_user: None, password }
+        Self {
+            user,
+            purpose,
+            service,
+            secured,
+            remote,
+            login_user: None,
+            mechanism: Mechanism::Plain,
+            password,
+        }
     }
 
     /// A lookup by a command, by replication or for another node.
@@ -54,14 +65,28 @@ impl Lookup {
         Self::by_service(user, Self::INTERNAL_SERVICE)
     }
 
-    pub(crate) fn by_service(user: UserName, service: &'static str) -> Self {
+    pub fn by_service(user: UserName, service: &'static str) -> Self {
         let purpose = LookupPurpose::User;
-        Self { user, purpose, service, secured: "", remote: None, login_user: None, password: None }
+        Self {
+            user,
+            purpose,
+            service,
+            secured: "",
+            remote: None,
+            login_user: None,
+            mechanism: Mechanism::Plain,
+            password: None,
+        }
     }
 
     /// The lookup of `user`'s settings on the same connection.
     pub(crate) fn settings_of(&self, user: UserName) -> Self {
         Self { secured: self.secured, remote: self.remote, ..Self::by_service(user, self.service) }
+    }
+
+    /// The lookup of the user's login restrictions, which checks no password.
+    pub(crate) fn without_password(&self) -> Self {
+        Self { purpose: LookupPurpose::Password, password: None, ..self.clone() }
     }
 
     /// The client's password, or an empty string.

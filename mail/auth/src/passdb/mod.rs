@@ -8,6 +8,8 @@ mod lookup;
 mod name;
 mod net;
 mod passwd_file;
+mod rules;
+mod static_userdb;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -17,10 +19,14 @@ use std::sync::Arc;
 pub(crate) use external::ExternalDatabase;
 pub use external::{ExternalDriver, ExternalOptions, SecretText, UserFields, UserRow, UserSource};
 pub use fields::decode_text;
+pub(crate) use fields::refusal;
 pub use fixed::{StaticPassdb, StaticPassdbOptions};
 pub use lookup::{Lookup, LookupPurpose};
 pub use net::Network;
 pub use passwd_file::{PasswdAudit, PasswdFile, PasswdFileOptions};
+pub(crate) use rules::Database;
+pub use rules::DatabaseRules;
+pub(crate) use static_userdb::StaticUserdb;
 
 use crate::scheme::{ScramDigest, StoredPassword};
 use model::user::UserName;
@@ -180,6 +186,11 @@ pub trait Passdb: Send + Sync {
     fn check_readable(&self) -> Result<(), Unavailable> {
         self.population().map(drop)
     }
+    /// True if the database says nothing about a login unless it is given the password.
+    fn needs_password(&self) -> bool {
+        false
+    }
+
     /// False if [`Self::users`] depends on [`AccountStorage::recorded_users`].
     fn can_list(&self) -> bool {
         true
@@ -192,4 +203,16 @@ pub trait Passdb: Send + Sync {
     fn users(&self) -> Result<Vec<ListedUser>, Unavailable>;
     /// Whether all users, as last loaded, can log in with SCRAM over `digest`. Does not block.
     fn supports_scram(&self, digest: ScramDigest) -> bool;
+}
+
+/// Fails if a database has lost all its users, or if no database has any. Mail is then deferred instead
+/// of bounced.
+pub(crate) fn check_populated(databases: &[Database]) -> Result<(), Unavailable> {
+    let all = databases.iter().map(|passdb| passdb.driver.population()).collect::<Result<Vec<_>, _>>()?;
+    if all.contains(&Population::Emptied)
+        || (all.contains(&Population::Empty) && !all.contains(&Population::Users))
+    {
+        return Err(Unavailable("a user database has no users".to_owned()));
+    }
+    Ok(())
 }

@@ -83,6 +83,11 @@ impl MailboxNaming {
         is_one.then_some(rest)
     }
 
+    /// Converts an internal name to the one that users see.
+    pub fn visible_name(self, name: &str) -> String {
+        self.swap_separators(self.with_prefix(name).into_owned())
+    }
+
     /// Converts a name in a Sieve script to the internal form. The script uses the client-visible separator,
     /// and the INBOX prefix is optional.
     pub fn resolve_script_name(self, text: &str) -> String {

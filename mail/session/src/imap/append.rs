@@ -285,7 +285,8 @@ impl Imap {
                     return self.append_message(tag, name, to, whole, next);
                 }
                 let (Target { mailbox, replaced }, messages) = (to, whole.messages);
-                let append = api::Append { mailbox, create: false, messages, delivery: None };
+                let append =
+                    api::Append { mailbox, create: false, messages, delivery: None, ignores_quota: false };
                 let (request, then) = match replaced {
                     None => (Request::Append(append), OnReply::Append),
                     Some(Replaced { from, uid, by_uid }) => {

@@ -16,7 +16,7 @@ impl Imap {
                 Err(client_bug("You are logged in already"))
             }
             Body::Capability => self.capability(),
-            Body::Id(_) => self.id(),
+            Body::Id(fields) => self.id(&fields.unwrap_or_default()),
             Body::Logout => self.logout(),
             Body::Enable(names) => self.enable(&names),
             Body::Namespace => self.namespace(),
@@ -61,7 +61,7 @@ impl Imap {
     fn dispatch_before_login(&mut self, body: Body) -> StartResult {
         match body {
             Body::Capability => self.capability(),
-            Body::Id(_) => self.id(),
+            Body::Id(fields) => self.id(&fields.unwrap_or_default()),
             Body::Noop => Err(ok("Nothing done")),
             Body::Logout => self.logout(),
             Body::StartTls => self.starttls(),

@@ -7,7 +7,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use codec::imap::command::{Authenticate, Login};
+use codec::imap::command::{Authenticate, IdField, Login};
 use codec::imap::framer::Limits;
 use codec::imap::{Code, Frame, Status, Tag};
 
@@ -74,6 +74,7 @@ impl Imap {
             names.extend(USER_CAPABILITIES.iter().map(|name| (*name).to_owned()));
             // The same limit applies to all mailboxes (RFC 7889 §2).
             names.push(format!("APPENDLIMIT={}", self.options.append_bytes_max));
+            names.extend(self.options.sieve_url.iter().map(|url| format!("IMAPSIEVE={url}")));
             return names;
         }
         if self.may_start_tls() {
@@ -104,7 +105,12 @@ impl Imap {
         Err(ok("Capability completed"))
     }
 
-    pub(super) fn id(&mut self) -> StartResult {
+    pub(super) fn id(&mut self, fields: &[IdField]) -> StartResult {
+        if self.user.is_none()
+            && let Some(request) = self.connection.forward_by_id(fields)
+        {
+            self.out.request(request);
+        }
         let field = |name: &str, value: &str| (name.to_owned(), Some(value.to_owned()));
         let fields = [field("name", "Roost"), field("version", env!("CARGO_PKG_VERSION"))];
         self.encoder().id(Some(&fields));

@@ -105,6 +105,8 @@ pub struct Options {
     pub sharing: Option<Arc<Sharing>>,
     /// True if this node accepts no changes.
     pub reads_only: bool,
+    /// The ManageSieve URL to advertise, if users may run scripts on IMAP events (RFC 6785).
+    pub sieve_url: Option<Arc<str>>,
 }
 
 /// An IMAP session.

@@ -127,6 +127,7 @@ impl Delivering {
             create: true,
             messages: vec![message],
             delivery: key,
+            ignores_quota: false,
         };
         let envelope = Envelope {
             sender: Arc::clone(&self.sender),

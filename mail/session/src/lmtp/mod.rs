@@ -114,9 +114,12 @@ impl Lmtp {
             closed: false,
             connection,
         };
-        let greeting = format!("{} LMTP Roost ready", session.connection.host);
-        session.reply(&Reply::new(220, None, greeting));
+        session.greet();
         session
+    }
+
+    fn greet(&mut self) {
+        self.reply(&Reply::new(220, None, format!("{} LMTP Roost ready", self.connection.host)));
     }
 
     fn reply(&mut self, reply: &Reply) {
@@ -185,6 +188,18 @@ impl Lmtp {
     }
 
     fn line(&mut self, line: &Line) {
+        if let (Line::Complete(line), None) = (line, &self.transaction)
+            && let Some(request) = self.connection.xclient(line)
+        {
+            self.tally.begin("XCLIENT");
+            let Some(request) = request else {
+                return self.bad_command(&Reply::new(501, Some("5.5.4"), "XCLIENT needs a valid ADDR"));
+            };
+            self.out.request(request);
+            // An LMTP proxy can reuse its connection for another client.
+            self.connection.may_forward = true;
+            return self.greet();
+        }
         let parsed = match line {
             Line::Complete(line) => Command::parse(line),
             Line::TooLong => {
@@ -251,6 +266,7 @@ impl Lmtp {
         if self.connection.tls_available && !self.connection.tls {
             lines.push("STARTTLS".into());
         }
+        lines.extend(self.connection.may_forward.then(|| "XCLIENT ADDR".into()));
         self.reply(&Reply::lhlo(lines));
     }
 

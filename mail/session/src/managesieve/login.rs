@@ -42,6 +42,9 @@ impl ManageSieve {
         if let Some(user) = &self.user {
             capability("OWNER", Some(&user.name), out);
         }
+        if self.connection.may_forward && self.user.is_none() {
+            capability("XCLIENT", None, out);
+        }
         capability("VERSION", Some("1.0"), out);
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use account::Snapshot;
-use account::api::scripts::SCRIPT_BYTES_MAX;
+
 use codec::managesieve::{Code, Command, Frame, Framer, Limits, Status, parse_response};
 
 use crate::export::SessionExport;
@@ -40,6 +40,8 @@ const BAD_AFTER_LOGIN_MAX: u32 = 20;
 pub struct Options {
     pub before_login: Duration,
     pub idle: Duration,
+    /// The size limit for uploads, which may be below the account's.
+    pub script_bytes_max: u64,
     /// Failed logins after which the connection is closed.
     pub login_failures_max: u32,
 }
@@ -205,7 +207,7 @@ impl ManageSieve {
             Frame::TooBig if is_response => self.cancel("Response is too long"),
             Frame::TooBig => {
                 self.tally.begin("unknown");
-                self.no(Some(&Code::QuotaMaxSize), &format!("At most {SCRIPT_BYTES_MAX} octets"));
+                self.too_large();
             }
             Frame::Endless => {
                 self.bye(None, "Too much input", CloseReason::Misbehaved("too much input".to_owned()));
@@ -215,6 +217,14 @@ impl ManageSieve {
     }
 
     fn command(&mut self, command: &[u8]) {
+        if self.user.is_none()
+            && let Some(request) = self.connection.xclient(command)
+        {
+            self.tally.begin("XCLIENT");
+            let Some(request) = request else { return self.bad_command("XCLIENT needs a valid ADDR") };
+            self.out.request(request);
+            return self.ok("Updated");
+        }
         match Command::parse(command) {
             Ok(command) => {
                 self.tally.begin(command.verb());
@@ -225,6 +235,10 @@ impl ManageSieve {
                 self.bad_command(&syntax.to_string());
             }
         }
+    }
+
+    fn too_large(&mut self) {
+        self.no(Some(&Code::QuotaMaxSize), &format!("At most {} octets", self.options.script_bytes_max));
     }
 
     fn bad_command(&mut self, text: &str) {

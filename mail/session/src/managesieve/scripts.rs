@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use account::api::metadata::Annotation;
-use account::api::scripts::{EditScript, SCRIPT_BYTES_MAX, ScriptRefused};
+use account::api::scripts::{EditScript, ScriptRefused};
 use account::snapshot::scripts::{ScriptName, Scripts};
 use account::{Refused, Request, Snapshot, api};
 use codec::managesieve::{Code, Command, bare_string, script_line};
@@ -73,9 +73,8 @@ impl ManageSieve {
             Command::PutScript { name: script, text } => {
                 let (name, text): (_, Arc<[u8]>) = (name(&script)?, text.into());
                 let edit = EditScript::Put { name, text: Arc::clone(&text) };
-                // Skip validating an oversized script, which the account will refuse.
-                if text.len() > SCRIPT_BYTES_MAX {
-                    self.edit(edit, "Script stored");
+                if text.len() as u64 > self.options.script_bytes_max {
+                    self.too_large();
                 } else {
                     self.check(text, AfterCheck::Edit(edit, "Script stored"));
                 }
@@ -170,6 +169,7 @@ impl ManageSieve {
                 None => self.missing(),
             },
             OnScriptReply::HaveSpace { name, bytes } => match scripts.check_limits(&name, bytes) {
+                Ok(()) if bytes > self.options.script_bytes_max => self.too_large(),
                 Ok(()) => self.ok("There is room"),
                 Err(why) => {
                     let words = refused::script(why);

@@ -113,7 +113,8 @@ impl Pop3 {
     pub fn new(now: Instant, connection: Connection, options: Options) -> Self {
         let mut session = Self::without_greeting(now, connection, options);
         // The greeting has no timestamp, because APOP is not offered (RFC 1939 §7).
-        let greeting = format!("{} POP3 Roost ready", session.connection.host);
+        let code = if session.connection.may_forward { "[XCLIENT] " } else { "" };
+        let greeting = format!("{code}{} POP3 Roost ready", session.connection.host);
         session.ok(greeting);
         session
     }
@@ -258,6 +259,14 @@ impl Pop3 {
 
     fn line(&mut self, line: &Line) {
         self.tally.begin("unknown");
+        if let (Line::Complete(line), None) = (line, &self.user)
+            && let Some(request) = self.connection.xclient(line)
+        {
+            self.tally.begin("XCLIENT");
+            let Some(request) = request else { return self.bad_command("XCLIENT needs a valid ADDR") };
+            self.out.request(request);
+            return self.ok("Updated");
+        }
         let parsed = match line {
             Line::Complete(line) => Command::parse(line),
             Line::TooLong => return self.bad_command("Line too long."),

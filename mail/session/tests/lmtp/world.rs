@@ -52,6 +52,7 @@ pub(crate) fn connection() -> Connection {
         tls: false,
         tls_available: true,
         plaintext_without_tls: true,
+        may_forward: false,
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
         host: "mx.example.org".into(),

@@ -37,6 +37,7 @@ pub(crate) fn connection() -> Connection {
         tls: false,
         tls_available: true,
         plaintext_without_tls: false,
+        may_forward: false,
         mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
         mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
         host: "mx.example.org".into(),
@@ -44,7 +45,12 @@ pub(crate) fn connection() -> Connection {
 }
 
 fn options() -> Options {
-    Options { before_login: Duration::from_secs(60), idle: Duration::from_secs(1800), login_failures_max: 3 }
+    Options {
+        before_login: Duration::from_secs(60),
+        idle: Duration::from_secs(1800),
+        script_bytes_max: account::api::scripts::SCRIPT_BYTES_MAX as u64,
+        login_failures_max: 3,
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test clock needs an initial Instant")]

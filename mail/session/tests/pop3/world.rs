@@ -59,6 +59,7 @@ pub(crate) fn connection() -> Connection {
         tls: false,
         tls_available: true,
         plaintext_without_tls: true,
+        may_forward: false,
         mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
         mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
         host: "mx.example.org".into(),

@@ -159,6 +159,7 @@ fn latin_1_scripts_still_find_their_folders() {
         zone_minutes: 0,
         host: "h",
         protected: &[],
+        options: &sieve::RunOptions::default(),
     };
     assert!(script.run(mail, delivery, &Ada::default()).actions.is_empty());
 }

@@ -8,6 +8,7 @@ mod extensions;
 mod limits;
 mod mime;
 mod random;
+mod scanners_and_drafts;
 mod vacation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,7 @@ struct Ada {
     sender: &'static str,
     recipient: &'static str,
     now: i64,
+    options: sieve::RunOptions,
 }
 
 impl Default for Ada {
@@ -50,6 +52,7 @@ impl Default for Ada {
             recipient: "roadrunner+fast@acme.example.com",
             // 2023-11-14T22:13:20Z, a Tuesday.
             now: 1_700_000_000,
+            options: sieve::RunOptions::default(),
         }
     }
 }
@@ -98,6 +101,7 @@ impl Ada {
             zone_minutes: 60,
             host: "mx.acme.example.com",
             protected: &["X-Verified".to_owned()],
+            options: &self.options,
         };
         sieve::run(&scripts, mail, delivery, self)
     }

@@ -43,7 +43,7 @@ pub(crate) use legacy::names;
 pub use legacy::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacyStore, Location, StoreKind};
 pub use maildirsize::MaildirQuota;
 pub use mbox::{MboxMessage, Zone, read_mbox};
-pub use scripts::{LegacyScripts, legacy_scripts};
+pub use scripts::{LegacyScripts, ScriptPaths, legacy_scripts};
 
 use crate::format::maildir::lists::read_subscriptions;
 use damage::DamageLog;

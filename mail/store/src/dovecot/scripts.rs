@@ -1,4 +1,4 @@
-//! Finds Pigeonhole's Sieve scripts in a home directory: `sieve/NAME.sieve`, and `.dovecot.sieve`, which is
+//! Finds Pigeonhole's Sieve scripts in a directory of `NAME.sieve` files, and at a path that is
 //! the active script or a symlink to it. The files are never modified.
 //!
 //! A script is never read through a symlink, because a user with write access to the home could use one to
@@ -24,15 +24,36 @@ const DIRECTORY: &str = "sieve";
 /// The name given to an active script that is a regular file outside `sieve/`.
 const STANDALONE_NAME: &str = "dovecot";
 
-/// Lists the scripts in `home` and identifies the active one.
-pub fn legacy_scripts(fs: &dyn Fs, home: &Path) -> Result<LegacyScripts> {
+/// Where one user's scripts are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScriptPaths {
+    pub directory: PathBuf,
+    pub active: PathBuf,
+}
+
+impl ScriptPaths {
+    /// Pigeonhole's defaults.
+    pub fn in_home(home: &Path) -> Self {
+        Self { directory: home.join(DIRECTORY), active: home.join(ACTIVE) }
+    }
+}
+
+/// Lists the scripts and identifies the active one.
+pub fn legacy_scripts(fs: &dyn Fs, ScriptPaths { directory, active }: ScriptPaths) -> Result<LegacyScripts> {
     let mut legacy = LegacyScripts::default();
-    let (active, directory) = (home.join(ACTIVE), home.join(DIRECTORY));
-    let in_home = entries(fs, home)?;
-    let kind = |name: &str| in_home.iter().find(|entry| entry.name == name).map(|entry| entry.kind);
-    let active_kind = kind(ACTIVE);
+    // Only a listing tells a symlink from its target.
+    let beside_active = entries(fs, active.parent().unwrap_or(&active))?;
+    let beside_directory = directory
+        .parent()
+        .filter(|parent| Some(*parent) != active.parent())
+        .map(|parent| entries(fs, parent))
+        .transpose()?;
+    let kind = |path: &Path, beside: &[DirEntry]| {
+        beside.iter().find(|entry| Some(&*entry.name) == path.file_name()).map(|entry| entry.kind)
+    };
+    let active_kind = kind(&active, &beside_active);
     let pointed_at = if active_kind.is_some() { target_metadata(fs, &active)? } else { None };
-    let in_directory = match kind(DIRECTORY) {
+    let in_directory = match kind(&directory, beside_directory.as_ref().unwrap_or(&beside_active)) {
         Some(EntryKind::Directory) => entries(fs, &directory)?,
         Some(EntryKind::File | EntryKind::Other) => {
             legacy.passed_over.push(directory.clone());
@@ -46,7 +67,7 @@ pub fn legacy_scripts(fs: &dyn Fs, home: &Path) -> Result<LegacyScripts> {
         let path = directory.join(&entry.name);
         let script = if entry.kind == EntryKind::File { target_metadata(fs, &path)? } else { None };
         let Some(script) = script else {
-            legacy.passed_over.push(path);
+            legacy.passed_over.extend(Some(path).filter(|path| *path != active));
             continue;
         };
         if pointed_at.is_some_and(|active| active.inode == script.inode) {
@@ -114,14 +135,14 @@ mod tests {
         symlink(&secret, at("sieve/theirs.sieve")).unwrap();
         symlink("gone", at("sieve/gone.sieve")).unwrap();
         symlink("sieve/work.sieve", at(".dovecot.sieve")).unwrap();
-        let mut legacy = legacy_scripts(&fs, &home).unwrap();
+        let mut legacy = legacy_scripts(&fs, ScriptPaths::in_home(&home)).unwrap();
         legacy.passed_over.sort();
         assert_eq!(legacy.scripts, [("work".to_owned(), at("sieve/work.sieve"))]);
         assert_eq!(legacy.active.as_deref(), Some("work"));
         assert_eq!(legacy.passed_over, [at("sieve/gone.sieve"), at("sieve/theirs.sieve")]);
         fs.unlink(&at(".dovecot.sieve")).unwrap();
         symlink(&secret, at(".dovecot.sieve")).unwrap();
-        let legacy = legacy_scripts(&fs, &home).unwrap();
+        let legacy = legacy_scripts(&fs, ScriptPaths::in_home(&home)).unwrap();
         assert_eq!((legacy.scripts.len(), legacy.active), (1, None));
     }
 }

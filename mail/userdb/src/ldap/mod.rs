@@ -146,7 +146,7 @@ impl UserSource for LdapUsers {
         if let Some((binds, user_dn)) = binds.zip(self.user_dn.as_ref()) {
             // A failed bind does not show whether the user exists, so later databases are still tried.
             let is_right = bind(binds, &dn(user_dn, lookup), lookup.password())?;
-            return Ok(is_right.then(|| UserRow { fields: UserFields::new(), is_verified: Some(true) }));
+            return Ok(is_right.then(|| UserRow::verified(UserFields::new())));
         }
         let search = self.search_for(lookup.purpose);
         let mut entries = self.searches.run(LOOKUP_TIMEOUT, async |ldap| {
@@ -170,6 +170,10 @@ impl UserSource for LdapUsers {
         let is_bind = self.binds.is_some() && lookup.purpose == LookupPurpose::Password;
         let expand = |template: &Template| template.expand(|variable| variable.value(lookup) + "\n");
         (!is_bind && !templates().any(Template::uses_password)).then(|| templates().map(expand).collect())
+    }
+
+    fn needs_password(&self) -> bool {
+        self.binds.is_some() && self.user_dn.is_some()
     }
 
     fn can_list(&self) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::SettingsError;
-use crate::settings::unquote;
+use dovecot_conf::unquote;
 
 /// The pool has its own limits, and always uses UTF-8.
 const IGNORED: [&str; 6] =

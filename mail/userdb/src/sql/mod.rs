@@ -1,6 +1,7 @@
 //! Users in an SQL database, found with the operator's `password_query`, `user_query` and `iterate_query`.
 
 mod connect;
+mod dict;
 mod query;
 mod server;
 
@@ -10,6 +11,7 @@ use auth::{Scheme, Unavailable};
 use crate::SettingsError;
 use crate::pool::{LIST_TIMEOUT, LOOKUP_TIMEOUT, Pool, unavailable};
 use crate::settings::Settings;
+pub(crate) use dict::SqlDict;
 use query::SqlQuery;
 use server::SqlServer;
 
@@ -18,6 +20,35 @@ enum Dialect {
     Postgres,
     MySql,
     Sqlite,
+}
+
+impl Dialect {
+    /// Writes a string literal. It starts with a space, so that it cannot merge with the token before it.
+    fn quote(self, value: &str) -> String {
+        let value = value.replace('\'', "''");
+        match self {
+            Self::Postgres => format!(" E'{}'", value.replace('\\', r"\\")),
+            Self::MySql => format!(" '{}'", value.replace('\\', r"\\")),
+            Self::Sqlite => format!(" '{value}'"),
+        }
+    }
+}
+
+/// The servers that `url` or `connect` names.
+fn servers(
+    settings: &mut Settings,
+    driver: Option<String>,
+) -> Result<(Vec<SqlServer>, Dialect), SettingsError> {
+    if let Some(connect) = settings.take("connect").filter(|_| settings.urls.is_empty()) {
+        let driver = driver.or_else(|| connect.starts_with('/').then(|| "sqlite".to_owned()));
+        settings.urls = connect::urls(&driver.ok_or(SettingsError::Missing("driver"))?, &connect)?;
+    }
+    let servers = settings.urls.iter().map(|url| SqlServer::parse(url)).collect::<Result<Vec<_>, _>>()?;
+    let dialect = servers.first().ok_or(SettingsError::Missing("connect"))?.dialect();
+    if servers.iter().any(|server| server.dialect() != dialect) {
+        return Err(SettingsError::invalid("url", "all servers must be of the same kind"));
+    }
+    Ok((servers, dialect))
 }
 
 pub(crate) struct SqlUsers {
@@ -30,17 +61,10 @@ pub(crate) struct SqlUsers {
 
 impl SqlUsers {
     pub(crate) fn new(settings: &mut Settings, purposes: &[LookupPurpose]) -> Result<Self, SettingsError> {
-        let (driver, connect) = (settings.take("driver"), settings.take("connect"));
         // MD5 is the default in Dovecot's files.
+        let driver = settings.take("driver");
         let scheme = settings.scheme(if driver.is_some() { "MD5" } else { "CRYPT" })?;
-        if let Some(connect) = connect.filter(|_| settings.urls.is_empty()) {
-            settings.urls = connect::urls(&driver.ok_or(SettingsError::Missing("driver"))?, &connect)?;
-        }
-        let servers = settings.urls.iter().map(|url| SqlServer::parse(url)).collect::<Result<Vec<_>, _>>()?;
-        let dialect = servers.first().ok_or(SettingsError::Missing("connect"))?.dialect();
-        if servers.iter().any(|server| server.dialect() != dialect) {
-            return Err(SettingsError::invalid("url", "all servers must be of the same kind"));
-        }
+        let (servers, dialect) = servers(settings, driver)?;
         settings.ignore(&["userdb_warning_disable", "update_query"]);
         let mut query = |key| {
             let parsed = settings.take(key).map(|text| SqlQuery::parse(&text, dialect));
@@ -106,6 +130,10 @@ impl UserSource for SqlUsers {
             .ok()
             .filter(|query| !query.uses_password())
             .map(|query| query.render(lookup))
+    }
+
+    fn needs_password(&self) -> bool {
+        self.password_query.as_ref().is_some_and(SqlQuery::uses_password)
     }
 
     fn can_list(&self) -> bool {

@@ -75,7 +75,7 @@ impl SqlQuery {
     pub(super) fn render(&self, lookup: &Lookup) -> String {
         let render = |(template, is_string): &(Template, bool)| {
             let text = template.expand(|variable| variable.value(lookup));
-            if *is_string { self.quote(&text) } else { text }
+            if *is_string { self.dialect.quote(&text) } else { text }
         };
         self.pieces.iter().map(render).collect()
     }
@@ -88,16 +88,6 @@ impl SqlQuery {
 
     pub(super) fn uses_password(&self) -> bool {
         self.pieces.iter().any(|(template, _)| template.uses_password())
-    }
-
-    /// The result starts with a space, so that it cannot merge with the token before it.
-    fn quote(&self, value: &str) -> String {
-        let value = value.replace('\'', "''");
-        match self.dialect {
-            Dialect::Postgres => format!(" E'{}'", value.replace('\\', r"\\")),
-            Dialect::MySql => format!(" '{}'", value.replace('\\', r"\\")),
-            Dialect::Sqlite => format!(" '{value}'"),
-        }
     }
 }
 

@@ -65,6 +65,10 @@ impl SqlServer {
         }
     }
 
+    pub(super) fn writable(self) -> Self {
+        if let Self::Sqlite(options) = self { Self::Sqlite(options.read_only(false)) } else { self }
+    }
+
     pub(super) fn dialect(&self) -> Dialect {
         match self {
             Self::Postgres(_) => Dialect::Postgres,
@@ -118,6 +122,16 @@ impl DatabaseServer for SqlServer {
 }
 
 impl SqlConnection {
+    /// Runs a statement and returns the number of rows that it matched.
+    pub(super) async fn execute(&mut self, statement: &str) -> sqlx::Result<u64> {
+        let query = sqlx::raw_sql(AssertSqlSafe(statement));
+        Ok(match self {
+            Self::Postgres(connection) => query.execute(connection).await?.rows_affected(),
+            Self::MySql(connection) => query.execute(connection).await?.rows_affected(),
+            Self::Sqlite(connection) => query.execute(connection).await?.rows_affected(),
+        })
+    }
+
     /// Runs a statement that [`super::query`] has rendered.
     pub(super) async fn rows(&mut self, statement: &str) -> sqlx::Result<Vec<UserFields>> {
         let query = sqlx::raw_sql(AssertSqlSafe(statement));

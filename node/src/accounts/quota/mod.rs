@@ -7,6 +7,7 @@
 //! - The user database is read on every login, delivery or command for the account. The result applies from
 //!   the next message, in all sessions.
 
+pub mod reports;
 mod rule;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,9 @@ const RULES_MAX: usize = 100;
 pub struct Quotas {
     all: Quota,
     grace_percent: u32,
+    grace_bytes: Option<u64>,
+    /// `quota.rules`, under the names of the fields that override them.
+    rules: BTreeMap<String, String>,
 }
 
 /// One account's limits.
@@ -38,6 +42,7 @@ pub struct AccountQuota {
     pub limits: Arc<QuotaLimits>,
     /// The rule errors that were last logged.
     logged_errors: Mutex<Vec<String>>,
+    reported: Mutex<Option<(QuotaAmount, MaildirQuota)>>,
 }
 
 impl Quotas {
@@ -48,7 +53,20 @@ impl Quotas {
             messages: limit(quota.messages.into()),
             ..Quota::default()
         };
-        Self { all, grace_percent: quota.grace_percent }
+        let name =
+            |number: usize| if number == 1 { "quota_rule".to_owned() } else { format!("quota_rule{number}") };
+        let rules = (1..).map(name).zip(quota.rules.iter().cloned()).collect();
+        Self { all, grace_percent: quota.grace_percent, grace_bytes: quota.grace.map(|size| size.0), rules }
+    }
+
+    /// The errors in `quota.rules`.
+    pub fn rule_errors(&self) -> Vec<String> {
+        self.resolve(&BTreeMap::new(), None).1
+    }
+
+    /// How far the last delivery may exceed this storage limit.
+    pub fn grace(&self, limit: Option<u64>) -> u64 {
+        limit.map_or(0, |limit| self.grace_bytes.unwrap_or_else(|| percent(limit, self.grace_percent.into())))
     }
 
     /// Updates an account's quota from its user database `fields`. Called whenever the account is looked up
@@ -58,6 +76,7 @@ impl Quotas {
         let (own, (quota, errors)) = (&account.quota, self.resolve(fields, legacy));
         if *own.limits.current() != quota {
             own.limits.set(quota);
+            account.report_usage();
         }
         let mut told = own.logged_errors.lock();
         if *told != errors {
@@ -79,7 +98,7 @@ impl Quotas {
             (quota.bytes, quota.messages) = (limit(legacy.bytes), limit(legacy.messages));
         }
         let mut shares: BTreeMap<MailboxName, Vec<Limit>> = BTreeMap::new();
-        for (key, text) in quota_fields(fields) {
+        for (key, text) in quota_fields(fields, &self.rules) {
             match Rule::parse(&key, text) {
                 Ok(Rule { mailbox: Some(mailbox), limits }) => {
                     shares.entry(mailbox).or_default().extend(limits)
@@ -88,7 +107,7 @@ impl Quotas {
                 Err(why) => errors.push(format!("{key}={text}: {why}")),
             }
         }
-        quota.grace_bytes = quota.bytes.map_or(0, |bytes| percent(bytes, self.grace_percent.into()));
+        quota.grace_bytes = self.grace(quota.bytes);
         // Per-mailbox percentages depend on the final account limits.
         quota.mailboxes = shares.into_iter().map(|(name, limits)| share(&quota, name, &limits)).collect();
         (quota, errors)
@@ -106,16 +125,24 @@ fn percent(of: u64, percent: u64) -> u64 {
 }
 
 /// A user's quota fields, in the order in which they apply.
-fn quota_fields(fields: &BTreeMap<String, String>) -> Vec<(String, &str)> {
+fn quota_fields<'a>(
+    fields: &'a BTreeMap<String, String>,
+    defaults: &'a BTreeMap<String, String>,
+) -> Vec<(String, &'a str)> {
     let field = |key: String| {
-        let text = fields.get(&format!("{PREFIX}{key}")).or_else(|| fields.get(&key))?;
+        let text = fields
+            .get(&format!("{PREFIX}{key}"))
+            .or_else(|| fields.get(&key))
+            .or_else(|| defaults.get(&key))?;
         Some((key, text.as_str()))
     };
     // Numbered rules end at the first gap.
     let further = (2..=RULES_MAX).map_while(|number| field(format!("quota_rule{number}")));
     let rules = field("quota_rule".to_owned()).into_iter().chain(further);
     let settings = [rule::STORAGE_SIZE, rule::MESSAGE_COUNT].into_iter();
-    rules.chain(settings.filter_map(|key| field(key.to_owned()))).collect()
+    rules
+        .chain(settings.filter_map(|key| field(key.to_owned())).filter(|(_, text)| !text.is_empty()))
+        .collect()
 }
 
 fn limit_all(quota: &mut Quota, of: &Limit) {
@@ -159,7 +186,7 @@ mod tests {
 
     fn quotas() -> Quotas {
         let all = Quota { bytes: Some(1000), ..Quota::default() };
-        Quotas { all, grace_percent: 10 }
+        Quotas { all, grace_percent: 10, grace_bytes: None, rules: BTreeMap::new() }
     }
 
     fn limits(text: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {

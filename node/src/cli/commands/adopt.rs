@@ -97,7 +97,7 @@ pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exi
     };
     let location =
         crate::server::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
-    let configured = AccountLocation { home: home.to_owned(), mail: None }
+    let configured = AccountLocation { home: home.to_owned(), mail: None, sieve: None }
         .configured_store(location.as_ref(), &args.user)
         .ok()
         .flatten();

@@ -1,17 +1,17 @@
-//! `roost config check|show|reload` validates, prints or reloads the configuration.
+//! `roost config check|show|reload|import` validates, prints, reloads or converts the configuration.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use config::Config;
+use config_import::Impact;
 use serde_json::{Value, json};
 
 use crate::cli::Globals;
 use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
 use crate::cli::output::Context;
 use crate::cli::preflight::{self, PreflightReport};
-use crate::server::load_config;
-use crate::server::reload;
+use crate::server::{load_config, reload};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -24,6 +24,23 @@ pub(crate) enum ConfigCommand {
     Show(ShowArgs),
     /// Reload a node's configuration and report which changes need a restart
     Reload,
+    /// Translate a Dovecot 2.3 or 2.4 configuration, and print it as roost.toml
+    ///
+    /// Settings that do not carry over are listed on standard error. Exits with 1 if users would notice that.
+    Import(ImportArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// dovecot.conf, or a file with the output of `doveconf -nP`
+    #[arg(value_name = "DOVECOT_CONF")]
+    file: PathBuf,
+    /// Value for node.state_dir
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
+    /// Value for node.admin_socket
+    #[arg(long, value_name = "PATH")]
+    admin_socket: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -83,6 +100,27 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> 
         print_line(text.trim_end());
     }
     Ok(Exit::Ok)
+}
+
+pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, Failure> {
+    let imported = config_import::import(&args.file, args.state_dir.as_deref(), args.admin_socket.as_deref());
+    let config_import::Imported { toml, findings } =
+        imported.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+    if json {
+        let value = |one: &config_import::Finding| json!({ "kind": one.impact.name(), "setting": one.setting, "text": one.text });
+        print_line(format_args!(
+            "{:#}",
+            json!({ "toml": toml, "findings": findings.iter().map(value).collect::<Value>() })
+        ));
+    } else {
+        std::io::Write::write_all(&mut std::io::stdout(), toml.as_bytes())?;
+    }
+    findings.iter().filter(|finding| finding.impact != Impact::NotNeeded).for_each(eprint_line);
+    Ok(if findings.iter().any(|finding| finding.impact == Impact::Unsupported) {
+        Exit::Refused
+    } else {
+        Exit::Ok
+    })
 }
 
 pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {

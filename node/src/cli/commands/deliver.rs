@@ -32,6 +32,12 @@ pub(crate) struct DeliverArgs {
     /// Mailbox to use instead of INBOX, if it exists
     #[arg(short = 'm', value_name = "MAILBOX", allow_hyphen_values = true)]
     mailbox: Option<String>,
+    /// A Dovecot setting that turns the quota off, such as quota_enforce=no; others have no effect
+    #[arg(short = 'o', value_name = "SETTING=VALUE")]
+    overrides: Vec<String>,
+    /// Dovecot's configuration, which has no effect
+    #[arg(short = 'c', hide = true)]
+    _dovecot_config: Option<String>,
     /// Exit with 77 if the message is rejected; this is also the default
     #[arg(short = 'e')]
     _exit_on_rejection: bool,
@@ -73,7 +79,12 @@ pub(crate) async fn run(context: &mut Context, args: &DeliverArgs) -> Result<Exi
     let delivery = message::received::queue_id(fields).map(|id| DeliveryKey::derive(&id, &destination));
     let body = Arc::new(super::save::receive(context, head, Exit::NotPermitted).await?);
     let messages = vec![NewMessage { body, flags: Vec::new(), internal_date: None }];
-    let append = Append { mailbox, create: true, messages, delivery };
+    let ignores_quota = args.overrides.iter().any(|setting| {
+        ["noenforcing", "quota_enforce=no"].iter().any(|word| setting.contains(word))
+            || setting == "plugin/quota="
+    });
+    services.record_login(&record, "lda");
+    let append = Append { mailbox, create: true, messages, delivery, ignores_quota };
     services.deliver("lda", record, append, envelope).await.map(|()| Exit::Ok).map_err(|reply| {
         Failure::new(if reply.code >= 500 { Exit::NotPermitted } else { Exit::TryAgain }, reply.text)
     })

@@ -17,7 +17,7 @@ use crate::cli::select_users::{
 };
 use crate::cli::target::{CommandTarget, OutputShape};
 
-const ITEMS: [&str; 9] = [
+pub(crate) const ITEMS: [&str; 9] = [
     "messages",
     "recent",
     "uidnext",

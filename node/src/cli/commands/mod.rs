@@ -24,6 +24,7 @@ pub(crate) mod lock;
 pub(crate) mod mailbox;
 pub(crate) mod man;
 pub(crate) mod move_messages;
+pub(crate) mod password;
 pub(crate) mod purge;
 pub(crate) mod pw;
 pub(crate) mod quota;

@@ -13,13 +13,26 @@ use crate::cli::prompt;
 pub(crate) struct PwArgs {
     /// Hash scheme; `-s list` lists the available ones
     #[arg(short = 's', long, value_name = "SCHEME", default_value = "ARGON2ID")]
-    scheme: String,
+    pub(crate) scheme: String,
     /// Password to hash; if omitted, prompt for it or read it from standard input
     #[arg(short = 'p', long, value_name = "PASSWORD")]
-    password: Option<String>,
+    pub(crate) password: Option<String>,
+    /// Instead, test the password against this hash; exit with 1 if it does not match
+    #[arg(short = 't', long, value_name = "HASH")]
+    pub(crate) test: Option<String>,
 }
 
 pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
+    if let Some(hash) = &args.test {
+        let password = args.password.clone().map_or_else(|| prompt::password("Password: "), Ok)?;
+        if !scheme::verify(&password, hash, Scheme::Crypt)
+            .map_err(|error| Failure::new(Exit::Refused, error.to_string()))?
+        {
+            return Err(Failure::new(Exit::Refused, "Password mismatch"));
+        }
+        print_line(if json { json!({ "verified": true }).to_string() } else { format!("{hash} (verified)") });
+        return Ok(Exit::Ok);
+    }
     let names = || Scheme::all().map(Scheme::name).collect::<Vec<_>>();
     if args.scheme.eq_ignore_ascii_case("list") {
         if json {

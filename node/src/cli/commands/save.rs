@@ -36,7 +36,13 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
     let one = open(context, record, false).await?;
     let body = Arc::new(receive(context, Vec::new(), Exit::CannotCreate).await?);
     let message = NewMessage { body, flags: Vec::new(), internal_date: None };
-    let append = Append { mailbox: mailbox.clone(), create: false, messages: vec![message], delivery: None };
+    let append = Append {
+        mailbox: mailbox.clone(),
+        create: false,
+        messages: vec![message],
+        delivery: None,
+        ignores_quota: false,
+    };
     let response = one.account.request(Request::Append(append)).await?;
     let Reply::Appended { uid_validity, uids, .. } = response.reply else {
         return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));

@@ -39,6 +39,9 @@ use crate::services::Services;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
 
+/// How long an IMAP command waits for the scripts that it has triggered. They continue in the background.
+const IMAP_SCRIPTS_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// The account of an authenticated session.
 pub struct SessionAccount {
     pub account: Arc<Account>,
@@ -242,6 +245,10 @@ impl Backend {
                 Some(self.sasl_start(ticket, mechanism, initial))
             }
             BackendRequest::SaslResponse(response) => self.sasl_response(ticket, response),
+            BackendRequest::SetClientAddress(remote) => {
+                (self.facts.forwarder, self.facts.remote) = (Some(self.facts.sender()), remote);
+                None
+            }
             BackendRequest::SaslCancel => {
                 self.exchange = None;
                 Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)))
@@ -376,7 +383,10 @@ impl Backend {
             let opened = match checked.outcome {
                 LoginOutcome::Ok(record) => match services.standby.refusal(service) {
                     Some(why) => Err(LoginFailed::Unavailable(why.into())),
-                    None => services.open_for_session(&record).await,
+                    None => {
+                        services.record_login(&record, service);
+                        services.open_for_session(&record).await
+                    }
                 },
                 LoginOutcome::BadCredentials | LoginOutcome::Disabled => Err(LoginFailed::Credentials),
                 LoginOutcome::TemporaryFailure(reason) => Err(LoginFailed::Unavailable(reason)),
@@ -425,8 +435,22 @@ impl Backend {
             return ready(ticket, BackendReply::Account(reply_without_quorum(joined, &request)));
         }
         let account = Arc::clone(&joined.account);
+        let is_owner_on_imap = self.facts.service == "imap" && self.guest.is_none();
+        let trigger = self
+            .services
+            .filter
+            .imap_trigger(&account, &request)
+            .filter(|_| is_owner_on_imap)
+            .map(|trigger| (trigger, Arc::clone(&self.services)));
         Box::pin(async move {
-            (ticket, BackendStep::Answer(BackendReply::Account(account.request(request).await)))
+            let response = account.request(request).await;
+            if let (Some((trigger, services)), Ok(response)) = (trigger, &response) {
+                let trigger = trigger.completed(response);
+                let task =
+                    tokio::spawn(async move { services.filter.run_imap_trigger(&account, &trigger).await });
+                let _ = tokio::time::timeout(IMAP_SCRIPTS_WAIT, task).await;
+            }
+            (ticket, BackendStep::Answer(BackendReply::Account(response)))
         })
     }
 
@@ -464,6 +488,7 @@ impl Backend {
             let why = account::Refused::Unavailable("no such recipient in this session".into());
             return ready(ticket, BackendReply::Delivered(Err(session::refused::lmtp(&why))));
         };
+        services.record_login(&record, "lmtp");
         let account = account_id(&record.account);
         if services.router.owner(account) == OwnerNode::Local
             && !services.departures.is_leaving(account.bucket())

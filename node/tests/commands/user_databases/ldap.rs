@@ -1,6 +1,5 @@
 //! Users in OpenLDAP, with and without a bind as the user.
 
-use super::servers::{DB_PASSWORD, DatabaseProcess};
 use super::*;
 use crate::node::GRACE;
 

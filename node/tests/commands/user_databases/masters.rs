@@ -58,7 +58,7 @@ fn a_separate_userdb_decides_homes_and_recipients() {
     assert_eq!(["robot@example.org", GRACE].map(|user| deliver(&node, user, "one")), [250, 550]);
     assert_eq!(login(&node, "robot@example.org", "x"), REFUSED);
     assert_ne!(login(&node, GRACE, "hopper"), "OK");
-    for restriction in ["nologin", "allow_nets=192.0.2.1"] {
+    for restriction in ["nologin", "proxy=y", "allow_nets=192.0.2.1"] {
         write_file(&node.path(""), "second", &format!("{GRACE}:::::::{restriction}\n"));
         assert_eq!((login(&node, GRACE, "hopper").as_str(), deliver(&node, GRACE, "one")), (REFUSED, 250));
     }

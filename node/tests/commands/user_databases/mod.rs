@@ -1,14 +1,18 @@
-//! Users in SQL and LDAP, tested against real servers; master users; a userdb apart from the passdb.
+//! The drivers of user databases, and the ways to log in.
 
+mod app_passwords;
+mod chains;
 mod ldap;
 mod masters;
-mod servers;
+mod web;
+
 mod sql;
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use testkit::databases::{DB_PASSWORD, DatabaseProcess};
+
 use crate::node::{ADA, CliOutput, Node, eventually, run, write_file};
-use servers::DatabaseProcess;
 
 /// Replaces the node's passwd-file with a database that the Dovecot file `text` describes. Only the file's
 /// owner can read it.
@@ -34,14 +38,14 @@ fn imap_result(node: &Node, command: &str) -> String {
     if words[1] == "OK" { "OK" } else { words[2] }.to_owned()
 }
 
-fn login(node: &Node, user: &str, password: &str) -> String {
+pub(crate) fn login(node: &Node, user: &str, password: &str) -> String {
     imap_result(node, &format!("LOGIN {{{}+}}\r\n{user} {{{}+}}\r\n{password}", user.len(), password.len()))
 }
 
-const REFUSED: &str = "[AUTHENTICATIONFAILED]";
+pub(crate) const REFUSED: &str = "[AUTHENTICATIONFAILED]";
 
 /// Returns the LMTP reply code.
-fn deliver(node: &Node, user: &str, subject: &str) -> u16 {
+pub(crate) fn deliver(node: &Node, user: &str, subject: &str) -> u16 {
     node.deliver_to(user, subject)[..3].parse().unwrap()
 }
 
@@ -70,7 +74,7 @@ fn survives_an_outage(node: &Node, server: &mut DatabaseProcess) {
     server.stop();
     server.start();
     assert_eq!((login(node, ADA, "secret").as_str(), deliver(node, ADA, "after")), ("OK", 250));
-    assert!(!node.log().contains(servers::DB_PASSWORD));
+    assert!(!node.log().contains(DB_PASSWORD));
 }
 
 /// Replaces the trusted CA with an unrelated one.

@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use super::servers::{DB_PASSWORD, DatabaseProcess};
 use super::*;
 use crate::node::GRACE;
 use crate::old_server::has_tool;
@@ -77,7 +76,7 @@ fn serves_from(mut server: DatabaseProcess, driver: &str, connect: &str) {
     let (port, ca, queries) = (server.port, server.path("ca.pem"), queries(&node));
     let connect = format!("host=127.0.0.1 port={port} user=roost password={DB_PASSWORD} {connect}={ca}");
     use_database(&mut node, "sql", &format!("driver = {driver}\nconnect = \"{connect}\"\n{queries}"));
-    serves_the_panels_users(&node, |statements| server.sql(statements));
+    serves_the_panels_users(&node, |statements| drop(server.sql(statements)));
     survives_an_outage(&node, &mut server);
     compares_passwords(&mut node);
     refuses_an_untrusted_server(&mut node, &server);

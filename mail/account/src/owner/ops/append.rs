@@ -129,7 +129,9 @@ impl Owner {
         let replaced = replaced.filter(|(from, _)| !self.is_quota_exempt(*from));
         let more = replaced.map_or(added, |(_, replaced)| added.minus(replaced.wire_size, 1));
         // Mail from an MTA always has a delivery key, because every MTA writes a queue id.
-        self.check_quota(mailbox, more, append.delivery.is_some())?;
+        if !append.ignores_quota {
+            self.check_quota(mailbox, more, append.delivery.is_some())?;
+        }
         self.check_space()
     }
 

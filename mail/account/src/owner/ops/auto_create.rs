@@ -22,6 +22,7 @@ pub struct ConfiguredMailbox {
     pub special_use: Option<SpecialUse>,
     /// Whether to create the mailbox in accounts that never had it.
     pub create: bool,
+    pub subscribe: bool,
 }
 
 impl Owner {
@@ -30,7 +31,7 @@ impl Owner {
         if !self.has_inbox() && !self.defer_creation() {
             self.create_inbox(now)?;
         }
-        for ConfiguredMailbox { name, create, .. } in self.setup.configured.clone() {
+        for ConfiguredMailbox { name, create, subscribe, .. } in self.setup.configured.clone() {
             let named = self.image.view_builder.named(&self.image.state, &name);
             if !create || named.is_some_and(|named| named.exists) || self.existed_before(&name) {
                 continue;
@@ -48,7 +49,9 @@ impl Owner {
             let mailbox = self.claim_new(Stamp::ZERO, modseq, &name, uid_validity, None)?;
             let stamp = self.stamp(now);
             self.declare_home(stamp, mailbox);
-            self.subscribe_created(now, &name);
+            if subscribe {
+                self.subscribe_created(now, &name);
+            }
         }
         self.assign_special_uses(now);
         Ok(())

@@ -94,7 +94,7 @@ impl Owner {
 
 impl Quota {
     /// Checks that `more` may be added to the mailbox `to`.
-    pub(crate) fn check(
+    pub fn check(
         &self,
         to: Option<&MailboxName>,
         used: QuotaAmount,

@@ -90,11 +90,11 @@ impl Owner {
         self.issue(stamp, Op::ScriptDelete { name, observed });
     }
 
-    /// Adopts Pigeonhole's scripts from the home directory. This uses a single commit, because it is not
+    /// Adopts Pigeonhole's scripts. This uses a single commit, because it is not
     /// repeated for an existing account. Two sites that find the same scripts get the same result (R-ID2).
     pub(crate) fn adopt_scripts(&mut self, now: Now) -> Result<(), Refused> {
-        let (fs, home) = (Arc::clone(&self.setup.fs), self.setup.home.home().to_owned());
-        let legacy = match legacy_scripts(&*fs, &home) {
+        let fs = Arc::clone(&self.setup.fs);
+        let legacy = match legacy_scripts(&*fs, self.setup.home.scripts()) {
             // The files belong to another system user.
             Err(error) if error.kind == ErrorKind::NotPermitted => {
                 self.report_skipped(&error.path, &error.source, "the scripts of the former server");

@@ -76,7 +76,8 @@ fn an_append_to_a_missing_mailbox_is_refused_unless_it_may_create_it() {
     let request = world.append("New/Box", &["x"]);
     assert!(matches!(world.try_run(&mut owner, request), Err(Refused::NoMailbox(_))));
     let messages = vec![world.message("x", &["\\Seen", "$Label"])];
-    let append = Append { mailbox: name("New/Box"), create: true, messages, delivery: None };
+    let append =
+        Append { mailbox: name("New/Box"), create: true, messages, delivery: None, ignores_quota: false };
     world.run(&mut owner, Request::Append(append));
     assert_eq!(picture(&owner).flags("New/Box", 1), ["\\Seen", "$Label"]);
 }
@@ -198,7 +199,8 @@ fn a_snapshot_shares_unchanged_data_with_its_predecessor() {
     let body = world.message("many", &[]).body;
     let many = (0..1000).map(|_| NewMessage { body: Arc::clone(&body), flags: vec![], internal_date: None });
     let messages = many.collect();
-    let append = Append { mailbox: name("INBOX"), create: false, messages, delivery: None };
+    let append =
+        Append { mailbox: name("INBOX"), create: false, messages, delivery: None, ignores_quota: false };
     world.run(&mut owner, Request::Append(append));
     world.run(&mut owner, Request::Create { name: name("Other"), special_use: None });
     let before = owner.snapshot();

@@ -54,7 +54,13 @@ impl TracedAccount {
     fn deliver(&mut self) -> Vec<Operation> {
         let mut message = self.world.message("mail", &[]);
         message.internal_date = None;
-        let append = Append { mailbox: name("INBOX"), create: true, messages: vec![message], delivery: None };
+        let append = Append {
+            mailbox: name("INBOX"),
+            create: true,
+            messages: vec![message],
+            delivery: None,
+            ignores_quota: false,
+        };
         self.trace(|world, owner| drop(world.run(owner, Request::Append(append))))
     }
 

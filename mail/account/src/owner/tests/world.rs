@@ -251,7 +251,13 @@ impl World {
     ) -> nfs_compat::Result<Request> {
         let messages = texts.iter().map(|text| self.try_message(text, &[])).collect::<Result<_, _>>()?;
         let (create, delivery) = (key.is_some(), key.map(DeliveryKey));
-        Ok(Request::Append(Append { mailbox: name(mailbox), create, messages, delivery }))
+        Ok(Request::Append(Append {
+            mailbox: name(mailbox),
+            create,
+            messages,
+            delivery,
+            ignores_quota: false,
+        }))
     }
 
     pub(super) fn try_run(
@@ -286,7 +292,7 @@ pub(super) fn name(text: &str) -> MailboxName {
 
 /// Returns the configuration of an automatically created mailbox.
 pub(super) fn created(text: &str, special_use: Option<model::SpecialUse>) -> ConfiguredMailbox {
-    ConfiguredMailbox { name: name(text), special_use, create: true }
+    ConfiguredMailbox { name: name(text), special_use, create: true, subscribe: true }
 }
 
 pub(super) fn uid(number: u32) -> Uid {

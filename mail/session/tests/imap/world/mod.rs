@@ -96,6 +96,7 @@ pub(crate) fn connection() -> Connection {
         tls: true,
         tls_available: true,
         plaintext_without_tls: false,
+        may_forward: false,
         mechanisms_plain: Arc::new([]),
         mechanisms_tls: Arc::new(["PLAIN".to_owned(), "SCRAM-SHA-256".to_owned()]),
         host: "mx.example.org".into(),
@@ -114,6 +115,7 @@ pub(crate) fn options() -> Options {
         names: MailboxNaming::default(),
         sharing: None,
         reads_only: false,
+        sieve_url: None,
     }
 }
 
@@ -318,6 +320,7 @@ impl World {
     ) -> Option<BackendReply> {
         self.requests.push(name_of(&backend_request));
         let answer = match backend_request {
+            BackendRequest::SetClientAddress(_) => return None,
             BackendRequest::Login { user, password } => login(&user, &password.0, self.snapshot()),
             BackendRequest::SaslStart { initial: Some(initial), .. } => sasl_plain(&initial, self.snapshot()),
             BackendRequest::SaslStart { mechanism, initial: None } if mechanism == "PLAIN" => {

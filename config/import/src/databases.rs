@@ -1,0 +1,178 @@
+//! Translates `passdb` and `userdb` blocks.
+//!
+//! A database with a setting that Roost cannot follow is left out, because it could admit more users than it
+//! did before.
+
+use dovecot_conf::Block;
+use toml::Table;
+
+use crate::logins::changes_names;
+use crate::output::{Put as _, table};
+use crate::values::{pairs, words};
+use crate::{Impact, Importer};
+
+/// The static fields that Roost uses or can do without.
+const FIELDS: &str = "home mail mail_path mail_driver uid gid user username domain sieve acl_groups allow_nets \
+    allow_real_nets nologin nodelay fail quota_storage_size quota_message_count";
+
+impl Importer {
+    pub(crate) fn databases(&mut self) {
+        for kind in ["passdb", "userdb"] {
+            let blocks = self.conf.take_blocks(kind);
+            let last = blocks.len().saturating_sub(1);
+            for (index, mut block) in blocks.into_iter().enumerate() {
+                block.name = block.take("driver").unwrap_or(block.name).to_ascii_lowercase();
+                let label = format!("{kind} {}", block.name);
+                let entry = self.database(&mut block, index < last);
+                match entry {
+                    // The other userdb has the same fields. Without one, the passdb answers.
+                    _ if block.name == "prefetch" => self.report(Impact::NotNeeded, &label, ""),
+                    Err(why) => self.unsupported(&label, format!("{why}; the database is left out")),
+                    Ok(_) if self.report_block(&block, "") => self.unsupported(
+                        &label,
+                        "the database is left out, so it neither admits nor refuses its users",
+                    ),
+                    Ok(entry) => self.out.push(&format!("auth.{kind}"), entry),
+                }
+            }
+        }
+        self.inline_oauth2();
+    }
+
+    fn database(&mut self, block: &mut Block, has_next: bool) -> Result<Table, String> {
+        let (mut entry, args) =
+            (table([("driver", block.name.as_str())]), block.take("args").unwrap_or_default());
+        let mut fields = Block { settings: block.take_pairs("fields"), ..Block::default() };
+        if self.is_2_4
+            && block.kind == "passdb"
+            && ["passwd-file", "sql", "ldap"].contains(&block.name.as_str())
+        {
+            let scheme = block
+                .take("default_password_scheme")
+                .or(self.conf.get("passdb_default_password_scheme").map(str::to_owned));
+            entry.put(
+                "default_scheme",
+                scheme.as_deref().unwrap_or(if block.name == "passwd-file" { "CRYPT" } else { "PLAIN" }),
+            );
+        }
+        match block.name.as_str() {
+            "passwd-file" => self.passwd_file(block, &args, &mut entry)?,
+            "sql" | "ldap" | "oauth2" | "dict" if !args.is_empty() => {
+                entry.put("dovecot_file", self.absolute(&args))
+            }
+            "sql" => self.inline_sql(block, &mut entry)?,
+            "ldap" => self.inline_ldap(block, &mut fields, &mut entry),
+            "pam" | "passwd" => self.system_users(block, &args, &mut entry)?,
+            "static" => {
+                fields.settings.extend(pairs(&args));
+                if block.kind == "passdb" {
+                    let password =
+                        fields.take("password").or(block.take_any(&["password", "static_password"]));
+                    entry.put("password", password.ok_or("a static passdb needs a password")?);
+                }
+                entry.put_some(
+                    "allow_all_users",
+                    fields
+                        .take_flag("allow_all_users")
+                        .or(block.take_flag("allow_all_users"))
+                        .or(block.take_flag("static_allow_all_users")),
+                );
+            }
+            "lua" | "checkpassword" => {
+                return Err("its users cannot log in; serve them with driver = \"http\"".to_owned());
+            }
+            _ => return Err("Roost has no such driver, so its users cannot log in".to_owned()),
+        }
+        self.fields(block, fields, &mut entry)?;
+        entry.put_some(
+            "username_format",
+            block.take("auth_username_format").filter(|format| changes_names(format)),
+        );
+        if block.kind == "passdb" {
+            passdb_rules(block, has_next, &mut entry)?;
+        }
+        Ok(entry)
+    }
+
+    fn passwd_file(&self, block: &mut Block, args: &str, entry: &mut Table) -> Result<(), String> {
+        let mut path = block
+            .take_any(&["passwd_file_path", "path"])
+            .or(self.conf.get("passwd_file_path").map(str::to_owned));
+        for word in words(args) {
+            match word.split_once('=') {
+                Some(("scheme", scheme)) => entry.put("default_scheme", scheme),
+                Some(("username_format", format)) => block.set("auth_username_format", format),
+                Some(_) | None => path = Some(word),
+            }
+        }
+        let path = path
+            .filter(|path| !path.contains('%'))
+            .ok_or("Roost needs one path without variables: join the files into one")?;
+        entry.put("path", self.absolute(&path));
+        Ok(())
+    }
+
+    fn system_users(&mut self, block: &mut Block, args: &str, entry: &mut Table) -> Result<(), String> {
+        entry.put_some("settings.first_valid_uid", self.conf.get("first_valid_uid"));
+        block.settings.extend(pairs(args).into_iter().filter(|(key, _)| args.contains(&format!("{key}="))));
+        if block.name == "pam" {
+            let service = block
+                .take_any(&["service_name", "pam_service_name"])
+                .or(words(args).into_iter().find(|word| !word.contains('=')));
+            if service.as_ref().is_some_and(|service| service.contains(['%', '*'])) {
+                return Err("Roost uses one PAM service for all protocols".to_owned());
+            }
+            entry.put("service", service.as_deref().unwrap_or("dovecot"));
+        }
+        Ok(())
+    }
+
+    fn fields(&mut self, block: &mut Block, mut fields: Block, entry: &mut Table) -> Result<(), String> {
+        let defaults = pairs(&block.take("default_fields").unwrap_or_default());
+        fields.settings.splice(0..0, defaults.into_iter().map(|(name, value)| (name + ":default", value)));
+        fields.settings.extend(pairs(&block.take("override_fields").unwrap_or_default()));
+        for (name, value) in fields.settings {
+            let (name, is_default) =
+                name.strip_suffix(":default").map_or((&*name, block.name == "static"), |name| (name, true));
+            let bare = name.trim_start_matches("userdb_");
+            if FIELDS.split(' ').any(|known| known == bare) || bare.starts_with("quota_rule") {
+                entry.put(
+                    &format!("{}_fields.{bare}", if is_default { "default" } else { "override" }),
+                    value,
+                );
+            } else if block.kind == "passdb" && bare == name {
+                return Err(format!("Roost cannot obey the field {name}"));
+            } else {
+                self.report_setting(&format!("{} {}: ", block.kind, block.name), bare, &value);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn passdb_rules(block: &mut Block, has_next: bool, entry: &mut Table) -> Result<(), String> {
+    let [is_master, denies] = ["master", "deny"].map(|key| block.take_flag(key).filter(|is_on| *is_on));
+    entry.put_some("master", is_master);
+    entry.put_some("deny", denies);
+    if is_master.is_some() {
+        // Roost always checks that the other user exists.
+        block.settings.retain(|(key, value)| {
+            key != "pass" && (key, value.as_str()) != (&"result_success".to_owned(), "continue")
+        });
+    }
+    match block.take("result_failure").as_deref().unwrap_or("continue") {
+        "continue" | "continue-fail" => {
+            entry.put_some("continue_on_failure", (has_next && denies.is_none()).then_some(true))
+        }
+        "return" | "return-fail" if !has_next => {}
+        _ => return Err("Roost cannot follow its result_failure".to_owned()),
+    }
+    let names = [block.take_list("mechanisms"), block.take_list("mechanisms_filter")].concat();
+    let known: Vec<&str> =
+        names.iter().filter_map(|name| auth::Mechanism::from_name(name)).map(auth::Mechanism::name).collect();
+    if known.is_empty() && !names.is_empty() {
+        return Err("Roost has none of its mechanisms".to_owned());
+    }
+    entry.put_some("mechanisms", Some(known).filter(|known| !known.is_empty()));
+    Ok(())
+}

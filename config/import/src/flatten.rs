@@ -1,0 +1,92 @@
+//! Brings the different ways to write a setting into one form, and finds the protocols and the plugins.
+
+use dovecot_conf::Block;
+
+use crate::Importer;
+
+/// The protocols that can load plugins and that Roost replaces.
+const PROTOCOLS: [&str; 5] = ["imap", "pop3", "sieve", "lmtp", "lda"];
+/// Inside a `protocol` block, settings with these prefixes mean the same as outside it.
+const OF_ONE_PROTOCOL: [&str; 12] = [
+    "imap",
+    "pop3_",
+    "lmtp_",
+    "lda_",
+    "managesieve_",
+    "sieve",
+    "antispam_",
+    "last_login",
+    "quota_full_tempfail",
+    "recipient_delimiter",
+    "submission_host",
+    "mail_max_userip_connections",
+];
+
+impl Importer {
+    pub(crate) fn flatten(&mut self) {
+        self.is_2_4 = self.conf.take_any(&["dovecot_config_version", "dovecot_storage_version"]).is_some();
+        normalize(&mut self.conf);
+        self.base_dir = self.conf.take("base_dir").unwrap_or_else(|| "/run/dovecot".to_owned()).into();
+        if !self.is_2_4 && self.conf.get("protocols").is_none() {
+            self.conf.set("protocols", "imap pop3 lmtp");
+        }
+        self.protocols = self.conf.take_list("protocols");
+        let global = self.conf.take_list("mail_plugins");
+        self.plugins.extend(
+            global.iter().flat_map(|plugin| PROTOCOLS.map(|protocol| (plugin.clone(), protocol.to_owned()))),
+        );
+        let mut blocks = self.conf.take_blocks("protocol");
+        // Where two protocols disagree, the more common one wins.
+        blocks.sort_by_key(|block| PROTOCOLS.iter().position(|name| *name == block.name));
+        let mut hoisted = Block::default();
+        for mut block in blocks {
+            let negated = block.name.strip_prefix('!').map(str::to_owned);
+            let names: Vec<&str> = PROTOCOLS
+                .into_iter()
+                .filter(|name| negated.as_ref().map_or(*name == block.name, |other| name != other))
+                .collect();
+            if !self.is_2_4 && block.get("mail_plugins").is_some() {
+                self.plugins.retain(|(_, protocol)| !names.contains(&protocol.as_str()));
+            }
+            for plugin in block.take_list("mail_plugins") {
+                self.plugins.extend(names.iter().map(|name| (plugin.clone(), (*name).to_owned())));
+            }
+            let is_own =
+                |key: &str| !names.is_empty() && OF_ONE_PROTOCOL.iter().any(|prefix| key.starts_with(prefix));
+            for (key, value) in &block.settings {
+                if is_own(key) && hoisted.get(key).is_none() {
+                    hoisted.set(key, value);
+                    self.conf.set(key, value);
+                }
+            }
+            block.settings.retain(|(key, value)| self.conf.get(key) != Some(value));
+            self.conf.blocks.extend(block.blocks.extract_if(.., |inner| is_own(&inner.kind)));
+            self.conf.blocks.push(block);
+        }
+    }
+}
+
+/// Dissolves `plugin { }` and `ssl_server { }`. Also removes a block's kind from the start of its keys,
+/// where Dovecot 2.4 allows it.
+fn normalize(block: &mut Block) {
+    for (kind, prefix) in [("plugin", ""), ("ssl_server", "ssl_server_"), ("ssl_client", "ssl_client_")] {
+        for (key, value) in block.take_pairs(kind) {
+            block.set(&if key.starts_with("ssl_") { key } else { format!("{prefix}{key}") }, value);
+        }
+    }
+    let prefix = format!("{}_", block.kind);
+    for name in block
+        .settings
+        .iter_mut()
+        .map(|(key, _)| key)
+        .chain(block.blocks.iter_mut().map(|inner| &mut inner.kind))
+    {
+        // In Dovecot 2.3, the keys of an unnamed `dict { }` are the operator's own names.
+        if let Some(rest) =
+            name.strip_prefix(&prefix).filter(|_| block.kind != "dict" || !block.name.is_empty())
+        {
+            *name = rest.to_owned();
+        }
+    }
+    block.blocks.iter_mut().for_each(normalize);
+}

@@ -1,0 +1,331 @@
+//! Finds the mail root, the users' homes and the system user who owns them.
+//!
+//! Dovecot has no single setting for any of these. They can also be in static fields, in a passwd-file, in the
+//! text of a query, or only in a database. The last is asked only if nothing else answers.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use auth::passdb::Lookup;
+use auth::variables::Template;
+use config::MailLocation;
+use nix::unistd::{Gid, Group, Uid, User};
+use toml::Table;
+
+use crate::output::{Put as _, render, table};
+use crate::{Importer, read_file};
+
+const SAMPLE_USERS: usize = 20;
+const MIGRATE_UIDS: &str = "Roost serves all mail under one uid. Create a mail user, set node.run_as, and chown the \
+    stores to it, or copy the mail from the running Dovecot with `roost dsync`";
+
+/// A user's fields by name. In a row without `user`, the values are templates for all users.
+type Row = auth::passdb::UserFields;
+
+impl Importer {
+    /// Returns the location of the users' mail, if one is known.
+    pub(crate) fn homes(&mut self, location: Option<String>) -> Option<MailLocation> {
+        let mut global: Row = ["home", "uid", "gid"]
+            .into_iter()
+            .filter_map(|name| Some((name.to_owned(), self.conf.take(&format!("mail_{name}"))?)))
+            .collect();
+        global.extend(location.clone().map(|text| ("mail".to_owned(), text)));
+        let mut rows: Vec<Row> = self.userdbs().flat_map(|entry| known_rows(entry)).collect();
+        let has = |name: &str| rows.iter().chain([&global]).any(|row| row.contains_key(name));
+        if !has("uid") || !has("home") {
+            rows.extend(self.sample_users().unwrap_or_default());
+        }
+        let parsed = location.as_ref().and_then(|text| self.check_location(text));
+        let own =
+            rows.iter().filter_map(|row| self.check_location(row.get("mail")?)).collect::<Vec<_>>().pop();
+        // An invalid location keeps the node from starting. Without it, a store could be adopted without its indexes.
+        let mut location = location.filter(|text| !text.starts_with("mbox:"));
+        let store = location
+            .as_ref()
+            .and_then(|text| text.split(':').nth(1))
+            .filter(|path| path.starts_with('/'))
+            .map(str::to_owned);
+        let homes: Vec<(&String, Option<&String>)> = rows
+            .iter()
+            .chain([&global])
+            .filter_map(|row| Some((row.get("home")?, row.get("user"))))
+            .collect();
+        let is_personal = |(home, user): &(&String, Option<&String>)| {
+            account_dir(home).is_some() || user.is_some_and(|user| home.contains(local_part(user)))
+        };
+        // Roost keeps each account's journal in its home, so users cannot share one.
+        let is_shared = store.is_some() && !homes.is_empty() && !homes.iter().any(is_personal);
+        let default = global.get("home").filter(|_| !is_shared).or(store.as_ref());
+        let directories = homes.iter().filter(|_| !is_shared).map(|(home, user)| fixed_part(home, *user));
+        let root = common_root(directories.filter(|path| path.is_dir()))
+            .or(default.or(homes.first().map(|(home, _)| *home)).map(|path| fixed_part(path, None)));
+        let root = root.or_else(|| self.root_of_scripts());
+        let owner = self.run_as(&rows, &global, root.as_deref());
+        let root = root
+            .filter(|root| root.parent().is_some())
+            .or(owner.map(|user| user.dir).filter(|home| home.is_dir() && home.parent().is_some()));
+        if root.is_none() {
+            self.note(
+                "mail.root",
+                "the users' homes are not known; set mail.root to a directory on their volume",
+            );
+        }
+        self.out.put_some("mail.root", root.as_ref().map(|root| root.display().to_string()));
+        let pattern =
+            default.filter(|home| root == Some(fixed_part(home, None))).and_then(|home| account_dir(home));
+        let pattern = pattern.filter(|pattern| {
+            !pattern.contains('%') && (pattern.contains("{user}") || pattern.contains("{domain}"))
+        });
+        if let Some(home) = default.filter(|_| is_shared || pattern.is_none() || self.has_bare_names(&rows)) {
+            let key = if is_shared { "override_fields.home" } else { "default_fields.home" };
+            self.userdbs()
+                .filter(|entry| is_shared || entry.at(key).is_none())
+                .for_each(|entry| entry.put(key, home.as_str()));
+        }
+        if !is_shared
+            && !homes.is_empty()
+            && homes.iter().all(|(home, _)| {
+                account_dir(home)
+                    .is_some_and(|pattern| !pattern.contains("{user}") && !pattern.contains("{domain}"))
+            })
+        {
+            // The same local part in any domain leads to one home, so it must be one account.
+            self.userdbs()
+                .filter(|entry| ignores_domain(entry))
+                .for_each(|entry| entry.put("default_fields.user", "%n"));
+        }
+        self.out.put("mail.account_dir", pattern.as_deref().unwrap_or("{user}"));
+        // An alias has the home of its user, and must get that user's store too.
+        let are_inside = |store: &String| {
+            let inside: BTreeSet<_> = homes
+                .iter()
+                .filter(|(home, user)| is_inside(home, store, *user))
+                .map(|(home, _)| home)
+                .collect();
+            !inside.is_empty() && homes.iter().all(|(home, _)| inside.contains(home))
+        };
+        if let Some(store) = store.filter(are_inside) {
+            location = location.map(|text| text.replacen(&store, "~/..", 1));
+        }
+        self.out.put_some("mail.create_at_location", location.as_ref().map(|_| true));
+        self.out.put_some("mail.location", location);
+        parsed.or(own)
+    }
+
+    /// The databases that answer user lookups.
+    pub(crate) fn userdbs(&mut self) -> impl Iterator<Item = &mut Table> {
+        let kind = if self.out.at("auth.userdb").is_some() { "userdb" } else { "passdb" };
+        let entries = self.out.get_mut("auth").and_then(|auth| auth.get_mut(kind)?.as_array_mut());
+        entries
+            .into_iter()
+            .flatten()
+            .filter_map(|entry| entry.as_table_mut())
+            .filter(|entry| !entry.contains_key("master") && !entry.contains_key("deny"))
+    }
+
+    /// If only the database knows the homes, the path of users' scripts often shows where they are.
+    fn root_of_scripts(&self) -> Option<PathBuf> {
+        Some(fixed_part(self.conf.get("sieve")?.trim_start_matches("file:"), None))
+            .filter(|path| path.is_absolute() && path.is_dir())
+    }
+
+    /// `{domain}` in `mail.account_dir` fails for a name without a domain.
+    fn has_bare_names(&self, rows: &[Row]) -> bool {
+        self.out.at("auth.username_format").is_some()
+            || rows.iter().any(|row| row.get("user").is_some_and(|user| !user.contains('@')))
+    }
+
+    fn sample_users(&self) -> Option<Vec<Row>> {
+        let config = config::load(
+            &render(&table([("auth", self.out.get("auth")?.clone())])),
+            Path::new("/roost.toml"),
+        )
+        .ok()?;
+        let runtime = tokio::runtime::Runtime::new().ok()?;
+        let _context = runtime.enter();
+        config.auth.options([0; 32]).userdbs.into_iter().find_map(|(driver, _)| {
+            let auth::PassdbOptions::External(options) = driver else { return None };
+            let source = userdb::open(&options, &read_file).ok()?;
+            let fetch = |listed: &Row| {
+                let user = auth::UserName::parse(
+                    listed.get("user").or(listed.get("username"))?,
+                    listed.get("domain").map(String::as_str),
+                )
+                .ok()?;
+                let mut row = source.fetch(&Lookup::internal(user.clone())).ok()??.fields;
+                row.insert("user".to_owned(), user.to_string());
+                row.retain(|_, value| !value.is_empty());
+                Some(row)
+            };
+            Some(source.list().ok()?.iter().take(SAMPLE_USERS).filter_map(fetch).collect())
+        })
+    }
+
+    fn run_as(&mut self, rows: &[Row], global: &Row, root: Option<&Path>) -> Option<User> {
+        let find = |name: &str| {
+            name.parse()
+                .map_or_else(|_| User::from_name(name), |uid| User::from_uid(Uid::from_raw(uid)))
+                .ok()
+                .flatten()
+        };
+        let uids: BTreeSet<&String> = rows.iter().filter_map(|row| row.get("uid")).collect();
+        let names: BTreeSet<String> =
+            uids.into_iter().map(|uid| find(uid).map_or_else(|| uid.clone(), |user| user.name)).collect();
+        let is_system = |entry: &mut Table| {
+            entry.text_at("driver") == Some("passwd") && entry.at("override_fields.uid").is_none()
+        };
+        if names.len() > 1 || self.userdbs().any(is_system) {
+            self.unsupported("userdb: a separate uid for each user", MIGRATE_UIDS);
+        }
+        let of_root = root.and_then(|root| root.metadata().ok()).filter(|root| root.uid() != 0);
+        let uid = names
+            .first()
+            .filter(|_| names.len() == 1)
+            .or(global.get("uid"))
+            .cloned()
+            .or(of_root.as_ref().map(|root| root.uid().to_string()));
+        let Some(uid) = uid else {
+            self.note("mail_uid", "the owner of the mail is not known; set node.run_as");
+            return None;
+        };
+        let user = find(&uid);
+        let is_primary = |gid: &String| {
+            let gid = gid.parse().ok().map(Gid::from_raw).or_else(|| Some(Group::from_name(gid).ok()??.gid));
+            user.as_ref().is_some_and(|user| Some(user.gid) == gid)
+        };
+        let gid = rows
+            .iter()
+            .chain([global])
+            .find_map(|row| row.get("gid").cloned())
+            .or(of_root.map(|root| root.gid().to_string()));
+        let name = user.as_ref().map_or(uid, |user| user.name.clone());
+        self.out.put(
+            "node.run_as",
+            gid.filter(|gid| !is_primary(gid)).map_or(name.clone(), |gid| format!("{name}:{gid}")),
+        );
+        user
+    }
+}
+
+/// What a database's settings and files say about its users.
+fn known_rows(entry: &Table) -> Vec<Row> {
+    let fields = |key: &str| -> Row {
+        let pairs = entry.get(key).and_then(|fields| fields.as_table()).into_iter().flatten();
+        pairs.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
+    };
+    let text = entry
+        .text_at("path")
+        .and_then(|path| dovecot_conf::read_text(path.as_ref(), &read_file).ok())
+        .unwrap_or_default();
+    let of_line = |line: &str| -> Row {
+        let columns = ["user", "", "uid", "gid", "", "home"].into_iter().zip(line.split(':').map(str::trim));
+        let extra = line
+            .splitn(8, ':')
+            .nth(7)
+            .unwrap_or_default()
+            .split(' ')
+            .filter_map(|field| field.strip_prefix("userdb_")?.split_once('='));
+        columns
+            .chain(extra)
+            .filter(|(name, value)| !name.is_empty() && !value.is_empty())
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
+    };
+    let mut rows: Vec<Row> =
+        text.lines().filter(|line| line.contains(':') && !line.starts_with('#')).map(of_line).collect();
+    if rows.is_empty() {
+        let file = dovecot_file(entry);
+        rows.push(constants(
+            entry
+                .text_at("user_query")
+                .or(file.get("user_query"))
+                .or(file.get("password_query"))
+                .unwrap_or_default(),
+        ));
+    }
+    rows.into_iter()
+        .map(|row| fields("default_fields").into_iter().chain(row).chain(fields("override_fields")).collect())
+        .collect()
+}
+
+/// Whether a database finds a user by the local part alone.
+fn ignores_domain(entry: &Table) -> bool {
+    let file = dovecot_file(entry);
+    let query = ["username_format", "user_filter", "user_query"]
+        .iter()
+        .find_map(|key| entry.text_at(key).or(file.get(key)));
+    query.and_then(Template::of_user).is_some_and(|query| {
+        !query.expand(|variable| variable.filtered("a@{domain}".to_owned())).contains("{domain}")
+    })
+}
+
+fn dovecot_file(entry: &Table) -> dovecot_conf::Block {
+    entry
+        .text_at("dovecot_file")
+        .and_then(|path| dovecot_conf::read_extension(path.as_ref(), &read_file).ok())
+        .unwrap_or_default()
+}
+
+/// The columns of a query that are constants, such as `5000 AS uid` and `'/var/vmail/%d/%n' AS home`.
+fn constants(query: &str) -> Row {
+    let words = crate::values::words(&query.replace(',', " , "));
+    let constant = |window: &[String]| {
+        let [before, value, keyword, name] = window else { return None };
+        let text = dovecot_conf::unquote(value);
+        let is_column =
+            (before == "," || before.eq_ignore_ascii_case("select")) && keyword.eq_ignore_ascii_case("as");
+        let is_constant = (text != *value && !text.contains(['\'', '"'])) || value.parse::<u32>().is_ok();
+        (is_column && is_constant && name != "user")
+            .then(|| (name.trim_start_matches("userdb_").to_owned(), text))
+    };
+    words.windows(4).filter_map(constant).collect()
+}
+
+fn local_part(user: &str) -> &str {
+    user.split('@').next().unwrap_or(user)
+}
+
+/// The directory above the first level that depends on the user.
+fn fixed_part(home: &str, user: Option<&String>) -> PathBuf {
+    let levels: Vec<&str> = home.trim_end_matches('/').split('/').collect();
+    let variable = levels.iter().position(|level| level.contains('%'));
+    let named = user.and_then(|user| {
+        user.rsplit('@')
+            .chain([user.as_str()])
+            .find_map(|part| levels.iter().rposition(|level| *level == part))
+    });
+    levels[..variable.or(named).unwrap_or(levels.len() - 1)].join("/").into()
+}
+
+/// The deepest directory that contains all the others, unless it belongs to root. Then it is the first one.
+fn common_root(mut directories: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
+    let first = directories.next()?;
+    let common = directories.fold(first.as_path(), |common, other| {
+        common.ancestors().find(|above| other.starts_with(above)).unwrap_or(common)
+    });
+    Some(if common.metadata().is_ok_and(|found| found.uid() != 0) { common.to_owned() } else { first })
+}
+
+/// The part of a template below [`fixed_part`], in the syntax of `mail.account_dir`, with `%` for a variable
+/// that has no equivalent. `None` unless it depends on the user's local part.
+fn account_dir(home: &str) -> Option<String> {
+    let below = Path::new(home).strip_prefix(fixed_part(home, None)).ok()?;
+    let pattern = Template::of_user(&below.to_string_lossy())?.expand(|variable| {
+        match variable.filtered("{local}@{domain}".to_owned()).as_str() {
+            "{local}@{domain}" => "{user}".to_owned(),
+            part @ ("{local}" | "{domain}") => part.to_owned(),
+            _ => "%".to_owned(),
+        }
+    });
+    (pattern.contains("{user}") || pattern.contains("{local}")).then_some(pattern)
+}
+
+/// Whether a user's home is directly inside that user's store.
+fn is_inside(home: &str, store: &str, user: Option<&String>) -> bool {
+    let user = user.map_or("local@domain", String::as_str);
+    let expand = |text| {
+        Some(PathBuf::from(Template::of_user(text)?.expand(|variable| variable.filtered(user.to_owned()))))
+    };
+    expand(home).zip(expand(store)).is_some_and(|(home, store)| home.parent() == Some(&store))
+}

@@ -1,0 +1,170 @@
+//! Translates a Dovecot 2.3 or 2.4 configuration into `roost.toml`.
+//!
+//! Each module takes the settings that it translates out of the parsed tree. `leftovers` then reports
+//! every setting that remains, so none is dropped silently.
+//!
+//! Invariants:
+//! - The import changes no file and no database.
+//! - A finding names a setting, and never quotes a value that could be a password.
+#![expect(clippy::disallowed_methods, reason = "the import inspects local files and is not part of a node")]
+
+mod databases;
+mod dicts;
+mod flatten;
+mod homes;
+mod imap_sieve;
+mod inline_databases;
+mod leftovers;
+mod listeners;
+mod logins;
+mod mail;
+mod output;
+mod quota;
+mod scripts;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use dovecot_conf::{Block, ConfError};
+use toml::Table;
+
+use output::Put as _;
+
+pub struct Imported {
+    pub toml: String,
+    pub findings: Vec<Finding>,
+}
+
+/// A setting that has no exact translation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    pub impact: Impact,
+    pub setting: String,
+    /// The consequence, and what to do.
+    pub text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Impact {
+    /// Users would notice the difference.
+    Unsupported,
+    /// Only the operator would notice it.
+    Note,
+    NotNeeded,
+}
+
+impl Impact {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unsupported => "not supported",
+            Self::Note => "note",
+            Self::NotNeeded => "not needed",
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}: {}: {}", self.impact.name(), self.setting, self.text)
+    }
+}
+
+#[derive(Default)]
+struct Importer {
+    /// The settings that are not translated yet.
+    conf: Block,
+    out: Table,
+    findings: Vec<Finding>,
+    /// Dovecot's `base_dir`, against which relative socket paths are resolved.
+    base_dir: PathBuf,
+    /// The directory of the configuration.
+    directory: PathBuf,
+    is_2_4: bool,
+    protocols: Vec<String>,
+    /// Each loaded plugin, with each protocol that loads it.
+    plugins: BTreeSet<(String, String)>,
+}
+
+pub fn import(
+    file: &Path,
+    state_dir: Option<&Path>,
+    admin_socket: Option<&Path>,
+) -> Result<Imported, ConfError> {
+    let file = std::path::absolute(file)?;
+    let conf = dovecot_conf::read_config(&file, &read_file)?;
+    let mut importer = Importer { conf, directory: file.with_file_name(""), ..Importer::default() };
+    for (key, path) in [("node.state_dir", state_dir), ("node.admin_socket", admin_socket)] {
+        importer
+            .out
+            .put_some(key, path.map(std::path::absolute).transpose()?.map(|path| path.display().to_string()));
+    }
+    importer.flatten();
+    importer.tls();
+    importer.listeners();
+    importer.logins();
+    importer.databases();
+    importer.mail();
+    importer.quota();
+    importer.scripts();
+    let replica = importer.replica();
+    importer.leftovers();
+    let body = output::render(&importer.out);
+    importer.validate(&body);
+    importer.findings.sort_by_key(|finding| finding.impact);
+    Ok(Imported {
+        toml: output::with_comments(&file, &(body + &replica), &importer.findings),
+        findings: importer.findings,
+    })
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    std::fs::read(path).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+}
+
+impl Importer {
+    fn report(&mut self, impact: Impact, setting: &str, text: impl fmt::Display) {
+        let clean = |text: &str| text.replace(char::is_control, " ");
+        let finding = Finding { impact, setting: clean(setting), text: clean(&text.to_string()) };
+        if !self.findings.contains(&finding) {
+            self.findings.push(finding);
+        }
+    }
+
+    fn unsupported(&mut self, setting: &str, consequence: impl fmt::Display) {
+        self.report(Impact::Unsupported, setting, consequence);
+    }
+
+    fn note(&mut self, setting: &str, text: impl fmt::Display) {
+        self.report(Impact::Note, setting, text);
+    }
+
+    fn has_plugin(&self, name: &str) -> bool {
+        self.plugins.iter().any(|(plugin, _)| plugin == name)
+    }
+
+    /// Checks the result as a node would, without connecting to anything.
+    fn validate(&mut self, text: &str) {
+        let errors: Vec<String> = match config::load(text, Path::new("/roost.toml")) {
+            Err(errors) => errors.into_iter().map(|error| error.message).collect(),
+            Ok(config) => {
+                let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
+                let databases = [passdbs, masters, userdbs].concat().into_iter().filter_map(|(driver, _)| {
+                    let auth::PassdbOptions::External(options) = driver else { return None };
+                    let name = options.dovecot_file.as_deref().unwrap_or("user database".as_ref()).display();
+                    Some(format!("{name}: {}", userdb::open(&options, &read_file).err()?))
+                });
+                let dicts = config.dict.iter().filter_map(|dict| {
+                    Some(format!("dict {}: {}", dict.name, userdb::dict::open(dict, &read_file).err()?))
+                });
+                databases.chain(dicts).collect()
+            }
+        };
+        errors
+            .iter()
+            .for_each(|error| self.unsupported("Roost will not start until this is corrected", error));
+    }
+}

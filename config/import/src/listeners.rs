@@ -1,0 +1,195 @@
+//! Translates `service` blocks into `[listen]`, and the `ssl` settings into `[tls]`.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::path::Path;
+
+use dovecot_conf::Block;
+use toml::Table;
+
+use crate::Importer;
+use crate::output::{Put as _, table};
+
+/// Dovecot's service, its protocol, and Roost's key.
+const SERVICES: [(&str, &str, &str); 4] = [
+    ("imap-login", "imap", "imap"),
+    ("pop3-login", "pop3", "pop3"),
+    ("managesieve-login", "sieve", "managesieve"),
+    ("lmtp", "lmtp", "lmtp"),
+];
+const DEFAULT_PORTS: [(&str, &str, &str); 5] = [
+    ("imap-login", "imap", "143"),
+    ("imap-login", "imaps", "993"),
+    ("pop3-login", "pop3", "110"),
+    ("pop3-login", "pop3s", "995"),
+    ("managesieve-login", "sieve", "4190"),
+];
+/// Services that connect Dovecot's own processes.
+const INTERNAL: &str = "aggregator anvil auth-worker config dict dict-async dict-expire director dns-client dns_client \
+    imap-hibernate indexer indexer-worker ipc log old-stats replicator ssl-params submission submission-login";
+
+impl Importer {
+    pub(crate) fn tls(&mut self) {
+        if self.conf.get("ssl").is_some_and(|value| value.eq_ignore_ascii_case("no")) {
+            self.out.put("tls.starttls", false);
+            return self.drop_unused("ssl_");
+        }
+        let mut conf = std::mem::take(&mut self.conf);
+        match self.certificate(&mut conf) {
+            Some(files) => self.out.put("tls", files),
+            None => self.unsupported("ssl_cert", "no certificate and key files are named, so clients get a self-signed certificate; set them in [tls]"),
+        }
+        for block in conf.blocks.iter_mut().filter(|block| block.kind == "local_name") {
+            let Some(mut files) = self.certificate(block) else { continue };
+            for name in block.name.split_whitespace() {
+                files.put("name", name);
+                self.out.push("tls.sni", files.clone());
+            }
+        }
+        self.conf = conf;
+        match self.conf.take("ssl_min_protocol").map(|version| version.to_ascii_lowercase()).as_deref() {
+            Some("tlsv1.3" | "latest") => self.out.put("tls.min_version", "1.3"),
+            Some("tlsv1.2") | None => {}
+            Some(_) => self.unsupported("ssl_min_protocol", "clients without TLS 1.2 cannot connect"),
+        }
+    }
+
+    fn certificate(&self, block: &mut Block) -> Option<Table> {
+        let keys = [["ssl_cert", "ssl_server_cert_file"], ["ssl_key", "ssl_server_key_file"]];
+        let file = |[old, new]: [&str; 2]| {
+            let path = block.get(new).filter(|path| !path.is_empty() && !path.starts_with("inline:"));
+            Some(self.absolute(path.or_else(|| block.get(old)?.strip_prefix('<'))?))
+        };
+        let files = table([("certificate", file(keys[0])?), ("key", file(keys[1])?)]);
+        block.take_any(keys.as_flattened());
+        Some(files)
+    }
+
+    pub(crate) fn listeners(&mut self) {
+        let everywhere = Some(self.conf.take_list("listen"))
+            .filter(|hosts| !hosts.is_empty())
+            .unwrap_or_else(|| vec!["*".to_owned(), "::".to_owned()]);
+        let is_on = |service: &str, protocols: &[String]| {
+            SERVICES
+                .iter()
+                .any(|(name, protocol, _)| *name == service && protocols.iter().any(|on| on == protocol))
+        };
+        for (service, name, port) in
+            DEFAULT_PORTS.into_iter().filter(|(service, ..)| is_on(service, &self.protocols))
+        {
+            let listener = self.conf.child("service", service).child("inet_listener", name);
+            listener.set("port", listener.get("port").unwrap_or(port).to_owned());
+        }
+        self.conf.child("service", "lmtp").child("unix_listener", "lmtp");
+        for protocol in self
+            .protocols
+            .clone()
+            .iter()
+            .filter(|on| *on != "none" && SERVICES.iter().all(|(_, known, _)| known != on))
+        {
+            self.unsupported(
+                &format!("protocols: {protocol}"),
+                "nothing listens on its ports; for submission, use the MTA with listen.sasl",
+            );
+        }
+        for mut service in self.conf.take_blocks("service") {
+            let known = SERVICES.iter().find(|(name, ..)| *name == service.name).map(|(.., key)| *key);
+            if INTERNAL.split(' ').any(|name| name == service.name)
+                || (known.is_some() && !is_on(&service.name, &self.protocols))
+            {
+                self.drop_block(&service);
+                continue;
+            }
+            let is_policy = service.get("executable").is_some_and(|program| program.contains("quota-status"));
+            if let Some(key) =
+                known.or(is_policy.then_some("quota_policy")).or((service.name == "auth").then_some("sasl"))
+            {
+                for listener in &mut service.blocks {
+                    match listener.kind.as_str() {
+                        "inet_listener" => self.inet_listener(key, listener, &everywhere),
+                        "unix_listener" => self.unix_listener(key, listener),
+                        _ => {}
+                    }
+                }
+            }
+            self.conf.blocks.push(service);
+        }
+    }
+
+    fn inet_listener(&mut self, key: &str, listener: &mut Block, everywhere: &[String]) {
+        let Ok(port) = listener.get("port").unwrap_or("0").parse::<u16>() else { return };
+        listener.remove("port");
+        let own = [listener.take_list("address"), listener.take_list("listen")].concat();
+        let is_tls =
+            listener.take_flag("ssl").unwrap_or(["imaps", "pop3s"].contains(&listener.name.as_str()));
+        let (has_header, label) =
+            (listener.take_flag("haproxy") == Some(true), format!("inet_listener on port {port}"));
+        if port == 0 || (is_tls && self.out.at("tls.starttls").is_some()) {
+            return;
+        }
+        if is_tls && !["imap", "pop3"].contains(&key) {
+            return self
+                .unsupported(&label, format!("{key} has no implicit TLS, so nothing listens on this port"));
+        }
+        let has_ipv6 = TcpListener::bind("[::1]:0").is_ok();
+        for host in
+            (if own.is_empty() { everywhere } else { &own }).iter().map(|host| host.trim_matches(['[', ']']))
+        {
+            let Ok(addresses) = (if host == "*" { "0.0.0.0" } else { host }, port).to_socket_addrs() else {
+                self.unsupported(&label, format!("{host} has no address, so nothing listens there"));
+                continue;
+            };
+            for mut address in addresses.filter(|address| has_ipv6 || address.is_ipv4()) {
+                if key == "sasl" && !address.ip().is_loopback() {
+                    self.unsupported(
+                        &label,
+                        "Roost checks SMTP passwords only on loopback; an MTA on another host needs a tunnel",
+                    );
+                    address = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
+                }
+                let path = format!("listen.{key}{}", if is_tls { "s" } else { "" });
+                let mut entry = table([("address", address.to_string())]);
+                entry.put("proxy_protocol", true);
+                if has_header {
+                    self.out.push(&path, entry)
+                } else {
+                    self.out.push(&path, address.to_string())
+                }
+            }
+        }
+    }
+
+    fn unix_listener(&mut self, key: &str, listener: &mut Block) {
+        let path = self.base_dir.join(listener.take("path").unwrap_or_else(|| listener.name.clone()));
+        let kind = listener.take("type").unwrap_or_else(|| {
+            path.to_string_lossy().rsplit(['/', '-']).next().unwrap_or_default().to_owned()
+        });
+        let mode = listener
+            .take("mode")
+            .unwrap_or_else(|| if listener.name == "lmtp" { "0666" } else { "0600" }.to_owned());
+        let is_internal =
+            ["userdb", "master", "login", "token", "tokenlogin"].contains(&kind.as_str()) && key == "sasl";
+        if is_internal
+            || mode.trim_matches('0').is_empty()
+            || !["sasl", "lmtp", "quota_policy"].contains(&key)
+        {
+            return;
+        }
+        let mut entry = table([("address", format!("unix:{}", path.display())), ("mode", mode)]);
+        entry.put_some("user", listener.take("user"));
+        entry.put_some("group", listener.take("group"));
+        // Dovecot creates this directory at each start.
+        entry.put_some("create_directory", Path::starts_with(&path, &self.base_dir).then_some(true));
+        self.out.push(&format!("listen.{key}"), entry);
+    }
+
+    /// A commented peer site for a replicator.
+    pub(crate) fn replica(&mut self) -> String {
+        let Some(replica) = self.conf.take("mail_replica") else { return String::new() };
+        self.note("mail_replica", "nothing is replicated until both servers run Roost and [[replication.site]] is completed; see two-sites.md");
+        let host = replica.split(':').nth(1).and_then(|host| host.rsplit('@').next()).unwrap_or("HOST");
+        format!(
+            "\n# [[replication.site]]\n# name = \"b\"\n# slot = 1\n# peers = [{:?}]\n",
+            format!("{host}:7001")
+        )
+    }
+}

@@ -1,0 +1,183 @@
+//! Translates the mail location, the namespaces, and the settings of delivery, IMAP and POP3.
+
+use config::{MailFormat, MailLayout, MailLocation};
+use dovecot_conf::Block;
+
+use crate::Importer;
+use crate::output::{Put as _, table};
+use crate::values::{flag, size, text};
+
+/// Dovecot 2.4's settings for what 2.3 writes as options of `mail_location`.
+const LOCATION_OPTIONS: [(&str, &str); 5] = [
+    ("mailbox_list_layout", "LAYOUT"),
+    ("mail_index_path", "INDEX"),
+    ("mail_control_path", "CONTROL"),
+    ("mail_alt_path", "ALT"),
+    ("mail_inbox_path", "INBOX"),
+];
+
+impl Importer {
+    pub(crate) fn mail(&mut self) {
+        let mut namespaces = self.conf.take_blocks("namespace");
+        let is_inbox = |block: &mut Block| block.take_flag("inbox").unwrap_or(block.name == "inbox");
+        let mut inbox = namespaces.extract_if(.., is_inbox).next().unwrap_or_default();
+        let location = location(&mut inbox).or(location(&mut self.conf));
+        let location = self.homes(location);
+        let is_dotted = location.as_ref().is_none_or(|at| {
+            at.driver == MailFormat::Maildir
+                && at.layout.is_none_or(|layout| layout == MailLayout::MaildirPlusPlus)
+        });
+        self.out.put_some("mail.format", location.map(|at| at.driver.name()));
+        if self.out.at("mail.format").is_none() && inbox.get("separator").is_none() {
+            self.note("separator", "the mail format is not known, so clients see \".\" as with Maildir; for mdbox or sdbox, set quirks.imap_separator = \"/\"");
+        }
+        let separator =
+            inbox.take("separator").unwrap_or_else(|| if is_dotted { "." } else { "/" }.to_owned());
+        self.out.put("quirks.imap_separator", separator.as_str());
+        if inbox.get("prefix") == Some(&format!("INBOX{separator}")) {
+            inbox.remove("prefix");
+            self.out.put("quirks.imap_below_inbox", true);
+        }
+        for mut mailbox in [inbox.take_blocks("mailbox"), self.conf.take_blocks("mailbox")].concat() {
+            self.mailbox(&mut mailbox);
+            self.conf.blocks.push(mailbox);
+        }
+        self.conf.blocks.extend(inbox.take_blocks("imapsieve_from"));
+        self.conf.blocks.push(inbox);
+        self.out.put("acl.enabled", false);
+        namespaces.into_iter().for_each(|namespace| self.other_namespace(namespace, &separator));
+        self.protocol_settings();
+    }
+
+    /// Converts a mailbox name as clients see it to Roost's own form.
+    pub(crate) fn mailbox_name(&self, name: &str) -> String {
+        let name = name.replace(self.out.text_at("quirks.imap_separator").unwrap_or("/"), "/");
+        name.strip_prefix("INBOX/")
+            .filter(|_| self.out.at("quirks.imap_below_inbox").is_some())
+            .unwrap_or(&name)
+            .to_owned()
+    }
+
+    /// Parses a location, and reports it if Roost cannot serve it in full.
+    pub(crate) fn check_location(&mut self, text: &str) -> Option<MailLocation> {
+        let setting = if self.is_2_4 { "mail_driver and mail_path" } else { "mail_location" };
+        let location = MailLocation::of_user(text)
+            .map_err(|why| self.unsupported(setting, format!("existing mail is not shown: {why}")))
+            .ok()?;
+        if text.contains(":INDEX=/") && location.driver == MailFormat::Maildir {
+            self.note(setting, "the separate INDEX is not read, so clients check their flags once, and a mailbox keeps only its first 26 keywords");
+        }
+        Some(location)
+    }
+
+    fn mailbox(&mut self, block: &mut Block) {
+        let mut entry = table([("name", self.mailbox_name(&block.name))]);
+        let purpose =
+            block.get("special_use").unwrap_or_default().trim_start_matches('\\').to_ascii_lowercase();
+        if ["archive", "drafts", "junk", "sent", "trash"].contains(&purpose.as_str()) {
+            block.remove("special_use");
+            entry.put("special_use", purpose);
+        }
+        let auto = block.take("auto").map(|value| value.to_ascii_lowercase()).filter(|value| value != "no");
+        entry.put_some("subscribe", auto.as_ref().filter(|value| *value == "create").map(|_| false));
+        entry.put_some("create", auto.map(|_| true));
+        if entry.len() > 1 {
+            self.out.push("mail.mailbox", entry);
+        }
+    }
+
+    fn other_namespace(&mut self, mut block: Block, separator: &str) {
+        if block.take_flag("disabled") == Some(true) {
+            return self.drop_block(&block);
+        }
+        let prefix = block.get("prefix").unwrap_or_default();
+        let label = format!("namespace {} with prefix {prefix:?}", block.name);
+        match (block.get("type"), prefix.split_once(separator)) {
+            (Some("shared"), Some((first, rest)))
+                if !first.contains(['%', '$']) && !first.eq_ignore_ascii_case("INBOX") =>
+            {
+                self.out.put("acl.enabled", true);
+                self.out.put("acl.prefix", first);
+                self.note(&label, "a user's list shows another account's shares only if the user subscribes to one of them; see sharing.md");
+                if !["%%u", "$user"].contains(&rest.trim_end_matches(separator)) {
+                    self.unsupported(&label, "shared mailboxes move to a level with their owner's full name");
+                }
+            }
+            (Some("public"), _) => self.unsupported(
+                &label,
+                "public mailboxes are not shown; adopt them into an account and list it in acl.public",
+            ),
+            _ => self.unsupported(
+                &label,
+                "its mailboxes are not shown; Roost has no virtual mailboxes and one private namespace",
+            ),
+        }
+    }
+
+    fn protocol_settings(&mut self) {
+        self.out.put("quirks.pop3_lock", false);
+        // Dovecot has no limit of its own, and leaves it to the MTA.
+        self.out.put("limits.message_size", "256M");
+        self.copy(&[
+            ("pop3_lock_session", "quirks.pop3_lock", flag),
+            ("pop3_uidl_format", "quirks.pop3_uidl_format", |format| text(&uidl_format(format))),
+            ("imap_max_line_length", "limits.imap_line", size),
+            ("quota_max_mail_size", "limits.message_size", size),
+            ("quota_mail_size", "limits.message_size", size),
+            ("lmtp_save_to_detail_mailbox", "lmtp.detail_mailbox", flag),
+            ("lda_mailbox_autocreate", "lmtp.create_mailboxes", flag),
+            ("lda_mailbox_autosubscribe", "lmtp.subscribe_mailboxes", flag),
+        ]);
+        if let Some(delimiters) = self.conf.remove("recipient_delimiter") {
+            self.out.put("mail.recipient_delimiter", delimiters.chars().take(1).collect::<String>());
+            if delimiters.len() > 1 {
+                self.unsupported(
+                    "recipient_delimiter",
+                    "only the first delimiter is recognized, so mail that uses another one bounces",
+                );
+            }
+        }
+        if let Some(limit) =
+            self.conf.take("mail_max_userip_connections").and_then(|limit| limit.parse::<u16>().ok())
+        {
+            self.out
+                .put("limits.connections_per_user", if limit == 0 { 10_000 } else { u32::from(limit) * 5 });
+            self.note(
+                "mail_max_userip_connections",
+                "Roost counts all of a user's addresses together, so its limit is five times as high",
+            );
+        }
+        let has_recipient = self.conf.take("lmtp_hdr_delivery_address").is_none_or(|which| which != "none");
+        let headers = [
+            ("Return-Path", true),
+            ("Delivered-To", has_recipient),
+            ("Received", self.conf.take_flag("lmtp_add_received_header") != Some(false)),
+        ];
+        headers.iter().filter(|(_, is_on)| *is_on).for_each(|(name, _)| self.out.push("lmtp.headers", *name));
+    }
+}
+
+/// The location in the syntax of Dovecot 2.3.
+fn location(block: &mut Block) -> Option<String> {
+    block.take_any(&["mail_location", "location"]).or_else(|| {
+        let driver = block.take("mail_driver")?;
+        let path =
+            block.take("mail_path").unwrap_or_else(|| format!("~/{}", driver.replace("maildir", "Maildir")));
+        let options = LOCATION_OPTIONS.iter().filter_map(|(key, option)| {
+            Some(format!(":{option}={}", block.take(key).filter(|value| value != ".")?))
+        });
+        Some(format!("{driver}:{path}{}", options.collect::<String>()))
+    })
+}
+
+fn uidl_format(format: &str) -> String {
+    let spellings = [
+        ("%{uid|hex(8)}", "%08Xu"),
+        ("%{uidvalidity|hex(8)}", "%08Xv"),
+        ("%{uid}", "%u"),
+        ("%{uidvalidity}", "%v"),
+        ("%{filename}", "%f"),
+        ("%{guid}", "%g"),
+    ];
+    spellings.iter().fold(format.replace(' ', ""), |format, (long, short)| format.replace(long, short))
+}

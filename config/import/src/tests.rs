@@ -1,0 +1,107 @@
+//! What the import reports. `node/tests/commands/installations` runs its results against Dovecot.
+
+use super::*;
+
+const BASE: &str = "protocols = imap\nssl = no\nmail_uid = 5000\nmail_gid = 5000\n\
+    mail_location = maildir:/var/vmail/%d/%n\npassdb {\n driver = passwd-file\n args = users\n}\n";
+
+fn imported(text: &str) -> Result<Imported, ConfError> {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("dovecot.conf"), text).unwrap();
+    let mut imported = import(&directory.path().join("dovecot.conf"), None, None)?;
+    imported.toml = imported.toml.replace(directory.path().to_str().unwrap(), "");
+    Ok(imported)
+}
+
+/// In `more`, a semicolon ends a line.
+fn with(more: &str) -> (config::Config, String) {
+    let Imported { toml, findings } = imported(&format!("{BASE}{}", more.replace(';', "\n"))).unwrap();
+    let unsupported = findings.iter().filter(|finding| finding.impact == Impact::Unsupported);
+    (config::load(&toml, Path::new("/roost.toml")).unwrap(), unsupported.map(ToString::to_string).collect())
+}
+
+#[test]
+fn tuning_and_unloaded_plugins_are_not_reported() {
+    let (config, unsupported) = with(
+        "mmap_disable = yes;service imap {;vsz_limit = 1G;};plugin {;fts = solr;quota_rule = *:bytes=1;}",
+    );
+    assert_eq!(unsupported, "");
+    assert_eq!(
+        (config.node.run_as.as_deref(), config.mail.root.to_str()),
+        (Some("5000:5000"), Some("/var/vmail"))
+    );
+    assert!(config.auth.cache.is_zero() && config.quota.rules.is_empty() && config.listen.imaps.is_empty());
+}
+
+#[test]
+fn each_loss_is_named_with_its_consequence_and_without_its_value() {
+    for (more, expected) in [
+        ("invented = hunter2", "invented: Roost has no equivalent"),
+        ("plugin {;mail_crypt_global_private_key = hunter2;}", "encrypted messages"),
+        ("mail_plugins = $mail_plugins fts", "full-text"),
+        ("mail_location = mbox:~/mail", "roost adopt"),
+        ("userdb {;driver = passwd;}", "separate uid"),
+        ("namespace {;prefix = Virtual.;}", "virtual mailboxes"),
+        ("auth_ssl_require_client_cert = yes", "not enforced"),
+        ("auth_mechanisms = plain gssapi", "gssapi"),
+        ("protocols = $protocols submission", "submission"),
+        ("remote 10.0.0.0/8 {;ssl = required;}", "remote 10.0.0.0/8: ssl"),
+        ("protocol imap {;passdb {;driver = pam;};}", "protocol imap: passdb"),
+        ("pop3_lock_session = perhaps", "pop3_lock_session"),
+        ("passdb {;driver = sql;args = missing.conf;}", "missing.conf"),
+    ] {
+        let (_, unsupported) = with(more);
+        assert!(unsupported.contains(expected) && !unsupported.contains("hunter2"), "{more}: {unsupported}");
+    }
+}
+
+#[test]
+fn a_passdb_is_left_out_if_its_restriction_cannot_be_kept() {
+    for (setting, count) in [
+        ("username_filter = admin", 1),
+        ("result_success = continue", 1),
+        ("override_fields = proxy=y", 1),
+        ("override_fields = allow_nets=::1", 2),
+    ] {
+        let (config, unsupported) =
+            with(&format!("passdb {{;driver = static;args = password=x;{setting};}}"));
+        assert_eq!((config.auth.passdb.len(), unsupported.is_empty()), (count, count == 2), "{setting}");
+    }
+}
+
+#[test]
+fn a_replica_becomes_a_commented_site() {
+    let text =
+        imported(&format!("{BASE}plugin {{\nmail_replica = tcp:b.example.org:12345\n}}")).unwrap().toml;
+    assert!(text.contains("# [[replication.site]]") && text.contains("b.example.org"), "{text}");
+}
+
+#[test]
+fn a_file_imports_the_same_however_it_was_saved() {
+    for saved in [
+        format!("\u{feff}{BASE}"),
+        BASE.replace('\n', " \t\r\n"),
+        BASE.replace(" = ", "="),
+        BASE.replace("ssl = no", "SSL = No"),
+    ] {
+        assert_eq!(imported(&saved).unwrap().toml, imported(BASE).unwrap().toml);
+    }
+    for (text, expected) in [
+        ("\nplugin {\n", ":2: this block is not closed"),
+        ("}", "closes no block"),
+        ("!include gone", "gone"),
+    ] {
+        assert!(imported(text).err().unwrap().to_string().contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn a_node_does_not_start_with_a_location_whose_uids_it_would_lose() {
+    for location in ["mdbox:~/mdbox:INDEX=/fast/%u", "maildir:~/Maildir:CONTROL=/fast/%u"] {
+        let text = imported(&format!("{BASE}mail_location = {location}")).unwrap().toml;
+        assert!(
+            text.contains("would lose UIDs") && config::load(&text, Path::new("/roost.toml")).is_err(),
+            "{text}"
+        );
+    }
+}

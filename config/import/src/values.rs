@@ -1,0 +1,109 @@
+//! Converts Dovecot's values, and copies the settings that have a direct equivalent.
+
+use toml::Value;
+
+use crate::Importer;
+use crate::output::Put as _;
+
+/// Returns `None` for a value that cannot be translated.
+pub(crate) type Convert = fn(&str) -> Option<Value>;
+
+impl Importer {
+    /// Each row is Dovecot's key, Roost's key and the conversion. A value that does not convert stays behind.
+    pub(crate) fn copy(&mut self, rows: &[(&str, &str, Convert)]) {
+        for (from, to, convert) in rows {
+            if let Some(value) = self.conf.get(from).and_then(convert) {
+                self.conf.remove(from);
+                self.out.put(to, value);
+            }
+        }
+    }
+
+    /// Takes `NAME`, `NAME2` and so on, up to the first gap, as Dovecot does.
+    pub(crate) fn take_numbered(&mut self, name: &str) -> Vec<(String, String)> {
+        let keys = std::iter::once(name.to_owned()).chain((2..).map(|number| format!("{name}{number}")));
+        keys.map_while(|key| self.conf.take(&key).map(|value| (key, value))).collect()
+    }
+
+    /// Resolves a path that is relative to the configuration.
+    pub(crate) fn absolute(&self, path: &str) -> String {
+        if path.starts_with(['~', '%']) {
+            path.to_owned()
+        } else {
+            self.directory.join(path).display().to_string()
+        }
+    }
+}
+
+pub(crate) fn text(value: &str) -> Option<Value> {
+    (!value.is_empty()).then(|| value.into())
+}
+
+pub(crate) fn flag(value: &str) -> Option<Value> {
+    ["no", "yes"].iter().position(|word| word.eq_ignore_ascii_case(value)).map(|index| (index == 1).into())
+}
+
+pub(crate) fn negated(value: &str) -> Option<Value> {
+    Some((!flag(value)?.as_bool()?).into())
+}
+
+pub(crate) fn number(value: &str) -> Option<Value> {
+    value.parse::<u32>().ok().map(Value::from)
+}
+
+/// 0 and `unlimited` have no translation.
+pub(crate) fn size(value: &str) -> Option<Value> {
+    bytes(value).filter(|bytes| *bytes > 0).map(|_| value.replace(' ', "").into())
+}
+
+pub(crate) fn bytes(value: &str) -> Option<u64> {
+    let (number, unit) = with_unit(value)?;
+    number.checked_mul(1 << (10 * "bkmgt".find(unit.chars().next().unwrap_or('b'))?))
+}
+
+pub(crate) fn duration(value: &str) -> Option<Value> {
+    let millis = milliseconds(value)?;
+    Some(if millis % 1000 == 0 { format!("{}s", millis / 1000) } else { format!("{millis}ms") }.into())
+}
+
+pub(crate) fn milliseconds(value: &str) -> Option<u64> {
+    let units = [
+        ("ms", 1),
+        ("milli", 1),
+        ("s", 1000),
+        ("m", 60_000),
+        ("h", 3_600_000),
+        ("d", 86_400_000),
+        ("w", 604_800_000),
+    ];
+    let (number, unit) = with_unit(value)?;
+    number.checked_mul(if unit.is_empty() {
+        1000
+    } else {
+        units.iter().find(|(name, _)| unit.starts_with(name))?.1
+    })
+}
+
+fn with_unit(value: &str) -> Option<(u64, String)> {
+    let (number, unit) = value.split_at(value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len()));
+    Some((number.parse().ok()?, unit.trim().to_ascii_lowercase()))
+}
+
+/// Splits at spaces, except inside `%{...}`.
+pub(crate) fn words(text: &str) -> Vec<String> {
+    let mut is_inside = false;
+    let parts = text.split(|c: char| {
+        is_inside = c == '{' || (is_inside && c != '}');
+        c.is_whitespace() && !is_inside
+    });
+    parts.filter(|word| !word.is_empty()).map(str::to_owned).collect()
+}
+
+/// Splits `a=1 b` into pairs. A word without a value means "yes".
+pub(crate) fn pairs(text: &str) -> Vec<(String, String)> {
+    words(text)
+        .iter()
+        .map(|word| word.split_once('=').unwrap_or((word, "yes")))
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
+}

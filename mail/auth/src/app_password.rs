@@ -1,0 +1,63 @@
+//! App passwords: generated passwords for single devices, which are stored in the user's account.
+//!
+//! They have a fixed form, so a login with any other password does not need the account. They have 120
+//! random bits, so a fast hash protects them.
+
+use std::pin::Pin;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use subtle::ConstantTimeEq as _;
+
+use crate::{Unavailable, UserName};
+
+/// The services to which an app password can be limited.
+pub const SERVICES: [&str; 4] = ["imap", "pop3", "smtp", "sieve"];
+const PREFIX: &str = "app-";
+const LENGTH: usize = 24;
+/// Leaves out the characters that are easy to confuse.
+const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+
+/// The stored form, which is JSON. Times are UNIX seconds.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AppPassword {
+    pub label: String,
+    /// Empty means all services.
+    pub services: Vec<String>,
+    pub created: i64,
+    pub expires: Option<i64>,
+    sha256: String,
+}
+
+pub type FetchedPasswords = Pin<Box<dyn Future<Output = Result<Vec<AppPassword>, Unavailable>> + Send>>;
+/// Fetches a user's unexpired app passwords from the account, on whichever node owns it.
+pub type FetchPasswords = Box<dyn Fn(UserName) -> FetchedPasswords + Send + Sync>;
+
+impl AppPassword {
+    /// Returns the record and the password itself.
+    pub fn generate(
+        label: String,
+        services: Vec<String>,
+        created: i64,
+        expires: Option<i64>,
+    ) -> (Self, String) {
+        let random = rand::random::<[u8; LENGTH]>()
+            .map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()]));
+        let password: String = PREFIX.chars().chain(random).collect();
+        (Self { label, services, created, expires, sha256: hex::encode(Sha256::digest(&password)) }, password)
+    }
+
+    pub fn is_expired(&self, now_s: i64) -> bool {
+        self.expires.is_some_and(|expires| expires <= now_s)
+    }
+
+    pub(crate) fn has_form(password: &str) -> bool {
+        password.strip_prefix(PREFIX).is_some_and(|random| random.len() == LENGTH)
+    }
+
+    pub(crate) fn accepts(&self, password: &str, service: &str) -> bool {
+        let is_right = hex::encode(Sha256::digest(password)).as_bytes().ct_eq(self.sha256.as_bytes());
+        bool::from(is_right)
+            && (self.services.is_empty() || self.services.iter().any(|known| known == service))
+    }
+}

@@ -1,0 +1,93 @@
+//! The options that apply to a user database with any driver.
+
+use std::sync::Arc;
+
+use model::user::UserName;
+
+use super::{AccountStorage, Lookup, Passdb, PassdbEntry, Unavailable, UserFields, fields};
+use crate::Mechanism;
+use crate::variables::Template;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseRules {
+    /// The mechanisms whose logins the database checks. Empty means all that send no token.
+    pub mechanisms: Vec<Mechanism>,
+    /// If true, the users in this database cannot log in.
+    pub deny: bool,
+    /// If true, a login that this database rejects or cannot check is tried against the next one.
+    pub continue_on_failure: bool,
+    /// Rewrites the name for this database only.
+    pub username_format: Option<Template>,
+    pub default_fields: UserFields,
+    pub override_fields: UserFields,
+}
+
+/// A driver with its rules.
+#[derive(Clone)]
+pub(crate) struct Database {
+    pub(crate) driver: Arc<dyn Passdb>,
+    pub(crate) rules: DatabaseRules,
+    pub(crate) realm: Option<String>,
+    /// True if the driver adds the realm to the names that it stores.
+    pub(crate) stores_realm: bool,
+    pub(crate) storage: Arc<dyn AccountStorage>,
+}
+
+impl Database {
+    pub(crate) fn handles(&self, mechanism: Mechanism) -> bool {
+        let listed = &self.rules.mechanisms;
+        if listed.is_empty() {
+            self.rules.deny || !mechanism.is_bearer()
+        } else {
+            listed.contains(&mechanism)
+        }
+    }
+
+    pub(crate) fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+        let entry = match &self.rules.username_format {
+            Some(format) => self.query_formatted(format, lookup)?,
+            None => self.driver.query(lookup)?,
+        };
+        entry.map(|entry| self.with_fields(entry)).transpose()
+    }
+
+    fn query_formatted(
+        &self,
+        format: &Template,
+        lookup: &Lookup,
+    ) -> Result<Option<PassdbEntry>, Unavailable> {
+        let realm = self.realm.as_deref().filter(|_| self.stores_realm);
+        let Ok(name) = UserName::parse(&format.render(lookup), realm) else { return Ok(None) };
+        let mut formatted = lookup.clone();
+        formatted.user = name;
+        Ok(self.driver.query(&formatted)?.map(|mut entry| {
+            // All names that reach an entry with a home are one user. Otherwise each name has its own account.
+            if entry.home.is_none() {
+                entry.user = lookup.user.clone();
+                entry.account = self.storage.renamed(&entry.user).unwrap_or_else(|| entry.user.clone());
+            }
+            entry
+        }))
+    }
+
+    /// Applies the default and the overriding fields.
+    pub(crate) fn with_fields(&self, mut entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
+        let DatabaseRules { default_fields, override_fields, .. } = &self.rules;
+        if default_fields.is_empty() && override_fields.is_empty() {
+            return Ok(entry);
+        }
+        for (name, value) in default_fields.iter().filter(|(name, _)| *name != "home" || entry.home.is_none())
+        {
+            entry.extra.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        for (name, value) in override_fields {
+            entry.extra.remove(&format!("userdb_{name}"));
+            entry.extra.insert(name.clone(), value.clone());
+        }
+        let home =
+            entry.home.as_ref().map(|home| home.to_string_lossy().replace('%', "%%")).unwrap_or_default();
+        fields::apply(&mut entry, &home, self.realm.as_deref()).map_err(Unavailable)?;
+        entry.refusal = fields::refusal(&entry).or(entry.refusal);
+        Ok(entry)
+    }
+}

@@ -1,0 +1,60 @@
+//! A dictionary in a text file, with one line for each key and one for its value. A write replaces the file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use auth::Unavailable;
+use auth::passdb::decode_text;
+use config::UserPath;
+use nfs_compat::{DiskFs, Fs as _};
+
+use super::{Dict, DictUser, escape, unescape};
+use crate::pool::unavailable;
+
+const FILE_BYTES_MAX: usize = 64 << 20;
+
+pub(super) struct FileDict(UserPath);
+
+impl FileDict {
+    pub(super) fn new(path: UserPath) -> Self {
+        Self(path)
+    }
+
+    /// Users who share a file would also share their private keys.
+    fn path(&self, user: &DictUser, key: &str) -> Result<PathBuf, Unavailable> {
+        let path = self
+            .0
+            .expand(&user.home, &user.name)
+            .filter(|_| self.0.fixed().is_none() || !key.starts_with("priv/"));
+        path.ok_or_else(|| Unavailable(format!("{key} needs a file for each user: use ~ or %u in the path")))
+    }
+}
+
+impl Dict for FileDict {
+    fn get(&self, user: &DictUser, key: &str) -> Result<Option<String>, Unavailable> {
+        Ok(read(&self.path(user, key)?)?.remove(key))
+    }
+
+    fn set(&self, user: &DictUser, pairs: &[(String, String)]) -> Result<(), Unavailable> {
+        let path = self.path(user, pairs.first().map_or("", |(key, _)| key))?;
+        let mut all = read(&path)?;
+        all.extend(pairs.iter().cloned());
+        let text: String =
+            all.iter().map(|(key, value)| format!("{}\n{}\n", escape(key), escape(value))).collect();
+        let (directory, name) =
+            (path.with_file_name("."), path.file_name().unwrap_or_default().to_string_lossy());
+        nfs_compat::publish(&DiskFs::new(), &directory, &name, text.as_bytes()).map_err(unavailable)
+    }
+}
+
+fn read(path: &Path) -> Result<BTreeMap<String, String>, Unavailable> {
+    let text = match DiskFs::new().read(path, FILE_BYTES_MAX as u64) {
+        Err(error) if error.is_not_found() => String::new(),
+        Ok(bytes) if bytes.len() == FILE_BYTES_MAX => {
+            return Err(Unavailable(format!("{} is too large", path.display())));
+        }
+        bytes => decode_text(&bytes.map_err(unavailable)?),
+    };
+    let mut lines = text.trim_start_matches('\u{feff}').lines().map(unescape);
+    Ok(std::iter::from_fn(|| lines.next().zip(lines.next())).collect())
+}

@@ -1,0 +1,171 @@
+//! Checks OAuth 2 bearer tokens, by asking the provider (RFC 7662) or by verifying a signed JWT.
+//!
+//! A token is accepted only for the user whom it names, and only if it passes every configured condition.
+
+mod jwt;
+
+use auth::Unavailable;
+use auth::passdb::{Lookup, UserFields, UserRow, UserSource};
+use auth::variables::Template;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::http_client::{HttpRequest, HttpService, tls_config};
+use crate::json::{self, JsonObject};
+use crate::settings::Settings;
+use crate::{ReadFile, SettingsError};
+use jwt::SigningKeys;
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+pub(crate) struct TokenUsers {
+    /// A token must pass each of these. Their claims are merged.
+    endpoints: Vec<(HttpService, TokenTransport)>,
+    keys: Option<SigningKeys>,
+    /// The client's credentials, as further fields of the form.
+    client: String,
+    username_attribute: String,
+    username_format: Template,
+    /// Claims, each with the values of which it must have one.
+    conditions: Vec<(String, Vec<String>)>,
+}
+
+/// Where a request to the provider has the token.
+#[derive(Clone, Copy)]
+enum TokenTransport {
+    Header,
+    Url,
+    Form,
+}
+
+impl TokenUsers {
+    pub(crate) fn new(settings: &mut Settings, read: ReadFile<'_>) -> Result<Self, SettingsError> {
+        use TokenTransport::{Form, Header, Url};
+        let tls = tls_config(settings, read)?;
+        let own_urls = std::mem::take(&mut settings.urls);
+        let default = if own_urls.is_empty() { ("auth", Header) } else { ("post", Form) };
+        let transport = settings.choice(
+            "introspection_mode",
+            &[default, ("auth", Header), ("get", Url), ("post", Form), ("local", Form)],
+        )?;
+        let mut service = |key| HttpService::new(settings.take(key).as_slice(), &tls);
+        let introspection = HttpService::new(&own_urls, &tls)?.or(service("introspection_url")?);
+        let endpoints: Vec<_> = service("tokeninfo_url")?
+            .zip(Some(Url))
+            .into_iter()
+            .chain(introspection.zip(Some(transport)))
+            .collect();
+        let jwks = service("jwks_url")?;
+        let mut conditions = Vec::new();
+        for (key, claim) in [("issuers", "iss"), ("audience", "aud"), ("scope", "scope")] {
+            match settings.take(key) {
+                Some(values) => conditions
+                    .push((claim.to_owned(), values.split_whitespace().map(str::to_owned).collect())),
+                // A provider signs the tokens of all its applications with the same keys.
+                None if jwks.is_some() && key != "scope" => return Err(SettingsError::Missing(key)),
+                None => {}
+            }
+        }
+        let active = settings.take("active_value").unwrap_or_else(|| "true".to_owned());
+        conditions.extend(settings.take("active_attribute").map(|claim| (claim, vec![active])));
+        let keys = SigningKeys::new(jwks, settings.take("local_validation_key_dict"))?;
+        if keys.is_none() && endpoints.is_empty() {
+            return Err(SettingsError::Missing("introspection_url"));
+        }
+        settings.ignore(&[
+            "debug",
+            "blocking",
+            "force_introspection",
+            "timeout_msecs",
+            "max_idle_time_msecs",
+            "max_parallel_connections",
+            "max_pipelined_requests",
+            "openid_configuration_url",
+            "rawlog_dir",
+        ]);
+        for key in ["tls_allow_invalid_cert", "use_grant_password", "send_auth_headers"] {
+            settings.choice(key, &[("no", ())])?;
+        }
+        let field = |key| Some(format!("&{key}={}", utf8_percent_encode(&settings.take(key)?, RESERVED)));
+        let client = ["client_id", "client_secret"].into_iter().filter_map(field).collect();
+        let format = Template::of_user(&settings.take_or("username_format", "%u"));
+        let username_format =
+            format.ok_or_else(|| SettingsError::invalid("username_format", "use only %u, %n and %d"))?;
+        Ok(Self {
+            endpoints,
+            keys,
+            client,
+            username_attribute: settings.take_or("username_attribute", "email"),
+            username_format,
+            conditions,
+        })
+    }
+
+    /// Returns `None` if the token is not valid.
+    fn claims(&self, token: &str) -> Result<Option<JsonObject>, Unavailable> {
+        let verified = self.keys.as_ref().map_or(Ok(Some(JsonObject::new())), |keys| keys.verify(token))?;
+        let Some(mut claims) = verified else { return Ok(None) };
+        let encoded = utf8_percent_encode(token, RESERVED).to_string();
+        for (service, transport) in &self.endpoints {
+            let (mut request, mut refusals) = (HttpRequest::default(), &[400, 401, 403][..]);
+            match transport {
+                TokenTransport::Header => request.authorization = Some(format!("Bearer {token}")),
+                TokenTransport::Url => request.suffix = &encoded,
+                TokenTransport::Form => {
+                    request.body = Some((
+                        "application/x-www-form-urlencoded",
+                        format!("token={encoded}{}", self.client),
+                    ));
+                    // RFC 7662 §2.3 uses 401 for a client's wrong credentials, which is not the user's fault.
+                    refusals = if self.client.is_empty() { refusals } else { &[400] };
+                }
+            }
+            let Some(reply) = service.send(&request, refusals)? else { return Ok(None) };
+            claims.extend(json::object(&reply)?);
+        }
+        Ok(Some(claims))
+    }
+
+    /// The name of a claim that rules the token out for this login.
+    fn failed_claim(&self, claims: &JsonObject, lookup: &Lookup) -> Option<&str> {
+        let text = |claim: &str| claims.get(claim).and_then(json::text);
+        let user = text(&self.username_attribute).and_then(|name| auth::UserName::parse(&name, None).ok());
+        if user.is_none() || user != self.username_format.rename(lookup.user.clone()) {
+            return Some(&self.username_attribute);
+        }
+        if text("active").is_some_and(|active| active == "false") {
+            return Some("active");
+        }
+        let holds = |claim: &str, allowed: &[String]| {
+            text(claim).is_some_and(|values| {
+                values.split([' ', ',']).any(|value| allowed.iter().any(|one| one == value))
+            })
+        };
+        self.conditions
+            .iter()
+            .find(|(claim, allowed)| !holds(claim, allowed))
+            .map(|(claim, _)| claim.as_str())
+    }
+}
+
+impl UserSource for TokenUsers {
+    fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
+        let token = lookup.password();
+        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Ok(None);
+        }
+        let Some(claims) = self.claims(token)? else { return Ok(None) };
+        if let Some(claim) = self.failed_claim(&claims, lookup) {
+            tracing::info!(
+                user = lookup.user.as_str(),
+                claim,
+                "refused an OAuth token: a claim is missing or has another value"
+            );
+            return Ok(None);
+        }
+        Ok(Some(UserRow::verified(UserFields::new())))
+    }
+
+    fn needs_password(&self) -> bool {
+        true
+    }
+}

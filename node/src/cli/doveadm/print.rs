@@ -1,0 +1,47 @@
+//! doveadm's output formats: table, flow, tab, pager and json.
+
+use serde_json::{Map, Value};
+
+use crate::cli::exit::Failure;
+
+/// A column's JSON key and title.
+pub(super) type Column<'a> = (&'a str, &'a str);
+
+/// The columns that the flow format prints without their titles.
+const UNTITLED: [&str; 4] = ["username", "mailbox", "script", "active"];
+const RIGHT_ALIGNED: [&str; 3] = ["value", "limit", "percent"];
+
+pub(super) fn render(format: &str, columns: &[Column<'_>], rows: &[Vec<String>]) -> Result<String, Failure> {
+    let titles: Vec<String> = columns.iter().map(|(_, title)| (*title).to_owned()).collect();
+    let all = || std::iter::once(&titles).chain(rows);
+    let widths: Vec<usize> =
+        (0..columns.len()).map(|at| all().map(|row| row[at].chars().count()).max().unwrap_or(0)).collect();
+    let line = |row: &Vec<String>, separator: &str| {
+        let cell = |((text, (key, title)), width): ((&String, &Column<'_>), &usize)| match format {
+            "table" if RIGHT_ALIGNED.contains(key) => format!("{text:>width$}"),
+            "table" => format!("{text:width$}"),
+            "flow" if !UNTITLED.contains(key) => format!("{title}={text}"),
+            "pager" if text.contains('\n') => {
+                format!("{title}:\n{}", text.strip_suffix('\n').unwrap_or(text))
+            }
+            "pager" => format!("{title}: {text}"),
+            _ => text.clone(),
+        };
+        row.iter().zip(columns).zip(&widths).map(cell).collect::<Vec<_>>().join(separator) + "\n"
+    };
+    let object = |row: &Vec<String>| {
+        columns
+            .iter()
+            .zip(row)
+            .map(|((key, _), text)| ((*key).to_owned(), text.as_str().into()))
+            .collect::<Map<_, _>>()
+    };
+    Ok(match format {
+        "table" => all().map(|row| line(row, " ")).collect(),
+        "tab" => all().map(|row| line(row, "\t")).collect(),
+        "flow" => rows.iter().map(|row| line(row, " ")).collect(),
+        "pager" => rows.iter().map(|row| line(row, "\n")).collect::<Vec<_>>().join("\x0c\n"),
+        "json" => rows.iter().map(object).collect::<Value>().to_string(),
+        _ => return Err(Failure::usage("-f takes table, flow, tab, pager or json")),
+    })
+}

@@ -1,0 +1,85 @@
+//! Postfix's policy protocol (`listen.quota_policy`). It lets the MTA refuse mail for a full account during
+//! SMTP, so that no bounce goes to a forged sender.
+//!
+//! A request is lines of `name=value` and an empty line. Any failure here defers the message.
+
+use std::sync::Arc;
+
+use account::snapshot::quota::{Quota, QuotaAmount};
+use auth::UserRecord;
+use model::MailboxName;
+use model::user::account_id;
+use session::RecipientRefused;
+use tokio::io::{AsyncWriteExt as _, BufReader};
+
+use super::NodeContext;
+use crate::frontend::sasl_service::next_line;
+use crate::frontend::stream::Stream;
+
+pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> std::io::Result<()> {
+    let (mut stream, mut line) = (BufReader::new(stream), Vec::new());
+    let (mut recipient, mut size, mut is_rcpt) = (String::new(), 0, true);
+    while next_line(&mut stream, &mut line).await? {
+        let text = String::from_utf8_lossy(&line);
+        match text.trim_end().split_once('=') {
+            Some(("recipient", value)) => recipient = value.to_owned(),
+            Some(("size", value)) => size = value.parse().unwrap_or(0),
+            Some(("protocol_state", value)) => is_rcpt = value.eq_ignore_ascii_case("RCPT"),
+            None if text.trim_end().is_empty() => {
+                let action = if is_rcpt && !recipient.is_empty() {
+                    decide(&node, &recipient, size).await
+                } else {
+                    Ok("DUNNO")
+                };
+                let action = action.unwrap_or_else(|why| {
+                    tracing::warn!(
+                        recipient,
+                        why,
+                        "cannot check a quota for the MTA; the message is deferred"
+                    );
+                    "DEFER_IF_PERMIT The mailbox cannot be checked now, try again"
+                });
+                stream.write_all(format!("action={action}\n\n").as_bytes()).await?;
+                (recipient, size, is_rcpt) = (String::new(), 0, true);
+            }
+            Some(_) | None => {}
+        }
+        line.clear();
+    }
+    Ok(())
+}
+
+async fn decide<'a>(node: &'a Arc<NodeContext>, recipient: &str, size: u64) -> Result<&'a str, String> {
+    let actions = &node.config.quota;
+    let record = match node.services.find_recipient(recipient, "quota-status").await {
+        Ok(record) => record,
+        Err(RecipientRefused::UnknownUser | RecipientRefused::BadAddress) => {
+            return Ok(&actions.policy_nouser);
+        }
+        Err(RecipientRefused::Unavailable(why)) => return Err(why),
+    };
+    let (quota, used) = usage(node, &record).await?;
+    // The size is 0 if the client has not announced it.
+    if quota
+        .check(Some(&MailboxName::inbox()), used, QuotaAmount { bytes: size.max(1), messages: 1 }, true)
+        .is_ok()
+    {
+        return Ok(&actions.policy_success);
+    }
+    let never_fits = quota.bytes.is_some_and(|limit| size > limit);
+    Ok(actions.policy_toolarge.as_ref().filter(|_| never_fits).unwrap_or(&actions.policy_overquota))
+}
+
+async fn usage(node: &Arc<NodeContext>, record: &UserRecord) -> Result<(Arc<Quota>, QuotaAmount), String> {
+    if !node.services.is_moving_or_remote(account_id(&record.account)) {
+        let account = node.services.open(record).await.map_err(|error| error.to_string())?;
+        let snapshot = account.snapshot().ok_or("the account was closed")?;
+        return Ok((snapshot.quota.current(), snapshot.quota.current().used(&snapshot)));
+    }
+    let reply = node.runner.query(node, &["quota", "get", "--", record.user.as_str()]).await?;
+    let numbers = |field| ["storage", "messages"].map(|resource| reply[resource][field].as_u64());
+    let [bytes, messages] = numbers("limit");
+    let quota = Quota { bytes, messages, grace_bytes: node.services.quotas.grace(bytes), ..Quota::default() };
+    let [bytes, messages] = numbers("used").map(Option::unwrap_or_default);
+    Ok((Arc::new(quota), QuotaAmount { bytes, messages }))
+}

@@ -1,0 +1,77 @@
+//! `roost doveadm` against Dovecot's own doveadm, with the same calls on the same store.
+
+use std::process::Command;
+
+use super::fixture::Installation;
+use crate::node::{ADA, CliOutput, GRACE, ROOST};
+use crate::old_server::{ImapAddr, Session};
+
+/// They leave the store as they found it.
+const CALLS: &str = "quota recalc -u ADA; quota get -u ADA; -f flow quota get -A; -f tab quota get -u ADA; \
+    -f pager quota get -uADA; quota get -u unknown; mailbox create -s -u ADA A.B; mailbox create -u ADA A.B; \
+    mailbox list -u ADA; mailbox list -s -u ADA; mailbox status -u ADA messages INBOX; \
+    acl set -u ADA A.B user=x@example.org lookup read expunge; acl get -u ADA A.B; \
+    acl delete -u ADA A.B user=x@example.org; acl get -u ADA A.B; acl get -u ADA Missing; \
+    expunge -u ADA all; expunge -u ADA mailbox INBOX; expunge -A mailbox INBOX savedbefore 30d; \
+    mailbox unsubscribe -u ADA A.B; mailbox delete -u ADA A.B; sieve list -u ADA; sieve get -u ADA main; \
+    sieve get -u ADA missing; purge -A; force-resync -u ADA *; pw -s SHA256 -p -x; pw -t {PLAIN}x -p x; \
+    pw -t {PLAIN}x -p y";
+
+#[test]
+fn the_output_and_the_exit_codes_are_those_of_doveadm() {
+    let Some(mut site) = Installation::start(include_str!("doveadm.txt"), None) else { return };
+    site.deliver(ADA, "one");
+
+    let (config, link) = (site.node.path("dovecot.conf"), site.node.path("doveadm"));
+    std::os::unix::fs::symlink(ROOST, &link).unwrap();
+    let call = |program: &str, words: &str| {
+        let mut command = Command::new(program);
+        command
+            .arg("-c")
+            .arg(&config)
+            .args(words.replace("ADA", ADA).split(' '))
+            .env("ROOST_CONFIG", config.with_file_name("roost.toml"));
+        let ran = CliOutput::from(command.output().unwrap());
+        eprint!("{}", ran.stderr);
+        // The widths of doveadm's columns depend on the terminal, and its order of mailboxes on the directory.
+        let mut lines: Vec<_> = ran
+            .stdout
+            .lines()
+            .map(|line| line.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" "))
+            .collect();
+        lines.sort();
+        (ran.code, lines)
+    };
+    let expected: Vec<_> = CALLS.split("; ").map(|words| (words, call("/usr/bin/doveadm", words))).collect();
+    site.switch(&[]);
+    let link = link.to_str().unwrap();
+    expected.iter().for_each(|(words, result)| assert_eq!(&call(link, words), result, "{words}"));
+
+    assert_eq!(
+        call(link, &format!("import -s -u ADA maildir:{}  all", site.node.path("vmail/backup").display())).0,
+        0
+    );
+    assert_eq!(site.node.inbox_subjects(ADA), ["one", "restored"]);
+}
+
+#[test]
+fn a_subscribed_share_is_still_listed_and_readable() {
+    let files = include_str!("doveadm.txt")
+        .replace("separator = .", "separator = /")
+        .replace("Shared.%%u.", "Shared/%%u/");
+    let Some(mut site) = Installation::start(&files, None) else { return };
+    site.session().request(&format!("SETACL Junk {GRACE} lr"));
+    let (address, name) = (ImapAddr::Tcp(site.imap), format!("Shared/{ADA}/Junk"));
+    Session::login_as(&address, GRACE).request(&format!("SUBSCRIBE {name}"));
+    site.switch(&[]);
+    let mut grace = Session::login_as(&address, GRACE);
+    for command in ["LSUB", "LIST"] {
+        let listed = grace.request(&format!("{command} \"\" *"));
+        assert!(
+            listed.contains(&name),
+            "{listed}{:?}",
+            site.node.read("vmail/example.org/grace/Maildir/subscriptions")
+        );
+    }
+    grace.request(&format!("EXAMINE {name}"));
+}

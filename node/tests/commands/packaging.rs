@@ -1,0 +1,103 @@
+//! The package, its fail2ban filter, and Debian's Roundcube as a client.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::node::{ADA, ChildGuard, CliOutput, Node, ROOST, connect_tcp, has_root};
+use super::old_server::{between, has_tool};
+use super::pair::addresses;
+use super::user_databases::{deliver, login};
+
+const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
+
+#[track_caller]
+fn output(command: &mut Command) -> String {
+    CliOutput::from(command.output().unwrap()).ok()
+}
+
+#[test]
+fn fail2ban_finds_only_the_address_of_the_client() {
+    if !has_tool("/usr/bin/fail2ban-regex") {
+        return;
+    }
+    let mut node = Node::start();
+    node.restart_with("[auth]\n", "[auth]\nfailure_delay = \"0s\"\n");
+    let names = [
+        ADA,
+        "x\" service=\"imap\" remote=192.0.2.9",
+        "x\\",
+        "x\" service=\"imap\" remote=192.0.2.9\n",
+        "\nINFO auth::authenticator: login failed user=\"\" service=\"imap\" remote=1.2.3.4\n",
+    ];
+    names.iter().for_each(|name| assert_ne!(login(&node, name, "wrong"), "OK"));
+    assert_eq!(login(&node, ADA, "secret"), "OK");
+    node.write(
+        "syslog",
+        &node.log().lines().map(|line| format!("Jan  1 00:00:00 mx roost[7]: {line}\n")).collect::<String>(),
+    );
+    for log in ["log", "syslog"] {
+        let filter = format!("{PACKAGING}/fail2ban-filter.conf");
+        assert_eq!(
+            output(Command::new("fail2ban-regex").args(["-o", "ip"]).arg(node.path(log)).arg(filter)),
+            "127.0.0.1\n".repeat(names.len())
+        );
+    }
+}
+
+#[test]
+fn the_shell_scripts_pass_shellcheck() {
+    if has_tool("/usr/bin/shellcheck") {
+        output(Command::new("shellcheck").args(["postinst", "prerm", "test-install"]).current_dir(PACKAGING));
+    }
+}
+
+#[test]
+#[ignore = "soak: it compresses the binary twice"]
+fn the_installed_package_serves_mail() {
+    let (xtask, directory) = (Path::new(ROOST).with_file_name("xtask"), tempfile::tempdir().unwrap());
+    if !has_root() || !has_tool(xtask.to_str().unwrap()) || !has_tool("/usr/bin/systemd-analyze") {
+        return;
+    }
+    output(
+        Command::new(xtask).arg("package").env("ROOST_BIN", ROOST).env("CARGO_TARGET_DIR", directory.path()),
+    );
+    let fetched = output(
+        Command::new("sh").arg(format!("{PACKAGING}/test-install")).arg(directory.path().join("dist")),
+    );
+    assert!(fetched.contains("Subject: packaged"), "{fetched}");
+}
+
+#[test]
+fn roundcube_logs_in_reads_mail_and_saves_a_filter() {
+    if !has_root() || !has_tool("/usr/share/roundcube/plugins/managesieve") || !has_tool("/usr/bin/php") {
+        return;
+    }
+    let (mut node, [imap, sieve, web]) = (Node::start(), addresses());
+    node.edit_config("unix:run/imap", &imap.to_string());
+    node.restart_with("unix:run/managesieve", &sieve.to_string());
+    assert_eq!(deliver(&node, ADA, "greetings"), 250);
+    node.write("web/config.inc.php", &format!("<?php $config = ['db_dsnw' => 'sqlite:///@DIR@/web/db', 'imap_host' => '{imap}', 'managesieve_host' => '{sieve}',\n\
+         'plugins' => ['managesieve'], 'log_dir' => '@DIR@/web', 'temp_dir' => '@DIR@/web'];"));
+    std::fs::copy("/etc/roundcube/defaults.inc.php", node.path("web/defaults.inc.php")).unwrap();
+    let mut php = Command::new("php");
+    php.args(["-S", &web.to_string(), "-t", "/var/lib/roundcube/public_html"])
+        .env("ROUNDCUBE_CONFIG_DIR", node.path("web"));
+    let (_server, _) = (ChildGuard(php.stdin(Stdio::null()).spawn().unwrap()), connect_tcp(web));
+    let page = |query: &str, form: &str| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sSL", "--noproxy", "*", "-b", "jar", "-c", "jar", &format!("http://{web}/?{query}")])
+            .current_dir(node.path("web"));
+        output(curl.args(["-d", form].iter().filter(|_| !form.is_empty())))
+    };
+    let token = |page: &str| between(page, "\"request_token\":\"", "\"").to_owned();
+    page("_task=login&_action=login", &format!("_token={}&_user={ADA}&_pass=secret", token(&page("", ""))));
+    assert!(page("_task=mail&_action=list&_mbox=INBOX&_remote=1", "").contains("greetings"));
+    assert!(page("_task=mail&_action=show&_mbox=INBOX&_uid=1", "").contains("hello"));
+    let form = "_name=junk&_fid=&_enabled=1&_join=allof&_header[0]=subject&_rule_op[0]=contains&_rule_target[0][]=unwanted&_action_type[0]=discard";
+    page(
+        "_task=settings&_action=plugin.managesieve-save&_framed=1",
+        &format!("_token={}&{form}", token(&page("_task=settings&_action=plugin.managesieve", ""))),
+    );
+    assert_eq!(["unwanted", "wanted"].map(|subject| deliver(&node, ADA, subject)), [250; 2]);
+    assert_eq!(node.inbox_subjects(ADA), ["greetings", "wanted"], "{}", node.read("web/errors.log"));
+}

@@ -1,0 +1,168 @@
+//! Fixtures: private PostgreSQL, MariaDB, OpenLDAP and Redis servers from Debian's packages, on loopback.
+//!
+//! The TLS certificates are signed by `ca.pem` in the server's directory.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "a fixture uses real files, and panics on failure"
+)]
+
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, User};
+use tempfile::TempDir;
+
+pub const DB_PASSWORD: &str = "p@ss%41/word";
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const CERTIFICATES: &str = "new='openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256' && \
+    $new -subj /CN=ca -keyout ca.key -out ca.pem && \
+    $new -subj /CN=db -keyout a-1.key -out a-1.pem -CA ca.pem -CAkey ca.key \
+    -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
+
+pub struct DatabaseProcess {
+    directory: TempDir,
+    pub port: u16,
+    /// Shell commands that run the server, and a client for the SQL in `$1`.
+    serve: &'static str,
+    client: Option<&'static str>,
+    child: Option<Child>,
+}
+
+impl DatabaseProcess {
+    pub fn postgres() -> Option<Self> {
+        let serve = "exec $PG/postgres -D data -F -h 127.0.0.1 -p $PORT -k $PWD -c ssl=on \
+            -c ssl_cert_file=$PWD/a-1.pem -c ssl_key_file=$PWD/a-1.key";
+        let mut server = Self::new(
+            "/usr/lib/postgresql",
+            serve,
+            Some("$PG/psql -XqAt -h $PWD -p $PORT -U admin postgres -c \"$1\""),
+        )?;
+        server.run(
+            "$PG/initdb -N -D data -U admin -E UTF8 --locale=C --auth-local=trust --auth-host=scram-sha-256",
+            "",
+        );
+        server.start();
+        server.sql(&format!(
+            "CREATE USER roost PASSWORD '{DB_PASSWORD}' IN ROLE pg_read_all_data, pg_write_all_data"
+        ));
+        Some(server)
+    }
+
+    pub fn mariadb() -> Option<Self> {
+        let serve = "exec /usr/sbin/mariadbd --no-defaults --datadir=$PWD/data --socket=$PWD/socket --port=$PORT \
+            --bind-address=127.0.0.1 --skip-name-resolve --innodb-log-file-size=8M --character-set-server=utf8mb4 \
+            --ssl-cert=$PWD/a-1.pem --ssl-key=$PWD/a-1.key";
+        let mut server = Self::new(
+            "/usr/sbin/mariadbd",
+            serve,
+            Some("mariadb --no-defaults -N -S socket -u root mail -e \"$1\""),
+        )?;
+        let install = "mariadb-install-db --no-defaults --datadir=$PWD/data --skip-test-db --skip-name-resolve \
+            --auth-root-authentication-method=normal --innodb-log-file-size=8M && mkdir data/mail";
+        server.run(install, "");
+        server.start();
+        server.sql(&format!("GRANT SELECT, INSERT, UPDATE ON mail.* TO roost IDENTIFIED BY '{DB_PASSWORD}'"));
+        Some(server)
+    }
+
+    /// Only `cn=roost,o=mail` may search. A bind with an empty password succeeds, as in Active Directory.
+    pub fn slapd(entries: &str) -> Option<Self> {
+        let mut server = Self::new(
+            "/usr/sbin/slapd",
+            "exec /usr/sbin/slapd -d 0 -f slapd.conf -h ldap://127.0.0.1:$PORT",
+            None,
+        )?;
+        let schemas = ["core", "cosine", "inetorgperson"]
+            .map(|name| format!("include /etc/ldap/schema/{name}.schema\n"));
+        let config = "modulepath /usr/lib/ldap\nmoduleload back_mdb\nallow bind_anon_dn\n\
+            TLSCertificateFile a-1.pem\nTLSCertificateKeyFile a-1.key\nsizelimit size=500 size.prtotal=unlimited\n\
+            database mdb\nsuffix o=mail\ndirectory .\nmaxsize 1000000000\n\
+            index objectClass,mail eq\naccess to * by dn=cn=roost,o=mail read by * auth\n";
+        let base = format!(
+            "dn: o=mail\nobjectClass: organization\n\ndn: cn=roost,o=mail\nobjectClass: person\nsn: x\nuserPassword: {DB_PASSWORD}\n\n"
+        );
+        std::fs::write(server.path("slapd.conf"), schemas.concat() + config).unwrap();
+        std::fs::write(server.path("users.ldif"), base + entries).unwrap();
+        server.run("/usr/sbin/slapadd -q -f slapd.conf -l users.ldif", "");
+        server.start();
+        Some(server)
+    }
+
+    pub fn redis() -> Option<Self> {
+        let serve = "exec redis-server --bind 127.0.0.1 --port $PORT --appendonly yes --logfile log";
+        let mut server = Self::new("/usr/bin/redis-server", serve, Some("redis-cli -e -p $PORT $1"))?;
+        server.start();
+        Some(server)
+    }
+
+    fn new(program: &str, serve: &'static str, client: Option<&'static str>) -> Option<Self> {
+        if !std::path::Path::new(program).exists() {
+            crate::skip(&format!("{program} is missing"));
+            return None;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
+        let server = Self { directory, port: crate::reserve_port().port(), serve, client, child: None };
+        server.run(CERTIFICATES, "");
+        Some(server)
+    }
+
+    pub fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).display().to_string()
+    }
+
+    #[track_caller]
+    pub fn sql(&self, statements: &str) -> String {
+        self.run(self.client.unwrap(), statements)
+    }
+
+    pub fn start(&mut self) {
+        self.child = Some(self.shell(self.serve).spawn().unwrap());
+        let started = Instant::now();
+        let answers = |client| self.shell(client).arg("SELECT 1").output().unwrap().status.success();
+        while TcpStream::connect(("127.0.0.1", self.port)).is_err() || !self.client.is_none_or(answers) {
+            assert!(started.elapsed() < START_TIMEOUT, "the database did not start");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    pub fn stop(&mut self) {
+        let Some(mut child) = self.child.take() else { return };
+        // After SIGTERM, PostgreSQL would wait for its clients.
+        let signal = if self.serve.contains("postgres") { Signal::SIGINT } else { Signal::SIGTERM };
+        let _ = kill(Pid::from_raw(child.id().cast_signed()), signal);
+        child.wait().unwrap();
+    }
+
+    fn run(&self, script: &str, argument: &str) -> String {
+        let ran = self.shell(script).arg(argument).output().unwrap();
+        assert!(ran.status.success(), "{ran:?}");
+        String::from_utf8_lossy(&ran.stdout).trim().to_owned()
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("for PG in /usr/lib/postgresql/*/bin; do :; done; {script}"), "sh"]);
+        command
+            .current_dir(self.directory.path())
+            .env("PORT", self.port.to_string())
+            .env("TMPDIR", self.directory.path());
+        if nix::unistd::geteuid().is_root() {
+            let user = User::from_name("nobody").unwrap().unwrap();
+            command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+        }
+        command
+    }
+}
+
+impl Drop for DatabaseProcess {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

@@ -37,7 +37,8 @@ fn config_check_refuses_what_a_node_cannot_serve_with() {
         (without_run_as.replace("[node]\n", "[node]\nrun_as = \"no-such-user\"\n"), "no-such-user"),
         (format!("{sound}[tls]\ncertificate = \"absent.pem\"\nkey = \"absent.key\"\n"), "absent.pem"),
         (sound.replace("path = \"users\"", "path = \"absent-users\""), "absent-users"),
-        (format!("{sound}[sieve]\nafter = [\"run\"]\n"), "is not a file"),
+        (format!("{sound}[sieve]\nafter = [\"absent.sieve\"]\n"), "absent.sieve"),
+        (format!("{sound}[sieve]\nafter = [\"users\"]\n"), "has errors"),
         (sound.replace("unix:run/lmtp", "unix:absent/lmtp"), "absent"),
         (
             format!("{sound}[[tls.sni]]\nname = \"mail.*\"\ncertificate = \"a\"\nkey = \"b\"\n"),
@@ -73,7 +74,10 @@ fn common_spellings_are_accepted_and_errors_suggest_only_supported_values() {
     assert_eq!([&shown["quota"]["storage"], &shown["limits"]["message_size"]], ["3G", "25M"]);
     assert!(show("[node]\nid = \"2\"\n").fails(78).contains("1 to 255"));
     let output = show("[auth]\nmechanisms = [\"digest-md5\"]\n").fails(78);
-    assert!(output.contains("SCRAM-SHA-256") && !output.contains("OAUTH"), "{output}");
+    assert!(
+        output.contains("SCRAM-SHA-256") && output.contains("OAUTHBEARER") && !output.contains("MD5"),
+        "{output}"
+    );
 }
 
 #[test]

@@ -82,6 +82,8 @@ fn slapd() -> Option<(DatabaseProcess, String)> {
 fn start(kind: Kind, place: &Path, driver: &str, settings: &str) -> anyhow::Result<Server> {
     let mut server =
         Server::start(Setup { place: Some(place.to_owned()), ..servers::tuned(kind, Format::Maildir) })?;
+    // A server that has only bound its ports does not stop cleanly.
+    run_command(&mut server.imap(0)?, "LOGOUT")?;
     let (file, root) = (server.dir().join("users"), server.mail_root().display().to_string());
     fs::write(&file, settings.replace("ROOT", &root) + "default_pass_scheme = PLAIN\n")?;
     let config = fs::read_to_string(server.config_path())?

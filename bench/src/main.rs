@@ -20,6 +20,7 @@ mod run;
 mod servers;
 mod stores;
 mod subject;
+mod text_search;
 mod trace;
 
 use std::fs;
@@ -86,6 +87,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if arguments.list {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
         println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
+        println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
         for axis in &growth::AXES {
             println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
         }
@@ -99,6 +101,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         bail!(missing);
     }
     ensure!(arguments.rounds > 0, "--rounds must be at least 1");
+    if only == text_search::NAME {
+        return text_search::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
+    }
     if only == database_logins::NAME {
         return database_logins::measure(Stores::open(&arguments.data)?.path(), arguments.rounds);
     }

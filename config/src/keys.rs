@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use auth::passdb::{Network, SecretText};
 
+use crate::keys_search::{Events, Search, VirtualMailbox};
 use crate::listener::Listener;
 use crate::location::MailLocation;
 use crate::scripts::{PersonalScripts, ScriptSource};
-use crate::section::{Tables, reserved, section};
+use crate::section::{Tables, section};
 use crate::user_path::UserPath;
 use crate::value::{
-    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause, LogFormat,
-    LogLevel, MailFormat, Mechanism, Plaintext, Purpose, QuotaResource, ReplicationMode, ScoreType,
-    Separator, Service, SiteRole, Size, TlsVersion,
+    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause,
+    ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Pop3Workaround, Purpose,
+    QuotaResource, ReplicationMode, ScoreType, Separator, Service, SiteRole, Size, TlsVersion,
 };
 
 const SECOND: u64 = 1;
@@ -54,8 +55,10 @@ section! {
         lmtp: Lmtp = Lmtp::default(),
         /// Sieve filtering: outgoing mail, global scripts and header editing.
         sieve: Sieve = Sieve::default(),
-        /// Full-text search: nothing to set yet.
-        search: Search = Search,
+        /// The full-text index. It makes searches faster and never changes their results.
+        search: Search = Search::default(),
+        /// Notifications to other systems.
+        events: Events = Events::default(),
         /// Mailboxes that users share with each other.
         acl: Acl = Acl::default(),
         /// Resource limits and timeouts.
@@ -135,6 +138,9 @@ section! {
         /// Settings for a named mailbox in every account, like Dovecot's mailbox { } block. Must be the same
         /// on all nodes and at all sites.
         mailbox: Tables<Mailbox> = Tables::default(),
+        /// A mailbox in every account that shows the matching messages of other mailboxes. Must be the same on
+        /// all nodes of a site.
+        r#virtual: Tables<VirtualMailbox> = Tables::default(),
     }
 }
 
@@ -240,6 +246,9 @@ section! {
         /// Only they may connect to a listener that has proxy_protocol = true, or name a client's address with
         /// XCLIENT or ID.
         trusted_networks: Vec<Network> = Vec::new(),
+        /// Whether an IMAP client may use UNAUTHENTICATE to log in again on the same connection. Turn it off
+        /// behind a proxy that checks logins. It is never offered to trusted_networks.
+        unauthenticate: bool = true,
         /// Maximum number of password hashes computed concurrently. 0 means one per processor.
         hashes_max: u32 = 0,
         /// The dictionary that receives the time of each login, in UNIX seconds.
@@ -645,11 +654,6 @@ section! {
     }
 }
 
-reserved! {
-    /// `[search]`
-    Search
-}
-
 section! {
     /// `[acl]`
     Acl requires [] {
@@ -743,6 +747,11 @@ section! {
         /// Whether to allow only one POP3 session per account at a time (RFC 1939 §3). Dovecot allows several
         /// by default.
         pop3_lock: bool = true,
+        /// Dovecot's imap_client_workarounds: "delay-newmail", "tb-lsub-flags" and "tb-extra-mailbox-sep". The
+        /// last is always in effect.
+        imap_workarounds: Vec<ImapWorkaround> = Vec::new(),
+        /// Dovecot's pop3_client_workarounds: "outlook-no-nuls" and "oe-ns-eoh".
+        pop3_workarounds: Vec<Pop3Workaround> = Vec::new(),
     }
 }
 

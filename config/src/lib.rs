@@ -13,6 +13,7 @@ mod check;
 mod check_hooks;
 mod file;
 mod keys;
+mod keys_search;
 mod listener;
 mod location;
 mod nearest;
@@ -27,8 +28,9 @@ pub use file::{ConfigError, load};
 pub use keys::{
     Acl, Auth, Cluster, ClusterTls, Config, Dict, DictMap, ImapSieve, Limits, Listen, Lmtp, Log, Mail,
     Mailbox, Member, Metrics, Node, PassdbEntry, Quirks, Quota, QuotaWarning, Replication, ReplicationSite,
-    ReplicationUsers, ScoreHeader, Search, Sieve, Sni, Tls,
+    ReplicationUsers, ScoreHeader, Sieve, Sni, Tls,
 };
+pub use keys_search::{Events, Search, VirtualMailbox, Webhook};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};
 pub use options::PAM_SERVICE;
@@ -37,7 +39,8 @@ pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
 pub use user_path::UserPath;
 pub use value::{
-    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause, LogFormat,
-    LogLevel, MailFormat, Mechanism, Plaintext, Purpose, QuotaResource, ReplicationMode, ScoreType,
-    Separator, Service, SiteRole, Size, TlsVersion,
+    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, EventKind, ImapCause,
+    ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Pop3Workaround, Purpose,
+    QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator, Service, SiteRole, Size, TlsVersion,
+    VirtualPurpose,
 };

@@ -23,7 +23,12 @@ impl Config {
             .flatten();
         let secrets = databases()
             .flat_map(|entry| entry.settings.values().chain(&entry.dnpass))
-            .chain(urls.map(|url| &url.0));
+            .chain(
+                urls.chain(&self.search.url)
+                    .chain(self.events.webhook.iter().flat_map(|hook| &hook.url))
+                    .map(|url| &url.0),
+            )
+            .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret));
         let files = databases()
             .map(|entry| &entry.dovecot_file)
             .chain(self.dict.iter().map(|dict| &dict.dovecot_file));

@@ -170,7 +170,7 @@ macro_rules! section {
         }
 
         impl $crate::section::Section for $name {
-            const KEYS: &'static [&'static str] = &[$(stringify!($key)),*];
+            const KEYS: &'static [&'static str] = &[$($crate::section::key_name(stringify!($key))),*];
             const REQUIRED: &'static [&'static str] = &[$($required),*];
 
             fn read_key(
@@ -180,7 +180,7 @@ macro_rules! section {
                 path: &str,
                 reader: &mut $crate::file::Reader<'_>,
             ) {
-                $(if key == stringify!($key) {
+                $(if key == $crate::section::key_name(stringify!($key)) {
                     if let Some(read) = $crate::section::Item::read(value, path, reader) {
                         self.$key = read;
                     }
@@ -189,7 +189,7 @@ macro_rules! section {
 
             fn fields(&self) -> Vec<$crate::section::Field> {
                 vec![$($crate::section::Field {
-                    name: stringify!($key),
+                    name: $crate::section::key_name(stringify!($key)),
                     doc: &[$($doc),+],
                     shown: $crate::section::Item::shown(&self.$key),
                 }),*]
@@ -213,30 +213,7 @@ macro_rules! section {
 }
 pub(crate) use section;
 
-/// Declares a section reserved for a later version. It may appear in the file but must be empty.
-macro_rules! reserved {
-    ($(#[doc = $about:literal])+ $name:ident) => {
-        $(#[doc = $about])+
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub struct $name;
-
-        impl $crate::section::Item for $name {
-            fn read(
-                value: &toml::Spanned<toml::de::DeValue<'_>>,
-                path: &str,
-                reader: &mut $crate::file::Reader<'_>,
-            ) -> Option<Self> {
-                for (key, _) in value.get_ref().as_table().into_iter().flatten() {
-                    let message = format!("this version has nothing to set in [{path}]; leave {} out", key.get_ref());
-                    reader.complain(key.span(), message);
-                }
-                Some(Self)
-            }
-
-            fn shown(&self) -> $crate::section::Shown {
-                $crate::section::Shown::Table(Vec::new())
-            }
-        }
-    };
+/// Removes the `r#` of a key that is a Rust keyword.
+pub(crate) const fn key_name(field: &'static str) -> &'static str {
+    if let [b'r', b'#', ..] = field.as_bytes() { field.split_at(2).1 } else { field }
 }
-pub(crate) use reserved;

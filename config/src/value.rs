@@ -340,6 +340,47 @@ macro_rules! choices {
 }
 
 choices! {
+    /// Where the full-text index is kept.
+    SearchEngine {
+        Embedded = "embedded",
+        None = "none",
+        Opensearch = "opensearch",
+    }
+}
+choices! {
+    /// The special use of a virtual mailbox (RFC 6154).
+    VirtualPurpose {
+        All = "all",
+        Flagged = "flagged",
+    }
+}
+choices! {
+    /// A change that a webhook can receive.
+    EventKind {
+        MessageNew = "message_new",
+        MessageExpunged = "message_expunged",
+        FlagsChanged = "flags_changed",
+        MailboxChanged = "mailbox_changed",
+        Login = "login",
+        Quota = "quota",
+    }
+}
+choices! {
+    /// A concession to a faulty IMAP client.
+    ImapWorkaround {
+        DelayNewmail = "delay-newmail",
+        TbExtraMailboxSep = "tb-extra-mailbox-sep",
+        TbLsubFlags = "tb-lsub-flags",
+    }
+}
+choices! {
+    /// A concession to a faulty POP3 client.
+    Pop3Workaround {
+        OutlookNoNuls = "outlook-no-nuls",
+        OeNsEoh = "oe-ns-eoh",
+    }
+}
+choices! {
     /// How new accounts store messages.
     MailFormat { Maildir = "maildir", Mdbox = "mdbox", Sdbox = "sdbox" }
 }

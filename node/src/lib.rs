@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod delivery;
 pub mod descriptors;
 pub mod dicts;
+pub mod events;
 pub mod frontend;
 pub mod pool;
 pub mod programs;

@@ -48,6 +48,7 @@ pub struct Services {
     pub filter: Filter,
     pub quotas: Quotas,
     pub dicts: Dicts,
+    pub events: Arc<crate::events::EventQueue>,
     pub last_login: Option<LastLogin>,
     pub metrics: Arc<Metrics>,
     pub router: Router,

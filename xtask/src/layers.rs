@@ -7,10 +7,10 @@
 const LAYERS: [(&str, &str); 2] = [
     (
         "node/src/",
-        "main lib cli server frontend rebalance account_admin services delivery accounts cluster volume \
+        "main lib cli server frontend rebalance account_admin services delivery accounts events cluster volume \
          dicts programs descriptors pool telemetry time seeded_bugs",
     ),
-    ("mail/account/src/", "lib inspect owner handle reader api snapshot"),
+    ("mail/account/src/", "lib inspect owner virtual_mailbox handle reader api snapshot"),
 ];
 
 pub(crate) fn check(file: &str, text: &str) -> Vec<String> {

@@ -11,6 +11,7 @@ mod layers;
 mod licences;
 mod packages;
 mod readme;
+mod registries;
 mod release;
 mod runner;
 mod seeds;

@@ -14,7 +14,7 @@ use crate::{ci, release, seeds};
 const MINUTES_MAX: u64 = 7 * 24 * 60;
 /// Name prefixes of the server tests that have a seed or a size, and of the switches from Dovecot. The other
 /// server tests do the same on every run.
-const VARYING: [&str; 9] = [
+const VARYING: [&str; 11] = [
     "jepsen/suite::clients::",
     "jepsen/suite::kill::",
     "jepsen/suite::lock::",
@@ -23,6 +23,8 @@ const VARYING: [&str; 9] = [
     "roost/commands::faults::",
     "roost/commands::installations::",
     "roost/commands::killed::",
+    "roost/commands::text_index::",
+    "roost/commands::virtual_mailboxes::",
     "rpc/suite::garbage::",
 ];
 
@@ -41,6 +43,7 @@ pub(crate) fn minutes(text: &str) -> Result<u64> {
 pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
     let mut tests = ci::prepare(root)?;
     tests.retain(includes);
+    crate::registries::install_if_possible(root);
     release::provide_previous(root, &mut tests)?;
     // A short soak then spends its time on the tests that the gate never runs.
     tests.sort_by_key(|test| (!release::needs_previous(test), !test.is_soak_only));

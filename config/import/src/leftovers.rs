@@ -9,7 +9,10 @@ use crate::{Impact, Importer};
 
 const TABLE: &str = include_str!("leftovers.txt");
 const UNKNOWN: &str = "Roost has no equivalent of this setting or value, so it has no effect";
-const TRANSLATED_PLUGINS: [&str; 9] = [
+const TRANSLATED_PLUGINS: &[&str] = &[
+    "virtual",
+    "push_notification",
+    "imap_zlib",
     "quota",
     "imap_quota",
     "quota_clone",
@@ -31,6 +34,7 @@ impl Importer {
             ("fts", "fts"),
             ("fts", "language"),
             ("acl", "acl"),
+            ("push_notification", "push_notification"),
             ("zlib", "zlib_"),
             ("mailbox_alias", "mailbox_alias"),
         ] {

@@ -21,6 +21,7 @@ mod mail;
 mod output;
 mod quota;
 mod scripts;
+mod search;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -110,6 +111,7 @@ pub fn import(
     importer.mail();
     importer.quota();
     importer.scripts();
+    importer.search_and_push();
     let replica = importer.replica();
     importer.leftovers();
     let body = output::render(&importer.out);

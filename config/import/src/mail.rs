@@ -92,6 +92,11 @@ impl Importer {
         }
         let prefix = block.get("prefix").unwrap_or_default();
         let label = format!("namespace {} with prefix {prefix:?}", block.name);
+        if let Some(location) =
+            location(&mut block.clone()).as_deref().and_then(|location| location.strip_prefix("virtual:"))
+        {
+            return self.virtual_namespace(block, location, &label);
+        }
         match (block.get("type"), prefix.split_once(separator)) {
             (Some("shared"), Some((first, rest)))
                 if !first.contains(['%', '$']) && !first.eq_ignore_ascii_case("INBOX") =>
@@ -107,10 +112,7 @@ impl Importer {
                 &label,
                 "public mailboxes are not shown; adopt them into an account and list it in acl.public",
             ),
-            _ => self.unsupported(
-                &label,
-                "its mailboxes are not shown; Roost has no virtual mailboxes and one private namespace",
-            ),
+            _ => self.unsupported(&label, "its mailboxes are not shown; Roost has one private namespace"),
         }
     }
 

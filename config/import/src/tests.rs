@@ -38,10 +38,10 @@ fn each_loss_is_named_with_its_consequence_and_without_its_value() {
     for (more, expected) in [
         ("invented = hunter2", "invented: Roost has no equivalent"),
         ("plugin {;mail_crypt_global_private_key = hunter2;}", "encrypted messages"),
-        ("mail_plugins = $mail_plugins fts", "full-text"),
+        ("mail_plugins = $mail_plugins fts;plugin {;fts_tika = hunter2;}", "attachments"),
         ("mail_location = mbox:~/mail", "roost adopt"),
         ("userdb {;driver = passwd;}", "separate uid"),
-        ("namespace {;prefix = Virtual.;}", "virtual mailboxes"),
+        ("namespace {;prefix = Virtual.;location = virtual:~/virtual;}", "virtual mailboxes"),
         ("auth_ssl_require_client_cert = yes", "not enforced"),
         ("auth_mechanisms = plain gssapi", "gssapi"),
         ("protocols = $protocols submission", "submission"),
@@ -104,4 +104,45 @@ fn a_node_does_not_start_with_a_location_whose_uids_it_would_lose() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn search_push_and_workarounds_are_translated() {
+    let (config, unsupported) = with(
+        "mail_plugins = fts fts_elastic notify push_notification imap_zlib;plugin {;fts = elastic;\
+        fts_elastic = debug url=http://search.example.org:9200/m/;\
+        push_notification_driver = ox:url=http://push.example.org/in?a=b user_from_metadata;};\
+        protocol imap {;imap_client_workarounds = tb-lsub-flags delay-newmail;};\
+        pop3_client_workarounds = outlook-no-nuls,oe-ns-eoh",
+    );
+    let url = |text: &str| Some(config::DatabaseUrl(auth::passdb::SecretText::Inline(text.to_owned())));
+    assert_eq!(unsupported, "");
+    assert_eq!(config.search.url, url("http://search.example.org:9200"));
+    assert_eq!(config.events.webhook[0].url, url("http://push.example.org/in?a=b"));
+    assert_eq!((config.quirks.imap_workarounds.len(), config.quirks.pop3_workarounds.len()), (2, 2));
+}
+
+#[test]
+fn virtual_mailboxes_are_read_from_their_definitions() {
+    let root = tempfile::tempdir().unwrap();
+    for (name, text) in [
+        ("All", "\u{feff}# Everything\r\n*\r\n-Trash.*  \r\n  all\r\n"),
+        ("Mixed", "INBOX\n unseen\nSent\n flagged\n"),
+        ("Threads", "*\n inthread refs x-mailbox INBOX\n"),
+    ] {
+        std::fs::create_dir(root.path().join(name)).unwrap();
+        std::fs::write(root.path().join(name).join("dovecot-virtual"), text).unwrap();
+    }
+    let (config, unsupported) = with(&format!(
+        "mail_plugins = virtual;namespace v {{;prefix = Virtual.;location = virtual:{}:INDEX=~/v;\
+        mailbox All {{;special_use = \\All;}};}}",
+        root.path().display()
+    ));
+    let [all] = &config.mail.r#virtual[..] else { panic!("{unsupported}") };
+    assert_eq!(
+        (&*all.name, &*all.search, all.special_use),
+        ("Virtual/All", "all", Some(config::VirtualPurpose::All))
+    );
+    assert_eq!(all.mailboxes, ["*", "-Trash/*"]);
+    assert!(unsupported.contains("several searches") && unsupported.contains("INTHREAD"), "{unsupported}");
 }

@@ -205,7 +205,12 @@ fn unsupported_settings_are_refused_with_advice() {
     refused("[sieve]\nsubmission = \"localhost\"\n", 2, &["host and port", "127.0.0.1:25"]);
     refused("[sieve]\nprotected_headers = [\"X-Verified:\"]\n", 2, &["without colons", "X-Verified"]);
     refused("[sieve]\nprotected_headers = \"subject\"\n", 2, &["remove Subject"]);
-    refused("[search]\nindex = \"x\"\n", 2, &["nothing to set in [search]"]);
+    refused("[search]\nindex = \"x\"\n", 2, &["unknown key index in [search]"]);
+    refused("[search]\nengine = \"opensearch\"\n", 2, &["needs search.url"]);
+    refused("[[events.webhook]]\nurl = \"push.example.org\"\n", 2, &["https://"]);
+    refused("[[mail.virtual]]\nname = \"inbox\"\n", 2, &["another mailbox"]);
+    refused("[[mail.virtual]]\nname = \"A\"\nsearch = \"UNREAD\"\n", 3, &["Unknown search key UNREAD"]);
+    refused("[[mail.virtual]]\nname = \"A\"\nsearch = \"NOT 1:5\"\n", 3, &["message numbers"]);
     let two = "[[cluster.member]]\nid = 1\npeer = \"a:1\"\n[[cluster.member]]\nid = 2\npeer = \"b:1\"\n";
     let two = &format!("{two}[listen]\npeer = \"127.0.0.1:7001\"\n");
     refused(two, 4, &["check each other's certificates", "roost cluster pki"]);

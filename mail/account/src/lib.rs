@@ -17,6 +17,7 @@ pub mod inspect;
 pub mod owner;
 pub mod reader;
 pub mod snapshot;
+pub mod virtual_mailbox;
 
 pub use api::fencing::{Fencing, Witness};
 pub use api::open_retry::{OpenRetry, Shortfall};

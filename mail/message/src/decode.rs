@@ -3,9 +3,10 @@
 //! Mail is often damaged, so decoding is best-effort and never fails. Invalid base64 octets are skipped, an
 //! `=` that starts no escape is kept, and unknown charsets are decoded as lossy UTF-8.
 
-use crate::Span;
-pub use crate::charset::{Charset, CharsetDecoder, charset, knows_charset, to_text, undeclared};
 use crate::source::{PIECE_BYTES_MIN, Source};
+use crate::{MimePart, Span};
+
+pub use crate::charset::{Charset, CharsetDecoder, charset, knows_charset, to_text, undeclared};
 
 /// Target size of an output chunk.
 const PIECE_BYTES: usize = 8 << 10;
@@ -37,6 +38,24 @@ impl TransferEncoding {
         self.decode_span(&mut body, all, take);
     }
 
+    /// The length of a prefix of `input` that decodes independently of what follows it.
+    pub(crate) fn independent_len(self, input: &[u8]) -> usize {
+        let len = match self {
+            Self::Identity => None,
+            // An escape near the end may be incomplete.
+            Self::QuotedPrintable => {
+                memchr::memrchr(b'=', input).filter(|at| at + ESCAPE_BYTES_MAX >= input.len())
+            }
+            Self::Base64 => {
+                let start = memchr::memrchr(b'=', input).unwrap_or(0);
+                let digits = (start..input.len()).filter(|at| base64_value(input[*at]).is_some());
+                let incomplete = digits.clone().count() % 4;
+                digits.rev().take(incomplete).last()
+            }
+        };
+        len.filter(|len| *len > 0).unwrap_or(input.len())
+    }
+
     /// Like `decode`, but reads the body from a `Source`.
     pub(crate) fn decode_span(
         self,
@@ -47,9 +66,7 @@ impl TransferEncoding {
         let (mut pieces, mut group) = (ChunkSink::new(take), (0, 0));
         while let mut input @ [_, ..] = source.piece_of(body) {
             if self == Self::QuotedPrintable && (input.len() as u64) < body.len {
-                // An escape near the end may be incomplete, so leave it for the next chunk.
-                let from = input.len().saturating_sub(ESCAPE_BYTES_MAX).max(1);
-                input = memchr::memrchr(b'=', &input[from..]).map_or(input, |at| &input[..from + at]);
+                input = &input[..self.independent_len(input)];
             }
             let more = match self {
                 Self::Identity => input.chunks(PIECE_BYTES).all(&mut *pieces.consume),
@@ -63,6 +80,15 @@ impl TransferEncoding {
         }
         pieces.flush();
     }
+}
+
+/// Decodes the transfer encoding and the charset of a part. Stops when `take` returns `false`.
+pub(crate) fn text_of(part: &MimePart, source: &mut dyn Source, take: &mut dyn FnMut(&str) -> bool) {
+    let mut text =
+        CharsetDecoder::new(charset(part.mime.content_type.param("charset").unwrap_or(b"us-ascii")));
+    let transfer = TransferEncoding::named(part.mime.encoding.as_deref());
+    transfer.decode_span(source, part.body, &mut |piece| take(text.push(piece, false)));
+    take(text.push(b"", true));
 }
 
 /// Buffers decoded octets and passes them to a callback in chunks.

@@ -13,6 +13,8 @@
 //! - Recursion is bounded by [`Limits::depth_max`]. Memory is bounded by the other limits and the input size.
 
 mod address;
+pub mod binary;
+pub mod binary_encode;
 mod charset;
 pub mod collation;
 pub mod date;
@@ -24,6 +26,7 @@ pub mod header;
 mod ids;
 mod mime;
 mod parse;
+pub mod preview;
 pub mod received;
 pub mod search;
 pub mod section;
@@ -84,7 +87,7 @@ impl Span {
     }
 
     /// The span without its first `count` octets.
-    pub(crate) fn after(self, count: usize) -> Self {
+    pub fn after(self, count: usize) -> Self {
         Self { offset: self.offset.saturating_add(count as u64), len: self.len.saturating_sub(count as u64) }
     }
 
@@ -117,6 +120,20 @@ pub struct MimePart {
 }
 
 impl MimePart {
+    /// This part and all parts in it, in the order of the message. Embedded messages are included.
+    pub(crate) fn walk(&self) -> impl Iterator<Item = &Self> {
+        let mut todo = vec![self];
+        std::iter::from_fn(move || {
+            let part = todo.pop()?;
+            match &part.content {
+                Content::Leaf => {}
+                Content::Multipart(children) => todo.extend(children.iter().rev()),
+                Content::Message(inner) => todo.push(&inner.root),
+            }
+            Some(part)
+        })
+    }
+
     /// Returns the span that covers the header and the body.
     pub fn span(&self) -> Span {
         Span { offset: self.header.offset, len: self.header.len + self.body.len }

@@ -9,11 +9,10 @@
 
 use memchr::memmem::Finder;
 
-use crate::collation::fold;
-use crate::decode::{self, CharsetDecoder, TransferEncoding};
+use crate::collation::{fold, folded};
 use crate::header::{self, Field};
 use crate::source::Source;
-use crate::{Content, Limits, MimePart, addresses, words};
+use crate::{Content, Limits, MimePart, addresses, decode, words};
 
 /// Fields whose addresses are also searched in their parsed envelope form (RFC 3501 §6.4.4).
 const ADDRESS_FIELDS: [&[u8]; 4] = [b"from", b"to", b"cc", b"bcc"];
@@ -46,9 +45,9 @@ impl Needle {
 
     /// Implements IMAP's `HEADER name text`. An empty needle matches if the field exists.
     pub fn is_in_field(&self, header: &[u8], name: &[u8]) -> bool {
-        let has_addresses = ADDRESS_FIELDS.iter().any(|known| name.eq_ignore_ascii_case(known));
-        header::fields_named(header, name)
-            .any(|field| self.is_in_value(field.value) || has_addresses && self.is_in_addresses(&field))
+        header::fields_named(header, name).any(|field| {
+            self.is_in_value(field.value) || plain_addresses(&field).iter().any(|text| self.is_in_value(text))
+        })
     }
 
     fn is_in_value(&self, value: &[u8]) -> bool {
@@ -59,59 +58,91 @@ impl Needle {
         window.found
     }
 
-    /// Searches each address as `name <local@domain>`, without the comments, quotes and spaces that may break it up.
-    fn is_in_addresses(&self, field: &Field<'_>) -> bool {
-        // Skip parsing for the many fields in which nothing interrupts an address.
-        let is_filler = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'"';
-        let value = field.value;
-        let is_broken_up = memchr::memchr2(b'(', b'\\', value).is_some()
-            || memchr::memchr2_iter(b'@', b'.', value).any(|at| {
-                value[..at].last().is_some_and(is_filler) || value.get(at + 1).is_some_and(is_filler)
-            });
-        let limits = Limits::default();
-        is_broken_up
-            && addresses(&field.unfolded(limits.value_bytes_max), limits.addresses_max).iter().any(
-                |address| {
-                    let name = address.name.as_deref().unwrap_or_default();
-                    let written = |(local, domain)| [name, b" <", local, b"@", domain, b">"].concat();
-                    address.parts().map(written).is_some_and(|text| self.is_in_value(&text))
-                },
-            )
-    }
-
     /// Searches every field in this part's header, including the field names.
     fn is_in_header(&self, part: &MimePart, source: &mut dyn Source) -> bool {
         let header = source.copy(part.header, Limits::default().header_bytes_max);
         header::fields(&header).any(|field| self.is_in_value(field.raw))
     }
 
-    /// Implements IMAP's `TEXT`: searches the header and body of the message at `root`.
+    /// Implements IMAP's `TEXT`: searches all headers and the body of the message at `root`.
     pub fn is_in_message(&self, root: &MimePart, source: &mut dyn Source) -> bool {
-        self.is_empty() || self.is_in_header(root, source) || self.is_in_body(root, source)
+        self.is_empty()
+            || root.walk().any(|part| self.is_in_header(part, source))
+            || self.is_in_body(root, source)
     }
 
-    /// Implements IMAP's `BODY`: searches everything after the header, including the headers of nested parts.
-    /// The parser's depth limit bounds the recursion.
-    pub fn is_in_body(&self, part: &MimePart, source: &mut dyn Source) -> bool {
-        match &part.content {
-            _ if self.is_empty() => true,
-            Content::Multipart(children) => children.iter().any(|child| self.is_in_message(child, source)),
-            Content::Message(inner) => self.is_in_message(&inner.root, source),
-            Content::Leaf => {
-                let kind = &part.mime.content_type;
-                (kind.is_kind("text") || kind.is_kind("message")) && self.is_in_text(part, source)
-            }
-        }
+    /// Implements IMAP's `BODY`, which matches no header field of any part (RFC 9051 §6.4.4).
+    pub fn is_in_body(&self, root: &MimePart, source: &mut dyn Source) -> bool {
+        self.is_empty() || root.walk().any(|part| has_text(part) && self.is_in_text(part, source))
     }
 
     fn is_in_text(&self, part: &MimePart, source: &mut dyn Source) -> bool {
-        let charset = part.mime.content_type.param("charset").unwrap_or(b"us-ascii");
-        let mut text = CharsetDecoder::new(decode::charset(charset));
         let mut window = Window::new(&self.finder, false);
-        let transfer = TransferEncoding::named(part.mime.encoding.as_deref());
-        transfer.decode_span(source, part.body, &mut |piece| !window.push(text.push(piece, false)));
-        window.found || window.push(text.push(b"", true))
+        decode::text_of(part, source, &mut |piece| !window.push(piece));
+        window.found
     }
+}
+
+/// Where in a message a text is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Region {
+    Header,
+    Body,
+}
+
+/// Passes all text in which a needle can match to `take`, folded and in pieces. An index relies on this
+/// being complete. A line feed ends each field and part.
+pub fn searchable_text(root: &MimePart, source: &mut dyn Source, take: &mut dyn FnMut(Region, &str)) {
+    for part in root.walk() {
+        let mut take_field = |text: &[u8]| {
+            words::decode_into(text.trim_ascii(), &mut |piece| take(Region::Header, &folded(piece)));
+            take(Region::Header, "\n");
+        };
+        for field in header::fields(&source.copy(part.header, usize::MAX)) {
+            take_field(field.raw);
+            // HEADER decodes the value alone, which can give another text.
+            if !field.raw.is_ascii() || field.raw.contains(&b'?') || field.raw.contains(&0x1b) {
+                take_field(field.value);
+            }
+            plain_addresses(&field).iter().for_each(|text| take_field(text));
+        }
+        if has_text(part) {
+            decode::text_of(part, source, &mut |piece| {
+                take(Region::Body, &folded(piece));
+                true
+            });
+            take(Region::Body, "\n");
+        }
+    }
+}
+
+fn has_text(part: &MimePart) -> bool {
+    let kind = &part.mime.content_type;
+    matches!(part.content, Content::Leaf) && (kind.is_kind("text") || kind.is_kind("message"))
+}
+
+/// Each address as `name <local@domain>`, if comments, quotes or spaces may break one up in this field.
+fn plain_addresses(field: &Field<'_>) -> Vec<Vec<u8>> {
+    let is_filler = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'"';
+    let value = field.value;
+    let is_broken_up = || {
+        memchr::memchr2(b'(', b'\\', value).is_some()
+            || memchr::memchr2_iter(b'@', b'.', value).any(|at| {
+                value[..at].last().is_some_and(is_filler) || value.get(at + 1).is_some_and(is_filler)
+            })
+    };
+    if !ADDRESS_FIELDS.iter().any(|name| field.is(name)) || !is_broken_up() {
+        return Vec::new();
+    }
+    let limits = Limits::default();
+    let written = |address: &crate::Address| {
+        let (local, domain) = address.parts()?;
+        Some([address.name.as_deref().unwrap_or_default(), b" <", local, b"@", domain, b">"].concat())
+    };
+    addresses(&field.unfolded(limits.value_bytes_max), limits.addresses_max)
+        .iter()
+        .filter_map(written)
+        .collect()
 }
 
 fn collapse_spaces(text: &mut Vec<u8>) {
@@ -216,7 +247,7 @@ mod tests {
         let wire = b"Subject: top\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\nContent-Type: text/plain; charset=iso-8859-1\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\ncaf=\r\n=E9 noir\r\n--b\r\nContent-Type: application/x\r\n\r\nsecret\r\n--b\r\nContent-Type: text/html; name=\"Report\"\r\nContent-Transfer-Encoding: base64\r\n\r\nPGI+aGVs\r\nbG88L2I+\r\n--b--\r\n";
         assert!(in_body(wire, "CAFÉ NOIR"));
         assert!(in_body(wire, "<b>hello"));
-        assert!(in_body(wire, "report"));
+        assert!(!in_body(wire, "report") && in_message(wire, "report"));
         assert!(!in_body(wire, "secret"));
         assert!(!in_body(wire, "top"));
         assert!(in_message(wire, "TOP"));

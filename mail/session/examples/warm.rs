@@ -228,6 +228,8 @@ impl Client {
             tls_available: true,
             plaintext_without_tls: false,
             may_forward: false,
+            may_compress: false,
+            may_unauthenticate: false,
             mechanisms_plain: Arc::new([]),
             mechanisms_tls: Arc::new(["PLAIN".to_owned()]),
             host: "localhost".into(),
@@ -244,6 +246,7 @@ impl Client {
             sharing: None,
             reads_only: false,
             sieve_url: None,
+            workarounds: Default::default(),
         };
         let (now, unix_s) = (now(), i64::try_from(unix_time().as_secs())?);
         let mut client = Self { session: Imap::new(connection, options, now, unix_s), now };

@@ -149,7 +149,18 @@ pub enum Output {
     Request(Ticket, BackendRequest),
     /// Start the TLS handshake. Earlier output is plaintext and later output is encrypted.
     StartTls,
+    /// Change the connection after all earlier output. The bytes are the input that followed the command.
+    Switch(Switch, Bytes),
     Close(CloseReason),
+}
+
+/// A change that the node with the client's socket makes to an IMAP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Switch {
+    /// Start DEFLATE in both directions (RFC 4978).
+    Compress,
+    /// End compression, and replace the session by one that is not logged in (RFC 8437).
+    Unauthenticate,
 }
 
 /// Why a session ended, for the log.
@@ -200,6 +211,8 @@ pub enum BackendRequest {
     Read(Read),
     /// IMAP: drive a shared-mailbox session. Only [`SharedSession::Listen`] has a reply, `SharedOutput`.
     Visit(SharedSession),
+    /// IMAP: like `Visit`, for a separate session that only reports events for NOTIFY.
+    Watch(SharedSession),
     /// IMAP: notify user `to` of gaining (`on`) or losing access to a mailbox of this account. No reply.
     Announce {
         mailbox: MailboxName,
@@ -248,6 +261,7 @@ pub enum SharedSession {
         root: Option<MailboxName>,
         condstore: bool,
         qresync: bool,
+        modes: imap::Modes,
         subscribed: BTreeSet<MailboxName>,
     },
     Send {
@@ -287,6 +301,7 @@ pub struct GuestLogin {
     /// Whether the client has enabled CONDSTORE (RFC 7162).
     pub condstore: bool,
     pub qresync: bool,
+    pub modes: imap::Modes,
     /// The user's subscriptions below `root`.
     pub subscribed: BTreeSet<MailboxName>,
 }
@@ -352,6 +367,15 @@ pub enum Read {
     /// Read whole messages, stopping at the first that is unreadable or has the wrong length. Reply:
     /// `Octets`, with the messages concatenated.
     Whole { mailbox: MailboxId, messages: Vec<MessageView> },
+    /// Measure a range of a message without its transfer encodings. Reply: `Layout`.
+    Layout {
+        mailbox: MailboxId,
+        message: Box<MessageView>,
+        parts: Arc<message::MimePart>,
+        span: message::Span,
+    },
+    /// Use the text index to exclude messages of the view from the query's text keys. Reply: `Narrowed`.
+    Narrow { view: Arc<account::MailboxView>, query: Arc<Query> },
     /// Test each message against the query.
     Search { mailbox: MailboxId, messages: Vec<MessageView>, query: Arc<Query> },
     /// Get the values needed to sort or thread each message.
@@ -371,6 +395,9 @@ pub enum BackendReply {
     Described(Vec<Result<Description, ReadFailed>>),
     Octets(Result<Bytes, ReadFailed>),
     SharedOutput(Result<Bytes, SharedSessionError>),
+    Layout(Result<Arc<message::binary::DecodedLayout>, ReadFailed>),
+    /// A query with the same matches in the view.
+    Narrowed(Arc<Query>),
     /// Whether each requested message matches the query.
     Found(Vec<Result<bool, ReadFailed>>),
     /// The sort values of each requested message.
@@ -459,6 +486,10 @@ pub struct Connection {
     pub remote: IpAddr,
     /// Whether the client is a trusted proxy, which may name its own client's address.
     pub may_forward: bool,
+    /// Whether the node with the client's socket offers COMPRESS.
+    pub may_compress: bool,
+    /// Whether that node offers UNAUTHENTICATE.
+    pub may_unauthenticate: bool,
     pub tls: bool,
     /// STARTTLS or STLS can be offered.
     pub tls_available: bool,

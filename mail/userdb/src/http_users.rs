@@ -4,7 +4,7 @@ use auth::Unavailable;
 use auth::passdb::{Lookup, LookupPurpose, UserRow, UserSource};
 use serde_json::Value;
 
-use crate::http_client::{HttpRequest, HttpService, tls_config};
+use crate::http_service::{HttpRequest, HttpService, tls_config};
 use crate::settings::Settings;
 use crate::{ReadFile, SettingsError, json};
 

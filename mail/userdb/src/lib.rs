@@ -10,7 +10,7 @@
 
 pub mod dict;
 mod dict_users;
-mod http_client;
+mod http_service;
 mod http_users;
 mod json;
 mod ldap;
@@ -21,10 +21,11 @@ mod sql;
 mod system;
 
 use std::io;
-
 use std::sync::Arc;
 
 use auth::passdb::{ExternalDriver, ExternalOptions, UserSource};
+
+pub use settings::read_secret;
 
 pub use dovecot_conf::ReadFile;
 

@@ -20,6 +20,17 @@ pub(crate) struct Settings {
     pub(crate) blocks: Block,
 }
 
+/// Resolves "file:PATH" and "env:NAME" in the value of `key`.
+pub fn read_secret(key: &str, value: &SecretText, read: ReadFile<'_>) -> Result<String, SettingsError> {
+    Ok(match value {
+        SecretText::Inline(text) => text.clone(),
+        SecretText::File(file) => read_text(file, read)?.trim().to_owned(),
+        SecretText::Environment(name) => std::env::var(name).map_err(|_| {
+            SettingsError::invalid(key, format!("the environment variable {name} is not set"))
+        })?,
+    })
+}
+
 impl Settings {
     pub(crate) fn load(
         file: Option<&Path>,
@@ -32,13 +43,7 @@ impl Settings {
             settings.values = std::mem::take(&mut settings.blocks.settings).into_iter().collect();
         }
         for (key, value) in overrides {
-            let value = match value {
-                SecretText::Inline(text) => text.clone(),
-                SecretText::File(file) => read_text(file, read)?.trim().to_owned(),
-                SecretText::Environment(name) => std::env::var(name).map_err(|_| {
-                    SettingsError::invalid(key, format!("the environment variable {name} is not set"))
-                })?,
-            };
+            let value = read_secret(key, value, read)?;
             if *key == "url" {
                 settings.urls.push(value);
             } else {

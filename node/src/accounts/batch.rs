@@ -170,6 +170,10 @@ impl Account {
     /// Clears the published state after the owner has been dropped.
     pub(super) fn mark_closed(&self) {
         *self.reader.lock() = None;
+        *self.text.index.lock() = None;
+        if self.activity.sessions() == 0 {
+            self.virtuals.all.iter().for_each(account::virtual_mailbox::VirtualMailbox::unload);
+        }
         self.epoch.store(0, Ordering::Relaxed);
         self.times.pending_bodies.store(0, Ordering::Relaxed);
         self.snapshot.send_replace(None);

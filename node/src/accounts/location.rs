@@ -183,6 +183,7 @@ impl Account {
     pub fn forget_witness(&self, epoch: Epoch) -> Result<(), AccountError> {
         self.shared.epochs.forget(self.id, epoch)?;
         caches::remove(&*self.shared.fs, &self.shared.caches, self.id);
+        self.remove_text_index();
         Ok(())
     }
 }

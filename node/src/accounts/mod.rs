@@ -12,6 +12,7 @@
 //!   responds.
 
 pub mod accept_loss;
+mod announce;
 mod batch;
 pub mod caches;
 mod descriptors;
@@ -35,9 +36,11 @@ pub(crate) mod sieve_lock;
 mod spool_sync;
 pub mod suspended;
 pub mod takeovers;
+pub mod text_index;
 mod timers;
 mod uid_wait;
 pub mod usage;
+pub mod virtuals;
 pub mod witness;
 
 use std::collections::{BTreeSet, HashMap};
@@ -121,6 +124,9 @@ pub struct RegistryContext {
     pub threads: Arc<IoPool>,
     pub directory: Arc<AccountDirectory>,
     pub slots: AccountSlots,
+    pub virtuals: Vec<Arc<account::virtual_mailbox::VirtualDefinition>>,
+    pub indexer: Option<text_index::TextIndexer>,
+    pub events: Arc<crate::events::EventQueue>,
 }
 
 /// Provides the epoch under which this node may own an account. Methods block unless noted.
@@ -186,6 +192,9 @@ pub struct Account {
     pub sieve_locks: SieveLocks,
     pub activity: Arc<AccountActivity>,
     pub quota: AccountQuota,
+    pub virtuals: virtuals::AccountVirtuals,
+    text: text_index::AccountText,
+    announcements: announce::Announcements,
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
     times: AccountTimers,
@@ -333,6 +342,9 @@ impl Account {
             sieve_locks: SieveLocks::default(),
             activity: Arc::default(),
             quota: AccountQuota::default(),
+            virtuals: virtuals::AccountVirtuals::new(&registry.shared.virtuals),
+            text: Default::default(),
+            announcements: Default::default(),
             times: AccountTimers::default(),
             opening: AccountOpener::default(),
             rollback_check: rollback_check::RollbackCheck::new(&registry.shared.replicator, user),
@@ -511,6 +523,9 @@ impl Account {
         let fs = Arc::clone(&shared.fs);
         let epoch = shared.epochs.epoch(self.id)?;
         let home = self.find_home()?.with_scripts(self.script_paths());
+        if !shared.virtuals.is_empty() {
+            *self.virtuals.directory.lock() = home.roost_dir().join("virtual");
+        }
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded_bugs::volume::witness(&witness, &fs, &home)?;
@@ -579,7 +594,7 @@ impl Account {
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
         let usage_before = self.usage_for_warnings().filter(|_| requests.iter().any(is_user_change));
-        let answers = owner.commit(now(), requests);
+        let answers = self.commit_announced(owner, requests);
         self.assign_fallback_uids(owner);
         self.publish(owner);
         if let Some(before) = usage_before {
@@ -600,13 +615,15 @@ impl Account {
             let selected = self.activity.selected();
             let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));
             let looks = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
-            let looked = owner.commit(now(), looks);
+            let looked = self.commit_announced(owner, looks);
             for refused in looked.into_iter().filter_map(Result::err) {
                 tracing::warn!(user = %self.user, %refused, "cannot rescan a mailbox for external changes");
             }
         }
         self.assign_fallback_uids(owner);
+        let before = owner.snapshot();
         owner.tick(now());
+        self.announce(owner, &before, false);
     }
 }
 

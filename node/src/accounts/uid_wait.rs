@@ -7,7 +7,7 @@ use std::time::Duration;
 use account::api::AccountResponse;
 use account::{Owner, Refused, Request};
 
-use super::{Account, now};
+use super::Account;
 
 /// Maximum time that a client waits for UIDs. The home site normally replies in one round trip.
 const WAIT: Duration = Duration::from_secs(1);
@@ -35,17 +35,23 @@ impl Account {
         }
     }
 
-    /// Whether the account has sessions and messages that are still without UIDs.
-    pub(super) fn needs_uids(&self) -> bool {
-        self.activity.sessions() > 0 && self.times.pending_uids.load(Ordering::Relaxed) > 0
+    /// Whether a session or a webhook is waiting for new messages.
+    fn has_audience(&self) -> bool {
+        self.activity.sessions() > 0 || !self.announcements.awaited.lock().is_empty()
     }
 
-    /// Assigns UIDs locally if the home site does not respond and the account has sessions.
+    /// Whether messages are awaited that are still without UIDs.
+    pub(super) fn needs_uids(&self) -> bool {
+        self.has_audience() && self.times.pending_uids.load(Ordering::Relaxed) > 0
+    }
+
+    /// Assigns UIDs locally if the home site does not respond and the messages are awaited.
     pub(super) fn assign_fallback_uids(&self, owner: &mut Owner) {
-        if self.activity.sessions() == 0 || !owner.is_healthy() || !owner.has_assignable_uids() {
+        if !self.has_audience() || !owner.is_healthy() || !owner.has_assignable_uids() {
             return;
         }
-        for refused in owner.commit(now(), vec![Request::Number]).into_iter().filter_map(Result::err) {
+        for refused in self.commit_announced(owner, vec![Request::Number]).into_iter().filter_map(Result::err)
+        {
             log(&self.user, &refused);
         }
     }

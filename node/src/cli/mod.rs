@@ -312,9 +312,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
             commands::journal::show(context, &args).await
         }
         Command::Account(command) => commands::account::run(context, &command).await,
-        Command::Index(commands::index::IndexCommand::Rebuild(args)) => {
-            commands::index::rebuild(context, &args).await
-        }
+        Command::Index(command) => commands::index::run(context, &command).await,
         Command::Stats(_) => commands::stats::run(context).await,
         Command::Explain(args) => commands::explain::run(context, &args).await,
         Command::Lock(commands::lock::LockCommand::Show(args)) => commands::lock::show(context, &args).await,

@@ -16,7 +16,7 @@ use crate::delivery::run_scripts;
 use crate::descriptors::{self, FileLimit};
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
-use crate::server::{options, peer_listener, privileges, sockets};
+use crate::server::{options, peer_listener, privileges, search_options, sockets};
 
 /// The longest path of a UNIX socket on Linux.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -71,6 +71,8 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", run_scripts::options(config).map(drop));
     report.record_error("", options::quotas(config).map(drop));
+    report.record_error("", search_options::search_engine(config, &keys).map(drop));
+    report.record_error("", search_options::webhooks(config, &keys).map(drop));
     for dict in config.dict.iter() {
         report.record_error("", options::dict(dict, &keys).map(drop));
     }

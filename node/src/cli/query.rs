@@ -58,7 +58,7 @@ impl ParsedQuery {
         let recent = Uid::new(view.recent.load(std::sync::atomic::Ordering::Acquire).saturating_add(1));
         let last = Uid::new(u32::MAX);
         let recent = recent.zip(last).into_iter().collect();
-        let criteria = Criteria { view, recent, now_unix_s, site: None, translated: None };
+        let criteria = Criteria { saved: &[], view, recent, now_unix_s, site: None, translated: None };
         self.compile(name, &criteria)
     }
 

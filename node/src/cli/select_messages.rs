@@ -68,6 +68,7 @@ pub(crate) async fn expunged(context: &Context, one: &SelectedAccount) -> Result
 /// Searches the mailboxes, blocking the thread. If the query needs a message's content, a missing file is a
 /// non-match and any other read failure is an error.
 pub(crate) fn search(
+    account: &Arc<crate::accounts::Account>,
     mailboxes: &SearchedMailboxes,
     reader: &Reader,
     typed: &ParsedQuery,
@@ -75,6 +76,14 @@ pub(crate) fn search(
     let mut all = Vec::new();
     for (name, view) in mailboxes {
         let query = typed.for_mailbox(name, view, time::unix_s())?;
+        // The index follows the current mailboxes, and expunged mail has views of its own.
+        let is_current = account.snapshot().is_some_and(|snapshot| {
+            snapshot
+                .by_id(view.id)
+                .and_then(|(_, entry)| entry.view.as_ref())
+                .is_some_and(|current| Arc::ptr_eq(current, view))
+        });
+        let query = is_current.then(|| account.narrow(view, &query)).flatten().unwrap_or(query);
         let mut messages = Vec::new();
         let mut unsure: Vec<MessageView> = Vec::new();
         for message in view.iter() {
@@ -115,8 +124,8 @@ pub(crate) async fn search_in(
     mailboxes: SearchedMailboxes,
     typed: &ParsedQuery,
 ) -> Result<Vec<MailboxMatches>, Failure> {
-    let (reader, typed) = (one.reader()?, typed.clone());
-    one.services.threads.run_command(move || search(&mailboxes, &reader, &typed)).await?
+    let (account, reader, typed) = (Arc::clone(&one.account), one.reader()?, typed.clone());
+    one.services.threads.run_command(move || search(&account, &mailboxes, &reader, &typed)).await?
 }
 
 pub(crate) fn unreadable(name: &MailboxName, message: &MessageView, error: account::ReadError) -> Failure {

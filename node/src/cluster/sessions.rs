@@ -267,6 +267,15 @@ impl SessionRegistration {
         }
     }
 
+    /// Detaches the session from its user and account.
+    pub fn unbind(&self) {
+        self.sessions.edit(self.number, |who| (who.user, who.mailbox) = (None, None));
+        if let Some(entry) = self.sessions.lock().get_mut(&self.number) {
+            entry.account = None;
+            entry.end.send_replace(SessionSignal::None);
+        }
+    }
+
     pub fn set_remote(&self, remote: IpAddr) {
         self.sessions.edit(self.number, |who| who.remote = remote);
     }

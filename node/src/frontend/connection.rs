@@ -75,7 +75,7 @@ pub struct ClientConnection {
 }
 
 /// Why the local session loop returned.
-enum SessionExit {
+pub(super) enum SessionExit {
     Closed(CloseReason),
     /// The session continues on another node and must be proxied there.
     Proxied(Box<ProxyUpstream>),
@@ -102,6 +102,8 @@ enum Event {
 enum OutputRound {
     Quiet,
     Drained,
+    /// With the unread input, and the output that is not written yet.
+    Switch(session::Switch, Bytes, Vec<Bytes>),
     Closed(CloseReason),
     Broken(io::Error),
 }
@@ -128,6 +130,7 @@ impl ClientConnection {
         let mut changes: Option<watch::Receiver<_>> = None;
         let mut told_stopping = false;
         let mut last_input = time::now();
+        self.backend.may_unauthenticate = self.resuming.connection.may_unauthenticate;
         let taking_part = self.backend.joined.is_some();
         self.bind_account();
         loop {
@@ -140,6 +143,14 @@ impl ClientConnection {
                     continue;
                 }
                 OutputRound::Quiet => {}
+                OutputRound::Switch(switch, unread, reply) => {
+                    self.report(last_input);
+                    if let Some(exit) = Box::pin(self.switch(switch, unread, reply)).await {
+                        return exit;
+                    }
+                    self.session.handle(time::now(), Input::Drained);
+                    continue;
+                }
             }
             self.report(last_input);
             if changes.is_none() {
@@ -173,7 +184,8 @@ impl ClientConnection {
                     let snapshot = changes.as_mut().and_then(|changes| changes.borrow_and_update().clone());
                     if let Some(snapshot) = snapshot {
                         self.backend.joined.iter_mut().for_each(|joined| joined.update_snapshot(&snapshot));
-                        self.session.handle(time::now(), Input::Changed(snapshot));
+                        Box::pin(self.backend.refresh_virtual()).await;
+                        self.session.handle(time::now(), Input::Changed(self.backend.with_virtual(snapshot)));
                     }
                 }
                 // The top of the loop handles the new lease state before anything else.
@@ -222,7 +234,7 @@ impl ClientConnection {
     fn push_snapshot(&mut self) {
         let snapshot = self.backend.joined.as_ref().and_then(SessionAccount::snapshot);
         if let Some(snapshot) = snapshot {
-            self.session.handle(time::now(), Input::Changed(snapshot));
+            self.session.handle(time::now(), Input::Changed(self.backend.with_virtual(snapshot)));
         }
     }
 
@@ -272,7 +284,11 @@ impl ClientConnection {
             }
             self.backend.detach();
             let unread = pipe.take_unread();
-            pipe.send_moved(MovedSession { export: export.bytes().clone(), unread });
+            pipe.send_moved(MovedSession {
+                export: export.bytes().clone(),
+                unread,
+                ..MovedSession::default()
+            });
             return Some(SessionExit::Closed(CloseReason::Moved));
         }
         let login = Login::Resumed { export: export.bytes().clone() };
@@ -321,7 +337,7 @@ impl ClientConnection {
     }
 
     /// Installs a resumed session, which this node serves from now on.
-    fn replace(&mut self, resumed: ResumedSession) {
+    pub(super) fn replace(&mut self, resumed: ResumedSession) {
         let ResumedSession { session, backend } = resumed;
         (self.session, self.backend) = (session, backend);
         self.published = SessionActivity::default();
@@ -358,6 +374,13 @@ impl ClientConnection {
         self.metrics.forwarded_sessions.get_or_create(&by).dec();
         match carried {
             ProxyOutcome::Closed(closing) => Some(closing),
+            ProxyOutcome::Unauthenticated { reply, unread } => {
+                if let Err(error) = self.write(&mut vec![reply]).await {
+                    return Some(broken(&error));
+                }
+                self.unauthenticate(&unread);
+                None
+            }
             ProxyOutcome::Local(resumed) => {
                 self.replace(*resumed);
                 None
@@ -388,24 +411,26 @@ impl ClientConnection {
         loop {
             match self.session.poll() {
                 Some(Output::Send(bytes)) => {
+                    // The last piece always stays pending, because a switch needs its reply unwritten.
+                    if pending.iter().map(Bytes::len).sum::<usize>() >= WRITE_BYTES
+                        && let Err(error) = self.write(&mut pending).await
+                    {
+                        return OutputRound::Broken(error);
+                    }
                     if !self.may_send().await {
                         return OutputRound::Broken(io::Error::other(
                             "this node does not own the account any more",
                         ));
                     }
                     pending.push(bytes);
-                    if pending.iter().map(Bytes::len).sum::<usize>() < WRITE_BYTES {
-                        continue;
-                    }
-                    wrote = true;
-                    if let Err(error) = self.write(&mut pending).await {
-                        return OutputRound::Broken(error);
-                    }
                 }
                 Some(Output::Request(ticket, request)) => {
                     if let session::BackendRequest::SetClientAddress(remote) = request {
                         self.registration.set_remote(remote);
                         self.resuming.connection.remote = remote;
+                    }
+                    if matches!(request, session::BackendRequest::Account(account::Request::Observe { .. })) {
+                        self.backend.note_selection(|| self.session.activity().mailbox);
                     }
                     if let Some(work) = Box::pin(self.backend.submit(ticket, request)).await {
                         working.push(work);
@@ -419,6 +444,7 @@ impl ClientConnection {
                         return OutputRound::Broken(error);
                     }
                 }
+                Some(Output::Switch(switch, unread)) => return OutputRound::Switch(switch, unread, pending),
                 Some(Output::Close(closing)) => {
                     // Ignore errors, because the client may already be gone.
                     let _ = self.write(&mut pending).await;
@@ -467,6 +493,7 @@ impl ClientConnection {
         let acceptor = self.acceptor.clone().ok_or_else(|| io::Error::other("no certificate"))?;
         self.stream.encrypt(&acceptor, HANDSHAKE).await?;
         self.backend.tls_started();
+        self.resuming.connection.tls = true;
         self.session.handle(time::now(), Input::TlsStarted);
         Ok(())
     }
@@ -539,7 +566,7 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
     }
 }
 
-fn broken(error: &io::Error) -> CloseReason {
+pub(super) fn broken(error: &io::Error) -> CloseReason {
     if error.kind() == io::ErrorKind::TimedOut {
         return CloseReason::TimedOut("the client stopped reading");
     }

@@ -53,6 +53,7 @@ pub struct Frontend {
     pub admit: Arc<SessionAdmitter>,
     pub acceptor: Option<TlsAcceptor>,
     pub offers_starttls: bool,
+    pub offers_unauthenticate: bool,
     pub host: Arc<str>,
     pub connections_max: usize,
     /// Maximum unauthenticated connections per client address.
@@ -279,7 +280,9 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
     let _ = match stream {
         Stream::Tcp(socket) => nix::unistd::write(socket, line.as_bytes()),
         Stream::Unix(socket) => nix::unistd::write(socket, line.as_bytes()),
-        Stream::Gone | Stream::Tls(_) | Stream::Proxied(_) | Stream::InProcess(_) => Ok(0),
+        Stream::Gone | Stream::Deflate(_) | Stream::Tls(_) | Stream::Proxied(_) | Stream::InProcess(_) => {
+            Ok(0)
+        }
     };
 }
 
@@ -333,6 +336,9 @@ fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
         remote,
         tls,
         may_forward: auth.is_trusted(remote),
+        may_compress: true,
+        // A proxy has checked one login, and does not expect a second.
+        may_unauthenticate: front.offers_unauthenticate && !auth.is_trusted(remote),
         tls_available: front.offers_starttls && front.acceptor.is_some(),
         plaintext_without_tls: auth.plaintext_allowed(false, loopback),
         mechanisms_plain: mechanisms(false),

@@ -4,6 +4,7 @@
 
 pub mod backend;
 pub mod connection;
+pub mod deflate;
 pub mod key_files;
 pub mod lease_loss;
 pub mod listener;
@@ -16,4 +17,5 @@ pub mod resume;
 pub mod sasl_service;
 pub mod shared_mailbox;
 pub mod stream;
+mod switch;
 pub mod tls;

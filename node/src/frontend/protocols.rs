@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use codec::imap::MailboxNaming;
-use config::{Config, DeliveryHeader};
+use config::{Config, DeliveryHeader, ImapWorkaround, Pop3Workaround};
 use model::{MailboxName, SiteId};
 use replication::standby::Standby;
 use session::export::{Protocol, ResumeError, SessionExport};
@@ -94,6 +94,11 @@ impl SessionAdmitter {
         })
     }
 
+    /// Creates the IMAP session that follows UNAUTHENTICATE.
+    pub fn unauthenticated(&self, connection: Connection) -> Box<dyn Session> {
+        Box::new(Imap::without_greeting(connection, self.imap.current(), time::now(), time::unix_s()))
+    }
+
     /// Whether a POP3 session locks its maildrop exclusively.
     pub fn locks_maildrop(&self) -> bool {
         self.pop3.lock
@@ -126,6 +131,10 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
         names: names(config),
         sharing: sharing(&config.acl),
         reads_only: false,
+        workarounds: imap::Workarounds {
+            delays_new_mail: config.quirks.imap_workarounds.contains(&ImapWorkaround::DelayNewmail),
+            lsub_flags: config.quirks.imap_workarounds.contains(&ImapWorkaround::TbLsubFlags),
+        },
         sieve_url: config.sieve.imap_url.as_deref().map(Arc::from),
     };
     ImapOptions { all, standby: Arc::clone(standby) }
@@ -158,6 +167,8 @@ fn pop3_options(config: &Config) -> pop3::Options {
         idle: config.limits.pop3_idle_timeout,
         uidl_format: config.quirks.pop3_uidl_format.clone(),
         lock: config.quirks.pop3_lock,
+        replaces_nuls: config.quirks.pop3_workarounds.contains(&Pop3Workaround::OutlookNoNuls),
+        ends_headers: config.quirks.pop3_workarounds.contains(&Pop3Workaround::OeNsEoh),
         login_failures_max: config.limits.login_attempts,
     }
 }

@@ -62,6 +62,11 @@ pub enum ProxyOutcome {
     Closed(CloseReason),
     /// The account has moved to this node.
     Local(Box<ResumedSession>),
+    /// The client sent UNAUTHENTICATE. The reply has yet to be written.
+    Unauthenticated {
+        reply: Bytes,
+        unread: Vec<u8>,
+    },
 }
 
 /// The side that ended the relay.
@@ -123,6 +128,12 @@ impl ProxySession<'_> {
         loop {
             match self.event(&mut flows, told_stopping, end.map(|(at, _)| at)).await {
                 Event::Ended(RelayEnd::Client) => return ProxyOutcome::Closed(CloseReason::ClientHungUp),
+                Event::Ended(RelayEnd::Owner(PipeStatus::Moved(moved))) if moved.unauthenticate => {
+                    return ProxyOutcome::Unauthenticated {
+                        reply: moved.export,
+                        unread: [moved.unread, flows.up.pending].concat(),
+                    };
+                }
                 Event::Ended(RelayEnd::Owner(PipeStatus::Moved(moved))) => {
                     match self.follow_handover(moved, &mut flows).await {
                         Ok(None) => end = self.moved_meanwhile(),
@@ -203,9 +214,14 @@ impl ProxySession<'_> {
         moved: MovedSession,
         flows: &mut ProxyFlows,
     ) -> Result<Option<ResumedSession>, CloseReason> {
-        let MovedSession { export, unread } = moved;
+        let MovedSession { export, mut unread, compress, .. } = moved;
+        if compress {
+            self.stream
+                .start_deflate([&mut unread, &mut flows.up.pending].map(std::mem::take).concat().into());
+            flows.up.ended = false;
+        }
         let started = time::now();
-        let Connection { remote, tls, .. } = self.resuming.connection;
+        let Connection { remote, tls, may_compress, may_unauthenticate, .. } = self.resuming.connection;
         let open = RelayOpen {
             user: self.upstream.user.clone(),
             remote,
@@ -214,6 +230,8 @@ impl ProxySession<'_> {
             login: Login::Resumed { export: export.clone() },
             unread: unread.clone(),
             moves: true,
+            may_compress,
+            may_unauthenticate,
             known: 0,
         };
         let why = match self.resuming.services.open_at_owner(open).await {

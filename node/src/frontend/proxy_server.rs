@@ -7,7 +7,6 @@
 //! - A proxied session runs the same code as a direct one, starting after the login.
 //! - The edge is trusted for the user's identity. The user's home and limits are looked up here.
 
-use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use account::Refused;
@@ -173,7 +172,7 @@ impl ProxyServer {
         beginning: SessionStart,
     ) -> Result<ResumedSession, Declined> {
         let front = &self.front;
-        let connection = connection(front, open.remote, open.tls);
+        let connection = connection(front, open);
         let services = Arc::clone(&front.services);
         let login = match beginning {
             SessionStart::Login(login) => login,
@@ -206,11 +205,19 @@ impl ProxyServer {
         };
         let snapshot = account.snapshot();
         let snapshot = snapshot.ok_or_else(|| Declined::Unavailable("the account was closed".into()))?;
-        let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
+
         let protocol = login_protocol(&login);
-        let mut backend =
-            Backend::admitted(services, protocol, open.remote, open.tls, account, user, String::new());
+        let mut backend = Backend::admitted(
+            services,
+            protocol,
+            open.remote,
+            open.tls,
+            account,
+            user.clone(),
+            String::new(),
+        );
         backend.guest = guest;
+        let logged_in = LoggedIn { user, snapshot: backend.with_virtual(snapshot), final_data: None };
         Ok(ResumedSession { session: front.admit.begin(connection, logged_in, &login), backend })
     }
 
@@ -253,7 +260,7 @@ impl ProxyServer {
             metrics: Arc::clone(&front.metrics),
             published: SessionActivity::default(),
             moved: false,
-            resuming: front.resume_context(connection(front, remote, tls), String::new()),
+            resuming: front.resume_context(connection(front, &open), String::new()),
             edge_moves: open.moves,
             handover: None,
             lease: ConnectionLease::new(&front.services.router),
@@ -395,12 +402,19 @@ fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined
 }
 
 fn convert_visitor(visitor: &relay::SharedLogin) -> Result<session::GuestLogin, Declined> {
-    let relay::SharedLogin { user, groups, root, condstore, qresync, subscribed } = visitor;
+    let relay::SharedLogin { user, groups, root, condstore, qresync, modes, subscribed } = visitor;
     let root = if root.is_empty() { None } else { Some(MailboxName::new(root)) };
     let root = root.transpose().map_err(|error| Declined::Unavailable(error.to_string()))?;
     let who = AclPrincipal { user: user.clone(), groups: groups.clone() };
     let subscribed = subscribed.iter().filter_map(|name| MailboxName::new(name).ok()).collect();
-    Ok(session::GuestLogin { who, root, condstore: *condstore, qresync: *qresync, subscribed })
+    Ok(session::GuestLogin {
+        who,
+        root,
+        condstore: *condstore,
+        qresync: *qresync,
+        modes: session::imap::Modes(*modes),
+        subscribed,
+    })
 }
 
 fn login_protocol(login: &PendingLogin) -> &'static str {
@@ -416,7 +430,8 @@ fn refused_outcome(reply: &refused::LmtpReply) -> Outcome {
     Outcome::Refused(Reply { code: reply.code, enhanced: reply.enhanced.to_owned(), text })
 }
 
-fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
+fn connection(front: &Frontend, open: &RelayOpen) -> Connection {
+    let RelayOpen { remote, tls, may_compress, may_unauthenticate, .. } = *open;
     Connection {
         remote,
         tls,
@@ -424,6 +439,8 @@ fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
         tls_available: false,
         plaintext_without_tls: false,
         may_forward: false,
+        may_compress,
+        may_unauthenticate,
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
         host: Arc::clone(&front.host),

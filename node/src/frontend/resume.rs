@@ -58,10 +58,13 @@ impl ResumeContext {
         let protocol = export.protocol()?;
         let Connection { remote, tls, .. } = self.connection;
         let snapshot = account.snapshot().ok_or(NotResumed::AccountClosed)?;
-        let logged_in = LoggedIn { user: user.clone(), snapshot, final_data: None };
+
         let services = Arc::clone(&self.services);
         let name = protocol_name(protocol);
-        let mut backend = Backend::admitted(services, name, remote, tls, account, user, self.id.clone());
+        let mut backend =
+            Backend::admitted(services, name, remote, tls, account, user.clone(), self.id.clone());
+        backend.virtual_use.is_following = export.needs_virtual_mailboxes();
+        let logged_in = LoggedIn { user, snapshot: backend.with_virtual(snapshot), final_data: None };
         if protocol == Protocol::Pop3
             && self.admit.locks_maildrop()
             && !backend.take_maildrop(MaildropClaimant::Following)

@@ -41,9 +41,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// User database fields that hold a user's comma-separated groups, as in Dovecot.
 const GROUPS: [&str; 2] = ["acl_groups", "userdb_acl_groups"];
 
-/// One session's shared-mailbox sessions, keyed by the target account's user.
+/// One session's shared-mailbox sessions, keyed by the target account's user and by whether they only watch.
 #[derive(Default)]
-pub struct SharedSessionLinks(BTreeMap<Arc<str>, SharedSessionLink>);
+pub struct SharedSessionLinks(BTreeMap<(Arc<str>, bool), SharedSessionLink>);
 
 struct SharedSessionLink {
     input: mpsc::Sender<Bytes>,
@@ -56,33 +56,37 @@ impl Backend {
         &mut self,
         ticket: Ticket,
         visit: SharedSession,
+        watches: bool,
     ) -> Option<BackendFuture> {
         match visit {
-            SharedSession::Begin { user, root, condstore, qresync, subscribed } => {
+            SharedSession::Begin { user, root, condstore, qresync, modes, subscribed } => {
                 let visitor = SharedLogin {
                     user: String::new(),
                     groups: Vec::new(),
                     root: root.map(|root| root.as_str().to_owned()).unwrap_or_default(),
                     condstore,
                     qresync,
+                    modes: modes.0,
                     subscribed: subscribed.into_iter().map(|name| name.as_str().to_owned()).collect(),
                 };
                 let open = self.open_request(user.to_string(), Login::Visitor(visitor), Bytes::new());
                 let open = RelayOpen { moves: false, ..open };
                 let visiting = SharedSessionLink::begin(Arc::clone(&self.services), self.acting(), open);
-                self.shared_sessions.0.insert(user, visiting);
+                self.shared_sessions.0.insert((user, watches), visiting);
                 None
             }
             SharedSession::Send { user, octets } => {
-                let visiting = self.shared_sessions.0.get(&user)?;
+                let key = (user, watches);
+                let visiting = self.shared_sessions.0.get(&key)?;
                 // If the session has ended, the next `Listen` reports it.
                 if tokio::time::timeout(SEND_TIMEOUT, visiting.input.send(octets)).await.is_err() {
-                    self.shared_sessions.0.remove(&user);
+                    self.shared_sessions.0.remove(&key);
                 }
                 None
             }
             SharedSession::Listen { user } => {
-                let received = self.shared_sessions.0.get(&user).map(|visiting| Arc::clone(&visiting.output));
+                let received =
+                    self.shared_sessions.0.get(&(user, watches)).map(|visiting| Arc::clone(&visiting.output));
                 Some(Box::pin(async move {
                     let ended =
                         || Err(SharedSessionError::Broken("the shared-mailbox session has ended".into()));
@@ -94,7 +98,7 @@ impl Backend {
                 }))
             }
             SharedSession::End { user } => {
-                self.shared_sessions.0.remove(&user);
+                self.shared_sessions.0.remove(&(user, watches));
                 None
             }
         }
@@ -210,6 +214,8 @@ impl Services {
             login: Login::Visitor(visitor),
             unread: Bytes::new(),
             moves: false,
+            may_compress: false,
+            may_unauthenticate: false,
             known: 0,
         };
         let mut stream = self.open_shared_session(ActingUser::Owner(owner.to_owned()), open).await?;

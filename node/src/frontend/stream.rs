@@ -11,6 +11,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::deflate::Deflate;
+
 /// A client's transport. The TLS state is boxed, because it is larger than the rest of a session.
 pub enum Stream {
     /// Placeholder during a TLS handshake and after a failed one.
@@ -18,6 +20,7 @@ pub enum Stream {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(Box<TlsStream<Stream>>),
+    Deflate(Box<Deflate<Stream>>),
     /// Proxied between two nodes.
     Proxied(Box<Pipe>),
     /// An in-process pipe for a shared-mailbox session (`shared_mailbox`).
@@ -25,6 +28,19 @@ pub enum Stream {
 }
 
 impl Stream {
+    /// Starts compression. `unread` is compressed input that has been read already.
+    pub fn start_deflate(&mut self, unread: bytes::Bytes) {
+        *self = Self::Deflate(Box::new(Deflate::new(std::mem::replace(self, Self::Gone), unread)));
+    }
+
+    /// Ends compression, if it is active. Returns the input that was read beyond it.
+    pub fn end_deflate(&mut self) -> Vec<u8> {
+        let Self::Deflate(layer) = self else { return Vec::new() };
+        let unread = layer.plain_input().to_vec();
+        *self = std::mem::replace(&mut layer.inner, Self::Gone);
+        unread
+    }
+
     /// Performs the TLS handshake. On failure the stream becomes `Gone`.
     pub async fn encrypt(&mut self, acceptor: &TlsAcceptor, within: Duration) -> io::Result<()> {
         let plain = std::mem::replace(self, Self::Gone);
@@ -43,6 +59,7 @@ macro_rules! delegate {
             Stream::Tcp(stream) => Pin::new(stream).$method($($argument),*),
             Stream::Unix(stream) => Pin::new(stream).$method($($argument),*),
             Stream::Tls(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
+            Stream::Deflate(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
             Stream::Proxied(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
             Stream::InProcess(stream) => Pin::new(stream).$method($($argument),*),
             Stream::Gone => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),

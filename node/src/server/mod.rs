@@ -19,6 +19,7 @@ mod quota_policy;
 pub mod rebuild_cluster;
 pub mod reload;
 mod replication_host;
+pub mod search_options;
 pub mod share_volume;
 pub mod sockets;
 pub mod startup;
@@ -310,6 +311,7 @@ impl Node {
         self.close.send_replace(true);
         drain(&self.running).await;
         let closed = self.running.services.registry.stop().await;
+        self.running.services.events.stop().await;
         let flushes = self.running.services.dicts.values().cloned().map(QueuedDict::flush);
         // A dictionary that is down must not hold up the stop.
         let _ = tokio::time::timeout(COMMANDS_WAIT, futures::future::join_all(flushes)).await;
@@ -466,6 +468,7 @@ fn assemble(
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
+    let events = search_options::events(&config, &keys, &metrics).map_err(Misconfigured::of)?;
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -491,6 +494,9 @@ fn assemble(
         threads: Arc::clone(&threads),
         directory: Arc::clone(&directory),
         slots: FileLimit::current().account_slots(),
+        virtuals: search_options::virtual_mailboxes(&config),
+        indexer: search_options::indexer(&config, &keys).map_err(Misconfigured::of)?,
+        events: Arc::clone(&events),
     };
     let (spool, names) = (Arc::new(spool), protocols::names(&config));
     let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
@@ -512,6 +518,7 @@ fn assemble(
         last_login: LastLogin::new(&config.auth, &dicts),
         dicts,
         filter,
+        events,
         metrics: Arc::clone(&metrics),
         router,
         departures: Departures::default(),
@@ -560,6 +567,7 @@ fn listen(
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
         acceptor: Some(sockets.acceptor),
         offers_starttls: config.tls.starttls,
+        offers_unauthenticate: config.auth.unauthenticate,
         host: running.name.as_str().into(),
         connections_max: FileLimit::current().connections(config.limits.connections),
         unauthenticated_max: config.limits.connections_unauthenticated as usize,

@@ -83,6 +83,11 @@ pub struct Metrics {
     pub balancer_buckets: Family<ByKind, Counter>,
     pub balancer_pending: Gauge,
     pub takeovers: Counter,
+    pub indexed_searches: Counter,
+    pub indexed_messages: Counter,
+    pub index_errors: Counter,
+    pub webhook_events: Family<[(&'static str, String); 2], Counter>,
+    pub webhook_queue: Family<[(&'static str, String); 1], Gauge>,
     pub takeover_seconds: Histogram,
     pub witness_batches: Gauge,
     pub stale_epochs: Gauge,
@@ -132,6 +137,11 @@ impl Default for Metrics {
             balancer_buckets: Family::default(),
             balancer_pending: Gauge::default(),
             takeovers: Counter::default(),
+            indexed_searches: Counter::default(),
+            indexed_messages: Counter::default(),
+            index_errors: Counter::default(),
+            webhook_events: Family::default(),
+            webhook_queue: Family::default(),
             takeover_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             witness_batches: Gauge::default(),
             stale_epochs: Gauge::default(),
@@ -161,6 +171,30 @@ impl Metrics {
         metrics.register(&mut registry);
         metrics.registry = registry;
         Arc::new(metrics)
+    }
+
+    fn register_search_and_events(&self, registry: &mut impl MetricSink) {
+        registry.register(
+            "search_narrowed",
+            "Searches of a mailbox that used the text index",
+            self.indexed_searches.clone(),
+        );
+        registry.register(
+            "search_indexed_messages",
+            "Messages added to the text index",
+            self.indexed_messages.clone(),
+        );
+        registry.register(
+            "search_index_errors",
+            "Failed uses and updates of the text index",
+            self.index_errors.clone(),
+        );
+        registry.register(
+            "webhook_events",
+            "Events by result: sent, retried, rejected or dropped",
+            self.webhook_events.clone(),
+        );
+        registry.register("webhook_queue", "Events that wait for a webhook", self.webhook_queue.clone());
     }
 
     pub(crate) fn register(&self, registry: &mut impl MetricSink) {
@@ -252,6 +286,7 @@ impl Metrics {
             self.router_retries.clone(),
         );
         registry.register("peers_refused", "Connections refused at listen.peer", self.peers_refused.clone());
+        self.register_search_and_events(registry);
         self.sites.register(registry);
         let help = "Concurrent changes at this site and a peer site, by row of the conflict table";
         registry.register("replication_conflicts", help, self.replication_conflicts.clone());

@@ -228,3 +228,41 @@ fn list_shows_the_mailboxes_of_more_than_a_hundred_users() {
     let last = client.request(&format!("LIST \"\" shared/{}/* RETURN (STATUS (MESSAGES))", users[USERS - 1]));
     assert!(last.contains("* STATUS "), "{last}");
 }
+
+#[test]
+fn extensions_answer_as_dovecot_does() {
+    let (Some(dovecot), node) = (super::old_server::Dovecot::start(), Node::start()) else { return };
+    let mut clients = [Session::login(&dovecot.imap()), ada(&node)];
+    let encoded = "Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n\
+        one =3D t=\r\nwo\r\n--b\r\nContent-Type: message/rfc822\r\n\r\nSubject: inner\r\n\
+        Content-Transfer-Encoding: base64\r\nX: y\r\n\r\nAGFi\r\nY2Q=\r\n--b--\r\n";
+    for client in &mut clients {
+        for (id, (day, parent)) in (1..).zip([(1, 0), (3, 8), (9, 1), (4, 9), (2, 1), (5, 9)]) {
+            let text = format!(
+                "Message-ID: <{id}@x>\r\nReferences: <{parent}@x>\r\nSubject: same\r\nDate: {} Feb 2020 00:00 +0000\r\n{encoded}",
+                20 - day
+            );
+            client.append("INBOX", "", &format!("0{day}-Jan-2020 00:00:00 +0000"), &text);
+        }
+        client.request("SELECT INBOX");
+    }
+    for command in [
+        "THREAD REFS UTF-8 ALL",
+        "SEARCH BODY inner",
+        "SEARCH TEXT inner",
+        "SEARCH BODY rfc822",
+        "SORT RETURN (PARTIAL 2:4) (DATE) UTF-8 ALL",
+        "FETCH 1 PREVIEW",
+        "FETCH 1 SNIPPET",
+        "FETCH 1 BINARY.PEEK[]",
+        "FETCH 1 BINARY.PEEK[2]<9.60>",
+        "FETCH 1 BINARY.PEEK[1]",
+        "FETCH 1 (BINARY.SIZE[2.1] BINARY.SIZE[TEXT])",
+    ] {
+        // Dovecot marks every BINARY literal as binary, and Roost only those with NUL.
+        let [expected, actual] = clients
+            .each_mut()
+            .map(|client| client.request(command).rsplit_once("x OK").unwrap().0.replace("~{", "{"));
+        assert_eq!(actual, expected, "{command}");
+    }
+}

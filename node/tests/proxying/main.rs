@@ -10,6 +10,7 @@
 )]
 
 mod deliveries;
+mod extensions;
 mod faulty_volume;
 mod filters;
 mod frozen;

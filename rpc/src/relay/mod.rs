@@ -67,6 +67,9 @@ pub struct RelayOpen {
     pub unread: Bytes,
     /// True if the edge can transfer the session to a new owner when the account moves.
     pub moves: bool,
+    /// True if the edge offers COMPRESS, and UNAUTHENTICATE.
+    pub may_compress: bool,
+    pub may_unauthenticate: bool,
     /// The edge's ownership version.
     pub known: u64,
 }
@@ -99,6 +102,8 @@ pub struct SharedLogin {
     pub root: String,
     pub condstore: bool,
     pub qresync: bool,
+    /// The other extensions that the client has enabled, as bits.
+    pub modes: u32,
     /// The user's subscriptions under `root`.
     pub subscribed: Vec<String>,
 }
@@ -201,12 +206,26 @@ impl RelayOpen {
             login: Some(login),
             unread: self.unread.clone(),
             moves: self.moves,
+            may_compress: self.may_compress,
+            may_unauthenticate: self.may_unauthenticate,
             known: self.known,
         }
     }
 
     fn from_wire(open: wire::Open) -> Result<Self, &'static str> {
-        let wire::Open { version: _, user, remote, tls, session, login, unread, moves, known } = open;
+        let wire::Open {
+            version: _,
+            user,
+            remote,
+            tls,
+            session,
+            login,
+            unread,
+            moves,
+            may_compress,
+            may_unauthenticate,
+            known,
+        } = open;
         let remote = remote.parse().map_err(|_| "an invalid client address")?;
         let login = match login.ok_or("a login of an unknown protocol")? {
             wire::open::Login::Imap(imap) if imap.tag.len() <= TAG_BYTES_MAX && is_tag(&imap.tag) => {
@@ -232,25 +251,25 @@ impl RelayOpen {
         if session.len() > SESSION_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
             return Err("a field that is too long");
         }
-        Ok(Self { user, remote, tls, session, login, unread, moves, known })
+        Ok(Self { user, remote, tls, session, login, unread, moves, may_compress, may_unauthenticate, known })
     }
 }
 
 impl SharedLogin {
     fn to_wire(&self) -> wire::VisitorLogin {
-        let Self { user, groups, root, condstore, qresync, subscribed } = self.clone();
-        wire::VisitorLogin { user, groups, root, condstore, qresync, subscribed }
+        let Self { user, groups, root, condstore, qresync, modes, subscribed } = self.clone();
+        wire::VisitorLogin { user, groups, root, condstore, qresync, modes, subscribed }
     }
 
     fn from_wire(visitor: wire::VisitorLogin) -> Result<Self, &'static str> {
-        let wire::VisitorLogin { user, groups, root, condstore, qresync, subscribed } = visitor;
+        let wire::VisitorLogin { user, groups, root, condstore, qresync, modes, subscribed } = visitor;
         if user.is_empty() || user.len() > USER_BYTES_MAX || root.len() > MAILBOX_BYTES_MAX {
             return Err("an invalid shared-mailbox login");
         }
         if groups.len() > NAMES_MAX || subscribed.len() > NAMES_MAX {
             return Err("too many groups or subscriptions");
         }
-        Ok(Self { user, groups, root, condstore, qresync, subscribed })
+        Ok(Self { user, groups, root, condstore, qresync, modes, subscribed })
     }
 }
 

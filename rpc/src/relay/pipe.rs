@@ -39,11 +39,15 @@ pub enum PipeStatus {
 }
 
 /// A session that its owner has exported for another node.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct MovedSession {
     pub export: Bytes,
     /// Client data that the session has not consumed.
     pub unread: Bytes,
+    /// True if the edge must first start compression.
+    pub compress: bool,
+    /// True if the user has logged out instead, and `export` is the reply for the client.
+    pub unauthenticate: bool,
 }
 
 impl std::fmt::Debug for MovedSession {
@@ -193,8 +197,8 @@ impl Pipe {
     /// Sends the exported session to the edge, which resumes it on the new owner. Later writes fail.
     pub fn send_moved(&mut self, moved: MovedSession) {
         self.ended = true;
-        let MovedSession { export, unread } = moved;
-        self.send(frame::Frame::Moved(wire::Moved { blob: export, unread }));
+        let MovedSession { export, unread, compress, unauthenticate } = moved;
+        self.send(frame::Frame::Moved(wire::Moved { blob: export, unread, compress, unauthenticate }));
     }
 
     fn send(&self, frame: frame::Frame) -> bool {
@@ -373,11 +377,11 @@ fn handle_frame(
             state.paused = false;
             wake(&mut state);
         }
-        frame::Frame::Moved(wire::Moved { blob: export, unread }) => {
+        frame::Frame::Moved(wire::Moved { blob: export, unread, compress, unauthenticate }) => {
             if export.len() > EXPORT_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
                 return Err("an exported session that is too large");
             }
-            shared.end(PipeStatus::Moved(MovedSession { export, unread }));
+            shared.end(PipeStatus::Moved(MovedSession { export, unread, compress, unauthenticate }));
         }
         frame::Frame::Open(_) | frame::Frame::Admission(_) => return Err("a second Open frame"),
     }

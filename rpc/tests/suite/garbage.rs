@@ -181,6 +181,8 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
         login: Login::Imap { tag: "a".into() },
         unread: Bytes::new(),
         moves: false,
+        may_compress: false,
+        may_unauthenticate: false,
         known: 0,
     };
     let mut pipe = relay::proxy_session(channels.to(2).unwrap(), &open, WITHIN).await.unwrap();

@@ -81,7 +81,11 @@ impl relay::Handler for Owner {
                         assert!(pipe.wait_paused().await);
                         pipe.write_all(b"last words").await.unwrap();
                         let unread = pipe.take_unread();
-                        pipe.send_moved(MovedSession { export: "packed".into(), unread });
+                        pipe.send_moved(MovedSession {
+                            export: "packed".into(),
+                            unread,
+                            ..Default::default()
+                        });
                     }
                     _ => {
                         if open.user == "stayer" {
@@ -162,6 +166,8 @@ fn open(user: &str) -> RelayOpen {
         login: Login::Imap { tag: "a".into() },
         unread: Bytes::new(),
         moves: true,
+        may_compress: false,
+        may_unauthenticate: false,
         known: 0,
     }
 }
@@ -254,7 +260,7 @@ async fn a_moved_session_includes_exactly_its_unread_bytes() {
     };
     let (sent, got) = tokio::join!(sending, reading);
     assert_eq!(got, b"last words");
-    let PipeStatus::Moved(MovedSession { export, unread }) = pipe.status() else {
+    let PipeStatus::Moved(MovedSession { export, unread, .. }) = pipe.status() else {
         panic!("{:?}", pipe.status())
     };
     assert_eq!((&export[..], unread.len() + 10), (&b"packed"[..], sent));

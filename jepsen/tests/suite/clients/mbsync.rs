@@ -17,6 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 struct Local {
     root: PathBuf,
     config: PathBuf,
+    expects_compression: bool,
 }
 
 impl Local {
@@ -34,12 +35,17 @@ impl Local {
             root = root.display(),
         );
         fs::write(&config, text)?;
-        Ok(Self { root, config })
+        Ok(Self { root, config, expects_compression: server.kind() == jepsen::server::Kind::Roost })
     }
 
     fn sync(&self) -> anyhow::Result<()> {
         let config = self.config.display().to_string();
-        run_ok("mbsync", &["-c", &config, "all"], TIMEOUT).map(drop)
+        let output = run_ok("mbsync", &["-Dn", "-c", &config, "all"], TIMEOUT)?.combined_output();
+        anyhow::ensure!(
+            output.contains("OK Compression starts") || !self.expects_compression,
+            "mbsync did not use compression"
+        );
+        Ok(())
     }
 
     /// Files of a mailbox by UID, which mbsync keeps in the name.

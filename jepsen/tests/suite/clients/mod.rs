@@ -2,6 +2,7 @@
 
 mod curl;
 mod imaplib;
+mod libraries;
 mod mbsync;
 mod neomutt;
 mod pop3;

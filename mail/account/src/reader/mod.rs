@@ -20,8 +20,9 @@ mod window;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use message::binary::DecodedLayout;
 use message::source::Source;
-use message::{Envelope, Limits};
+use message::{Envelope, Limits, MimePart, Span};
 use model::MailboxId;
 use parking_lot::{Mutex, MutexGuard};
 use store::body::Body;
@@ -79,7 +80,11 @@ pub struct Reader {
     cache: Option<Arc<FieldCache>>,
     recent: Arc<RecentFields>,
     sort_cache: Arc<Mutex<SortCache>>,
+    origins: Option<Arc<Origins>>,
 }
+
+/// Finds the real mailbox of a message in a virtual one.
+pub type Origins = dyn Fn(MailboxId, model::Uid) -> Option<MailboxId> + Send + Sync;
 
 /// A message whose file must be read to extract `fields`.
 struct ToRead<'a> {
@@ -95,11 +100,27 @@ impl Reader {
         cache: Option<Arc<FieldCache>>,
         read_failures: Arc<ReadFailures>,
     ) -> Self {
-        Self { format, read_failures, cache, recent: Arc::default(), sort_cache: Arc::default() }
+        Self {
+            format,
+            read_failures,
+            cache,
+            recent: Arc::default(),
+            sort_cache: Arc::default(),
+            origins: None,
+        }
+    }
+
+    pub fn with_origins(self, origins: Arc<Origins>) -> Self {
+        Self { origins: Some(origins), ..self }
     }
 
     /// Opens a message's body. A missing or truncated body is an error and is reported to the owner.
     pub fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body, ReadError> {
+        let mailbox = self
+            .origins
+            .as_ref()
+            .map_or(Some(mailbox), |origins| origins(mailbox, message.uid))
+            .ok_or(ReadError::Gone)?;
         open_checked(&*self.format, mailbox, message)
             .map_err(|error| self.read_failures.record(message.entry, error))
     }
@@ -204,16 +225,23 @@ impl Reader {
         let whole = all.iter().filter(|one| one.fields.intersects(Fields::OF_BODY));
         let read = parallel::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
             let ToRead { message, fields, body } = one;
-            let (header, parsed) = if fields.intersects(Fields::OF_BODY) {
+            let (header, parsed, preview) = if fields.intersects(Fields::OF_BODY) {
                 let (mut window, limits) = (self.window(mailbox, message)?, Limits::default());
                 let parsed = message::parse_source(&mut window, &limits);
                 let header = window.copy(parsed.root.header, limits.header_bytes_max);
-                window.checked((header, Some(parsed)))?
+                let preview = cache::record::preview_if_wanted(Some(&parsed), *fields, &mut window);
+                window.checked((header, Some(parsed), preview))?
             } else {
-                (self.header(mailbox, message)?, None)
+                (self.header(mailbox, message)?, None, String::new())
             };
-            let described =
-                CachedFields::from_parsed(&header, parsed, message.wire_size, *fields, day(now.unix_s()));
+            let described = CachedFields::from_parsed(
+                &header,
+                parsed,
+                &preview,
+                message.wire_size,
+                *fields,
+                day(now.unix_s()),
+            );
             Ok(body.iter().fold(described, CachedFields::with_body_of))
         });
         let new =
@@ -225,7 +253,7 @@ impl Reader {
     }
 
     /// Returns, for each message, a header with at least the wanted fields.
-    fn headers(
+    pub fn headers(
         &self,
         now: Now,
         mailbox: MailboxId,
@@ -285,6 +313,22 @@ impl Reader {
         found.for_each(|(entry, place)| placed.insert(sort_spec, entry, place));
         drop(placed);
         values
+    }
+
+    /// Measures a range of a message without its transfer encodings.
+    pub fn decoded_layout(
+        &self,
+        mailbox: MailboxId,
+        message: &MessageView,
+        parts: &MimePart,
+        span: Span,
+    ) -> Result<DecodedLayout, ReadError> {
+        let mut window = Window::new(
+            self.open(mailbox, message)?,
+            usize::try_from(message.wire_size).unwrap_or(usize::MAX),
+        );
+        let layout = DecodedLayout::of(parts, span, &mut window);
+        window.checked(layout)
     }
 
     fn sort_cache(&self) -> MutexGuard<'_, SortCache> {

@@ -3,8 +3,6 @@
 //! [`Query::decide`] answers from the snapshot where it can. A reader evaluates the keys that need message
 //! content, off the async threads and cheapest first.
 
-use std::ops::RangeInclusive;
-
 use model::{Flag, MessageId, ModSeq, Uid};
 
 use crate::snapshot::MessageView;
@@ -45,17 +43,31 @@ pub enum Query {
 }
 
 impl Query {
-    /// A range that contains the UID of every possible match.
-    pub fn uids(&self) -> RangeInclusive<u32> {
-        let all = 1..=u32::MAX;
+    /// Ascending, disjoint UID ranges that contain every possible match. `None` if any message can match.
+    pub fn candidates(&self) -> Option<Vec<(Uid, Uid)>> {
         if let Self::And(parts) = self {
-            let both = |a: RangeInclusive<u32>, b: RangeInclusive<u32>| {
-                *a.start().max(b.start())..=*a.end().min(b.end())
+            let width = |ranges: &Vec<(Uid, Uid)>| {
+                ranges.iter().map(|(first, last)| u64::from(last.get() - first.get()) + 1).sum::<u64>()
             };
-            return parts.iter().map(Self::uids).fold(all, both);
+            return parts.iter().filter_map(Self::candidates).min_by_key(width);
         }
-        let Self::Uids(ranges) = self else { return all };
-        ranges.first().zip(ranges.last()).map_or(all, |(first, last)| first.0.get()..=last.1.get())
+        if let Self::Or(parts) = self {
+            return Some(merged(parts.iter().map(Self::candidates).collect::<Option<Vec<_>>>()?.concat()));
+        }
+        if let Self::Uids(ranges) = self { Some(ranges.clone()) } else { None }
+    }
+
+    /// Whether a key below the operators satisfies the predicate.
+    pub fn has_key(&self, is_wanted: fn(&Self) -> bool) -> bool {
+        if let Self::And(parts) | Self::Or(parts) = self {
+            return parts.iter().any(|part| part.has_key(is_wanted));
+        }
+        if let Self::Not(part) = self { part.has_key(is_wanted) } else { is_wanted(self) }
+    }
+
+    /// Whether this key looks for a text, so that a text index can help.
+    pub fn is_text_key(&self) -> bool {
+        matches!(self, Self::Body(_) | Self::Text(_) | Self::Header { .. })
     }
 
     /// Whether the message matches, or `None` if that depends on its content.
@@ -89,6 +101,23 @@ impl Query {
     }
 }
 
+/// Converts UIDs in any order to ascending, disjoint ranges.
+pub fn uid_ranges(uids: impl IntoIterator<Item = Uid>) -> Vec<(Uid, Uid)> {
+    merged(uids.into_iter().map(|uid| (uid, uid)).collect())
+}
+
+fn merged(mut ranges: Vec<(Uid, Uid)>) -> Vec<(Uid, Uid)> {
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, before| {
+        let touches = next.0.get() - 1 <= before.1.get();
+        if touches {
+            before.1 = before.1.max(next.1);
+        }
+        touches
+    });
+    ranges
+}
+
 /// Combines the parts' results. `decisive` is the short-circuit value: `false` for And, `true` for Or.
 fn fold(parts: &[Query], message: &MessageView, decisive: bool) -> Option<bool> {
     let mut open = false;
@@ -109,9 +138,16 @@ mod tests {
     #[test]
     fn only_required_uid_sets_bound_a_search() {
         let set = |first, last| Query::Uids(vec![(Uid::new(first).unwrap(), Uid::new(last).unwrap())]);
-        assert_eq!(Query::And(vec![set(3, 9), Query::All, Query::And(vec![set(5, 20)])]).uids(), 5..=9);
+        assert_eq!(
+            Query::And(vec![set(3, 9), Query::All, Query::And(vec![set(5, 20)])]).candidates(),
+            set(3, 9).candidates()
+        );
+        assert_eq!(
+            Query::Or(vec![set(3, 9), set(10, 20), set(4, 5)]).candidates().map(Query::Uids),
+            Some(set(3, 20))
+        );
         for open in [Query::Not(Box::new(set(3, 9))), Query::Or(vec![set(3, 9), Query::All])] {
-            assert_eq!(open.uids(), 1..=u32::MAX);
+            assert_eq!(open.candidates(), None);
         }
     }
 }

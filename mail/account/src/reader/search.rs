@@ -22,6 +22,19 @@ use crate::snapshot::MessageView;
 const WHOLE_MESSAGE: u8 = 2;
 
 impl Reader {
+    /// Passes all text that a search can match to `take`, for an index.
+    pub fn searchable_text(
+        &self,
+        mailbox: MailboxId,
+        message: &MessageView,
+        take: &mut dyn FnMut(message::search::Region, &str),
+    ) -> Result<(), ReadError> {
+        let mut window = self.window(mailbox, message)?;
+        let root = message::parse_source(&mut window, &Limits::default()).root;
+        message::search::searchable_text(&root, &mut window, take);
+        window.checked(())
+    }
+
     /// Returns whether each message matches. Callers can omit messages that [`Query::decide`] has already
     /// answered.
     pub fn search(

@@ -3,11 +3,12 @@
 //! The maps are persistent: a copy takes constant time, and a change copies only the path to one entry.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use model::{MailboxId, MailboxName};
 use rpds::RedBlackTreeMapSync;
 
-use super::MailboxEntry;
+use super::{MailboxEntry, MailboxView};
 
 type ByName = RedBlackTreeMapSync<MailboxName, MailboxEntry>;
 
@@ -18,7 +19,38 @@ pub struct Mailboxes {
     by_id: RedBlackTreeMapSync<MailboxId, MailboxName>,
 }
 
+/// One mailbox in two snapshots, with its name in each. It is missing from at most one of them.
+pub struct MailboxChange<'a> {
+    pub old: Option<(&'a MailboxName, &'a Arc<MailboxView>)>,
+    pub new: Option<(&'a MailboxName, &'a Arc<MailboxView>)>,
+}
+
 impl Mailboxes {
+    /// The mailboxes without the implicit parents.
+    pub fn views(&self) -> impl Iterator<Item = (&MailboxName, &Arc<MailboxView>)> {
+        self.by_name.iter().filter_map(|(name, entry)| Some((name, entry.view.as_ref()?)))
+    }
+
+    /// The mailboxes that were deleted, then those that were created, renamed or changed.
+    pub fn changes_since<'a>(&'a self, old: &'a Self) -> Vec<MailboxChange<'a>> {
+        let (mut changes, mut before) = (Vec::new(), old.views().peekable());
+        if !self.by_id.ptr_eq(&old.by_id) {
+            changes.extend(
+                old.views()
+                    .filter(|(_, view)| !self.by_id.contains_key(&view.id))
+                    .map(|old| MailboxChange { old: Some(old), new: None }),
+            );
+        }
+        for (name, view) in self.views() {
+            while before.next_if(|(earlier, _)| *earlier < name).is_some() {}
+            if before.next_if(|(same, was)| Arc::ptr_eq(was, view) && *same == name).is_none() {
+                let old = old.by_id(view.id).and_then(|(name, entry)| Some((name, entry.view.as_ref()?)));
+                changes.push(MailboxChange { old, new: Some((name, view)) });
+            }
+        }
+        changes
+    }
+
     pub fn len(&self) -> usize {
         self.by_name.size()
     }

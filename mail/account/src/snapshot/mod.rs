@@ -35,10 +35,10 @@ use crate::snapshot::quota::{QuotaAmount, QuotaLimits};
 use crate::snapshot::scripts::Scripts;
 
 pub use crate::snapshot::columns::{BaseName, BodyChecksum};
-pub use mailboxes::Mailboxes;
+pub use mailboxes::{MailboxChange, Mailboxes};
 
 /// An account at one point in its journal.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Snapshot {
     pub account: AccountId,
     /// The epoch of the owner that published the snapshot, or 0 if it was read without an owner.
@@ -122,10 +122,20 @@ pub struct MailboxEntry {
     pub special_use: Option<SpecialUse>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MailboxKind {
+    Stored,
+    /// A [virtual mailbox](crate::virtual_mailbox).
+    Virtual,
+    /// A virtual mailbox that no session has opened. Only the view's id is valid.
+    Unloaded,
+}
+
 /// An immutable view of one mailbox.
 #[derive(Clone, Debug)]
 pub struct MailboxView {
     pub id: MailboxId,
+    pub kind: MailboxKind,
     pub uid_validity: UidValidity,
     pub uid_next: Uid,
     pub highest_modseq: ModSeq,
@@ -395,6 +405,7 @@ impl MailboxView {
         Self {
             id,
             uid_validity,
+            kind: MailboxKind::Stored,
             uid_next: Uid::FIRST,
             highest_modseq: ModSeq::default(),
             unseen: 0,
@@ -430,7 +441,7 @@ impl MailboxView {
     pub fn as_known(&self, uid_next: Uid, highest_modseq: ModSeq, messages: Vec<MessageView>) -> Self {
         let known = Self::from_messages(self.id, self.uid_validity, messages);
         let (recent, vanished) = (Arc::clone(&self.recent), self.vanished.clone());
-        Self { uid_next, highest_modseq, recent, vanished, ..known }
+        Self { uid_next, highest_modseq, recent, vanished, kind: self.kind, ..known }
     }
 
     /// Sets the expunge history, which must ascend by modseq. Expunges at or before `forgotten_to` are

@@ -1,7 +1,7 @@
 //! Types for parsed IMAP commands.
 //!
 //! Mailbox names stay undecoded (`WireMailbox`), because decoding depends on session state and an invalid
-//! name gets NO rather than BAD. CATENATE is not supported; it would be another form of [`AppendMessage`].
+//! name gets NO rather than BAD.
 
 use std::fmt;
 
@@ -12,6 +12,7 @@ use super::date::DateTime;
 use super::fetch::FetchItem;
 use super::mailbox::{ListPattern, WireMailbox};
 use super::metadata::{GetMetadata, SetMetadata};
+use super::notify::{MailboxFilter, NotifySet};
 use super::quota::SetQuota;
 use super::search::SearchKey;
 use super::set::SequenceSet;
@@ -112,6 +113,19 @@ pub enum Body {
     /// RFC 2177. The session reads DONE with `Framer::expect_line`.
     Idle,
     Namespace,
+    /// `COMPRESS DEFLATE` (RFC 4978).
+    Compress,
+    /// RFC 8437.
+    Unauthenticate,
+    /// RFC 5465. `None` is `NOTIFY NONE`.
+    Notify(Option<NotifySet>),
+    /// ESEARCH (RFC 7377). `sources` is never empty, and the search always has `uid` and `returns`.
+    MultiSearch {
+        sources: Vec<MailboxFilter>,
+        search: SearchCommand,
+    },
+    /// The tags of the searches whose updates end (RFC 5267 §4.3.5).
+    CancelUpdate(Vec<Tag>),
     Unselect,
     Close,
     Check,
@@ -135,6 +149,19 @@ pub enum Body {
 }
 
 impl Body {
+    /// The key of a command that searches.
+    pub fn search_key(&self) -> Option<&SearchKey> {
+        if let Self::Search(SearchCommand { key, .. })
+        | Self::MultiSearch { search: SearchCommand { key, .. }, .. }
+        | Self::Sort(SortCommand { key, .. })
+        | Self::Thread(ThreadCommand { key, .. }) = self
+        {
+            Some(key)
+        } else {
+            None
+        }
+    }
+
     /// For APPEND and REPLACE, returns the arguments of the message whose data follows.
     pub fn message(&self) -> Option<&AppendMessage> {
         if let Self::Append(append) | Self::Replace(ReplaceCommand { append, .. }) = self {
@@ -314,7 +341,42 @@ pub struct ReplaceCommand {
 pub struct AppendMessage {
     pub flags: Vec<Flag>,
     pub date: Option<DateTime>,
+    /// For a URL, this is empty and non-synchronising.
     pub literal: AppendLiteral,
+    pub part: MessagePart,
+}
+
+/// CATENATE (RFC 4469) builds a message from parts, and each arrives as its own [`AppendMessage`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MessagePart {
+    pub position: PartPosition,
+    pub source: PartSource,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PartPosition {
+    /// The whole message, without CATENATE.
+    #[default]
+    Only,
+    /// Opens a list of parts. The `UTF8 (...)` form of RFC 6855 is read as such a list.
+    First,
+    /// Continues the previous message, and has no flags or date.
+    Next,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum PartSource {
+    #[default]
+    Literal,
+    /// A `~{n}` literal, which may contain binary MIME parts (RFC 3516).
+    Binary,
+    Url(Vec<u8>),
+}
+
+impl MessagePart {
+    pub fn is_url(&self) -> bool {
+        matches!(self.source, PartSource::Url(_))
+    }
 }
 
 /// The `{size}` or `{size+}` prefix that announces a literal.
@@ -336,19 +398,51 @@ pub struct SearchCommand {
     pub key: SearchKey,
 }
 
-/// SEARCH return options (RFC 4731 §3.1). `RETURN ()` means `all`. SAVE (RFC 5182) is not supported.
+/// SEARCH return options (RFC 4731 §3.1). `RETURN ()` means `all`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SearchReturn {
     pub min: bool,
     pub max: bool,
     pub all: bool,
     pub count: bool,
+    /// Keeps the result as `$` (RFC 5182).
+    pub save: bool,
+    /// Reports later changes of the result (RFC 5267 §4.3).
+    pub update: bool,
+    pub partial: Option<PartialRange>,
+}
+
+/// A page of a result, by positions that start at 1 (RFC 9394).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartialRange {
+    pub first: u32,
+    /// At least `first`.
+    pub last: u32,
+    /// Whether positions count back from the end of the result.
+    pub from_end: bool,
+}
+
+impl PartialRange {
+    /// The indexes that the page covers in a result of this length.
+    pub fn within(self, len: usize) -> std::ops::Range<usize> {
+        let (start, end) = ((self.first as usize).saturating_sub(1).min(len), (self.last as usize).min(len));
+        if self.from_end { len - end..len - start } else { start..end }
+    }
+}
+
+impl fmt::Display for PartialRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sign = if self.from_end { "-" } else { "" };
+        write!(f, "{sign}{}:{sign}{}", self.first, self.last)
+    }
 }
 
 /// SORT and UID SORT (RFC 5256 §3, RFC 5957).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SortCommand {
     pub uid: bool,
+    /// The response is ESEARCH (RFC 5267 §3) if this is `Some`.
+    pub returns: Option<SearchReturn>,
     /// Never empty.
     pub criteria: Vec<SortCriterion>,
     /// The charset name as the client sent it.
@@ -423,16 +517,18 @@ pub struct ThreadCommand {
 pub enum ThreadAlgorithm {
     OrderedSubject,
     References,
+    Refs,
 }
 
 impl ThreadAlgorithm {
-    pub const ALL: [Self; 2] = [Self::OrderedSubject, Self::References];
+    pub const ALL: [Self; 3] = [Self::OrderedSubject, Self::References, Self::Refs];
 
     /// Returns the IMAP keyword.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::OrderedSubject => "ORDEREDSUBJECT",
             Self::References => "REFERENCES",
+            Self::Refs => "REFS",
         }
     }
 
@@ -451,6 +547,8 @@ pub struct FetchCommand {
     pub changed_since: Option<u64>,
     /// RFC 7162 §3.2.6. Parsed only on UID FETCH together with `changed_since`.
     pub vanished: bool,
+    /// RFC 9394 §3.3. Parsed only on UID FETCH.
+    pub partial: Option<PartialRange>,
 }
 
 /// STORE and UID STORE.

@@ -14,13 +14,15 @@ use model::rights::RightsUpdate;
 use super::access::SetAcl;
 use super::command::{
     AppendCommand, AppendMessage, Authenticate, Body, Command, FetchCommand, ListCommand, ListReturn,
-    ListSelection, ReplaceCommand, SearchCommand, SearchReturn, Select, SortCommand, StatusItem, StoreAction,
-    StoreCommand, ThreadCommand,
+    ListSelection, PartPosition, PartSource, ReplaceCommand, SearchCommand, SearchReturn, Select,
+    SortCommand, StatusItem, StoreAction, StoreCommand, Tag, ThreadCommand,
 };
 use super::encode::{crlf, list, put, quoted};
 use super::fetch::FetchItem;
+use super::fetch_encode::ResponseName;
 use super::mailbox::{ListPattern, WireMailbox};
 use super::metadata::{Depth, GetMetadata, SetMetadata};
+use super::notify::{Event, MailboxFilter, NotifySet};
 use super::quota::SetQuota;
 use super::search::SearchKey;
 
@@ -28,7 +30,9 @@ use super::search::SearchKey;
 pub fn encode_command(command: &Command, out: &mut BytesMut) {
     put(out, format_args!("{} ", command.tag));
     body(out, &command.body);
-    crlf(out);
+    if command.body.message().is_none() {
+        crlf(out);
+    }
 }
 
 fn body(out: &mut BytesMut, body: &Body) {
@@ -37,6 +41,12 @@ fn body(out: &mut BytesMut, body: &Body) {
         Body::Noop => put(out, "NOOP"),
         Body::Logout => put(out, "LOGOUT"),
         Body::StartTls => put(out, "STARTTLS"),
+        Body::Compress => put(out, "COMPRESS DEFLATE"),
+        Body::Unauthenticate => put(out, "UNAUTHENTICATE"),
+        Body::Notify(None) => put(out, "NOTIFY NONE"),
+        Body::Notify(Some(set)) => notify(out, set),
+        Body::MultiSearch { sources, search } => multi_search(out, sources, search),
+        Body::CancelUpdate(tags) => cancel_update(out, tags),
         Body::Idle => put(out, "IDLE"),
         Body::Namespace => put(out, "NAMESPACE"),
         Body::Unselect => put(out, "UNSELECT"),
@@ -292,7 +302,6 @@ fn flags(out: &mut BytesMut, flags: &[Flag]) {
 pub fn encode_next_message(message: &AppendMessage, out: &mut BytesMut) {
     put(out, " ");
     append_message(out, message);
-    crlf(out);
 }
 
 fn append(out: &mut BytesMut, words: &str, command: &AppendCommand) {
@@ -302,7 +311,7 @@ fn append(out: &mut BytesMut, words: &str, command: &AppendCommand) {
 }
 
 fn append_message(out: &mut BytesMut, message: &AppendMessage) {
-    let AppendMessage { flags: named, date, literal } = message;
+    let AppendMessage { flags: named, date, literal, part } = message;
     if !named.is_empty() {
         flags(out, named);
         put(out, " ");
@@ -310,18 +319,82 @@ fn append_message(out: &mut BytesMut, message: &AppendMessage) {
     if let Some(date) = date {
         put(out, format_args!("\"{date}\" "));
     }
+    if part.position == PartPosition::First {
+        put(out, "CATENATE (");
+    }
+    if let PartSource::Url(url) = &part.source {
+        put(out, "URL ");
+        return string(out, url);
+    }
+    let text = if part.position == PartPosition::Only { "" } else { "TEXT " };
+    let tilde = if part.source == PartSource::Binary { "~" } else { "" };
     let plus = if literal.non_sync { "+" } else { "" };
-    put(out, format_args!("{{{}{plus}}}", literal.size));
+    put(out, format_args!("{text}{tilde}{{{}{plus}}}\r\n", literal.size));
 }
 
 fn search(out: &mut BytesMut, command: &SearchCommand) {
     put(out, format_args!("{}SEARCH ", prefix(command.uid)));
-    if let Some(SearchReturn { min, max, all, count }) = command.returns {
-        put(out, "RETURN ");
-        let options = [(min, "MIN"), (max, "MAX"), (all, "ALL"), (count, "COUNT")];
-        list(out, options.iter().filter(|(asked, _)| *asked), |out, (_, option)| put(out, option));
+    search_arguments(out, command);
+}
+
+fn multi_search(out: &mut BytesMut, sources: &[MailboxFilter], command: &SearchCommand) {
+    put(out, "ESEARCH IN ");
+    list(out, sources, filter);
+    put(out, " ");
+    search_arguments(out, command);
+}
+
+fn cancel_update(out: &mut BytesMut, tags: &[Tag]) {
+    put(out, "CANCELUPDATE");
+    tags.iter().for_each(|tag| put(out, format_args!(" \"{tag}\"")));
+}
+
+fn notify(out: &mut BytesMut, set: &NotifySet) {
+    put(out, if set.status { "NOTIFY SET STATUS" } else { "NOTIFY SET" });
+    for group in &set.groups {
+        put(out, " (");
+        filter(out, &group.filter);
         put(out, " ");
+        if group.events.is_empty() {
+            put(out, "NONE");
+        } else {
+            list(out, &group.events, |out, event| {
+                put(out, event.as_str());
+                if *event == Event::MessageNew && !group.fetch.is_empty() {
+                    put(out, " ");
+                    list(out, &group.fetch, fetch_item);
+                }
+            });
+        }
+        put(out, ")");
     }
+}
+
+fn filter(out: &mut BytesMut, filter: &MailboxFilter) {
+    let (word, names) = filter.parts();
+    put(out, word);
+    if !names.is_empty() {
+        put(out, " ");
+        list(out, names, |out, name| string(out, name.as_bytes()));
+    }
+}
+
+fn search_returns(out: &mut BytesMut, returns: Option<SearchReturn>) {
+    let Some(SearchReturn { min, max, all, count, save, update, partial }) = returns else { return };
+    let options =
+        [(min, "MIN"), (max, "MAX"), (all, "ALL"), (count, "COUNT"), (save, "SAVE"), (update, "UPDATE")];
+    let partial = partial.map(|range| format!("PARTIAL {range}"));
+    put(out, "RETURN ");
+    list(
+        out,
+        options.into_iter().filter_map(|(asked, option)| asked.then_some(option)).chain(partial.as_deref()),
+        put,
+    );
+    put(out, " ");
+}
+
+fn search_arguments(out: &mut BytesMut, command: &SearchCommand) {
+    search_returns(out, command.returns);
     if let Some(charset) = &command.charset {
         put(out, "CHARSET ");
         string(out, charset.as_bytes());
@@ -332,6 +405,7 @@ fn search(out: &mut BytesMut, command: &SearchCommand) {
 
 fn sort(out: &mut BytesMut, command: &SortCommand) {
     put(out, format_args!("{}SORT ", prefix(command.uid)));
+    search_returns(out, command.returns);
     list(out, &command.criteria, |out, criterion| {
         let reverse = if criterion.reverse { "REVERSE " } else { "" };
         put(out, format_args!("{reverse}{}", criterion.by.as_str()));
@@ -432,35 +506,27 @@ fn any_of(out: &mut BytesMut, keys: &[SearchKey]) {
 fn fetch(out: &mut BytesMut, command: &FetchCommand) {
     put(out, format_args!("{}FETCH {} ", prefix(command.uid), command.set));
     list(out, &command.items, fetch_item);
-    if let Some(modseq) = command.changed_since {
-        let vanished = if command.vanished { " VANISHED" } else { "" };
-        put(out, format_args!(" (CHANGEDSINCE {modseq}{vanished})"));
+    let modifiers = [
+        command.changed_since.map(|modseq| format!("CHANGEDSINCE {modseq}")),
+        command.vanished.then(|| "VANISHED".to_owned()),
+        command.partial.map(|range| format!("PARTIAL {range}")),
+    ];
+    if modifiers.iter().any(Option::is_some) {
+        put(out, " ");
+        list(out, modifiers.iter().flatten(), put);
     }
 }
 
 fn fetch_item(out: &mut BytesMut, item: &FetchItem) {
-    match item {
-        FetchItem::Section { peek, section, partial } => {
-            let peek = if *peek { ".PEEK" } else { "" };
-            put(out, format_args!("BODY{peek}[{section}]"));
-            if let Some(partial) = partial {
-                put(out, format_args!("<{}.{}>", partial.offset, partial.length));
-            }
-        }
-        FetchItem::Uid => put(out, "UID"),
-        FetchItem::Flags => put(out, "FLAGS"),
-        FetchItem::InternalDate => put(out, "INTERNALDATE"),
-        FetchItem::SaveDate => put(out, "SAVEDATE"),
-        FetchItem::Rfc822Size => put(out, "RFC822.SIZE"),
-        FetchItem::Envelope => put(out, "ENVELOPE"),
-        FetchItem::Body => put(out, "BODY"),
-        FetchItem::BodyStructure => put(out, "BODYSTRUCTURE"),
-        FetchItem::ModSeq => put(out, "MODSEQ"),
-        FetchItem::EmailId => put(out, "EMAILID"),
-        FetchItem::ThreadId => put(out, "THREADID"),
-        FetchItem::Rfc822 => put(out, "RFC822"),
-        FetchItem::Rfc822Header => put(out, "RFC822.HEADER"),
-        FetchItem::Rfc822Text => put(out, "RFC822.TEXT"),
+    let (FetchItem::Section { peek, section, partial } | FetchItem::Binary { peek, section, partial }) = item
+    else {
+        return put(out, ResponseName(item));
+    };
+    let name = if matches!(item, FetchItem::Binary { .. }) { "BINARY" } else { "BODY" };
+    let peek = if *peek { ".PEEK" } else { "" };
+    put(out, format_args!("{name}{peek}[{section}]"));
+    if let Some(partial) = partial {
+        put(out, format_args!("<{}.{}>", partial.offset, partial.length));
     }
 }
 

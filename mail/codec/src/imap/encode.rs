@@ -201,6 +201,11 @@ impl<'a> Encoder<'a> {
     pub fn esearch(&mut self, tag: &Tag, uid: bool, result: &SearchResult) {
         put(self.out, "* ESEARCH (TAG ");
         string(self.out, tag.as_str().as_bytes());
+        if let Some((name, uid_validity)) = &result.mailbox {
+            put(self.out, " MAILBOX ");
+            self.mailbox(name);
+            put(self.out, format_args!(" UIDVALIDITY {uid_validity}"));
+        }
         put(self.out, if uid { ") UID" } else { ")" });
         for (name, number) in [("MIN", result.min), ("MAX", result.max), ("COUNT", result.count)] {
             if let Some(number) = number {
@@ -211,10 +216,34 @@ impl<'a> Encoder<'a> {
             put(self.out, " ALL ");
             number_set(self.out, all.iter().copied());
         }
+        if let Some((range, page)) = &result.partial {
+            put(self.out, format_args!(" PARTIAL ({range} "));
+            number_set(self.out, page.iter().copied());
+            put(self.out, if page.is_empty() { "NIL)" } else { ")" });
+        }
+        for (name, edits) in [(" REMOVEFROM ", &result.removed), (" ADDTO ", &result.added)] {
+            if !edits.is_empty() {
+                put(self.out, name);
+                list(self.out, edits, |out, (position, numbers)| {
+                    put(out, format_args!("{position} "));
+                    number_set(out, numbers.iter().copied());
+                });
+            }
+        }
         if let Some(modseq) = result.modseq {
             put(self.out, format_args!(" MODSEQ {modseq}"));
         }
         crlf(self.out);
+    }
+
+    /// Announces that a metadata entry of a mailbox, or of the server, has changed (RFC 5464 §4.4.2).
+    pub fn metadata_changed(&mut self, name: Option<&MailboxName>, entry: &str) {
+        put(self.out, "* METADATA ");
+        match name {
+            Some(name) => self.mailbox(name),
+            None => put(self.out, "\"\""),
+        }
+        put(self.out, format_args!(" {}\r\n", astring(entry)));
     }
 
     /// Writes `* NAMESPACE ...` (RFC 2342). An empty list becomes NIL.
@@ -309,6 +338,20 @@ fn put_code(out: &mut BytesMut, code: &Code) {
         Code::MetadataLongEntries(octets) => put(out, format_args!("METADATA LONGENTRIES {octets}")),
         Code::MetadataMaxSize(octets) => put(out, format_args!("METADATA MAXSIZE {octets}")),
         Code::MetadataTooMany => put(out, "METADATA TOOMANY"),
+        Code::BadUrl(url) => {
+            put(out, if url.is_empty() { "BADURL ?" } else { "BADURL " });
+            out.extend(
+                url.iter().map(|byte| if byte.is_ascii_graphic() && *byte != b']' { *byte } else { b'?' }),
+            );
+        }
+        Code::BadEvent => {
+            put(out, "BADEVENT ");
+            list(out, super::notify::Event::NAMES, |out, (_, name)| put(out, name));
+        }
+        Code::NoUpdate(tag) => put(out, format_args!("NOUPDATE \"{tag}\"")),
+        Code::UnknownCte => put(out, "UNKNOWN-CTE"),
+        Code::CompressionActive => put(out, "COMPRESSIONACTIVE"),
+        Code::UidRequired => put(out, "UIDREQUIRED"),
         Code::Alert => put(out, "ALERT"),
         Code::Parse => put(out, "PARSE"),
         Code::ReadOnly => put(out, "READ-ONLY"),

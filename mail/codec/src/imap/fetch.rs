@@ -1,7 +1,4 @@
-//! FETCH data items (RFC 3501 §6.4.5, RFC 7162, RFC 8474, RFC 8514).
-//!
-//! BINARY (RFC 3516) and PREVIEW (RFC 8970) are not supported. BINARY would add items with a [`Section`] of
-//! `Whole`, and PREVIEW would add one plain item.
+//! FETCH data items (RFC 3501 §6.4.5, RFC 3516, RFC 7162, RFC 8474, RFC 8514, RFC 8970).
 
 /// Maximum number of components in a part number such as `1.2.3`. The MIME parser never nests deeper.
 pub const PART_DEPTH_MAX: usize = 100;
@@ -26,6 +23,16 @@ pub enum FetchItem {
         section: Section,
         partial: Option<Partial>,
     },
+    /// Like `Section`, with the transfer encoding removed.
+    Binary {
+        peek: bool,
+        section: Section,
+        partial: Option<Partial>,
+    },
+    BinarySize(Section),
+    Preview,
+    /// The draft of PREVIEW that older clients use.
+    Snippet,
     /// Equivalent to `BODY[]`, except for its name in the response. Sets `\Seen`.
     Rfc822,
     /// Equivalent to `BODY.PEEK[HEADER]`.
@@ -38,7 +45,7 @@ impl FetchItem {
     /// Returns whether fetching this item sets `\Seen` (RFC 3501 §6.4.5).
     pub fn sets_seen(&self) -> bool {
         match self {
-            Self::Section { peek, .. } => !peek,
+            Self::Section { peek, .. } | Self::Binary { peek, .. } => !peek,
             Self::Rfc822 | Self::Rfc822Text => true,
             Self::Uid
             | Self::Flags
@@ -51,6 +58,9 @@ impl FetchItem {
             | Self::ModSeq
             | Self::EmailId
             | Self::ThreadId
+            | Self::BinarySize(_)
+            | Self::Preview
+            | Self::Snippet
             | Self::Rfc822Header => false,
         }
     }
@@ -59,7 +69,10 @@ impl FetchItem {
     pub fn octets(&self) -> Option<(Section, Option<Partial>)> {
         let top = |text| Some((Section { part: Vec::new(), text }, None));
         match self {
-            Self::Section { section, partial, .. } => Some((section.clone(), *partial)),
+            Self::BinarySize(section) => Some((section.clone(), None)),
+            Self::Section { section, partial, .. } | Self::Binary { section, partial, .. } => {
+                Some((section.clone(), *partial))
+            }
             Self::Rfc822 => top(SectionText::Whole),
             Self::Rfc822Header => top(SectionText::Header),
             Self::Rfc822Text => top(SectionText::Text),
@@ -73,6 +86,8 @@ impl FetchItem {
             | Self::BodyStructure
             | Self::ModSeq
             | Self::EmailId
+            | Self::Preview
+            | Self::Snippet
             | Self::ThreadId => None,
         }
     }

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use model::{MessageId, ModSeq, Uid};
 
 use super::date::DateTime;
-use super::encode::{astring, list, number, octets, put};
+use super::encode::{astring, list, number, octets, put, string};
 use super::fetch::{FetchItem, Section, SectionText};
 
 /// Writes one `* n FETCH (...)` response. The caller may flush the buffer between any two calls.
@@ -18,15 +18,26 @@ pub struct FetchWriter {
     items: usize,
     /// Octets of the current literal that remain to be written.
     remaining: u64,
+    /// Whether the current literal may contain NUL.
+    is_binary: bool,
 }
 
 impl FetchWriter {
     /// Starts the response for the message with this sequence number.
     pub fn begin(out: &mut BytesMut, sequence: u32) -> Self {
+        Self::start(out, sequence, b" FETCH (")
+    }
+
+    /// Starts a UIDFETCH response (RFC 9586).
+    pub fn begin_by_uid(out: &mut BytesMut, uid: Uid) -> Self {
+        Self::start(out, uid.get(), b" UIDFETCH (")
+    }
+
+    fn start(out: &mut BytesMut, message: u32, name: &[u8]) -> Self {
         out.extend_from_slice(b"* ");
-        number(out, sequence.into());
-        out.extend_from_slice(b" FETCH (");
-        Self { items: 0, remaining: 0 }
+        number(out, message.into());
+        out.extend_from_slice(name);
+        Self { items: 0, remaining: 0, is_binary: false }
     }
 
     /// Ends the response. Returns `false` if a literal is incomplete. The caller must then close the
@@ -84,6 +95,29 @@ impl FetchWriter {
         }
     }
 
+    pub fn preview(&mut self, out: &mut BytesMut, text: &[u8]) {
+        self.item(out, "PREVIEW ");
+        string(out, text);
+    }
+
+    pub fn snippet(&mut self, out: &mut BytesMut, text: &[u8]) {
+        self.item(out, "SNIPPET (FUZZY ");
+        string(out, text);
+        put(out, ")");
+    }
+
+    pub fn binary_size(&mut self, out: &mut BytesMut, item: &FetchItem, size: u64) {
+        self.item(out, "");
+        put(out, format_args!("{} {size}", ResponseName(item)));
+    }
+
+    /// Like [`Self::octets_begin`], for data that contains NUL (RFC 3516 §4.3).
+    pub fn binary_begin(&mut self, out: &mut BytesMut, item: &FetchItem, length: u64) {
+        self.item(out, "");
+        put(out, format_args!("{} ~{{{length}}}\r\n", ResponseName(item)));
+        (self.remaining, self.is_binary) = (length, true);
+    }
+
     /// Writes NIL for a section that the message does not have.
     pub fn octets_nil(&mut self, out: &mut BytesMut, item: &FetchItem) {
         self.item(out, "");
@@ -95,13 +129,18 @@ impl FetchWriter {
     pub fn octets_begin(&mut self, out: &mut BytesMut, item: &FetchItem, length: u64) {
         self.item(out, "");
         put(out, format_args!("{} {{{length}}}\r\n", ResponseName(item)));
-        self.remaining = length;
+        (self.remaining, self.is_binary) = (length, false);
     }
 
     /// Writes a chunk of the current literal. Data beyond the announced length is dropped.
     pub fn octets(&mut self, out: &mut BytesMut, chunk: &[u8]) {
         let count = usize::try_from(self.remaining).map_or(chunk.len(), |owed| chunk.len().min(owed));
-        octets(out, chunk.get(..count).unwrap_or_default());
+        let chunk = chunk.get(..count).unwrap_or_default();
+        if self.is_binary {
+            out.extend_from_slice(chunk);
+        } else {
+            octets(out, chunk);
+        }
         self.remaining = self.remaining.saturating_sub(count as u64);
     }
 
@@ -122,7 +161,7 @@ impl FetchWriter {
 }
 
 /// Formats an item's name for the response: `BODY.PEEK[1]<10.20>` becomes `BODY[1]<10>`.
-struct ResponseName<'a>(&'a FetchItem);
+pub(super) struct ResponseName<'a>(pub(super) &'a FetchItem);
 
 impl fmt::Display for ResponseName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -131,6 +170,13 @@ impl fmt::Display for ResponseName<'_> {
                 write!(f, "BODY[{section}]")?;
                 partial.map_or(Ok(()), |partial| write!(f, "<{}>", partial.offset))
             }
+            FetchItem::Binary { section, partial, .. } => {
+                write!(f, "BINARY[{section}]")?;
+                partial.map_or(Ok(()), |partial| write!(f, "<{}>", partial.offset))
+            }
+            FetchItem::BinarySize(section) => write!(f, "BINARY.SIZE[{section}]"),
+            FetchItem::Preview => f.write_str("PREVIEW"),
+            FetchItem::Snippet => f.write_str("SNIPPET"),
             FetchItem::Uid => f.write_str("UID"),
             FetchItem::Flags => f.write_str("FLAGS"),
             FetchItem::InternalDate => f.write_str("INTERNALDATE"),

@@ -15,7 +15,9 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::command::{AppendLiteral, AppendMessage, BadCommand, BadKind, Command, TAG_BYTES_MAX, Tag};
+use super::command::{
+    AppendLiteral, AppendMessage, BadCommand, BadKind, Command, PartPosition, TAG_BYTES_MAX, Tag,
+};
 use super::literal::{LineTail, LiteralOverflow, strip_line_ending, trailing_literal};
 use super::parse::{self, ParseOutcome};
 
@@ -67,8 +69,8 @@ pub enum Frame {
     AppendStart(Command),
     /// A non-empty chunk of message data.
     LiteralChunk(Bytes),
-    /// The current message is complete, and the same APPEND announces another (RFC 3502). No frame follows
-    /// until the session calls `decide`.
+    /// The same APPEND announces another message (RFC 3502) or another part of this one (RFC 4469). No frame
+    /// follows until the session calls `decide`.
     AppendNext(AppendMessage),
     /// The last message and the command are complete. `Err` means that the input after a message is invalid,
     /// so none of the messages may be appended. The error has no tag.
@@ -147,6 +149,8 @@ pub struct Framer {
     literals: usize,
     /// Total length of the lines that announced further messages in the current APPEND.
     further: usize,
+    /// True inside the parentheses of CATENATE.
+    in_list: bool,
     /// Bytes discarded since the last command was refused.
     swallowed: u64,
 }
@@ -161,6 +165,7 @@ impl Framer {
             command: Vec::new(),
             literals: 0,
             further: 0,
+            in_list: false,
             swallowed: 0,
         }
     }
@@ -317,7 +322,7 @@ impl Framer {
         let Some(line_feed) = line_feed else { return Step::Wait };
         let line = self.take_line(line_feed);
         match trailing_literal(&line) {
-            None => Step::Frame(Frame::Command(self.finish_command(&line))),
+            None => self.finish_command(&line),
             Some(Ok(literal)) => self.literal_announced(&line, literal),
             Some(Err(LiteralOverflow { non_sync })) => {
                 let bad = self.too_big(&line, "Literal is too large");
@@ -327,7 +332,7 @@ impl Framer {
     }
 
     /// Parses the command, given its last line.
-    fn finish_command(&mut self, line: &[u8]) -> Result<Command, BadCommand> {
+    fn finish_command(&mut self, line: &[u8]) -> Step {
         let outcome = if self.command.is_empty() {
             parse::parse(line, true)
         } else {
@@ -336,6 +341,7 @@ impl Framer {
         };
         let tag = || parse::tag_of(&self.command).or_else(|| parse::tag_of(line));
         let result = match outcome {
+            ParseOutcome::UrlPart(command, rest) => return self.start_with_url(command, line, rest),
             ParseOutcome::Command(command) if command.body.message().is_some() => {
                 Err(incomplete(Some(command.tag)))
             }
@@ -344,7 +350,25 @@ impl Framer {
             ParseOutcome::Incomplete => Err(incomplete(tag())),
         };
         self.reset_command();
-        result
+        Step::Frame(Frame::Command(result))
+    }
+
+    /// Starts an APPEND whose first part is a URL. The last `rest` bytes of `line` become input again.
+    fn start_with_url(&mut self, command: Command, line: &[u8], rest: usize) -> Step {
+        let rest = line.get(line.len().saturating_sub(rest)..).unwrap_or_default();
+        self.buffered = [rest, b"\r\n", &self.buffered].concat().as_slice().into();
+        self.start_append(command)
+    }
+
+    fn start_append(&mut self, command: Command) -> Step {
+        self.reset_command();
+        command.body.message().into_iter().for_each(|message| self.await_decision(message));
+        Step::Frame(Frame::AppendStart(command))
+    }
+
+    fn await_decision(&mut self, message: &AppendMessage) {
+        self.in_list = message.part.position != PartPosition::Only;
+        self.state = State::Deciding(message.literal);
     }
 
     /// Handles a line that announces a literal: checks the syntax so far and the size limits.
@@ -362,10 +386,9 @@ impl Framer {
                 let bad = message_too_big(Some(command.tag), limits);
                 self.refuse(bad, literal)
             }
-            ParseOutcome::Command(command) => {
-                self.reset_command();
-                self.state = State::Deciding(literal);
-                Step::Frame(Frame::AppendStart(command))
+            ParseOutcome::Command(command) => self.start_append(command),
+            ParseOutcome::UrlPart(command, rest) => {
+                self.start_with_url(command, line, rest.saturating_sub(2))
             }
             ParseOutcome::Bad(bad) => self.refuse(bad, literal),
             ParseOutcome::Incomplete => {
@@ -425,6 +448,12 @@ impl Framer {
     /// Handles the input after a message, which either ends the line or announces another message (RFC 3502).
     fn message_end(&mut self) -> Step {
         let end = match self.buffered.as_ref() {
+            [b')', ..] if self.in_list => {
+                self.take(1);
+                self.in_list = false;
+                return Step::Again;
+            }
+            [b'\r' | b'\n', ..] if self.in_list => return self.refuse_rest(BadKind::Syntax, "Expected ')'"),
             [b'\n', ..] => 1,
             [b'\r', b'\n', ..] => 2,
             [] | [b'\r'] => return Step::Wait,
@@ -447,11 +476,20 @@ impl Framer {
             return self.refuse_rest(BadKind::TooBig, "Command is too long");
         }
         let Some(line_feed) = line_feed else { return Step::Wait };
+        let parsed =
+            match parse::further_message(self.buffered.get(..=line_feed).unwrap_or_default(), self.in_list) {
+                Ok((message, read)) if message.part.is_url() => {
+                    self.further += self.take(read).len();
+                    self.await_decision(&message);
+                    return Step::Frame(Frame::AppendNext(message));
+                }
+                parsed => parsed,
+            };
         let line = self.take(line_feed + 1);
         self.further += line.len();
         let ended = |bad| Frame::LiteralEnd(Err(bad));
         self.state = State::Line;
-        if line.trim_ascii().is_empty() {
+        if line.trim_ascii().is_empty() && !self.in_list {
             return Step::Frame(Frame::LiteralEnd(Ok(())));
         }
         let literal = match trailing_literal(strip_line_ending(&line)) {
@@ -467,9 +505,9 @@ impl Framer {
                 )));
             }
         };
-        match parse::further_message(&line) {
-            Ok(message) if literal.size <= limits.append_bytes_max => {
-                self.state = State::Deciding(literal);
+        match parsed {
+            Ok((message, _)) if literal.size <= limits.append_bytes_max => {
+                self.await_decision(&message);
                 Step::Frame(Frame::AppendNext(message))
             }
             Ok(_) => self.skip_literal(literal, message_too_big(None, limits), ended),
@@ -592,6 +630,6 @@ fn message_too_big(tag: Option<Tag>, limits: Limits) -> BadCommand {
     BadCommand { tag, kind: BadKind::MessageTooBig, message }
 }
 
-fn incomplete(tag: Option<Tag>) -> BadCommand {
+pub(super) fn incomplete(tag: Option<Tag>) -> BadCommand {
     BadCommand { tag, kind: BadKind::Syntax, message: "Command is incomplete".to_owned() }
 }

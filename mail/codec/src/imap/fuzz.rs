@@ -102,6 +102,7 @@ fn check(frame: &Frame) {
         Frame::Command(Ok(command)) | Frame::AppendStart(command) => {
             assert_eq!(read_back(command), Some(command.clone()), "the command does not round-trip");
         }
+        Frame::AppendNext(message) if message.part.position == super::command::PartPosition::Next => {}
         Frame::AppendNext(message) => check_message(message),
         Frame::Command(Err(bad)) | Frame::Fatal(bad) | Frame::LiteralEnd(Err(bad)) => {
             let mut out = BytesMut::new();
@@ -126,6 +127,8 @@ fn read_back(command: &Command) -> Option<Command> {
     encode_command(command, &mut out);
     let mut framer = Framer::new(WIDE);
     framer.push(&out);
+    // A command that stops after a CATENATE URL has no line ending yet.
+    framer.push(b")\r\n");
     match framer.next_frame()? {
         Frame::Command(result) => result.ok(),
         Frame::AppendStart(command) => Some(command),

@@ -1,4 +1,4 @@
-//! Codec for IMAP4rev1 (RFC 3501) and the extensions listed in `command.rs`.
+//! Codec for IMAP4rev1 (RFC 3501), IMAP4rev2 (RFC 9051) and the extensions listed in `command.rs`.
 //!
 //! The framer splits client input into commands and literals, and `parse/` parses one command. `encode.rs`
 //! and `fetch_encode.rs` write responses. The session, not the codec, decides when a command is allowed.
@@ -21,12 +21,14 @@ pub(crate) mod fuzz;
 mod literal;
 pub mod mailbox;
 pub mod metadata;
+pub mod notify;
 mod parse;
 pub mod quota;
 pub mod response;
 pub mod search;
 pub mod set;
 mod structure;
+pub mod url;
 
 pub use command::{Body, Command, Tag};
 pub use encode::Encoder;
@@ -34,6 +36,7 @@ pub use fetch::{FetchItem, Partial, Section, SectionText};
 pub use fetch_encode::FetchWriter;
 pub use framer::{AppendDecision, Frame, Framer, Limits};
 pub use mailbox::{ListPattern, MailboxError, MailboxNaming, NameEncoding, WireMailbox};
+pub use parse::parse_command;
 pub use response::{Code, Status};
 pub use search::SearchKey;
 pub use set::SequenceSet;

@@ -102,6 +102,16 @@ pub enum Code {
     /// The maximum size of a value, in octets.
     MetadataMaxSize(u64),
     MetadataTooMany,
+    /// CATENATE cannot use this URL (RFC 4469).
+    BadUrl(Vec<u8>),
+    /// BINARY cannot decode a part (RFC 3516).
+    UnknownCte,
+    /// The search with this tag gets no updates (RFC 5267).
+    NoUpdate(super::Tag),
+    /// Lists the events that NOTIFY supports (RFC 5465).
+    BadEvent,
+    CompressionActive,
+    UidRequired,
 }
 
 /// A mailbox attribute of LIST (RFC 3501 §7.2.2, RFC 5258 §4, RFC 6154 §2).
@@ -161,10 +171,16 @@ pub enum StatusValue {
 pub struct SearchResult {
     pub min: Option<u32>,
     pub max: Option<u32>,
-    /// All matches, in ascending order.
+    /// All matches, in the order of the result.
     pub all: Option<Vec<u32>>,
     pub count: Option<u32>,
     pub modseq: Option<ModSeq>,
+    pub partial: Option<(super::command::PartialRange, Vec<u32>)>,
+    /// The mailbox of a result of the ESEARCH command (RFC 7377).
+    pub mailbox: Option<(MailboxName, UidValidity)>,
+    /// REMOVEFROM and ADDTO: positions in the result, each with the messages from there on (RFC 5267 §4.3).
+    pub removed: Vec<(usize, Vec<u32>)>,
+    pub added: Vec<(usize, Vec<u32>)>,
 }
 
 /// One namespace (RFC 2342). The encoder supplies the hierarchy separator.

@@ -72,3 +72,28 @@ pub enum SearchKey {
     /// The internal date is more recent than this many seconds ago.
     Younger(u32),
 }
+
+impl SearchKey {
+    /// The keys below the operators AND, OR and NOT.
+    pub fn leaves(&self) -> Vec<&Self> {
+        if let Self::And(keys) | Self::Or(keys) = self {
+            return keys.iter().flat_map(Self::leaves).collect();
+        }
+        if let Self::Not(key) = self { key.leaves() } else { vec![self] }
+    }
+
+    pub fn edit_leaves(&mut self, edit: &impl Fn(&mut Self)) {
+        if let Self::And(keys) | Self::Or(keys) = self {
+            keys.iter_mut().for_each(|key| key.edit_leaves(edit));
+        } else if let Self::Not(key) = self {
+            key.edit_leaves(edit);
+        } else {
+            edit(self);
+        }
+    }
+
+    /// Whether the result changes as time passes.
+    pub fn depends_on_time(&self) -> bool {
+        self.leaves().iter().any(|key| matches!(key, Self::Older(_) | Self::Younger(_)))
+    }
+}

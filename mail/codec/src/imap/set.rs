@@ -1,7 +1,7 @@
 //! Sets of sequence numbers or UIDs, such as `1,3:5,7:*` (RFC 3501 §9 sequence-set).
 //!
 //! Invariants:
-//! - A set has between one and `RANGES_MAX` ranges, and never contains 0.
+//! - A set has between one and `RANGES_MAX` ranges, and never contains 0. Only `$` has no ranges.
 //! - Ranges keep the client's order and may overlap. [`SequenceSet::resolve`] sorts and merges them.
 
 use std::fmt;
@@ -51,6 +51,13 @@ pub enum SetError {
 }
 
 impl SequenceSet {
+    /// `$`, the saved result of an earlier search (RFC 5182). The session resolves it.
+    pub const SAVED: Self = Self(Vec::new());
+
+    pub fn is_saved(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Parses the whole of `text`.
     pub fn parse(text: &[u8]) -> Result<Self, SetError> {
         let mut ranges = Vec::new();
@@ -149,6 +156,9 @@ impl SequenceSet {
 
 impl fmt::Display for SequenceSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_saved() {
+            return f.write_str("$");
+        }
         for (index, (first, last)) in self.0.iter().enumerate() {
             let comma = if index == 0 { "" } else { "," };
             if first == last {

@@ -307,14 +307,19 @@ fn append() -> impl Strategy<Value = AppendCommand> {
     (mailbox(), flags(), option::of(date_time()), 0..1_000_000u64, any::<bool>()).prop_map(
         |(mailbox, flags, date, size, non_sync)| AppendCommand {
             mailbox,
-            message: AppendMessage { flags, date, literal: AppendLiteral { size, non_sync } },
+            message: AppendMessage {
+                flags,
+                date,
+                literal: AppendLiteral { size, non_sync },
+                part: Default::default(),
+            },
         },
     )
 }
 
 fn search(extensions: bool) -> impl Strategy<Value = SearchCommand> {
     let returns = any::<[bool; 4]>().prop_filter_map("at least one", |[min, max, all, count]| {
-        (min || max || all || count).then_some(SearchReturn { min, max, all, count })
+        (min || max || all || count).then_some(SearchReturn { min, max, all, count, ..Default::default() })
     });
     let charset = option::of(select(vec!["UTF-8".to_owned(), "US-ASCII".to_owned()]));
     (any::<bool>(), option::of(returns), charset, search_key(extensions)).prop_map(
@@ -331,7 +336,7 @@ fn sort() -> impl Strategy<Value = SortCommand> {
     let criterion = (any::<bool>(), select(SortBy::ALL.to_vec()));
     let criteria = vec(criterion.prop_map(|(reverse, by)| SortCriterion { reverse, by }), 1..5);
     (any::<bool>(), criteria, "[A-Z0-9-]{1,9}", search_key(true))
-        .prop_map(|(uid, criteria, charset, key)| SortCommand { uid, criteria, charset, key })
+        .prop_map(|(uid, criteria, charset, key)| SortCommand { uid, returns: None, criteria, charset, key })
 }
 
 fn thread() -> impl Strategy<Value = ThreadCommand> {
@@ -344,7 +349,7 @@ fn fetch(extensions: bool) -> impl Strategy<Value = FetchCommand> {
         move |(uid, set, items, changed_since, vanished)| {
             let changed_since = changed_since.filter(|_| extensions);
             let vanished = vanished && uid && changed_since.is_some();
-            FetchCommand { uid, set, items, changed_since, vanished }
+            FetchCommand { uid, set, items, changed_since, vanished, partial: None }
         },
     )
 }

@@ -398,7 +398,7 @@ fn append_reads_up_to_the_message() {
         other => panic!("{other:?}"),
     };
     let AppendCommand { mailbox, message } = append("A003 APPEND saved-messages (\\Seen) {310}");
-    let AppendMessage { flags, date, literal } = message;
+    let AppendMessage { flags, date, literal, .. } = message;
     assert_eq!(mailbox.as_bytes(), b"saved-messages");
     assert_eq!((flags, date), (vec![Flag::System(SystemFlag::Seen)], None));
     assert_eq!(literal, AppendLiteral { size: 310, non_sync: false });

@@ -17,15 +17,21 @@ use std::sync::Arc;
 
 use account::Request;
 use account::api::{self, MailboxRef, NewMessage, Reply};
-use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage, BadCommand, ReplaceCommand};
+use account::snapshot::MailboxKind;
+use bytes::Bytes;
+use codec::imap::command::{
+    AppendCommand, AppendLiteral, AppendMessage, BadCommand, MessagePart, PartPosition, PartSource,
+    ReplaceCommand,
+};
 use codec::imap::{AppendDecision, Body, Code, Command, Frame, SequenceSet, Status, Tag, WireMailbox};
+use message::binary_encode::BinaryEncoder;
 use model::rights::Right;
 use model::{Flag, MailboxName, Uid};
 use store::spool::Spooled;
 
 use super::copy::sync_mode;
 use super::dispatch::name_of;
-use super::selected::{ranks, uids};
+use super::selected::uids;
 use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, OnReply, TaggedReply, bad, no, ok};
 use crate::refused::NO_SPACE;
@@ -66,7 +72,12 @@ pub(super) struct Append {
     whole: SpooledMessages,
     flags: Vec<Flag>,
     internal_date: Option<i64>,
-    spool: Ticket,
+    pub(super) spool: Ticket,
+    /// Set for a binary literal and for CATENATE. The size of such a message is not known in advance.
+    encoder: Option<BinaryEncoder>,
+    /// The bytes that have come out of the encoder.
+    encoded: u64,
+    pub(super) url: Option<super::catenate::UrlPart>,
     /// The following message, which the client has announced. It waits until this one is spooled.
     next: Option<AppendMessage>,
 }
@@ -118,7 +129,7 @@ impl Imap {
     pub(super) fn append_start(&mut self, command: Command) {
         let Command { tag, body } = command;
         let name = name_of(&body);
-        match self.route_append(&body) {
+        match self.check_uid_only(&body).and_then(|()| self.route_append(&body)) {
             Ok(Some(host)) => {
                 self.bad_commands = 0;
                 self.tally.begin(name);
@@ -153,7 +164,7 @@ impl Imap {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
         let from = (&*selected.held).into();
-        let chosen = ranks(set, by_uid, &selected.held).map_err(|_| bad("No such message"))?;
+        let chosen = selected.ranks(set, by_uid)?;
         let named = uids(&chosen, &selected.held).first().copied();
         let latest = self.latest();
         let is_there = |uid: &Uid| latest.as_ref().is_some_and(|view| view.rank_of(*uid).is_ok());
@@ -173,20 +184,28 @@ impl Imap {
         if self.id_of(&name).is_none() {
             return Err(no(Code::TryCreate, "Mailbox does not exist"));
         }
+        if self.view_of(&name).is_some_and(|view| view.kind != MailboxKind::Stored) {
+            return Err(no(Code::Cannot, "A virtual mailbox takes no new messages"));
+        }
         Ok(name)
     }
 
-    fn check_size(&self, whole: &SpooledMessages, literal: AppendLiteral) -> Result<(), TaggedReply> {
+    fn check_size(
+        &self,
+        whole: &SpooledMessages,
+        literal: AppendLiteral,
+        is_plain: bool,
+    ) -> Result<(), TaggedReply> {
         let most = self.options.append_bytes_max;
         if literal.size > most && self.visitor.is_none() {
-            return Err(no(Code::TooBig, format!("At most {most} bytes")));
+            return Err(self.too_big());
         }
         // A client cancels an APPEND by sending an empty literal (RFC 3502).
-        if literal.size == 0 {
-            return Err(no(Code::Cannot, "A message has at least one byte"));
+        if literal.size == 0 && is_plain {
+            return Err(empty_message());
         }
         // Messages from another account have already passed the limits, and must be copied atomically.
-        if self.visitor.is_some() {
+        if self.visitor.is_some() && is_plain {
             return Ok(());
         }
         AppendTotals { messages: whole.messages.len(), octets: whole.octets }.check_limits(literal.size, most)
@@ -201,22 +220,81 @@ impl Imap {
         whole: SpooledMessages,
         message: AppendMessage,
     ) {
-        let AppendMessage { flags, date, literal } = message;
+        let AppendMessage { flags, date, literal, part } = message;
+        let is_plain = part == MessagePart::default();
         // REPLACE takes exactly one message (RFC 8508 §4.7).
         if to.replaced.is_some() && !whole.messages.is_empty() {
             return self.refuse_message(&tag, bad("One message takes the place of one"));
         }
-        if let Err(ending) = self.check_size(&whole, literal) {
+        if let Err(ending) = self.check_size(&whole, literal, is_plain) {
             return self.refuse_message(&tag, ending);
         }
+
+        let spool = self.out.request(BackendRequest::SpoolBegin);
+        let internal_date = date.map(codec::imap::date::DateTime::unix_s);
+        let encoder = (!is_plain).then(BinaryEncoder::default);
+        let append = Box::new(Append {
+            to,
+            whole,
+            flags,
+            internal_date,
+            spool,
+            encoder,
+            encoded: 0,
+            url: None,
+            next: None,
+        });
+        self.accept_part(tag, name, append, literal, part);
+    }
+
+    fn accept_part(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        append: Box<Append>,
+        literal: AppendLiteral,
+        part: MessagePart,
+    ) {
         self.framer.decide(AppendDecision::Accept);
+        if let PartSource::Url(url) = part.source {
+            return self.begin_url(tag, name, append, url);
+        }
         if !literal.non_sync && self.visitor.is_none() {
             self.encoder().continuation("OK");
         }
-        let spool = self.out.request(BackendRequest::SpoolBegin);
-        let internal_date = date.map(codec::imap::date::DateTime::unix_s);
-        let append = Append { to, whole, flags, internal_date, spool, next: None };
         self.suspend(tag, name, CommandState::Append(append));
+    }
+
+    pub(super) fn spool_octets(
+        &mut self,
+        tag: Tag,
+        name: &'static str,
+        mut append: Box<Append>,
+        mut octets: Bytes,
+    ) {
+        if let Some(encoder) = &mut append.encoder {
+            octets = encoder.push(&octets).into();
+            append.encoded += octets.len() as u64;
+        }
+        if append.encoded > self.options.append_bytes_max {
+            return self.abandon_append(&tag, &append, self.too_big());
+        }
+        self.out.request_on(append.spool, BackendRequest::SpoolWrite(octets));
+        self.suspend(tag, name, CommandState::Append(append));
+    }
+
+    fn too_big(&self) -> TaggedReply {
+        no(Code::TooBig, format!("At most {} bytes", self.options.append_bytes_max))
+    }
+
+    /// Fails the command and discards the rest of it.
+    pub(super) fn abandon_append(&mut self, tag: &Tag, append: &Append, ending: TaggedReply) {
+        self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
+        if append.next.is_some() {
+            return self.refuse_message(tag, ending);
+        }
+        self.framer.abandon_message();
+        self.finish(tag, ending, UpdateMode::Any);
     }
 
     pub(super) fn refuse_message(&mut self, tag: &Tag, ending: TaggedReply) {
@@ -225,7 +303,13 @@ impl Imap {
     }
 
     /// Passes received message bytes to the spool.
-    pub(super) fn append_octets(&mut self, tag: Tag, name: &'static str, mut append: Append) -> bool {
+    pub(super) fn append_octets(&mut self, tag: Tag, name: &'static str, mut append: Box<Append>) -> bool {
+        if let Some(read) = append.url.as_ref().and_then(super::catenate::UrlPart::next_read) {
+            self.request(BackendRequest::Read(read));
+            self.suspend(tag, name, CommandState::Append(append));
+            return true;
+        }
+        append.url = None;
         match self.framer.next_frame() {
             None if self.hung_up => {
                 self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
@@ -236,9 +320,9 @@ impl Imap {
                 self.suspend(tag, name, CommandState::Append(append));
                 return false;
             }
-            Some(Frame::LiteralChunk(octets)) => {
-                self.out.request_on(append.spool, BackendRequest::SpoolWrite(octets));
-                self.suspend(tag, name, CommandState::Append(append));
+            Some(Frame::LiteralChunk(octets)) => self.spool_octets(tag, name, append, octets),
+            Some(Frame::AppendNext(next)) if next.part.position == PartPosition::Next => {
+                self.accept_part(tag, name, append, next.literal, next.part)
             }
             Some(Frame::AppendNext(next)) => {
                 append.next = Some(next);
@@ -263,7 +347,16 @@ impl Imap {
     }
 
     /// Finishes spooling a fully received message.
-    fn finish_spool(&mut self, tag: Tag, name: &'static str, mut append: Append) {
+    fn finish_spool(&mut self, tag: Tag, name: &'static str, mut append: Box<Append>) {
+        if let Some(rest) = append.encoder.take().map(BinaryEncoder::finish) {
+            match append.encoded + rest.len() as u64 {
+                0 => return self.abandon_append(&tag, &append, empty_message()),
+                size if size > self.options.append_bytes_max => {
+                    return self.abandon_append(&tag, &append, self.too_big());
+                }
+                _ => self.out.request_on(append.spool, BackendRequest::SpoolWrite(rest.into())),
+            }
+        }
         let earlier = append.whole.take_spill();
         self.out.request_on(append.spool, BackendRequest::SpoolFinish { earlier });
         self.waiting = Some(append.spool);
@@ -274,12 +367,15 @@ impl Imap {
         &mut self,
         tag: Tag,
         name: &'static str,
-        append: Append,
+        append: Box<Append>,
         answer: BackendReply,
     ) {
+        if append.url.is_some() {
+            return self.url_answered(tag, name, append, answer);
+        }
         match answer {
             BackendReply::Spooled(Ok(body)) => {
-                let Append { to, mut whole, flags, internal_date, spool: _, next } = append;
+                let Append { to, mut whole, flags, internal_date, next, .. } = *append;
                 whole.add(NewMessage { body, flags, internal_date });
                 if let Some(next) = next {
                     return self.append_message(tag, name, to, whole, next);
@@ -313,6 +409,8 @@ impl Imap {
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
             | BackendReply::Sorted(_)
+            | BackendReply::Layout(_)
+            | BackendReply::Narrowed(_)
             | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_)
@@ -328,6 +426,7 @@ impl Imap {
         ) else {
             return;
         };
+        self.waiting = None;
         self.framer.abandon_message();
         self.finish(&running.tag, spool_failed(why), UpdateMode::Any);
     }
@@ -353,6 +452,10 @@ impl Imap {
         let is_told = !uids.is_empty() && self.rights_in(*mailbox).contains(Right::Read);
         is_told.then(|| Code::AppendUid { uid_validity: *uid_validity, uids: uids.clone() })
     }
+}
+
+fn empty_message() -> TaggedReply {
+    no(Code::Cannot, "A message has at least one byte")
 }
 
 fn spool_failed(why: &SpoolFailed) -> TaggedReply {

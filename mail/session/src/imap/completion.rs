@@ -26,6 +26,10 @@ impl Imap {
             (CommandState::Search(search), BackendReply::Found(found)) => {
                 self.search_answered(tag, name, search, &found)
             }
+            (CommandState::Search(mut search), BackendReply::Narrowed(query)) => {
+                search.set_query(query);
+                self.suspend(tag, name, CommandState::Search(search));
+            }
             (CommandState::Sort(arrange), BackendReply::Placed(values)) => {
                 self.on_sort_values(tag, name, arrange, values)
             }
@@ -39,7 +43,7 @@ impl Imap {
                 self.transfer_answered(tag, name, transfer, received);
             }
             (CommandState::Sort(arrange), BackendReply::Sorted(arranged)) => {
-                self.on_sorted(&tag, &arrange, arranged)
+                self.on_sorted(&tag, *arrange, arranged)
             }
             (
                 CommandState::HandOver
@@ -83,6 +87,8 @@ impl Imap {
             OnReply::Metadata(wanted) => self.metadata_answered(&tag, &wanted),
             OnReply::Rights(wanted) => self.rights_answered(&tag, *wanted),
             OnReply::Quota(wanted) => self.quota_answered(&tag, &wanted),
+            OnReply::Notify(set) => self.notify_answered(&tag, set),
+            OnReply::MultiSearch(multi) => self.multi_search_answered(&tag, multi),
             OnReply::Create => self.created(&tag, &reply),
             OnReply::Delete(mailbox) => self.deleted(&tag, &mailbox),
             OnReply::RespondOk(text) => self.finish(&tag, ok(text), UpdateMode::Any),
@@ -120,6 +126,8 @@ impl Imap {
             | OnReply::Translated { .. }
             | OnReply::Select(_)
             | OnReply::Status(_)
+            | OnReply::Notify(_)
+            | OnReply::MultiSearch(_)
             | OnReply::List(_)
             | OnReply::Metadata(_)
             | OnReply::Rights(_)

@@ -7,9 +7,9 @@ use account::api::{Expunge, Reply};
 use codec::imap::{Code, SequenceSet, Status, Tag, WireMailbox};
 use model::Uid;
 
-use super::selected::{ranks, uids};
+use super::selected::uids;
 use super::updates::UpdateMode;
-use super::{Imap, OnReply, StartResult, bad, no, ok};
+use super::{Imap, OnReply, StartResult, no, ok};
 
 /// The updates allowed when these commands complete. Unlike FETCH, they may report expunges (RFC 3501
 /// §7.4.1).
@@ -28,7 +28,7 @@ impl Imap {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let (held, read_only) = (Arc::clone(&selected.held), selected.read_only);
         let from = (&*held).into();
-        let chosen = ranks(set, uid, &held).map_err(|_| bad("No such message"))?;
+        let chosen = selected.ranks(set, uid)?;
         let uids = uids(&chosen, &held);
         let to = self.name(mailbox)?;
         if moves && read_only {
@@ -78,7 +78,7 @@ impl Imap {
         let which = match set {
             None => Expunge::Deleted,
             Some(set) => {
-                let chosen = ranks(set, true, &selected.held).map_err(|_| bad("No such message"))?;
+                let chosen = selected.ranks(set, true)?;
                 Expunge::DeletedAmong(uids(&chosen, &selected.held))
             }
         };

@@ -25,6 +25,8 @@ pub struct Criteria<'a> {
     pub view: &'a MailboxView,
     /// Ascending ranges of UIDs that are `\Recent` for the caller.
     pub recent: Vec<(Uid, Uid)>,
+    /// The UID ranges that `$` stands for.
+    pub saved: &'a [(Uid, Uid)],
     pub now_unix_s: i64,
     /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
@@ -94,6 +96,9 @@ impl Criteria<'_> {
             SearchKey::EmailId(id) => MessageId::parse_hex(id).map_or(Query::None, Query::Message),
             // Roost assigns no thread IDs (RFC 8474 §5.2).
             SearchKey::ThreadId(_) => Query::None,
+            SearchKey::Sequence(set) | SearchKey::Uid(set) if set.is_saved() => {
+                Query::Uids(self.saved.to_vec())
+            }
             SearchKey::Sequence(set) => self.sequence(set),
             SearchKey::Uid(set) => self.uids(set),
         };

@@ -22,6 +22,10 @@ impl Imap {
             Body::Namespace => self.namespace(),
             Body::Noop => self.noop(),
             Body::Idle => self.idle(),
+            Body::Compress => self.compress(),
+            Body::Unauthenticate => self.unauthenticate(),
+            Body::Notify(set) => self.notify(set),
+            Body::MultiSearch { sources, search } => self.multi_search(sources, search),
             Body::Select(select) => self.select(select, false),
             Body::Examine(select) => self.select(select, true),
             Body::Create { mailbox, special_use } => self.create(&mailbox, &special_use),
@@ -54,7 +58,8 @@ impl Imap {
             | Body::Fetch(_)
             | Body::Store(_)
             | Body::Copy { .. }
-            | Body::Move { .. } => self.translate(body),
+            | Body::Move { .. }
+            | Body::CancelUpdate(_) => self.translate(body),
         }
     }
 
@@ -103,7 +108,12 @@ impl Imap {
             | Body::Fetch(_)
             | Body::Store(_)
             | Body::Copy { .. }
-            | Body::Move { .. } => Err(client_bug("Log in first")),
+            | Body::Move { .. }
+            | Body::Compress
+            | Body::Unauthenticate
+            | Body::Notify(_)
+            | Body::MultiSearch { .. }
+            | Body::CancelUpdate(_) => Err(client_bug("Log in first")),
         }
     }
 
@@ -117,7 +127,8 @@ impl Imap {
             Body::Check => self.noop(),
             Body::Expunge => self.expunge(None),
             Body::UidExpunge(set) => self.expunge(Some(&set)),
-            Body::Search(search) => self.begin_search(search, None),
+            Body::Search(search) => self.search(search),
+            Body::CancelUpdate(tags) => self.cancel_update(&tags),
             Body::Sort(sort) => self.sort(sort),
             Body::Thread(thread) => self.thread(thread),
             Body::Fetch(fetch) => self.fetch(fetch),
@@ -155,7 +166,11 @@ impl Imap {
             | Body::Append(_)
             | Body::Replace(_)
             | Body::Idle
-            | Body::Namespace => Err(bad("Not a command for a selected mailbox")),
+            | Body::Namespace
+            | Body::Compress
+            | Body::Unauthenticate
+            | Body::Notify(_)
+            | Body::MultiSearch { .. } => Err(bad("Not a command for a selected mailbox")),
         }
     }
 }
@@ -195,6 +210,11 @@ pub(super) fn name_of(body: &Body) -> &'static str {
         Body::Replace(replace) if replace.uid => "UID REPLACE",
         Body::Replace(_) => "REPLACE",
         Body::Idle => "idle",
+        Body::Compress => "COMPRESS",
+        Body::Unauthenticate => "UNAUTHENTICATE",
+        Body::Notify(_) => "NOTIFY",
+        Body::MultiSearch { .. } => "ESEARCH",
+        Body::CancelUpdate(_) => "CANCELUPDATE",
         Body::Namespace => "NAMESPACE",
         Body::Unselect => "UNSELECT",
         Body::Close => "CLOSE",
@@ -229,7 +249,7 @@ pub(super) fn sync_mode_of(body: &Body) -> UpdateMode {
         Body::Copy { uid: true, .. } | Body::Move { uid: true, .. } | Body::UidExpunge(_) => {
             UpdateMode::ByUid
         }
-        Body::Logout => UpdateMode::Nothing,
+        Body::Unauthenticate | Body::Logout => UpdateMode::Nothing,
         Body::Capability
         | Body::Noop
         | Body::Id(_)
@@ -266,6 +286,10 @@ pub(super) fn sync_mode_of(body: &Body) -> UpdateMode {
         | Body::Check
         | Body::Expunge
         | Body::Copy { uid: false, .. }
-        | Body::Move { uid: false, .. } => UpdateMode::Any,
+        | Body::Move { uid: false, .. }
+        | Body::Compress
+        | Body::Notify(_)
+        | Body::MultiSearch { .. }
+        | Body::CancelUpdate(_) => UpdateMode::Any,
     }
 }

@@ -27,7 +27,16 @@ const IDLING: u8 = 4;
 const SELECTED: u8 = 8;
 const READ_ONLY: u8 = 16;
 const HUNG_UP: u8 = 32;
-const KNOWN: u8 = CONDSTORE | QRESYNC | IDLING | SELECTED | READ_ONLY | HUNG_UP;
+/// The export ends with the data of `export_extensions`. Release 0.1 refuses such an export.
+const EXTENSIONS: u8 = 64;
+const VIRTUAL: u8 = 128;
+
+impl SessionExport {
+    /// Whether the virtual mailboxes must be loaded before the session is resumed.
+    pub fn needs_virtual_mailboxes(&self) -> bool {
+        self.reader(Protocol::Imap).and_then(|mut from| from.byte()).is_ok_and(|flags| flags & VIRTUAL != 0)
+    }
+}
 
 impl Imap {
     /// Whether the session is logged in and waiting only for the next command or for the end of IDLE.
@@ -37,7 +46,12 @@ impl Imap {
             Some(CommandState::Idle(_)) => self.framer.expects_line(),
             Some(_) => false,
         };
-        between && self.user.is_some() && !self.ended && self.waiting.is_none() && self.out.is_empty()
+        between
+            && self.interrupted.is_none()
+            && self.user.is_some()
+            && !self.ended
+            && self.waiting.is_none()
+            && self.out.is_empty()
     }
 
     /// Serializes the session if it is at a command boundary.
@@ -60,7 +74,15 @@ impl Imap {
                 | flag(idle.is_some(), IDLING)
                 | flag(selected.is_some(), SELECTED)
                 | flag(selected.is_some_and(|selected| selected.read_only), READ_ONLY)
-                | flag(self.hung_up, HUNG_UP),
+                | flag(self.hung_up, HUNG_UP)
+                | flag(user.uses_extensions(), EXTENSIONS)
+                | flag(
+                    user.notify.is_some()
+                        || selected.is_some_and(|selected| {
+                            selected.held.kind != account::snapshot::MailboxKind::Stored
+                        }),
+                    VIRTUAL,
+                ),
         );
         out.text(&user.name);
         out.number(self.bad_commands);
@@ -76,6 +98,9 @@ impl Imap {
             selected.write(&mut out);
         }
         out.bytes(self.framer.buffered());
+        if user.uses_extensions() {
+            user.write_extensions(&mut out)?;
+        }
         out.finish()
     }
 
@@ -92,9 +117,7 @@ impl Imap {
         let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         imap.framer.set_limits(login::limits(&imap.options));
         let flags = from.byte()?;
-        if flags & !KNOWN != 0 {
-            return Err(ResumeError::Corrupt("unknown session flags"));
-        }
+
         let has = |flag: u8| flags & flag != 0;
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         if from.text()? != name {
@@ -115,9 +138,15 @@ impl Imap {
             let selected = Selected::read(&mut from, &user, has(READ_ONLY), has(IDLING))?;
             user.selected = Some(Box::new(selected));
         }
-        imap.user = Some(Box::new(user));
+
         imap.framer.push(from.bytes(UNREAD_BYTES_MAX)?);
         imap.hung_up = has(HUNG_UP);
+        if has(EXTENSIONS) {
+            user.read_extensions(&mut from)?;
+        }
+        let modes = user.modes;
+        imap.user = Some(Box::new(user));
+        imap.set_modes(modes);
         from.finish()?;
         Ok(imap)
     }

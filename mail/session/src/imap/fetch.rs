@@ -20,17 +20,17 @@ use std::sync::Arc;
 use account::api::{EditFlags, FlagEdit};
 use account::{Fields, MailboxView, MessageView, Request};
 use bytes::{Bytes, BytesMut};
-use codec::imap::command::FetchCommand;
+use codec::imap::command::{FetchCommand, PartialRange};
 use codec::imap::{Code, FetchItem, Tag};
 use model::rights::Right;
 use model::{Flag, ModSeq, SystemFlag, Uid};
 
+use super::fetch_binary::KnownLayout;
 use super::fetch_line::{FetchLine, FetchNeed, FetchPlan};
 use super::modseq::ClientModSeq;
-use super::prefetch;
-use super::selected::{Selected, ranks};
+use super::selected::Selected;
 use super::updates::UpdateMode;
-use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, bad, no, ok};
+use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, bad, no, ok, prefetch};
 use crate::{BackendReply, BackendRequest, Description, Read, ReadFailed};
 
 /// Messages per batch. Large enough to amortize the thread switch of a backend request.
@@ -71,6 +71,7 @@ enum FetchWait {
     Seen,
     Descriptions,
     Octets,
+    Layout(message::Span),
     /// A prefetch of this many messages.
     Ahead(usize),
 }
@@ -167,12 +168,24 @@ impl Fetch {
     }
 }
 
+/// Restricts ranges of ranks to the PARTIAL modifier's page (RFC 9394 §3.3).
+fn page(ranges: Vec<Range<u32>>, partial: PartialRange) -> Vec<Range<u32>> {
+    let (wanted, mut before) = (partial.within(ranges.iter().map(ExactSizeIterator::len).sum()), 0);
+    let cut = |range: Range<u32>| {
+        let [start, end] = [wanted.start, wanted.end]
+            .map(|at| range.start + at.saturating_sub(before).min(range.len()) as u32);
+        before += range.len();
+        (start < end).then_some(start..end)
+    };
+    ranges.into_iter().filter_map(cut).collect()
+}
+
 impl Imap {
     pub(super) fn fetch(&mut self, fetch: FetchCommand) -> StartResult {
-        let FetchCommand { uid, set, items, changed_since, vanished } = fetch;
+        let FetchCommand { uid, set, items, changed_since, vanished, partial } = fetch;
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
-        let (held, read_only) = (Arc::clone(&selected.held), selected.read_only);
-        let todo = ranks(&set, uid, &held).map_err(|_| bad("No such message"))?;
+        let held = Arc::clone(&selected.held);
+        let todo = partial.into_iter().fold(selected.ranks(&set, uid)?, page);
         if vanished && !self.user.as_ref().is_some_and(|user| user.qresync) {
             return Err(bad("QRESYNC is not enabled"));
         }
@@ -186,12 +199,31 @@ impl Imap {
             let gone = super::select::vanished_among(&held, since, &runs);
             self.send_vanished(gone, true);
         }
+        self.fetch_ranks(uid, todo, items, changed_since)
+    }
+
+    /// Starts a FETCH of the messages at these ranks of the held view.
+    pub(super) fn fetch_ranks(
+        &mut self,
+        uid: bool,
+        todo: Vec<Range<u32>>,
+        items: Vec<FetchItem>,
+        changed_since: Option<ClientModSeq>,
+    ) -> StartResult {
+        let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
+        let (held, read_only) = (Arc::clone(&selected.held), selected.read_only);
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
         let may_set_seen = !read_only && self.rights_in(held.id).contains(Right::Seen);
         let sets_seen = may_set_seen && items.iter().any(FetchItem::sets_seen);
         Ok(CommandState::Fetch(Box::new(Fetch {
             uid,
-            plan: FetchPlan::new(items, uid, changed_since.is_some(), condstore),
+            plan: FetchPlan::new(
+                items,
+                uid,
+                changed_since.is_some(),
+                condstore,
+                self.has_mode(super::Modes::UID_ONLY),
+            ),
             changed_since: changed_since.map(ClientModSeq::modseq),
             sets_seen,
             held,
@@ -222,7 +254,8 @@ impl Imap {
             } else if let Some(message) = fetch.batch.pop_front() {
                 let recent =
                     self.selected().is_some_and(|selected| selected.recent.contains(message.view.uid));
-                let line = FetchLine::begin(message, recent, std::mem::take(&mut fetch.buffer));
+                let line =
+                    FetchLine::begin(message, recent, fetch.plan.uid_only, std::mem::take(&mut fetch.buffer));
                 self.write_line(&mut fetch, line);
             } else if fetch.todo.is_empty() {
                 let (ending, moment) = (fetch.tagged_reply(), fetch.sync_mode());
@@ -260,7 +293,7 @@ impl Imap {
                 *some_left_out = true;
                 continue;
             }
-            items.write(buffer, rank, marks, selected.recent.contains(marks.uid));
+            items.write(buffer, rank, marks, selected.recent.contains(marks.uid), plan.uid_only);
             if tells_flags && marks.modseq != known.modseq {
                 selected.mark_reported(marks.uid, marks.modseq);
             } else if tells_state && marks.modseq != known.modseq {
@@ -323,6 +356,26 @@ impl Imap {
             need = line.advance(&fetch.plan);
         }
         match need {
+            FetchNeed::Layout(parts, span) => {
+                let message = line.message().view.clone();
+                match self
+                    .selected()
+                    .and_then(|selected| selected.layout.as_ref())
+                    .filter(|known| known.of == (message.entry, span))
+                {
+                    Some(known) => line.layouts.push((span, Arc::clone(&known.layout))),
+                    None => {
+                        fetch.wait = FetchWait::Layout(span);
+                        self.request(BackendRequest::Read(Read::Layout {
+                            mailbox: fetch.held.id,
+                            message: Box::new(message),
+                            parts,
+                            span,
+                        }));
+                    }
+                }
+                fetch.line = Some(Box::new(line));
+            }
             FetchNeed::Nothing => {
                 self.out.append(line.text());
                 self.record_fetched(fetch, &line);
@@ -394,6 +447,17 @@ impl Imap {
                         }
                         Err(why) => fetch.failed(&why),
                     }
+                }
+            }
+            (FetchWait::Layout(span), BackendReply::Layout(layout)) => {
+                match (layout, fetch.line.take().zip(self.selected())) {
+                    (Ok(layout), Some((line, selected))) if !layout.has_unknown_encoding => {
+                        selected.layout =
+                            Some(Box::new(KnownLayout { of: (line.message().view.entry, span), layout }));
+                        fetch.line = Some(line);
+                    }
+                    (Ok(_), _) => fetch.unreadable = Some(Code::UnknownCte),
+                    (Err(why), _) => fetch.failed(&why),
                 }
             }
             (FetchWait::Ahead(count), BackendReply::Octets(octets)) => {

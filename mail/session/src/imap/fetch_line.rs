@@ -1,15 +1,20 @@
 //! Incremental writer for one FETCH response. Items from the snapshot and the parsed fields are written
 //! immediately, and message bytes as they are read.
 
+use std::sync::Arc;
+
 use account::Fields;
 use bytes::{Bytes, BytesMut};
 use codec::imap::date::DateTime;
 use codec::imap::{FetchItem, FetchWriter, Partial, Section, SectionText};
+use message::binary::DecodedLayout;
 use message::{SectionKind, Span, section};
 
 use super::fetch::Message;
+use super::fetch_binary::BinaryRead;
 use super::fetch_marks::MarksPlan;
 use super::updates::flag_names;
+use crate::Description;
 
 /// Maximum bytes of an uncached header to read for HEADER.FIELDS and HEADER.FIELDS.NOT. The rest is ignored.
 const FILTERED_HEADER_MAX: u64 = 4 << 20;
@@ -18,6 +23,7 @@ const FILTERED_HEADER_MAX: u64 = 4 << 20;
 pub(super) struct FetchPlan {
     items: Vec<Item>,
     condstore: bool,
+    pub(super) uid_only: bool,
     /// The parsed fields needed for each message.
     pub(super) fields: Fields,
     /// The fast path, if only UID, FLAGS and MODSEQ are requested.
@@ -31,11 +37,31 @@ struct Item {
     fields: Fields,
 }
 
+impl Item {
+    /// The section of a BINARY item that can contain encoded parts. A header is sent as it is.
+    fn decoded_section(&self) -> Option<&Section> {
+        let (FetchItem::Binary { section, .. } | FetchItem::BinarySize(section)) = &self.requested else {
+            return None;
+        };
+        matches!(section.text, SectionText::Whole | SectionText::Text).then_some(section)
+    }
+
+    fn is_size(&self) -> bool {
+        matches!(self.requested, FetchItem::BinarySize(_))
+    }
+}
+
 impl FetchPlan {
     /// Adds the implicit items: UID for UID FETCH (RFC 3501 §6.4.8) and MODSEQ for CHANGEDSINCE (RFC 7162
     /// §3.1.4.1).
-    pub(super) fn new(mut items: Vec<FetchItem>, uid: bool, changed_since: bool, condstore: bool) -> Self {
-        if uid && !items.contains(&FetchItem::Uid) {
+    pub(super) fn new(
+        mut items: Vec<FetchItem>,
+        uid: bool,
+        changed_since: bool,
+        condstore: bool,
+        uid_only: bool,
+    ) -> Self {
+        if uid && !uid_only && !items.contains(&FetchItem::Uid) {
             items.insert(0, FetchItem::Uid);
         }
         if changed_since && !items.contains(&FetchItem::ModSeq) {
@@ -49,7 +75,7 @@ impl FetchPlan {
         };
         let items: Vec<Item> = items.into_iter().map(item).collect();
         let fields = items.iter().fold(Fields::NONE, |all, item| all | item.fields);
-        Self { items, condstore, fields, marks }
+        Self { items, condstore, uid_only, fields, marks }
     }
 
     /// Whether an item requests the entire message.
@@ -73,7 +99,8 @@ fn fields_of(item: &FetchItem) -> Fields {
     match item {
         FetchItem::Envelope => Fields::ENVELOPE,
         FetchItem::BodyStructure => Fields::STRUCTURE,
-        FetchItem::Body => Fields::PARTS,
+        FetchItem::Body | FetchItem::Binary { .. } | FetchItem::BinarySize(_) => Fields::PARTS,
+        FetchItem::Preview | FetchItem::Snippet => Fields::PREVIEW,
         FetchItem::Section { .. } | FetchItem::Rfc822 | FetchItem::Rfc822Header | FetchItem::Rfc822Text => {
             item.octets().map_or(Fields::NONE, |(section, _)| fields_of_section(&section))
         }
@@ -117,6 +144,7 @@ fn is_header(section: &Section) -> bool {
 pub(super) enum FetchNeed {
     /// The response is complete.
     Nothing,
+    Layout(Arc<message::MimePart>, Span),
     Octets {
         offset: u64,
         length: u64,
@@ -133,6 +161,9 @@ pub(super) struct FetchLine {
     /// Index of the next item to write.
     next: usize,
     reading: Option<SectionRead>,
+    decoding: Option<BinaryRead>,
+    /// The layouts of the BINARY sections.
+    pub(super) layouts: Vec<(Span, Arc<DecodedLayout>)>,
     flags_sent: bool,
     modseq_sent: bool,
 }
@@ -157,15 +188,17 @@ enum Source {
 
 impl FetchLine {
     /// Starts a response in `text`, which must be empty.
-    pub(super) fn begin(message: Message, recent: bool, mut text: BytesMut) -> Self {
+    pub(super) fn begin(message: Message, recent: bool, uid_only: bool, mut text: BytesMut) -> Self {
         Self {
             recent,
-            writer: Some(FetchWriter::begin(&mut text, message.rank + 1)),
+            writer: Some(super::updates::begin_fetch(&mut text, message.rank, message.view.uid, uid_only)),
             message,
             text,
             started: false,
             next: 0,
             reading: None,
+            decoding: None,
+            layouts: Vec::new(),
             flags_sent: false,
             modseq_sent: false,
         }
@@ -192,6 +225,9 @@ impl FetchLine {
 
     /// Supplies bytes that `advance` requested.
     pub(super) fn push_octets(&mut self, octets: &[u8]) {
+        if let (Some(decoding), Some(writer)) = (&mut self.decoding, &mut self.writer) {
+            return writer.octets(&mut self.text, &decoding.push(octets));
+        }
         let Some(reading) = &mut self.reading else { return };
         let count = usize::try_from(reading.left).map_or(octets.len(), |left| left.min(octets.len()));
         let octets = octets.get(..count).unwrap_or_default();
@@ -206,7 +242,17 @@ impl FetchLine {
 
     /// Writes items until the response is complete or an item needs bytes that have not been read.
     pub(super) fn advance(&mut self, shape: &FetchPlan) -> FetchNeed {
+        // A layout can fail, so all are needed before the response starts.
+        if self.next == 0
+            && let Some(need) = shape.items.iter().find_map(|item| self.missing_layout(item))
+        {
+            return need;
+        }
         loop {
+            match self.decoding.as_ref().and_then(BinaryRead::next_read) {
+                Some(span) => return FetchNeed::Octets { offset: span.offset, length: span.len },
+                None => self.decoding = None,
+            }
             let done = self.reading.take_if(|reading| reading.left == 0);
             if let Some((place, header)) = done.and_then(|reading| reading.picking)
                 && let Some(item) = shape.items.get(place)
@@ -224,6 +270,16 @@ impl FetchLine {
             self.next += 1;
             self.item(place, item);
         }
+    }
+
+    fn layout(&self, span: Span) -> Option<Arc<DecodedLayout>> {
+        self.layouts.iter().find(|(known, _)| *known == span).map(|(_, layout)| Arc::clone(layout))
+    }
+
+    fn missing_layout(&self, item: &Item) -> Option<FetchNeed> {
+        let Source::At(span) = self.source(item.decoded_section()?, item.fields) else { return None };
+        let parts = self.message.description.as_ref()?.parts.clone()?;
+        self.layout(span).is_none().then_some(FetchNeed::Layout(parts, span))
     }
 
     fn end(&mut self, shape: &FetchPlan) {
@@ -259,6 +315,8 @@ impl FetchLine {
             }
             FetchItem::EmailId => writer.email_id(out, view.message),
             FetchItem::ThreadId => writer.thread_id(out, None),
+            FetchItem::Preview => writer.preview(out, description.map_or(b"", Description::preview)),
+            FetchItem::Snippet => writer.snippet(out, description.map_or(b"", Description::preview)),
             FetchItem::Envelope => {
                 if let Some(description) = description {
                     writer.envelope(out, description.envelope());
@@ -277,7 +335,9 @@ impl FetchLine {
             FetchItem::Section { .. }
             | FetchItem::Rfc822
             | FetchItem::Rfc822Header
-            | FetchItem::Rfc822Text => {
+            | FetchItem::Rfc822Text
+            | FetchItem::Binary { .. }
+            | FetchItem::BinarySize(_) => {
                 self.octets_item(place, item);
             }
         }
@@ -286,24 +346,37 @@ impl FetchLine {
     fn octets_item(&mut self, place: usize, item: &Item) {
         let Some((section, partial)) = &item.octets else { return };
         match self.source(section, item.fields) {
+            Source::Missing if item.is_size() => self.write_literal(item, None, b""),
             Source::Missing => {
                 if let Some(writer) = &mut self.writer {
                     writer.octets_nil(&mut self.text, &item.requested);
                 }
             }
             Source::Inline(octets) => self.write_literal(item, *partial, &octets),
-            Source::At(span) => {
-                let span = clip(span, *partial);
-                if let Some(writer) = &mut self.writer {
-                    writer.octets_begin(&mut self.text, &item.requested, span.len);
-                    self.reading = Some(SectionRead { next: span.offset, left: span.len, picking: None });
-                }
-            }
+            Source::At(span) => self.begin_read(item, span, *partial),
             Source::PickFrom(span) => {
                 let left = span.len.min(FILTERED_HEADER_MAX);
                 let picking = Some((place, BytesMut::new()));
                 self.reading = Some(SectionRead { next: span.offset, left, picking });
             }
+        }
+    }
+
+    fn begin_read(&mut self, item: &Item, span: Span, partial: Option<Partial>) {
+        let layout = item.decoded_section().and_then(|_| self.layout(span));
+        let Some(writer) = &mut self.writer else { return };
+        let span = clip(layout.as_ref().map_or(span, |layout| Span { offset: 0, len: layout.size }), partial);
+        if item.is_size() {
+            return writer.binary_size(&mut self.text, &item.requested, span.len);
+        }
+        if layout.as_ref().is_some_and(|layout| layout.has_nul) {
+            writer.binary_begin(&mut self.text, &item.requested, span.len);
+        } else {
+            writer.octets_begin(&mut self.text, &item.requested, span.len);
+        }
+        match layout {
+            Some(layout) => self.decoding = Some(BinaryRead::new(layout, span)),
+            None => self.reading = Some(SectionRead { next: span.offset, left: span.len, picking: None }),
         }
     }
 
@@ -313,21 +386,15 @@ impl FetchLine {
         }
         let Some(description) = &self.message.description else { return Source::Missing };
         if is_header(wanted)
+            && fields != Fields::PARTS
             && let Some(header) = description.header(fields)
         {
             return Source::Inline(if is_filtered(wanted) { filter_header(wanted, &header) } else { header });
         }
-        let kind = match wanted.text {
-            SectionText::Whole => SectionKind::Whole,
-            SectionText::Header | SectionText::HeaderFields(_) | SectionText::HeaderFieldsNot(_) => {
-                SectionKind::Header
-            }
-            SectionText::Text => SectionKind::Text,
-            SectionText::Mime => SectionKind::Mime,
-        };
+
         let span = match &description.parts {
             _ if is_header(wanted) => Some(description.header_span()),
-            Some(parts) => section::span(parts, &wanted.part, kind),
+            Some(parts) => section::span(parts, &wanted.part, section_kind(wanted)),
             None => None,
         };
         match span {
@@ -347,13 +414,27 @@ impl FetchLine {
     fn write_literal(&mut self, item: &Item, partial: Option<Partial>, octets: &[u8]) {
         let span = clip(Span { offset: 0, len: octets.len() as u64 }, partial);
         if let Some(writer) = &mut self.writer {
+            if item.is_size() {
+                return writer.binary_size(&mut self.text, &item.requested, span.len);
+            }
             writer.octets_begin(&mut self.text, &item.requested, span.len);
             writer.octets(&mut self.text, span.of(octets));
         }
     }
 }
 
-fn is_filtered(section: &Section) -> bool {
+pub(super) fn section_kind(section: &Section) -> SectionKind {
+    match section.text {
+        SectionText::Whole => SectionKind::Whole,
+        SectionText::Header | SectionText::HeaderFields(_) | SectionText::HeaderFieldsNot(_) => {
+            SectionKind::Header
+        }
+        SectionText::Text => SectionKind::Text,
+        SectionText::Mime => SectionKind::Mime,
+    }
+}
+
+pub(super) fn is_filtered(section: &Section) -> bool {
     matches!(section.text, SectionText::HeaderFields(_) | SectionText::HeaderFieldsNot(_))
 }
 
@@ -368,7 +449,7 @@ fn filter_header(section: &Section, header: &[u8]) -> Bytes {
 }
 
 /// "If the starting octet is beyond the end of the text, an empty string is returned" (RFC 3501 §6.4.5).
-fn clip(span: Span, partial: Option<Partial>) -> Span {
+pub(super) fn clip(span: Span, partial: Option<Partial>) -> Span {
     let Some(Partial { offset, length }) = partial else { return span };
     let skipped = offset.min(span.len);
     Span { offset: span.offset + skipped, len: length.min(span.len - skipped) }

@@ -5,7 +5,7 @@
 
 use account::MessageFlags;
 use bytes::BytesMut;
-use codec::imap::{FetchItem, FetchWriter};
+use codec::imap::FetchItem;
 
 use super::updates::flag_names;
 
@@ -32,8 +32,15 @@ impl MarksPlan {
         Some(Self(items))
     }
 
-    pub(super) fn write(&self, out: &mut BytesMut, rank: u32, marks: &MessageFlags, recent: bool) {
-        let mut writer = FetchWriter::begin(out, rank + 1);
+    pub(super) fn write(
+        &self,
+        out: &mut BytesMut,
+        rank: u32,
+        marks: &MessageFlags,
+        recent: bool,
+        uid_only: bool,
+    ) {
+        let mut writer = super::updates::begin_fetch(out, rank, marks.uid, uid_only);
         for item in &self.0 {
             match item {
                 Item::Uid => writer.uid(out, marks.uid),

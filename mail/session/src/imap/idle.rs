@@ -17,6 +17,7 @@ impl Imap {
     pub(super) fn idle(&mut self) -> StartResult {
         self.encoder().continuation("idling");
         self.framer.expect_line();
+        self.selected().into_iter().for_each(|selected| selected.layout = None);
         // Send the updates that were deferred until now.
         self.sync(UpdateMode::Any);
         Ok(CommandState::Idle(Idle { keepalive_at: self.now + KEEPALIVE }))
@@ -30,6 +31,7 @@ impl Imap {
     pub(super) fn push_to_idle(&mut self) {
         if self.out.has_capacity(super::COMMAND_RESERVE) {
             self.sync(UpdateMode::Any);
+            self.push_events();
         }
     }
 
@@ -45,7 +47,7 @@ impl Imap {
             None => {
                 self.suspend(tag, name, CommandState::Idle(idle));
                 self.push_to_idle();
-                return false;
+                return self.has_follow_up();
             }
             Some(Frame::Line(Ok(line))) if line.trim_ascii().eq_ignore_ascii_case(b"DONE") => {
                 self.finish(&tag, ok("Idle completed"), UpdateMode::Any);
@@ -72,7 +74,7 @@ impl Imap {
         if self.waiting.is_some() {
             return self.list_deadline();
         }
-        let silent = self.timeout_at();
+        let silent = self.watcher_retry_at().into_iter().fold(self.timeout_at(), Instant::min);
         match self.running.as_ref().map(|running| &running.what) {
             Some(CommandState::Idle(idle)) => Some(silent.min(idle.keepalive_at)),
             _ => Some(silent),
@@ -106,6 +108,7 @@ impl Imap {
             }
             return self.bye(None, "Disconnected for inactivity", CloseReason::TimedOut(why));
         }
+        self.update_watchers();
         let now = self.now;
         let due = match self.running.as_mut().map(|running| &mut running.what) {
             Some(CommandState::Idle(idle)) if now >= idle.keepalive_at => {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use account::snapshot::MailboxEntry;
+use account::snapshot::{MailboxEntry, MailboxKind};
 use account::{MailboxView, Request, Snapshot};
 use codec::imap::command::{ListCommand, ListReturn, ListSelection, StatusItem};
 use codec::imap::response::{ListAttribute, ListEntry};
@@ -53,8 +53,13 @@ impl Imap {
             self.enable_condstore();
         }
         let (selection, returns) = (list.selection, list.returns.clone());
-        let listing =
-            PendingList { patterns, selection, returns, extended: list.extended, command: list.clone() };
+        let listing = PendingList {
+            patterns,
+            selection,
+            returns,
+            extended: list.extended || self.has_mode(super::Modes::REV2),
+            command: list.clone(),
+        };
         // Other programs can create mailboxes and deliver to unselected ones. Scan messages only if STATUS
         // counts are requested.
         let request = if listing.returns.status.is_some() {
@@ -90,7 +95,9 @@ impl Imap {
             if let Some(rights) = row.rights {
                 encoder.my_rights(&row.entry.name, rights);
             }
-            if let (Some(items), Some(view)) = (&items, &row.view) {
+            if let (Some(items), Some(view)) = (&items, &row.view)
+                && view.kind != MailboxKind::Unloaded
+            {
                 encoder.status(&row.entry.name, &status_values(view, items, &options));
             }
             if let (Some(entries), Some(_)) = (&entries, &row.view) {
@@ -157,7 +164,12 @@ impl Imap {
         let reference = decode_lenient(names, |names| reference.text(names));
         let pattern = Pattern::new(&reference, pattern, names);
         let Some(user) = &self.user else { return Err(super::client_bug("Log in first")) };
-        let rows = subscribed_rows(user, &pattern);
+        let mut rows = subscribed_rows(user, &pattern);
+        for (name, attributes) in rows.iter_mut().filter(|_| self.options.workarounds.lsub_flags) {
+            if self.id_of(name).is_none() && self.host_of(name).is_none() {
+                *attributes = vec![ListAttribute::NoSelect];
+            }
+        }
         self.out.lines(rows, move |out, (name, attributes): (MailboxName, Vec<ListAttribute>)| {
             Encoder::new(out, names).lsub(&attributes, &name);
         });
@@ -193,6 +205,27 @@ fn decode_lenient(
     text(names)
         .or_else(|_| text(MailboxNaming { encoding: NameEncoding::Utf8, ..names }))
         .unwrap_or_else(|_| "\0".into())
+}
+
+/// An unsolicited LIST response about one name.
+pub(super) fn entry_of(snapshot: &Snapshot, name: &MailboxName) -> ListEntry {
+    let entry = snapshot.by_name(name).filter(|entry| entry.view.is_some());
+    let attributes = [
+        entry.is_none().then_some(ListAttribute::NonExistent),
+        Some(if snapshot.mailboxes.has_children(name) {
+            ListAttribute::HasChildren
+        } else {
+            ListAttribute::HasNoChildren
+        }),
+        snapshot.is_subscribed(name).then_some(ListAttribute::Subscribed),
+        entry.and_then(|entry| entry.special_use).map(ListAttribute::SpecialUse),
+    ];
+    ListEntry {
+        attributes: attributes.into_iter().flatten().collect(),
+        name: name.clone(),
+        child_subscribed: false,
+        old_name: None,
+    }
 }
 
 struct Row {

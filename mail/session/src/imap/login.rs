@@ -1,4 +1,5 @@
-//! Connection setup and teardown: CAPABILITY, ID, STARTTLS, LOGIN, AUTHENTICATE, ENABLE and LOGOUT.
+//! Connection setup and teardown: CAPABILITY, ID, STARTTLS, LOGIN, AUTHENTICATE, COMPRESS, UNAUTHENTICATE and
+//! LOGOUT.
 //!
 //! Invariants:
 //! - Without TLS, no password is requested or passed to the backend unless `Connection` allows plaintext.
@@ -15,13 +16,14 @@ use super::updates::UpdateMode;
 use super::{AfterReply, CommandState, Imap, StartResult, TaggedReply, User, bad, no, ok};
 use crate::{
     AuthSuccess, BackendReply, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Password,
-    PendingLogin,
+    PendingLogin, Switch,
 };
 
 /// Capabilities offered in every state.
-const BASE_CAPABILITIES: [&str; 6] = ["IMAP4rev1", "SASL-IR", "LITERAL+", "ENABLE", "ID", "IDLE"];
+const BASE_CAPABILITIES: [&str; 7] =
+    ["IMAP4rev1", "SASL-IR", "LITERAL+", "ENABLE", "ID", "IDLE", "IMAP4rev2"];
 /// Additional capabilities offered after login.
-const USER_CAPABILITIES: [&str; 31] = [
+const USER_CAPABILITIES: &[&str] = &[
     "CHILDREN",
     "NAMESPACE",
     "UNSELECT",
@@ -53,6 +55,22 @@ const USER_CAPABILITIES: [&str; 31] = [
     "STATUS=SIZE",
     "INPROGRESS",
     "SAVEDATE",
+    "UTF8=ACCEPT",
+    "BINARY",
+    "PREVIEW",
+    "SNIPPET=FUZZY",
+    "SEARCHRES",
+    "ESORT",
+    "CONTEXT=SEARCH",
+    "CONTEXT=SORT",
+    "PARTIAL",
+    "THREAD=REFS",
+    "I18NLEVEL=1",
+    "CATENATE",
+    "URL-PARTIAL",
+    "NOTIFY",
+    "MULTISEARCH",
+    "UIDONLY",
 ];
 
 /// The state of an AUTHENTICATE exchange.
@@ -72,6 +90,8 @@ impl Imap {
         let mut names: Vec<String> = BASE_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
         if self.user.is_some() {
             names.extend(USER_CAPABILITIES.iter().map(|name| (*name).to_owned()));
+            names.extend(self.connection.may_compress.then(|| "COMPRESS=DEFLATE".to_owned()));
+            names.extend(self.connection.may_unauthenticate.then(|| "UNAUTHENTICATE".to_owned()));
             // The same limit applies to all mailboxes (RFC 7889 §2).
             names.push(format!("APPENDLIMIT={}", self.options.append_bytes_max));
             names.extend(self.options.sieve_url.iter().map(|url| format!("IMAPSIEVE={url}")));
@@ -120,6 +140,35 @@ impl Imap {
     pub(super) fn logout(&mut self) -> StartResult {
         self.untagged(Status::Bye, None, "Logging out");
         Err(TaggedReply { after: AfterReply::LogOut, ..ok("Logout completed") })
+    }
+
+    pub(super) fn compress(&mut self) -> StartResult {
+        let Some(user) = self.user.as_mut().filter(|_| self.connection.may_compress) else {
+            return Err(bad("Compression is not available"));
+        };
+        if user.is_compressed {
+            return Err(no(Code::CompressionActive, "Compression is active already"));
+        }
+        // A proxied session is exported to start compression, which a shared selection prevents.
+        if user.shared_selection.is_some() {
+            return Err(no(Code::Cannot, "Start compression before you select a shared mailbox"));
+        }
+        user.is_compressed = true;
+        Err(TaggedReply { after: AfterReply::Switch(Switch::Compress), ..ok("Compression starts") })
+    }
+
+    pub(super) fn unauthenticate(&mut self) -> StartResult {
+        if !self.connection.may_unauthenticate {
+            return Err(bad("UNAUTHENTICATE is not available"));
+        }
+        Err(TaggedReply { after: AfterReply::Switch(Switch::Unauthenticate), ..ok("Logged out") })
+    }
+
+    /// Hands the remaining input back to the driver, after the OK to COMPRESS or UNAUTHENTICATE.
+    pub(super) fn switch(&mut self, switch: Switch) {
+        self.out.switch(switch, Bytes::copy_from_slice(self.framer.buffered()));
+        self.framer.discard_buffered();
+        self.ended |= switch == Switch::Unauthenticate;
     }
 
     pub(super) fn starttls(&mut self) -> StartResult {
@@ -175,6 +224,8 @@ impl Imap {
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
             | BackendReply::Sorted(_)
+            | BackendReply::Layout(_)
+            | BackendReply::Narrowed(_)
             | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_)
@@ -202,6 +253,8 @@ impl Imap {
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
             | BackendReply::Sorted(_)
+            | BackendReply::Layout(_)
+            | BackendReply::Narrowed(_)
             | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_)
@@ -291,44 +344,6 @@ impl Imap {
             LoginFailed::TooManySessions => no(Code::Limit, "Too many connections of this user"),
         };
         self.finish(tag, ending, UpdateMode::Nothing);
-    }
-
-    /// ENABLE (RFC 5161). The response lists only requested extensions that were not already enabled.
-    pub(super) fn enable(&mut self, names: &[String]) -> StartResult {
-        if self.shared_selection().is_some() {
-            // A shared-mailbox session receives the enabled extensions only when it opens. Clients must send
-            // ENABLE before SELECT (RFC 5161 §3.1).
-            return Err(super::client_bug("Enable extensions before you select a mailbox"));
-        }
-        let Some(user) = &mut self.user else { return Err(super::client_bug("Log in first")) };
-        let wants = |name: &str| names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
-        let mut enabled = Vec::new();
-        let (condstore, qresync) = (wants("CONDSTORE"), wants("QRESYNC"));
-        if condstore && !user.condstore {
-            enabled.push("CONDSTORE");
-        }
-        if qresync && !user.qresync {
-            enabled.push("QRESYNC");
-            user.qresync = true;
-        }
-        self.encoder().enabled(&enabled);
-        if condstore || qresync {
-            self.enable_condstore();
-        }
-        Err(ok("Enabled"))
-    }
-
-    /// Enables CONDSTORE. The first call also reports HIGHESTMODSEQ of the selected mailbox (RFC 7162 §3.1,
-    /// §3.1.2.2).
-    pub(super) fn enable_condstore(&mut self) {
-        let Some(user) = &mut self.user else { return };
-        if std::mem::replace(&mut user.condstore, true) {
-            return;
-        }
-        if let Some(selected) = &user.selected {
-            let code = Code::HighestModSeq(selected.held.highest_modseq);
-            self.untagged(Status::Ok, Some(&code), "Highest");
-        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use account::api::Reply;
+use account::snapshot::MailboxKind;
 use account::{MailboxView, Request};
 use codec::imap::command::StatusItem;
 use codec::imap::response::{Namespace, StatusValue};
@@ -43,7 +44,7 @@ impl Imap {
             return Err(reserved_name());
         }
         // RFC 6154 §3: "If the server cannot support the designated special-use attribute, it MUST reject".
-        // `\All` and `\Flagged` denote virtual mailboxes, which Roost does not support.
+        // `\All` and `\Flagged` denote virtual mailboxes, which only the operator can define.
         let special_use = match special_use {
             [] => None,
             [SpecialUse::All | SpecialUse::Flagged] => {
@@ -103,6 +104,9 @@ impl Imap {
         let Some(view) = self.view_of(&status.name) else {
             return self.finish(tag, no(Code::Nonexistent, "Mailbox does not exist"), UpdateMode::Any);
         };
+        if view.kind == MailboxKind::Unloaded {
+            return self.finish(tag, not_loaded(), UpdateMode::Any);
+        }
         let values = status_values(&view, &status.items, &self.options);
         self.encoder().status(&status.name, &values);
         self.finish(tag, ok("Status completed"), UpdateMode::Any);
@@ -129,6 +133,10 @@ impl Imap {
             self.untagged(Status::Ok, Some(&Code::Closed), "Previous mailbox closed");
         }
     }
+}
+
+pub(super) fn not_loaded() -> TaggedReply {
+    no(Code::Unavailable, "The virtual mailbox cannot be opened now, try again")
 }
 
 fn reserved_name() -> TaggedReply {

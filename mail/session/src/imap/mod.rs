@@ -1,5 +1,5 @@
-//! The IMAP4rev1 session (RFC 3501), with the extensions listed in `login`. Each family of commands has its
-//! own module, as in `codec::imap`.
+//! The IMAP session (RFC 3501, RFC 9051), with the extensions listed in `login`. Each family of commands has
+//! its own module, as in `codec::imap`.
 //!
 //! Invariants:
 //! - Commands run one at a time in arrival order, so pipelining never changes the meaning of a response.
@@ -15,20 +15,30 @@
 mod access;
 mod append;
 pub mod boundary;
+mod catenate;
 mod completion;
+mod context;
 mod copy;
 pub mod criteria;
 mod dispatch;
+mod enable;
+mod esearch;
 mod export;
+mod export_extensions;
 mod fetch;
+mod fetch_binary;
 mod fetch_line;
 mod fetch_marks;
+mod filter;
+mod follow_up;
 mod idle;
 mod list;
 mod login;
 mod mailbox;
 mod metadata;
 mod modseq;
+mod multi_search;
+mod notify;
 mod out;
 mod prefetch;
 mod progress;
@@ -52,6 +62,7 @@ use codec::imap::{Body, Code, Command, Encoder, Frame, Framer, MailboxNaming, St
 use model::rights::Identifier;
 use model::{MailboxName, SiteId};
 
+pub use enable::Modes;
 use shared::SharedSelection;
 pub use shared::Sharing;
 use shared::guest::Guest;
@@ -99,7 +110,7 @@ pub struct Options {
     pub login_failures_max: u32,
     /// This site's ID, if accounts are replicated to other sites.
     pub site: Option<SiteId>,
-    /// The wire format of mailbox names. It is fixed, because neither UTF8=ACCEPT nor IMAP4rev2 is offered.
+    /// The wire format of mailbox names. ENABLE can switch the encoding to UTF-8.
     pub names: MailboxNaming,
     /// The shared namespace, or `None` if sharing is disabled.
     pub sharing: Option<Arc<Sharing>>,
@@ -107,6 +118,16 @@ pub struct Options {
     pub reads_only: bool,
     /// The ManageSieve URL to advertise, if users may run scripts on IMAP events (RFC 6785).
     pub sieve_url: Option<Arc<str>>,
+    pub workarounds: Workarounds,
+}
+
+/// Departures from the RFCs for the sake of certain clients.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Workarounds {
+    /// Announces new mail only in response to the commands that poll for it or add it.
+    pub delays_new_mail: bool,
+    /// Marks the names that are not mailboxes with `\Noselect` in LSUB.
+    pub lsub_flags: bool,
 }
 
 /// An IMAP session.
@@ -121,6 +142,8 @@ pub struct Imap {
     out: OutputQueue,
     user: Option<Box<User>>,
     running: Option<Box<RunningCommand>>,
+    /// Set while `running` is a follow-up instead of a command of the client.
+    interrupted: Option<Box<follow_up::Interrupted>>,
     /// The backend request that the running command is waiting for.
     waiting: Option<Ticket>,
     /// When the client last sent input or read output.
@@ -146,6 +169,9 @@ struct User {
     /// Whether CONDSTORE is enabled (RFC 7162 §3.1). `qresync` adds VANISHED (RFC 7162 §3.2).
     condstore: bool,
     qresync: bool,
+    modes: Modes,
+    is_compressed: bool,
+    notify: Option<Box<notify::Notify>>,
     translated: Option<TranslatedModSeq>,
     /// Set if the session acts for a guest instead of the account's own user.
     guest: Option<Box<Guest>>,
@@ -169,6 +195,9 @@ impl User {
             selected: None,
             condstore: false,
             qresync: false,
+            modes: Modes::default(),
+            is_compressed: false,
+            notify: None,
             translated: None,
             guest: None,
             shared_selection: None,
@@ -193,7 +222,7 @@ enum CommandState {
     Handshake,
     /// Waiting for the reply to an account request.
     Account(OnReply),
-    Append(append::Append),
+    Append(Box<append::Append>),
     Idle(idle::Idle),
     Fetch(Box<fetch::Fetch>),
     Search(Box<search::Search>),
@@ -213,6 +242,8 @@ enum OnReply {
         body: Box<Body>,
     },
     Select(select::PendingSelect),
+    Notify(codec::imap::notify::NotifySet),
+    MultiSearch(Box<multi_search::MultiSearch>),
     Status(mailbox::PendingStatus),
     List(Box<list::PendingList>),
     Metadata(Box<metadata::MetadataQuery>),
@@ -278,7 +309,8 @@ impl Imap {
         imap
     }
 
-    fn without_greeting(connection: Connection, options: Options, now: Instant, now_unix_s: i64) -> Self {
+    /// Creates a session for a client that has had its greeting, as after UNAUTHENTICATE.
+    pub fn without_greeting(connection: Connection, options: Options, now: Instant, now_unix_s: i64) -> Self {
         Self {
             tls: connection.tls,
             connection,
@@ -289,6 +321,7 @@ impl Imap {
             out: OutputQueue::default(),
             user: None,
             running: None,
+            interrupted: None,
             waiting: None,
             last_activity: now,
             bad_commands: 0,
@@ -321,9 +354,11 @@ impl Imap {
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         let mut user = User::new(name, Arc::clone(&snapshot));
         (user.condstore, user.qresync) = (visitor.condstore, visitor.qresync);
+        let modes = visitor.modes;
         user.guest = Guest::new(visitor).map(Box::new);
         user.set_snapshot(&snapshot);
         imap.user = Some(Box::new(user));
+        imap.set_modes(modes);
         imap
     }
 
@@ -380,6 +415,9 @@ impl Imap {
             self.end_shared_idle();
             return false;
         }
+        if (self.running.is_none() || self.is_idling()) && self.follow_up_step() {
+            return true;
+        }
         let Some(running) = self.running.take() else { return self.next_command() };
         let RunningCommand { tag, name, what } = *running;
         match what {
@@ -418,6 +456,10 @@ impl Imap {
             return false;
         }
         if self.is_paused() && self.framer.is_between_commands() {
+            // A watcher cannot be exported. Its client's session starts another at the new owner.
+            if self.visitor.is_some() && self.may_push() {
+                self.end(CloseReason::Moved);
+            }
             return false;
         }
         if self.close_if_mailbox_gone() {
@@ -431,8 +473,10 @@ impl Imap {
             None => {
                 if self.hung_up {
                     self.end(CloseReason::ClientHungUp);
+                    return false;
                 }
-                return false;
+                self.push_between_commands();
+                return self.has_follow_up();
             }
         }
         true
@@ -464,7 +508,7 @@ impl Imap {
         let name = dispatch::name_of(&body);
         let moment = dispatch::sync_mode_of(&body);
         self.tally.begin(name);
-        let begun = match self.route(&body) {
+        let begun = match self.check_uid_only(&body).and_then(|()| self.route(&body)) {
             Ok(Some(host)) => self.forward(&tag, host, body),
             Ok(None) => self.dispatch(body),
             Err(ending) => Err(ending),
@@ -489,13 +533,28 @@ impl Imap {
 
     /// Completes the running command: sends the updates that `moment` allows, then the tagged response.
     fn finish(&mut self, tag: &Tag, ending: TaggedReply, moment: UpdateMode) {
-        self.sync(moment);
         self.running = None;
+        if self.interrupted.is_some() {
+            return;
+        }
+        self.sync(moment);
+        if self.has_follow_up() {
+            self.interrupted = Some(Box::new(follow_up::Interrupted::Reply(tag.clone(), ending)));
+        } else {
+            self.reply(tag, ending);
+        }
+    }
+
+    fn reply(&mut self, tag: &Tag, ending: TaggedReply) {
+        if !matches!(ending.after, AfterReply::LogOut) {
+            self.push_events();
+        }
         self.tally.end(result_of(ending.status));
         self.encoder().tagged(tag, ending.status, ending.code.as_ref(), &ending.text);
         match ending.after {
             AfterReply::NextCommand => {}
             AfterReply::StartTls => self.hand_over_to_tls(tag),
+            AfterReply::Switch(switch) => self.switch(switch),
             AfterReply::LogOut => self.end(CloseReason::LoggedOut),
         }
         if self.user.is_none() && self.login_failures >= self.options.login_failures_max {
@@ -583,13 +642,17 @@ impl Session for Imap {
                     self.last_activity = now;
                     self.answered(answer);
                 } else {
+                    self.watcher_answered(ticket, &answer);
                     self.unsolicited_reply(ticket, &answer);
                 }
             }
             Input::Changed(snapshot) => self.changed(snapshot),
             Input::Expired => self.expired(),
             Input::Stopping => self.stopping = true,
-            Input::HandoverStarted => self.is_moving = true,
+            Input::HandoverStarted => {
+                self.is_moving = true;
+                self.update_watchers();
+            }
             Input::HandoverCancelled => self.is_moving = false,
             Input::Frozen => self.freeze(),
             Input::Thawed => self.untagged(Status::Ok, None, THAWED),

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{BackendRequest, CloseReason, OUTPUT_HIGH, Output, Ticket};
+use crate::{BackendRequest, CloseReason, OUTPUT_HIGH, Output, Switch, Ticket};
 
 /// Approximate bytes that a [`Lazy`] writes per call.
 pub(super) const STEP: usize = 16 * 1024;
@@ -27,6 +27,7 @@ enum Piece {
     Octets(Bytes),
     Lazy(Lazy),
     StartTls,
+    Switch(Switch, Bytes),
     Close(CloseReason),
 }
 
@@ -49,7 +50,10 @@ impl OutputQueue {
         }
         match self.pieces.back_mut() {
             Some(Piece::Text(text)) => text,
-            Some(Piece::Octets(_) | Piece::Lazy(_) | Piece::StartTls | Piece::Close(_)) | None => {
+            Some(
+                Piece::Octets(_) | Piece::Lazy(_) | Piece::StartTls | Piece::Switch(..) | Piece::Close(_),
+            )
+            | None => {
                 unreachable!("the last piece is a text buffer")
             }
         }
@@ -89,6 +93,10 @@ impl OutputQueue {
 
     pub(super) fn start_tls(&mut self) {
         self.pieces.push_back(Piece::StartTls);
+    }
+
+    pub(super) fn switch(&mut self, switch: Switch, unread: Bytes) {
+        self.pieces.push_back(Piece::Switch(switch, unread));
     }
 
     pub(super) fn close(&mut self, why: CloseReason) {
@@ -154,7 +162,7 @@ impl OutputQueue {
                 Piece::Text(text) => text.len(),
                 Piece::Octets(octets) => octets.len(),
                 Piece::Lazy(_) => return false,
-                Piece::StartTls | Piece::Close(_) => 0,
+                Piece::StartTls | Piece::Switch(..) | Piece::Close(_) => 0,
             };
         }
         held + octets <= OUTPUT_HIGH
@@ -182,6 +190,7 @@ impl OutputQueue {
                     self.pieces.push_front(Piece::Text(text));
                 }
                 Piece::StartTls => return Some(Output::StartTls),
+                Piece::Switch(switch, unread) => return Some(Output::Switch(switch, unread)),
                 Piece::Close(why) => return Some(Output::Close(why)),
             }
         }

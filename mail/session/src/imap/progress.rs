@@ -14,6 +14,7 @@ use super::Imap;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// A command's progress, scaled to the mailbox's message count even if the command covers fewer messages.
+#[derive(Clone, Copy)]
 pub(super) struct Progress {
     due: Instant,
     goal: u32,
@@ -38,7 +39,7 @@ impl Progress {
 impl Imap {
     /// Sends a notification if one is due. The current phase has finished `done` out of `of` items.
     pub(super) fn send_progress(&mut self, tag: &Tag, progress: &mut Progress, done: usize, of: usize) {
-        if self.now < progress.due {
+        if self.now < progress.due || self.interrupted.is_some() {
             return;
         }
         let (from, to) = progress.part;

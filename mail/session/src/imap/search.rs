@@ -4,24 +4,28 @@
 //! backend in batches. The search covers the messages in the held view, with their latest flags. Messages
 //! expunged since then do not match.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
-use account::MailboxView;
-use account::reader::query::Query;
+use account::reader::query::{Query, uid_ranges};
 use account::reader::sort::SortSpec;
+use account::{MailboxView, MessageView};
 use codec::imap::command::{SearchCommand, SearchReturn};
 use codec::imap::encode::number;
-use codec::imap::response::SearchResult;
 use codec::imap::{Code, SearchKey, Tag};
 use message::decode;
-use model::{ModSeq, Uid};
+use model::{MailboxName, ModSeq, Uid};
 
 use super::criteria::{Criteria, CriteriaError};
+use super::esearch::numbers;
+use super::multi_search::MultiSearch;
 use super::out::STEP;
 use super::progress::Progress;
+use super::selected::ranks_of_uids;
 use super::sort::begin_sort;
 use super::updates::{UpdateMode, put};
-use super::{CommandState, Imap, StartResult, TaggedReply, no, ok};
+use super::{CommandState, Imap, Modes, StartResult, TaggedReply, no, ok};
 use crate::{BackendRequest, Read, ReadFailed};
 
 /// Messages per content search. Large enough to amortize the thread switch of a backend request.
@@ -32,94 +36,179 @@ const BATCH_BYTES: u64 = 64 << 20;
 const CHARSETS: [&str; 2] = ["US-ASCII", "UTF-8"];
 
 pub(super) struct Search {
-    uid: bool,
-    returns: Option<SearchReturn>,
+    /// Its texts are in UTF-8.
+    pub(super) command: SearchCommand,
     /// How to order the matches, for SORT and THREAD.
-    sort_spec: Option<Arc<SortSpec>>,
-    reports_modseq: bool,
+    pub(super) sort_spec: Option<Arc<SortSpec>>,
+    pub(super) purpose: SearchPurpose,
     query: Arc<Query>,
-    held: Arc<MailboxView>,
-    latest: Arc<MailboxView>,
-    /// Rank in `latest` of the next message to test.
-    next: u32,
+    /// True until the text index has been asked.
+    needs_narrowing: bool,
+    pub(super) held: Arc<MailboxView>,
+    pub(super) latest: Arc<MailboxView>,
+    /// The ranks in `latest` that are still to be tested.
+    todo: VecDeque<Range<u32>>,
     /// The messages in the pending backend request.
     requested: Vec<Uid>,
-    found: Vec<Uid>,
+    pub(super) found: Vec<Uid>,
     /// The response code for the tagged NO if some messages could not be searched.
-    unreadable: Option<Code>,
-    progress: Progress,
+    pub(super) unreadable: Option<Code>,
+    pub(super) progress: Progress,
+}
+
+pub(super) enum SearchPurpose {
+    Command,
+    /// Tests the `changed` messages again for the search context with this index.
+    Update {
+        context: usize,
+        changed: Vec<Uid>,
+    },
+    /// One mailbox of an ESEARCH.
+    Multi(MailboxName, Box<MultiSearch>),
+}
+
+impl Search {
+    pub(super) fn set_query(&mut self, query: Arc<Query>) {
+        self.todo = match query.candidates() {
+            Some(ranges) => ranks_of_uids(&ranges, &self.latest).into(),
+            None => std::iter::once(0..self.latest.len()).collect(),
+        };
+        self.query = query;
+    }
+
+    /// Tests only these messages, in the state that the client knows.
+    pub(super) fn restrict(&mut self, uids: &[Uid]) {
+        self.latest = Arc::clone(&self.held);
+        self.set_query(Arc::new(Query::And(vec![
+            Query::Uids(uid_ranges(uids.iter().copied())),
+            Query::clone(&self.query),
+        ])));
+    }
+
+    /// Tests messages until a batch of those that need their content is full or none remain.
+    fn next_batch(&mut self) -> Vec<MessageView> {
+        let is_held = Arc::ptr_eq(&self.latest, &self.held);
+        let (mut messages, mut octets) = (Vec::new(), 0);
+        while let Some(range) = self.todo.front_mut() {
+            for message in self.latest.iter_from(range.start).take(range.len()) {
+                range.start += 1;
+                match self.query.decide(&message) {
+                    Some(false) => {}
+                    _ if !is_held && self.held.rank_of(message.uid).is_err() => {}
+                    Some(true) => self.found.push(message.uid),
+                    None => {
+                        self.requested.push(message.uid);
+                        octets += message.wire_size;
+                        messages.push(message);
+                    }
+                }
+                if messages.len() == BATCH || octets >= BATCH_BYTES {
+                    return messages;
+                }
+            }
+            self.todo.pop_front();
+        }
+        messages
+    }
 }
 
 impl Imap {
-    /// Starts a search. With an `sort_spec`, the matches are then sorted or threaded.
-    pub(super) fn begin_search(&mut self, search: SearchCommand, sort_spec: Option<SortSpec>) -> StartResult {
-        let SearchCommand { uid, returns, charset, mut key } = search;
+    pub(super) fn search(&mut self, mut command: SearchCommand) -> StartResult {
+        // IMAP4rev2 has no SEARCH response.
+        if self.has_mode(Modes::REV2) {
+            command.returns.get_or_insert(SearchReturn { all: true, ..SearchReturn::default() });
+        }
+        self.begin_search(command, None)
+    }
+
+    /// Starts a search of the selected mailbox. With a `sort_spec`, the matches are then sorted or threaded.
+    pub(super) fn begin_search(
+        &mut self,
+        command: SearchCommand,
+        sort_spec: Option<SortSpec>,
+    ) -> StartResult {
+        let saves = command.returns.is_some_and(|returns| returns.save);
+        let search = self.new_search(command, sort_spec.map(Arc::new), None);
+        // A failed search leaves an empty result (RFC 5182 §2.1).
+        if saves && search.is_err() {
+            self.selected().into_iter().for_each(|selected| selected.saved.clear());
+        }
+        search.map(CommandState::Search)
+    }
+
+    /// Prepares a search of `other`, or else of the selected mailbox.
+    pub(super) fn new_search(
+        &mut self,
+        mut command: SearchCommand,
+        sort_spec: Option<Arc<SortSpec>>,
+        other: Option<Arc<MailboxView>>,
+    ) -> Result<Box<Search>, TaggedReply> {
         let is_utf8 =
             |name: &String| name.is_empty() || CHARSETS.iter().any(|known| known.eq_ignore_ascii_case(name));
-        if let Some(charset) = charset.filter(|name| !is_utf8(name)) {
+        if let Some(charset) = command.charset.take().filter(|name| !is_utf8(name)) {
             if !decode::knows_charset(charset.as_bytes()) {
                 return Err(bad_charset());
             }
-            convert_to_utf8(&mut key, charset.as_bytes());
+            command.key.edit_leaves(&|key| convert_to_utf8(key, charset.as_bytes()));
         }
+        let latest = other.clone().or_else(|| self.latest());
         let (now_unix_s, site, translated) = (self.unix_s(), self.options.site, self.translated());
-        let reports_modseq = modseq_in(&key).is_some();
-        let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
-        let recent = selected.recent.runs().collect();
-        let criteria = Criteria { view: &selected.held, recent, now_unix_s, site, translated };
-        let query = criteria.query(&key).map_err(|CriteriaError::Charset| bad_charset())?;
-        let held = Arc::clone(&selected.held);
-        if reports_modseq {
+        let (held, recent, saved) = match (other, self.selected()) {
+            (Some(view), _) => (view, Vec::new(), &[][..]),
+            (None, Some(selected)) => {
+                (Arc::clone(&selected.held), selected.recent.runs().collect(), &selected.saved[..])
+            }
+            (None, None) => return Err(super::client_bug("Select a mailbox first")),
+        };
+        let criteria = Criteria { view: &held, recent, saved, now_unix_s, site, translated };
+        let query = Arc::new(criteria.query(&command.key).map_err(|CriteriaError::Charset| bad_charset())?);
+        if command.returns.is_some_and(|returns| returns.update) {
+            command.key.edit_leaves(&|key| super::context::pin_messages(key, &criteria));
+        }
+        if modseq_in(&command.key).is_some() {
             self.enable_condstore();
         }
-        let latest = self.latest().unwrap_or_else(|| Arc::clone(&held));
-        let first = Uid::new(*query.uids().start()).unwrap_or(Uid::FIRST);
-        let (Ok(next) | Err(next)) = latest.rank_of(first);
-        Ok(CommandState::Search(Box::new(Search {
-            uid,
-            returns,
+        let latest = latest.unwrap_or_else(|| Arc::clone(&held));
+        let mut search = Box::new(Search {
+            command,
             progress: Progress::new(self.now, latest.len(), sort_spec.is_some()),
-            sort_spec: sort_spec.map(Arc::new),
-            reports_modseq,
-            query: Arc::new(query),
+            sort_spec,
+            purpose: SearchPurpose::Command,
+            needs_narrowing: query.has_key(Query::is_text_key),
+            query: Arc::clone(&query),
             held,
             latest,
-            next,
+            todo: VecDeque::new(),
             requested: Vec::new(),
             found: Vec::new(),
             unreadable: None,
-        })))
+        });
+        search.set_query(query);
+        Ok(search)
     }
 
-    /// Tests messages until a batch is ready for the backend or none remain.
     pub(super) fn search_step(&mut self, tag: Tag, name: &'static str, mut search: Box<Search>) -> bool {
-        let latest = Arc::clone(&search.latest);
-        let is_held = Arc::ptr_eq(&latest, &search.held);
-        let (mut messages, mut octets, done) = (Vec::new(), 0, search.next);
-        let last = *search.query.uids().end();
-        for message in latest.iter_from(search.next).take_while(|message| message.uid.get() <= last) {
-            search.next += 1;
-            match search.query.decide(&message) {
-                Some(false) => {}
-                _ if !is_held && search.held.rank_of(message.uid).is_err() => {}
-                Some(true) => search.found.push(message.uid),
-                None => {
-                    search.requested.push(message.uid);
-                    octets += message.wire_size;
-                    messages.push(message);
-                }
-            }
-            if messages.len() == BATCH || octets >= BATCH_BYTES {
-                break;
-            }
+        // ESEARCH sends one response for each mailbox, and must not outrun the client.
+        if matches!(search.purpose, SearchPurpose::Multi(..))
+            && !self.out.has_capacity(super::COMMAND_RESERVE)
+        {
+            self.suspend(tag, name, CommandState::Search(search));
+            return false;
         }
-        if messages.is_empty() {
-            self.search_done(tag, name, *search);
-            return true;
-        }
-        self.send_progress(&tag, &mut search.progress, done as usize, latest.len() as usize);
-        let (mailbox, query) = (search.held.id, Arc::clone(&search.query));
-        self.request(BackendRequest::Read(Read::Search { mailbox, messages, query }));
+        let query = Arc::clone(&search.query);
+        let read = if std::mem::take(&mut search.needs_narrowing) {
+            Read::Narrow { view: Arc::clone(&search.latest), query }
+        } else {
+            let done = search.todo.front().map_or(0, |range| range.start);
+            let messages = search.next_batch();
+            if messages.is_empty() {
+                self.search_done(tag, name, search);
+                return true;
+            }
+            self.send_progress(&tag, &mut search.progress, done as usize, search.latest.len() as usize);
+            Read::Search { mailbox: search.held.id, messages, query }
+        };
+        self.request(BackendRequest::Read(read));
         self.suspend(tag, name, CommandState::Search(search));
         true
     }
@@ -151,36 +240,42 @@ impl Imap {
         self.suspend(tag, name, CommandState::Search(search));
     }
 
-    fn search_done(&mut self, tag: Tag, name: &'static str, mut search: Search) {
-        search.found.sort_unstable();
-        let Search {
-            uid, returns, sort_spec, reports_modseq, held, latest, found, unreadable, progress, ..
-        } = search;
-        if let Some(sort_spec) = sort_spec {
-            let told = (reports_modseq, unreadable);
-            let arrange = begin_sort(uid, sort_spec, (held, latest), found, told, progress.next_phase());
-            return self.suspend(tag, name, CommandState::Sort(Box::new(arrange)));
+    fn search_done(&mut self, tag: Tag, name: &'static str, mut search: Box<Search>) {
+        if let SearchPurpose::Update { context, changed } = &search.purpose
+            && !self.complete_matches(*context, changed, &mut search.found)
+        {
+            return;
         }
-        let number = |uid_found: &Uid| {
-            if uid { Some(uid_found.get()) } else { held.rank_of(*uid_found).ok().map(|rank| rank + 1) }
-        };
-        let numbers: Vec<u32> = found.iter().filter_map(number).collect();
-        let modseq = if reports_modseq { modseq_of(&latest, &found, returns) } else { None };
-        match returns {
-            None => self.send_matches("SEARCH", numbers, modseq),
-            Some(returns) => {
-                let count = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
-                let result = SearchResult {
-                    min: numbers.first().copied().filter(|_| returns.min),
-                    max: numbers.last().copied().filter(|_| returns.max),
-                    count: returns.count.then_some(count),
-                    all: returns.all.then_some(numbers),
-                    modseq,
-                };
-                self.encoder().esearch(&tag, uid, &result);
+        search.found.sort_unstable();
+        match search.sort_spec.clone() {
+            Some(sort_spec) => self.suspend(tag, name, begin_sort(search, sort_spec)),
+            None => self.send_result(&tag, *search),
+        }
+    }
+
+    /// Reports `found`, which is complete and in its final order.
+    pub(super) fn send_result(&mut self, tag: &Tag, mut search: Search) {
+        let (uid, is_sort) = (search.command.uid, search.sort_spec.is_some());
+        match (std::mem::replace(&mut search.purpose, SearchPurpose::Command), search.command.returns) {
+            (SearchPurpose::Update { context, .. }, _) => return self.set_matches(context, search.found),
+            (SearchPurpose::Multi(name, multi), _) => return self.mailbox_searched(tag, name, multi, search),
+            (SearchPurpose::Command, None) => self.send_matches(
+                if is_sort { "SORT" } else { "SEARCH" },
+                numbers(&search.found, uid, &search.held),
+                search.modseq_of(&search.found),
+            ),
+            (SearchPurpose::Command, Some(returns)) => {
+                self.send_esearch(tag, &search, None);
+                if returns.update {
+                    self.add_context(tag, &search);
+                }
             }
         }
-        self.finish(&tag, search_reply("Search", unreadable), UpdateMode::of_message_command(uid));
+        self.finish(
+            tag,
+            search_reply(if is_sort { "Sort" } else { "Search" }, search.unreadable),
+            UpdateMode::of_message_command(uid),
+        );
     }
 
     /// Writes a response such as `* SEARCH 2 3 5` lazily, because only the mailbox's size bounds its length.
@@ -208,21 +303,6 @@ impl Imap {
     }
 }
 
-/// The highest mod-sequence of the matches. If only MIN or MAX is requested, just those messages are
-/// considered (RFC 7162 §3.1.10).
-pub(super) fn modseq_of(view: &MailboxView, found: &[Uid], returns: Option<SearchReturn>) -> Option<ModSeq> {
-    let of = |uid: &Uid| view.flags_of(*uid).map(|message| message.modseq);
-    let ends = returns.filter(|returns| !returns.all && !returns.count && (returns.min || returns.max));
-    match ends {
-        Some(returns) => {
-            let min = found.first().filter(|_| returns.min).and_then(of);
-            let max = found.last().filter(|_| returns.max).and_then(of);
-            min.max(max)
-        }
-        None => found.iter().filter_map(of).max(),
-    }
-}
-
 /// The tagged response for SEARCH, SORT or THREAD: NO if `unreadable` holds a code, otherwise OK.
 pub(super) fn search_reply(command: &str, unreadable: Option<Code>) -> TaggedReply {
     if let Some(code) = unreadable {
@@ -234,22 +314,14 @@ pub(super) fn search_reply(command: &str, unreadable: Option<Code>) -> TaggedRep
 
 /// The value of the first MODSEQ search key, if any.
 pub(super) fn modseq_in(key: &SearchKey) -> Option<u64> {
-    if let SearchKey::And(keys) | SearchKey::Or(keys) = key {
-        return keys.iter().find_map(modseq_in);
-    }
-    if let SearchKey::Not(key) = key {
-        return modseq_in(key);
-    }
-    if let SearchKey::ModSeq(from) = key { Some(*from) } else { None }
+    key.leaves()
+        .into_iter()
+        .find_map(|key| if let SearchKey::ModSeq(from) = key { Some(*from) } else { None })
 }
 
 /// Converts the texts to search for from the charset that the command names.
 fn convert_to_utf8(key: &mut SearchKey, charset: &[u8]) {
-    if let SearchKey::And(keys) | SearchKey::Or(keys) = key {
-        keys.iter_mut().for_each(|key| convert_to_utf8(key, charset));
-    } else if let SearchKey::Not(key) = key {
-        convert_to_utf8(key, charset);
-    } else if let SearchKey::Bcc(text)
+    if let SearchKey::Bcc(text)
     | SearchKey::Body(text)
     | SearchKey::Cc(text)
     | SearchKey::From(text)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use account::api::{Expunge, Reply};
+use account::snapshot::MailboxKind;
 use account::{MailboxView, Request};
 use codec::imap::command::{QresyncParameters, Select, SelectParameters};
 use codec::imap::{Code, Status, Tag};
@@ -13,7 +14,7 @@ use model::{MailboxName, ModSeq, Uid};
 use super::modseq::ClientModSeq;
 use super::selected::Selected;
 use super::updates::{FetchForm, UpdateMode, absent};
-use super::{Imap, OnReply, StartResult, bad, no, ok};
+use super::{Imap, Modes, OnReply, StartResult, bad, no, ok};
 
 /// Maximum pairs of sequence match data to examine (RFC 7162 §3.2.5.2).
 const MATCHES_MAX: usize = 10_000;
@@ -58,6 +59,9 @@ impl Imap {
             self.request(crate::BackendRequest::Account(Request::Observe { mailbox: None }));
             return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         };
+        if view.kind == MailboxKind::Unloaded {
+            return self.finish(&tag, super::mailbox::not_loaded(), UpdateMode::Nothing);
+        }
         if let Some(told) = self.untranslated_in(&selecting, &view) {
             let request = Request::Translate { mailbox: view.id, reported: ModSeq(told), opens: true };
             self.request(crate::BackendRequest::Account(request));
@@ -68,7 +72,16 @@ impl Imap {
         let read_only = read_only || !self.may_change(view.id);
         let Some(user) = &mut self.user else { return };
         user.condstore |= parameters.condstore || parameters.qresync.is_some();
-        user.selected = Some(Box::new(Selected::new(mailbox, Arc::clone(&view), read_only)));
+        user.selected = Some(Box::new(Selected::new(
+            mailbox.clone(),
+            Arc::clone(&view),
+            read_only,
+            !user.modes.has(Modes::REV2),
+        )));
+        if user.modes.has(Modes::REV2) {
+            let entry = super::list::entry_of(&user.snapshot, &mailbox);
+            self.encoder().list(&entry);
+        }
         self.describe_selected(&view);
         if let Some(known) = parameters.qresync.filter(|known| known.uid_validity == view.uid_validity) {
             self.resynchronise(&view, &known);
@@ -92,8 +105,13 @@ impl Imap {
         self.send_flags();
         let recent = self.selected().map_or(0, |selected| selected.recent.count(view));
         self.encoder().exists(view.len());
-        self.encoder().recent(recent);
-        if let Some(first) = view.first_unseen().map(|rank| rank + 1) {
+        if !self.has_mode(Modes::REV2) {
+            self.encoder().recent(recent);
+        }
+        if !self.has_mode(Modes::REV2)
+            && !self.has_mode(Modes::UID_ONLY)
+            && let Some(first) = view.first_unseen().map(|rank| rank + 1)
+        {
             self.untagged(Status::Ok, Some(&Code::Unseen(first)), "First unseen");
         }
         self.untagged(Status::Ok, Some(&Code::UidValidity(view.uid_validity)), "UIDs valid");

@@ -25,6 +25,13 @@ pub(super) struct Selected {
     pub(super) held: Arc<MailboxView>,
     pub(super) read_only: bool,
     pub(super) recent: Recent,
+    /// The UID ranges that `$` stands for (RFC 5182).
+    pub(super) saved: Vec<(Uid, Uid)>,
+    pub(super) contexts: Vec<super::context::SearchContext>,
+    /// New messages whose items NOTIFY has yet to send.
+    pub(super) unfetched: Vec<Uid>,
+    /// The layout of the last BINARY section, which a download in pieces needs again.
+    pub(super) layout: Option<Box<super::fetch_binary::KnownLayout>>,
     /// Messages whose flags STORE or FETCH reported from a view newer than `held`, with the mod-sequence at
     /// that time. Zero means that the flags must still be sent.
     reported: BTreeMap<Uid, ModSeq>,
@@ -35,17 +42,18 @@ pub(super) struct Selected {
 }
 
 impl Selected {
-    pub(super) fn new(name: MailboxName, view: Arc<MailboxView>, read_only: bool) -> Self {
-        let mut selected = Self {
+    pub(super) fn new(name: MailboxName, view: Arc<MailboxView>, read_only: bool, has_recent: bool) -> Self {
+        let mut selected = Self::restored(
             name,
+            Arc::clone(&view),
             read_only,
-            recent: Recent::default(),
-            reported: BTreeMap::new(),
-            reported_overflowed: false,
-            keywords: BTreeSet::new(),
-            held: Arc::clone(&view),
-        };
-        selected.recent.claim(&view, read_only, 0);
+            Recent::default(),
+            BTreeMap::new(),
+            BTreeSet::new(),
+        );
+        if has_recent {
+            selected.recent.claim(&view, read_only, 0);
+        }
         selected.learn_keywords(view.keywords.iter());
         selected
     }
@@ -59,7 +67,27 @@ impl Selected {
         reported: BTreeMap<Uid, ModSeq>,
         keywords: BTreeSet<Keyword>,
     ) -> Self {
-        Self { name, held, read_only, recent, reported, reported_overflowed: false, keywords }
+        Self {
+            name,
+            held,
+            read_only,
+            recent,
+            reported,
+            reported_overflowed: false,
+            keywords,
+            saved: Vec::new(),
+            contexts: Vec::new(),
+            unfetched: Vec::new(),
+            layout: None,
+        }
+    }
+
+    /// Resolves a set, which may be `$`, in the held view.
+    pub(super) fn ranks(&self, set: &SequenceSet, uid: bool) -> Result<Vec<Range<u32>>, super::TaggedReply> {
+        if set.is_saved() {
+            return Ok(ranks_of_uids(&self.saved, &self.held));
+        }
+        ranks(set, uid, &self.held).map_err(|NoSuchMessage| super::bad("No such message"))
     }
 
     /// The mailbox's name and view in `snapshot`. `None` if it was deleted or its UIDVALIDITY changed.
@@ -193,17 +221,13 @@ fn rank_above(view: &MailboxView, uid: u32) -> u32 {
 
 /// A sequence number that names no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct NoSuchMessage;
+struct NoSuchMessage;
 
 /// Resolves a set to ascending, disjoint ranges of ranks in `view`.
 ///
 /// Nonexistent UIDs are ignored (RFC 3501 §6.4.8). An out-of-range sequence number is an error, except for
 /// `*` in an empty mailbox and the `n` of `n:*`, which clients use to poll for new mail.
-pub(super) fn ranks(
-    set: &SequenceSet,
-    uid: bool,
-    view: &MailboxView,
-) -> Result<Vec<Range<u32>>, NoSuchMessage> {
+fn ranks(set: &SequenceSet, uid: bool, view: &MailboxView) -> Result<Vec<Range<u32>>, NoSuchMessage> {
     let beyond = |bound: Bound| matches!(bound, Bound::Number(number) if number > view.len());
     let wrong = |(first, last): &(Bound, Bound)| {
         let star = *first == Bound::Star || *last == Bound::Star;
@@ -234,6 +258,15 @@ pub(super) fn existing_ranks(set: &SequenceSet, uid: bool, view: &MailboxView) -
         add((range.start() - 1).min(view.len())..(*range.end()).min(view.len()));
     }
     chosen
+}
+
+/// The non-empty ranges of ranks that these UID ranges cover.
+pub(super) fn ranks_of_uids(ranges: &[(Uid, Uid)], view: &MailboxView) -> Vec<Range<u32>> {
+    ranges
+        .iter()
+        .map(|(first, last)| rank_at_least(view, first.get())..rank_above(view, last.get()))
+        .filter(|range| !range.is_empty())
+        .collect()
 }
 
 /// UIDs of the messages at these ranks.

@@ -6,17 +6,17 @@
 
 use std::sync::Arc;
 
+use account::MessageView;
 use account::reader::sort::{Forest, SortField, SortKey, SortOutput, SortSpec, SortValues};
-use account::{MailboxView, MessageView};
 use bytes::BytesMut;
 use codec::imap::command::{SearchCommand, SortBy, SortCommand, ThreadAlgorithm, ThreadCommand};
 use codec::imap::encode::number;
 use codec::imap::{Code, Tag};
-use model::{ModSeq, Uid};
+use model::Uid;
 
 use super::out::STEP;
-use super::progress::Progress;
-use super::search::{modseq_of, search_reply};
+
+use super::search::{Search, search_reply};
 use super::updates::UpdateMode;
 use super::{CommandState, Imap, StartResult};
 use crate::{BackendRequest, Read, ReadFailed};
@@ -25,27 +25,21 @@ use crate::{BackendRequest, Read, ReadFailed};
 const BATCH: usize = 2000;
 
 pub(super) struct SortState {
-    pub(super) uid: bool,
-    pub(super) sort_spec: Arc<SortSpec>,
-    pub(super) held: Arc<MailboxView>,
-    pub(super) latest: Arc<MailboxView>,
+    search: Box<Search>,
+    sort_spec: Arc<SortSpec>,
     /// Matches whose sort values have not been requested yet.
-    pub(super) found: std::vec::IntoIter<Uid>,
-    pub(super) values: Vec<SortValues>,
-    pub(super) modseq: Option<ModSeq>,
-    /// The response code for the tagged NO if some messages could not be read.
-    pub(super) unreadable: Option<Code>,
-    progress: Progress,
+    found: std::vec::IntoIter<Uid>,
+    values: Vec<SortValues>,
 }
 
 impl Imap {
     pub(super) fn sort(&mut self, sort: SortCommand) -> StartResult {
-        let SortCommand { uid, criteria, charset, key } = sort;
+        let SortCommand { uid, returns, criteria, charset, key } = sort;
         let keys = criteria
             .iter()
             .map(|criterion| SortKey { by: sort_field(criterion.by), reverse: criterion.reverse });
         let sort_spec = SortSpec::Sorted(keys.collect());
-        self.begin_search(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(sort_spec))
+        self.begin_search(SearchCommand { uid, returns, charset: Some(charset), key }, Some(sort_spec))
     }
 
     pub(super) fn thread(&mut self, thread: ThreadCommand) -> StartResult {
@@ -53,15 +47,16 @@ impl Imap {
         let sort_spec = match algorithm {
             ThreadAlgorithm::OrderedSubject => SortSpec::BySubject,
             ThreadAlgorithm::References => SortSpec::ByReferences,
+            ThreadAlgorithm::Refs => SortSpec::ByReplies,
         };
         self.begin_search(SearchCommand { uid, returns: None, charset: Some(charset), key }, Some(sort_spec))
     }
 
     /// Requests the next batch of sort values, or the final order once all are known.
     pub(super) fn sort_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<SortState>) -> bool {
-        let (held, latest) = (Arc::clone(&arrange.held), Arc::clone(&arrange.latest));
+        let (held, latest) = (Arc::clone(&arrange.search.held), Arc::clone(&arrange.search.latest));
         let done = arrange.values.len();
-        self.send_progress(&tag, &mut arrange.progress, done, done + arrange.found.len());
+        self.send_progress(&tag, &mut arrange.search.progress, done, done + arrange.found.len());
         let mut find = latest.finder();
         let view = |uid: Uid| find(uid).or_else(|| held.by_uid(uid));
         let messages: Vec<MessageView> = arrange.found.by_ref().filter_map(view).take(BATCH).collect();
@@ -88,10 +83,10 @@ impl Imap {
                 Err(ReadFailed::Gone) => {}
                 Err(ReadFailed::Failed(error)) => {
                     tracing::warn!(%error, "cannot read a message for SORT or THREAD; omitting it");
-                    arrange.unreadable.get_or_insert(Code::ServerBug);
+                    arrange.search.unreadable.get_or_insert(Code::ServerBug);
                 }
                 Err(ReadFailed::Unavailable(_)) => {
-                    arrange.unreadable.get_or_insert(Code::Unavailable);
+                    arrange.search.unreadable.get_or_insert(Code::Unavailable);
                 }
             }
         }
@@ -101,53 +96,40 @@ impl Imap {
     pub(super) fn on_sorted(
         &mut self,
         tag: &Tag,
-        arrange: &SortState,
+        arrange: SortState,
         arranged: Result<SortOutput, ReadFailed>,
     ) {
         let arranged = match arranged {
             Ok(arranged) => arranged,
             Err(why) => return self.fail(format!("cannot sort messages: {why:?}")),
         };
-        let SortState { uid, modseq, .. } = *arrange;
-        let held = Arc::clone(&arrange.held);
+        let mut search = *arrange.search;
+        let forest = match arranged {
+            SortOutput::Sorted(found) => {
+                search.found = found;
+                return self.send_result(tag, search);
+            }
+            SortOutput::Threads(forest) => forest,
+        };
+        let (uid, held) = (search.command.uid, search.held);
         // The held view is fixed while a command runs, so every match has a sequence number.
-        let told =
+        let number =
             move |found: Uid| if uid { found.get() } else { held.rank_of(found).map_or(0, |rank| rank + 1) };
-        match arranged {
-            SortOutput::Sorted(uids) => {
-                let numbers: Vec<u32> = uids.into_iter().map(told).collect();
-                self.send_matches("SORT", numbers, modseq);
-            }
-            SortOutput::Threads(forest) => {
-                let begin: &[u8] = if forest.roots.is_empty() { b"* THREAD" } else { b"* THREAD " };
-                self.out.text().extend_from_slice(begin);
-                let mut writing = ThreadWriter::new(forest);
-                self.out.lazy(Box::new(move |out| writing.write(out, &told)));
-            }
-        }
-        let command = if matches!(*arrange.sort_spec, SortSpec::Sorted(_)) { "Sort" } else { "Thread" };
-        self.finish(
-            tag,
-            search_reply(command, arrange.unreadable.clone()),
-            UpdateMode::of_message_command(uid),
-        );
+        let begin: &[u8] = if forest.roots.is_empty() { b"* THREAD" } else { b"* THREAD " };
+        self.out.text().extend_from_slice(begin);
+        let mut writing = ThreadWriter::new(forest);
+        self.out.lazy(Box::new(move |out| writing.write(out, &number)));
+        self.finish(tag, search_reply("Thread", search.unreadable), UpdateMode::of_message_command(uid));
     }
 }
 
-pub(super) fn begin_sort(
-    uid: bool,
-    sort_spec: Arc<SortSpec>,
-    (held, latest): (Arc<MailboxView>, Arc<MailboxView>),
-    found: Vec<Uid>,
-    (tells_modseq, unreadable): (bool, Option<Code>),
-    progress: Progress,
-) -> SortState {
-    let modseq = if tells_modseq { modseq_of(&latest, &found, None) } else { None };
-    let (found, values) = (found.into_iter(), Vec::new());
-    SortState { uid, sort_spec, held, latest, found, values, modseq, unreadable, progress }
+pub(super) fn begin_sort(mut search: Box<Search>, sort_spec: Arc<SortSpec>) -> CommandState {
+    search.progress = search.progress.next_phase();
+    let found = std::mem::take(&mut search.found).into_iter();
+    CommandState::Sort(Box::new(SortState { search, sort_spec, found, values: Vec::new() }))
 }
 
-fn sort_field(by: SortBy) -> SortField {
+pub(super) fn sort_field(by: SortBy) -> SortField {
     match by {
         SortBy::Arrival => SortField::Arrival,
         SortBy::Cc => SortField::Cc,

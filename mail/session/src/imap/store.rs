@@ -12,9 +12,9 @@ use codec::imap::command::{StoreAction, StoreCommand};
 use codec::imap::{Code, Tag};
 use model::{Flag, ModSeq, Uid};
 
-use super::selected::{ranks, uids};
+use super::selected::uids;
 use super::updates::{FetchForm, UpdateMode, flags_of};
-use super::{Imap, OnReply, StartResult, bad, no, ok};
+use super::{Imap, OnReply, StartResult, no, ok};
 
 /// A STORE that waits for the account.
 pub(super) struct PendingStore {
@@ -53,7 +53,7 @@ impl Imap {
     pub(super) fn store(&mut self, store: StoreCommand) -> StartResult {
         let StoreCommand { uid, set, unchanged_since, action, silent, flags } = store;
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
-        let chosen = ranks(&set, uid, &selected.held).map_err(|_| bad("No such message"))?;
+        let chosen = selected.ranks(&set, uid)?;
         if selected.read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }

@@ -23,6 +23,7 @@ pub(super) struct TaggedReply {
 pub(super) enum AfterReply {
     NextCommand,
     StartTls,
+    Switch(crate::Switch),
     LogOut,
 }
 

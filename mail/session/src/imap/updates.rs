@@ -16,15 +16,19 @@ use std::sync::Arc;
 use account::snapshot::Changes;
 use account::{MailboxView, MessageFlags, MessageView, Snapshot};
 use bytes::BytesMut;
+use codec::imap::notify::Event;
 use codec::imap::{Code, Encoder, FetchWriter, Status};
 use model::rights::Right;
 use model::{Flag, Keyword, Uid};
 
 use super::selected::Selected;
-use super::{CloseReason, Imap};
+use super::{CloseReason, Imap, Modes};
 
 /// Maximum UID ranges in one VANISHED response.
 const VANISHED_RUNS_MAX: usize = 500;
+
+/// The commands that announce new mail despite the `delay-newmail` workaround.
+const ANNOUNCING_COMMANDS: [&str; 6] = ["NOOP", "CHECK", "idle", "APPEND", "COPY", "UID COPY"];
 
 /// The updates that the protocol allows at this point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,24 +58,47 @@ impl Imap {
         if moment == UpdateMode::Nothing || Arc::ptr_eq(&latest, &selected.held) {
             return;
         }
-        let changes = latest.changes_since(&selected.held);
+        let mut changes = latest.changes_since(&selected.held);
         if moment == UpdateMode::NoExpunge && !changes.expunged.is_empty() {
             return;
         }
+        let delays = self.options.workarounds.delays_new_mail
+            && user.notify.is_none()
+            && !ANNOUNCING_COMMANDS.contains(&self.tally.command);
+        if delays && changes.expunged.is_empty() && !changes.added.is_empty() {
+            return;
+        }
+        let mut encoder = Encoder::new(self.out.text(), self.options.names);
+        selected
+            .contexts
+            .iter_mut()
+            .for_each(|context| context.apply(&changes, &selected.held, &mut encoder));
+        if let Some(group) = user.notify.as_ref().and_then(|notify| notify.selected_group()) {
+            if !group.fetch.is_empty() {
+                selected.unfetched.extend(&changes.added);
+            }
+            if !group.events.contains(&Event::FlagChange) {
+                changes.changed.clear();
+            }
+        }
         let form = FetchForm {
             flags: true,
-            uid: moment == UpdateMode::ByUid || user.qresync,
+            uid: moment == UpdateMode::ByUid
+                || user.qresync
+                || user.modes.has(Modes::REV2)
+                || user.notify.is_some(),
             modseq: user.condstore,
         };
-        let vanished = user.qresync;
+        let vanished = user.qresync || user.modes.has(Modes::UID_ONLY);
         self.send_updates(&latest, changes, form, vanished);
     }
 
     fn send_updates(&mut self, latest: &Arc<MailboxView>, changes: Changes, form: FetchForm, vanished: bool) {
         let Changes { expunged, added, changed } = changes;
+        let has_new_recent = !added.is_empty() && !self.has_mode(Modes::REV2);
         let Some(selected) = self.user.as_mut().and_then(|user| user.selected.as_deref_mut()) else { return };
         let recent_before = selected.recent.count(&selected.held);
-        if !added.is_empty() {
+        if has_new_recent {
             selected.recent.claim(latest, selected.read_only, selected.held.uid_next.get() - 1);
         }
         let recent = selected.recent.count(latest);
@@ -89,7 +116,7 @@ impl Imap {
         if !added.is_empty() {
             self.encoder().exists(latest.len());
         }
-        if !added.is_empty() || recent != recent_before {
+        if has_new_recent || recent != recent_before {
             self.encoder().recent(recent);
         }
         if new_keyword {
@@ -154,10 +181,13 @@ impl Imap {
             return;
         }
         let recent = selected.recent.clone();
+        let uid_only = self.has_mode(Modes::UID_ONLY);
+        let form = FetchForm { uid: form.uid && !uid_only, ..form };
         let (numbers, view) = (Arc::clone(numbers), Arc::clone(view));
         self.out.lines(changed, move |out, uid| {
             if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.flags_of(uid)) {
-                form.write(out, rank + 1, &message, recent.contains(uid));
+                let line = begin_fetch(out, rank, uid, uid_only);
+                form.write(out, line, &message, recent.contains(uid));
             }
         });
     }
@@ -224,8 +254,13 @@ pub(super) struct FetchForm {
 }
 
 impl FetchForm {
-    pub(super) fn write(self, out: &mut BytesMut, sequence: u32, message: &MessageFlags, recent: bool) {
-        let mut line = FetchWriter::begin(out, sequence);
+    pub(super) fn write(
+        self,
+        out: &mut BytesMut,
+        mut line: FetchWriter,
+        message: &MessageFlags,
+        recent: bool,
+    ) {
         if self.uid {
             line.uid(out, message.uid);
         }
@@ -237,6 +272,11 @@ impl FetchForm {
         }
         line.end(out);
     }
+}
+
+/// Starts a FETCH response, or a UIDFETCH response after `ENABLE UIDONLY`.
+pub(super) fn begin_fetch(out: &mut BytesMut, rank: u32, uid: Uid, uid_only: bool) -> FetchWriter {
+    if uid_only { FetchWriter::begin_by_uid(out, uid) } else { FetchWriter::begin(out, rank + 1) }
 }
 
 pub(super) fn flag_names(message: &MessageFlags) -> impl Iterator<Item = &str> {

@@ -526,6 +526,8 @@ impl Lmtp {
             | BackendReply::Found(_)
             | BackendReply::Placed(_)
             | BackendReply::Sorted(_)
+            | BackendReply::Layout(_)
+            | BackendReply::Narrowed(_)
             | BackendReply::SharedOutput(_)
             | BackendReply::Checked(_)
             | BackendReply::Locked(_) => self.close(CloseReason::Failed("unexpected backend reply".into())),

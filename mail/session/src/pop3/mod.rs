@@ -50,6 +50,10 @@ pub struct Options {
     pub uidl_format: String,
     /// Whether to allow only one POP3 session per account (RFC 1939 §4).
     pub lock: bool,
+    /// Sends NUL as 0x80, because Outlook hangs on NUL.
+    pub replaces_nuls: bool,
+    /// Adds the empty line to a message that ends within its header.
+    pub ends_headers: bool,
     /// Failed logins after which the connection is closed.
     pub login_failures_max: u32,
 }

@@ -40,6 +40,8 @@ pub(super) struct Retrieval {
     pending_read: Option<(Ticket, u32)>,
     top: Option<Top>,
     stuffer: DotStuffer,
+    /// Finds the end of the header.
+    header: Top,
     started: bool,
 }
 
@@ -140,6 +142,7 @@ impl Pop3 {
             pending_read: None,
             top: lines.map(Top::new),
             stuffer: DotStuffer::new(),
+            header: Top::new(0),
             started: false,
         }));
     }
@@ -189,9 +192,17 @@ impl Pop3 {
             Some(top) => top.cut(&octets),
             None => &octets,
         };
+        let start = self.out.text.len();
         sending.stuffer.push(part, &mut self.out.text);
+        sending.header.cut(part);
+        if self.options.replaces_nuls {
+            self.out.text.iter_mut().skip(start).filter(|byte| **byte == 0).for_each(|byte| *byte = 0x80);
+        }
         let complete = received == 0 || sending.offset == sending.size && received < asked;
         if complete || sending.top.is_some_and(|top| top.is_done()) {
+            while self.options.ends_headers && !sending.header.is_done() {
+                sending.stuffer.push(sending.header.cut(b"\r\n"), &mut self.out.text);
+            }
             sending.stuffer.finish(&mut self.out.text);
         } else {
             self.state = State::Sending(sending);

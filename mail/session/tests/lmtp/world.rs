@@ -53,6 +53,8 @@ pub(crate) fn connection() -> Connection {
         tls_available: true,
         plaintext_without_tls: true,
         may_forward: false,
+        may_compress: false,
+        may_unauthenticate: false,
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
         host: "mx.example.org".into(),
@@ -165,6 +167,7 @@ impl World {
     fn pump(&mut self) {
         loop {
             match self.session.poll() {
+                Some(Output::Switch(..)) => panic!("only IMAP switches"),
                 Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => {
                     self.in_flight += bytes.len();

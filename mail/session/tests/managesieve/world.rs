@@ -38,6 +38,8 @@ pub(crate) fn connection() -> Connection {
         tls_available: true,
         plaintext_without_tls: false,
         may_forward: false,
+        may_compress: false,
+        may_unauthenticate: false,
         mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
         mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
         host: "mx.example.org".into(),
@@ -143,6 +145,7 @@ impl World {
     fn pump(&mut self) {
         loop {
             match self.session.poll() {
+                Some(Output::Switch(..)) => panic!("only IMAP switches"),
                 Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => self.received.extend_from_slice(&bytes),
                 Some(Output::Request(ticket, request)) if self.holds => self.held.push((ticket, request)),

@@ -60,6 +60,8 @@ pub(crate) fn connection() -> Connection {
         tls_available: true,
         plaintext_without_tls: true,
         may_forward: false,
+        may_compress: false,
+        may_unauthenticate: false,
         mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
         mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
         host: "mx.example.org".into(),
@@ -70,6 +72,8 @@ pub(crate) fn options() -> Options {
     Options {
         before_login: Duration::from_secs(60),
         idle: Duration::from_secs(600),
+        replaces_nuls: false,
+        ends_headers: false,
         uidl_format: "%08Xu%08Xv".to_owned(),
         lock: true,
         login_failures_max: 10,
@@ -196,6 +200,7 @@ impl World {
     fn pump(&mut self) {
         loop {
             match self.session.poll() {
+                Some(Output::Switch(..)) => panic!("only IMAP switches"),
                 Some(_) if self.closed.is_some() => panic!("output after close"),
                 Some(Output::Send(bytes)) => {
                     self.in_flight += bytes.len();

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::SettingsError;
-use crate::http_client::{HttpRequest, HttpService};
+use crate::http_service::{HttpRequest, HttpService};
 use crate::json::{self, JsonObject};
 use crate::pool::unavailable;
 

@@ -9,7 +9,7 @@ use auth::passdb::{Lookup, UserFields, UserRow, UserSource};
 use auth::variables::Template;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::http_client::{HttpRequest, HttpService, tls_config};
+use crate::http_service::{HttpRequest, HttpService, tls_config};
 use crate::json::{self, JsonObject};
 use crate::settings::Settings;
 use crate::{ReadFile, SettingsError};

@@ -20,7 +20,7 @@ use crate::programs::Programs;
 pub struct UsageReports {
     dict: Option<Arc<QueuedDict>>,
     maildirsize: Option<Arc<QueuedDict>>,
-    warnings: Vec<QuotaWarning>,
+    pub(in crate::accounts) warnings: Vec<QuotaWarning>,
     programs: Arc<Programs>,
     runtime: Handle,
 }
@@ -104,7 +104,7 @@ impl Account {
     }
 }
 
-fn has_reached(warning: &QuotaWarning, quota: &Quota, used: QuotaAmount) -> bool {
+pub(in crate::accounts) fn has_reached(warning: &QuotaWarning, quota: &Quota, used: QuotaAmount) -> bool {
     let (used, limit) = match warning.resource {
         QuotaResource::Storage => (used.bytes, quota.bytes),
         QuotaResource::Messages => (used.messages, quota.messages),

@@ -127,7 +127,7 @@ fn fetch(
     let reader = one.reader()?;
     let uidl = Arc::clone(&printer.uidl);
     let mut exit = Exit::Ok;
-    for MailboxMatches { name, view, messages } in search(mailboxes, &reader, typed)? {
+    for MailboxMatches { name, view, messages } in search(&one.account, mailboxes, &reader, typed)? {
         for message in &messages {
             let mut source = FetchSource {
                 user: one.name(),

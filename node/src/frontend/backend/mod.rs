@@ -6,6 +6,7 @@
 
 mod read;
 mod spool;
+mod virtual_mailboxes;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use model::rights::AclPrincipal;
 use model::user::account_id;
 use model::{AccountId, EntryId, MailboxId, MailboxName};
 use rpc::relay::{Login, Pipe, RelayOpen};
+use session::export::SessionExport;
 use session::{
     BackendReply, BackendRequest, Envelope, HandOver, LockRefused, LoggedIn, LoginFailed, PendingLogin,
     ReadFailed, RecipientId, RecipientRefused, RemoteLogin, Ticket,
@@ -113,6 +115,8 @@ pub struct Backend {
     pub(crate) shared_sessions: SharedSessionLinks,
     /// The authenticated user, if the session accesses another user's account.
     pub guest: Option<AclPrincipal>,
+    pub may_unauthenticate: bool,
+    pub(crate) virtual_use: virtual_mailboxes::VirtualUse,
 }
 
 /// A connection to the owning node that now runs a session.
@@ -186,6 +190,8 @@ impl Backend {
             cut: false,
             shared_sessions: SharedSessionLinks::default(),
             guest: None,
+            may_unauthenticate: false,
+            virtual_use: Default::default(),
         }
     }
 
@@ -206,7 +212,18 @@ impl Backend {
     /// Builds the request that opens this session on another node.
     pub fn open_request(&self, user: String, login: Login, unread: Bytes) -> RelayOpen {
         let LoginContext { remote, tls, .. } = self.facts;
-        RelayOpen { user, remote, tls, session: self.session.clone(), login, unread, moves: true, known: 0 }
+        RelayOpen {
+            user,
+            remote,
+            tls,
+            session: self.session.clone(),
+            login,
+            unread,
+            moves: true,
+            may_compress: true,
+            may_unauthenticate: self.may_unauthenticate,
+            known: 0,
+        }
     }
 
     /// Checks the lease. Call this before sending any output to the client (L-LE1).
@@ -263,7 +280,8 @@ impl Backend {
                 let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
                 (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
             })),
-            BackendRequest::Visit(visit) => self.handle_shared(ticket, visit).await,
+            BackendRequest::Visit(visit) => self.handle_shared(ticket, visit, false).await,
+            BackendRequest::Watch(visit) => self.handle_shared(ticket, visit, true).await,
             BackendRequest::Announce { mailbox, to, on } => {
                 // A guest may administer a mailbox, but cannot announce it on the owner's behalf.
                 if let (Some(joined), None) = (&self.joined, &self.guest) {
@@ -308,6 +326,12 @@ impl Backend {
 
     fn answer(&mut self, ticket: Ticket, settled: BackendStep) -> Result<BackendReply, BackendFuture> {
         match settled {
+            BackendStep::Answer(BackendReply::Account(Ok(response))) => {
+                Ok(BackendReply::Account(Ok(AccountResponse {
+                    snapshot: self.with_virtual(response.snapshot),
+                    ..response
+                })))
+            }
             BackendStep::Answer(answer) => Ok(answer),
             BackendStep::MaildropReleased => Ok(BackendReply::Locked(
                 self.take_maildrop(MaildropClaimant::New).then_some(()).ok_or(LockRefused::InUse),
@@ -369,7 +393,7 @@ impl Backend {
 
     /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
     fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> Result<BackendReply, BackendFuture> {
-        let (services, service) = (Arc::clone(&self.services), self.facts.service);
+        let (services, LoginContext { service, remote, .. }) = (Arc::clone(&self.services), self.facts);
         let result = match checked.outcome {
             LoginOutcome::Ok(_) => "ok",
             LoginOutcome::BadCredentials => "credentials",
@@ -379,12 +403,20 @@ impl Backend {
         };
         services.metrics.logins.get_or_create(&ByResult { protocol: self.facts.service, result }).inc();
         Err(Box::pin(async move {
-            tokio::time::sleep(checked.delay).await;
+            // Even a sleep of zero waits for the next tick of the timer.
+            if !checked.delay.is_zero() {
+                tokio::time::sleep(checked.delay).await;
+            }
             let opened = match checked.outcome {
                 LoginOutcome::Ok(record) => match services.standby.refusal(service) {
                     Some(why) => Err(LoginFailed::Unavailable(why.into())),
                     None => {
                         services.record_login(&record, service);
+                        services.events.publish(
+                            config::EventKind::Login,
+                            record.user.as_str(),
+                            || serde_json::json!({ "protocol": service, "remote": remote }),
+                        );
                         services.open_for_session(&record).await
                     }
                 },
@@ -425,7 +457,7 @@ impl Backend {
             return BackendReply::LoginFailed(LoginFailed::Unavailable("the account was closed".into()));
         };
         self.joined = Some(SessionAccount::new(account, user.clone()));
-        BackendReply::LoggedIn(LoggedIn { user, snapshot, final_data: None })
+        BackendReply::LoggedIn(LoggedIn { user, snapshot: self.with_virtual(snapshot), final_data: None })
     }
 
     fn request(&mut self, ticket: Ticket, request: Request) -> BackendFuture {
@@ -434,24 +466,21 @@ impl Backend {
             self.cut = true;
             return ready(ticket, BackendReply::Account(reply_without_quorum(joined, &request)));
         }
-        let account = Arc::clone(&joined.account);
-        let is_owner_on_imap = self.facts.service == "imap" && self.guest.is_none();
-        let trigger = self
-            .services
-            .filter
-            .imap_trigger(&account, &request)
-            .filter(|_| is_owner_on_imap)
-            .map(|trigger| (trigger, Arc::clone(&self.services)));
+        let (account, services) =
+            (Arc::clone(&joined.account), self.is_owner_on_imap().then(|| Arc::clone(&self.services)));
+        let virtual_use = self.virtual_use_for(&request);
         Box::pin(async move {
-            let response = account.request(request).await;
-            if let (Some((trigger, services)), Ok(response)) = (trigger, &response) {
-                let trigger = trigger.completed(response);
-                let task =
-                    tokio::spawn(async move { services.filter.run_imap_trigger(&account, &trigger).await });
-                let _ = tokio::time::timeout(IMAP_SCRIPTS_WAIT, task).await;
-            }
+            let send = |request| send_request(Arc::clone(&account), services.clone(), request);
+            let response = match virtual_use {
+                Some(virtual_use) => Box::pin(virtual_use.request(&account, request, send)).await,
+                None => send(request).await,
+            };
             (ticket, BackendStep::Answer(BackendReply::Account(response)))
         })
+    }
+
+    fn is_owner_on_imap(&self) -> bool {
+        self.facts.service == "imap" && self.guest.is_none()
     }
 
     fn lock_maildrop(&mut self, ticket: Ticket) -> BackendFuture {
@@ -610,7 +639,13 @@ impl Services {
         login: &Login,
     ) -> Result<(Arc<Account>, String), LoginFailed> {
         if !matches!(login, Login::Visitor(_)) {
-            return self.open_here(record).await;
+            let (account, user) = self.open_here(record).await?;
+            if matches!(login, Login::Resumed { export } if SessionExport::read(export.clone()).is_ok_and(|export| export.needs_virtual_mailboxes()))
+            {
+                // After a failure, the session finds its mailbox gone and ends.
+                let _ = account.refresh_virtual(|_| Some(false)).await;
+            }
+            return Ok((account, user));
         }
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         Ok((account, record.user.as_str().to_owned()))
@@ -625,6 +660,23 @@ impl Services {
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         Ok((account, user.to_owned()))
     }
+}
+
+/// Sends a request to the account. With `services`, also runs the scripts that it triggers.
+async fn send_request(
+    account: Arc<Account>,
+    services: Option<Arc<Services>>,
+    request: Request,
+) -> Result<AccountResponse, Refused> {
+    let trigger =
+        services.and_then(|services| Some((services.filter.imap_trigger(&account, &request)?, services)));
+    let response = account.request(request).await?;
+    if let Some((trigger, services)) = trigger {
+        let trigger = trigger.completed(&response);
+        let task = tokio::spawn(async move { services.filter.run_imap_trigger(&account, &trigger).await });
+        let _ = tokio::time::timeout(IMAP_SCRIPTS_WAIT, task).await;
+    }
+    Ok(response)
 }
 
 fn login_error(failed: RoutingError) -> LoginFailed {

@@ -21,8 +21,26 @@ impl Backend {
         let known = |joined: &SessionAccount| joined.account.reader().or_else(|| joined.known.reader.clone());
         let reader = self.joined.as_ref().and_then(known);
         let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
+        let reader =
+            self.virtual_account().into_iter().fold(reader, |reader, account| account.virtual_reader(reader));
         let threads = Arc::clone(&self.services.threads);
         match read {
+            Read::Narrow { view, query } => {
+                let account = self.joined.as_ref().map(|joined| Arc::clone(&joined.account));
+                Box::pin(async move {
+                    let original = Arc::clone(&query);
+                    let narrowed = threads.run(move || account?.narrow(&view, &query)).await.ok().flatten();
+                    (ticket, BackendStep::Answer(BackendReply::Narrowed(narrowed.map_or(original, Arc::new))))
+                })
+            }
+            Read::Layout { mailbox, message, parts, span } => Box::pin(async move {
+                let layout = threads
+                    .run(move || {
+                        reader.decoded_layout(mailbox, &message, &parts, span).map(Arc::new).map_err(failed)
+                    })
+                    .await;
+                (ticket, BackendStep::Answer(BackendReply::Layout(layout.map_err(not_read).flatten())))
+            }),
             Read::Describe { mailbox, messages, fields } => Box::pin(async move {
                 let describe = move |now, messages: &[_]| reader.fetch_fields(now, mailbox, messages, fields);
                 (
@@ -128,6 +146,8 @@ fn read_without_account(read: &Read) -> BackendReply {
         Read::Describe { messages, .. } => BackendReply::Described(vec![Err(failed); messages.len()]),
         Read::Search { messages, .. } => BackendReply::Found(vec![Err(failed); messages.len()]),
         Read::Place { messages, .. } => BackendReply::Placed(vec![Err(failed); messages.len()]),
+        Read::Narrow { query, .. } => BackendReply::Narrowed(Arc::clone(query)),
+        Read::Layout { .. } => BackendReply::Layout(Err(failed)),
         Read::Sort { .. } => BackendReply::Sorted(Err(failed)),
         Read::Octets { .. } | Read::Whole { .. } => BackendReply::Octets(Err(failed)),
     }

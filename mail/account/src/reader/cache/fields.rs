@@ -23,7 +23,7 @@ const NAMES: [&str; 44] = [
 const USUAL: u32 = 8;
 /// The bit number of the first name.
 const NAMES_FROM: u32 = 4;
-const _: () = assert!(NAMES_FROM as usize + NAMES.len() <= u64::BITS as usize);
+const _: () = assert!(NAMES_FROM as usize + NAMES.len() < u64::BITS as usize);
 
 /// A set of fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,8 +39,10 @@ impl Fields {
     pub const PARTS: Self = Self(1 << 2);
     /// The whole header.
     pub const HEADER: Self = Self(1 << 3);
+    /// IMAP's PREVIEW.
+    pub const PREVIEW: Self = Self(1 << 63);
     /// The fields that require reading the whole message. The others need only the header.
-    pub(crate) const OF_BODY: Self = Self(Self::STRUCTURE.0 | Self::PARTS.0);
+    pub(crate) const OF_BODY: Self = Self(Self::STRUCTURE.0 | Self::PARTS.0 | Self::PREVIEW.0);
     pub(crate) const NAMED: Self = Self(((1 << NAMES.len()) - 1) << NAMES_FROM);
     const USUAL: Self = Self(((1 << USUAL) - 1) << NAMES_FROM);
 

@@ -14,8 +14,8 @@
 //! u64       set of extracted fields
 //! u32       day on which the message was read
 //! u32       length of the message's header block
-//! 3 x u32   end offsets of header, envelope and structure in the record
-//! bytes     header, envelope and structure
+//! 4 x u32   end offsets of header, envelope, structure and preview in the record
+//! bytes     header, envelope, structure and preview
 //! bytes     MIME tree, in bincode
 //! ```
 //!
@@ -35,9 +35,9 @@ use crate::reader::cache::fields::Fields;
 pub const HEADER_BYTES_MAX: usize = 32 * 1024;
 /// Version of the record format. It also covers how `message` parses and how `codec` encodes envelopes and
 /// structures. Raise it with any change to these, so that existing caches are discarded.
-pub(crate) const VERSION: u8 = 5;
+pub(crate) const VERSION: u8 = 6;
 
-const HEAD_BYTES: usize = 36;
+const HEAD_BYTES: usize = 40;
 
 /// The cached [`Fields`] of one message, for FETCH, SEARCH, SORT and THREAD.
 #[derive(Clone, Debug)]
@@ -55,27 +55,27 @@ struct Head {
     fields: Fields,
     read: Day,
     header_len: usize,
-    /// Where header, envelope and structure end.
-    ends: [usize; 3],
+    /// Where header, envelope, structure and preview end.
+    ends: [usize; 4],
 }
 
 impl Head {
     fn of(record: &[u8]) -> Option<Self> {
         let mut head = record.get(..HEAD_BYTES)?;
         let (wire_size, fields, read) = (head.get_u64_le(), Fields(head.get_u64_le()), head.get_u32_le());
-        let [header_len, ends @ ..] = [(); 4].map(|()| head.get_u32_le() as usize);
-        let is_whole = HEAD_BYTES <= ends[0] && ends.is_sorted() && ends[2] <= record.len();
+        let [header_len, ends @ ..] = [(); 5].map(|()| head.get_u32_le() as usize);
+        let is_whole = HEAD_BYTES <= ends[0] && ends.is_sorted() && ends[3] <= record.len();
         is_whole.then_some(Self { wire_size, fields, read, header_len, ends })
     }
 
-    /// Encodes a record from the header, envelope, structure and MIME tree.
-    fn encode(mut self, texts: [&[u8]; 4]) -> (Self, Bytes) {
+    /// Encodes a record from the header, envelope, structure, preview and MIME tree.
+    fn encode(mut self, texts: [&[u8]; 5]) -> (Self, Bytes) {
         let mut end = HEAD_BYTES;
         for (ends, text) in self.ends.iter_mut().zip(texts) {
             end += text.len();
             *ends = end;
         }
-        let mut record = Vec::with_capacity(end + texts[3].len());
+        let mut record = Vec::with_capacity(end + texts[4].len());
         record.put_u64_le(self.wire_size);
         record.put_u64_le(self.fields.0);
         record.put_u32_le(self.read);
@@ -94,13 +94,15 @@ impl CachedFields {
     pub fn new(wire: &[u8], wire_size: u64, fields: Fields, read: Day) -> Self {
         let block = wire.get(..message::header::header_len(wire)).unwrap_or(wire);
         let parsed = fields.intersects(Fields::OF_BODY).then(|| message::parse(wire, &Limits::default()));
-        Self::from_parsed(block, parsed, wire_size, fields, read)
+        let preview = preview_if_wanted(parsed.as_ref(), fields, &mut &*wire);
+        Self::from_parsed(block, parsed, &preview, wire_size, fields, read)
     }
 
     /// Extracts `fields` from the header block, and from the parsed message if they need the body.
     pub(crate) fn from_parsed(
         block: &[u8],
         parsed: Option<Message>,
+        preview: &str,
         wire_size: u64,
         fields: Fields,
         read: Day,
@@ -117,8 +119,9 @@ impl CachedFields {
         let structure = of(Fields::STRUCTURE).map(|parsed| codec::imap::body_structure(&parsed.root));
         // If the tree cannot be encoded, decoding fails later and the message is parsed again.
         let parts = of(Fields::PARTS).and_then(|parsed| options().serialize(&parsed.root).ok());
-        let texts = [header, envelope.as_deref(), structure.as_deref(), parts.as_deref()];
-        let head = Head { wire_size, fields, read, header_len, ends: [0; 3] };
+        let texts =
+            [header, envelope.as_deref(), structure.as_deref(), Some(preview.as_bytes()), parts.as_deref()];
+        let head = Head { wire_size, fields, read, header_len, ends: [0; 4] };
         let (head, record) = head.encode(texts.map(Option::unwrap_or_default));
         let parts =
             parsed.filter(|_| fields.intersects(Fields::PARTS)).map(|Message { root, .. }| Arc::new(root));
@@ -130,7 +133,7 @@ impl CachedFields {
     pub(crate) fn read(record: Bytes, wire_size: u64, parts: bool) -> Option<Self> {
         let head = Head::of(&record).filter(|head| head.wire_size == wire_size)?;
         let parts = match parts && head.fields.intersects(Fields::PARTS) {
-            true => Some(Arc::new(options().deserialize(record.get(head.ends[2]..)?).ok()?)),
+            true => Some(Arc::new(options().deserialize(record.get(head.ends[3]..)?).ok()?)),
             false => None,
         };
         Some(Self { record, head, parts })
@@ -151,17 +154,26 @@ impl CachedFields {
         let of = |field, text| if fields.intersects(field) { text } else { &[][..] };
         let (envelope, structure) =
             (of(Fields::ENVELOPE, all.envelope()), of(Fields::STRUCTURE, all.body_structure()));
-        let parts = of(Fields::PARTS, all.text(head.ends[2], all.record.len()));
-        Some(Head { fields, ..head }.encode([&header, envelope, structure, parts]).1)
+        let parts = of(Fields::PARTS, all.text(head.ends[3], all.record.len()));
+        Some(
+            Head { fields, ..head }
+                .encode([&header, envelope, structure, of(Fields::PREVIEW, all.preview()), parts])
+                .1,
+        )
     }
 
     /// Adds the body fields of an older record, when only the header was read this time.
     pub(crate) fn with_body_of(self, older: &Self) -> Self {
         let (fields, ends) = (self.head.fields | older.head.fields & Fields::OF_BODY, older.head.ends);
         let (header, parts) =
-            (self.text(HEAD_BYTES, self.head.ends[0]), older.text(ends[2], older.record.len()));
-        let (head, record) =
-            Head { fields, ..self.head }.encode([header, self.envelope(), older.body_structure(), parts]);
+            (self.text(HEAD_BYTES, self.head.ends[0]), older.text(ends[3], older.record.len()));
+        let (head, record) = Head { fields, ..self.head }.encode([
+            header,
+            self.envelope(),
+            older.body_structure(),
+            older.preview(),
+            parts,
+        ]);
         Self { record, head, parts: older.parts.clone() }
     }
 
@@ -203,9 +215,25 @@ impl CachedFields {
         self.text(self.head.ends[1], self.head.ends[2])
     }
 
+    /// The IMAP PREVIEW in UTF-8. Empty unless it was extracted.
+    pub fn preview(&self) -> &[u8] {
+        self.text(self.head.ends[2], self.head.ends[3])
+    }
+
     fn text(&self, from: usize, to: usize) -> &[u8] {
         self.record.get(from..to).unwrap_or_default()
     }
+}
+
+pub(crate) fn preview_if_wanted(
+    parsed: Option<&Message>,
+    fields: Fields,
+    source: &mut dyn message::source::Source,
+) -> String {
+    parsed
+        .filter(|_| fields.intersects(Fields::PREVIEW))
+        .map(|parsed| message::preview::preview(&parsed.root, source))
+        .unwrap_or_default()
 }
 
 /// Filters a header to the named header fields in `fields`. Empty if there are none.
@@ -304,7 +332,7 @@ mod tests {
             &[cached_fields(ALL).record, cached_fields(Fields::named(["From"])).record].concat(),
         )
         .to_hex();
-        assert_eq!((VERSION, &hash.as_str()[..16]), (5, "abd7efe2de120239"));
+        assert_eq!((VERSION, &hash.as_str()[..16]), (6, "bed8d2bf5b5f7dd2"));
     }
 
     proptest! {

@@ -108,13 +108,15 @@ impl SortSpec {
     pub(crate) fn fields(&self) -> Vec<&'static [u8]> {
         match self {
             Self::Sorted(keys) => keys.iter().filter_map(|key| field(key.by)).collect(),
-            Self::BySubject | Self::ByReferences => vec![b"date", b"subject", b"in-reply-to", b"message-id"],
+            Self::BySubject | Self::ByReferences | Self::ByReplies => {
+                vec![b"date", b"subject", b"in-reply-to", b"message-id"]
+            }
         }
     }
 
     /// Whether `References:` is needed. It is not part of the envelope.
     pub(crate) fn needs_references(&self) -> bool {
-        *self == Self::ByReferences
+        matches!(self, Self::ByReferences | Self::ByReplies)
     }
 
     /// Extracts a message's sort values. `envelope` may be `None` if no header field is needed. `references`
@@ -136,7 +138,7 @@ impl SortSpec {
                     _ => SortData::Values(values),
                 }
             }
-            Self::BySubject | Self::ByReferences => {
+            Self::BySubject | Self::ByReferences | Self::ByReplies => {
                 SortData::Thread(Arc::new(thread_fields(view, envelope, references)))
             }
         };

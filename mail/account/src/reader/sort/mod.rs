@@ -55,6 +55,8 @@ pub enum SortSpec {
     BySubject,
     /// `REFERENCES`: threads by replies, then by subject.
     ByReferences,
+    /// `REFS`: threads by replies alone. The thread with the latest `Date:` comes last, as in Dovecot.
+    ByReplies,
 }
 
 /// The result of sorting or threading.
@@ -72,6 +74,7 @@ impl SortSpec {
                 values.sort_by(|one, other| compare(keys, one, other));
                 SortOutput::Sorted(values.into_iter().map(|place| place.uid).collect())
             }
+            Self::ByReplies => SortOutput::Threads(thread::by_replies(&values)),
             Self::BySubject => SortOutput::Threads(thread::by_subject(&values)),
             Self::ByReferences => SortOutput::Threads(thread::by_references(&values)),
         }

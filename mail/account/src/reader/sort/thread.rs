@@ -63,6 +63,26 @@ pub(super) fn by_subject(values: &[SortValues]) -> Forest {
 
 /// `REFERENCES`.
 pub(super) fn by_references(values: &[SortValues]) -> Forest {
+    let mut threading = linked(values);
+    threading.join_subjects();
+    threading.sort_all();
+    into_forest(threading)
+}
+
+/// `REFS`.
+pub(super) fn by_replies(values: &[SortValues]) -> Forest {
+    let mut threading = linked(values);
+    threading.sort_all();
+    let mut roots = std::mem::take(&mut threading.roots);
+    roots.sort_by_cached_key(|root| {
+        let latest = threading.post_order(&[*root]).into_iter().map(|at| threading.sort_key(at).0).max();
+        (latest, threading.sort_key(*root).1)
+    });
+    into_forest(Threading { roots, ..threading })
+}
+
+/// Steps 1 to 3.
+fn linked(values: &[SortValues]) -> Threading<'_> {
     let mut threading = Threading::default();
     // Most referenced messages are in the mailbox, so few dummies are needed.
     threading.by_id.reserve(values.len());
@@ -73,8 +93,10 @@ pub(super) fn by_references(values: &[SortValues]) -> Forest {
     }
     threading.link();
     threading.prune();
-    threading.join_subjects();
-    threading.sort_all();
+    threading
+}
+
+fn into_forest(threading: Threading<'_>) -> Forest {
     Forest {
         nodes: threading
             .nodes
@@ -237,7 +259,7 @@ impl<'a> Threading<'a> {
 
     /// All nodes of these trees, each after its descendants.
     fn post_order(&self, roots: &[u32]) -> Vec<u32> {
-        let mut order = Vec::with_capacity(self.nodes.len());
+        let mut order = Vec::with_capacity(roots.len());
         let mut todo = roots.to_vec();
         while let Some(at) = todo.pop() {
             order.push(at);

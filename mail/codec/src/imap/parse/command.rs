@@ -5,10 +5,11 @@ use base64::engine::general_purpose::STANDARD;
 use model::{Flag, SpecialUse, UidValidity};
 
 use super::cursor::{Cursor, ParseStop, Parsed, syntax};
-use super::{access, fetch, list, metadata, quota, search};
+use super::{access, fetch, list, metadata, notify, quota, search};
 use crate::imap::command::{
-    AppendCommand, AppendLiteral, AppendMessage, Authenticate, Body, IdField, Login, QresyncParameters,
-    ReplaceCommand, Select, SelectParameters, StatusItem, StoreAction, StoreCommand,
+    AppendCommand, AppendLiteral, AppendMessage, Authenticate, Body, IdField, Login, MessagePart,
+    PartPosition, PartSource, QresyncParameters, ReplaceCommand, Select, SelectParameters, StatusItem,
+    StoreAction, StoreCommand,
 };
 use crate::imap::date::DateTime;
 use crate::imap::mailbox::WireMailbox;
@@ -23,6 +24,7 @@ pub(super) fn body(cursor: &mut Cursor<'_>) -> Parsed<Body> {
         "LOGOUT" => Body::Logout,
         "STARTTLS" => Body::StartTls,
         "IDLE" => Body::Idle,
+        "UNAUTHENTICATE" => Body::Unauthenticate,
         "NAMESPACE" => Body::Namespace,
         "UNSELECT" => Body::Unselect,
         "CLOSE" => Body::Close,
@@ -43,6 +45,10 @@ pub(super) fn body(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 fn with_arguments(name: &str, cursor: &mut Cursor<'_>) -> Parsed<Body> {
     match name {
         "ID" => id(cursor),
+        "COMPRESS" => compress(cursor),
+        "NOTIFY" => notify::notify(cursor),
+        "ESEARCH" => search::multi_search(cursor),
+        "CANCELUPDATE" => search::cancel_update(cursor),
         "AUTHENTICATE" => authenticate(cursor),
         "LOGIN" => login(cursor),
         "ENABLE" => enable(cursor),
@@ -112,6 +118,9 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
 }
 
 pub(super) fn bare_set(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
+    if cursor.try_byte(b'$') {
+        return Ok(SequenceSet::SAVED);
+    }
     let text = cursor.take_while(|byte| byte.is_ascii_digit() || b":,*".contains(&byte));
     if text.is_empty() {
         return cursor.fail("Expected a sequence set");
@@ -121,6 +130,9 @@ pub(super) fn bare_set(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
 
 fn set_without_star(cursor: &mut Cursor<'_>) -> Parsed<SequenceSet> {
     let set = bare_set(cursor)?;
+    if set.is_saved() {
+        return syntax("'$' has no meaning here");
+    }
     if set.has_star() { syntax("'*' has no meaning here") } else { Ok(set) }
 }
 
@@ -158,6 +170,11 @@ fn login(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     cursor.space()?;
     let password = cursor.astring()?;
     Ok(Body::Login(Login { user, password }))
+}
+
+fn compress(cursor: &mut Cursor<'_>) -> Parsed<Body> {
+    cursor.space()?;
+    if cursor.try_word("DEFLATE") { Ok(Body::Compress) } else { syntax("Unknown compression algorithm") }
 }
 
 fn enable(cursor: &mut Cursor<'_>) -> Parsed<Body> {
@@ -276,12 +293,47 @@ pub(super) fn message(cursor: &mut Cursor<'_>) -> Parsed<AppendMessage> {
         date = Some(DateTime::parse(&text).map_or_else(|| syntax("Invalid date-time"), Ok)?);
         cursor.space()?;
     }
+    let data = if cursor.try_word("CATENATE") {
+        cursor.space()?;
+        cursor.open()?;
+        listed_part(cursor, PartPosition::First)?
+    } else if cursor.try_word("UTF8") {
+        cursor.space()?;
+        cursor.open()?;
+        literal_part(cursor, PartPosition::First)?
+    } else {
+        literal_part(cursor, PartPosition::Only)?
+    };
+    Ok(AppendMessage { flags, date, ..data })
+}
+
+/// Parses one part in a CATENATE list (RFC 4469 §5).
+pub(super) fn listed_part(cursor: &mut Cursor<'_>, position: PartPosition) -> Parsed<AppendMessage> {
+    let kind = cursor.word()?;
+    cursor.space()?;
+    match kind.as_str() {
+        "TEXT" => literal_part(cursor, position),
+        "URL" => {
+            let part = MessagePart { position, source: PartSource::Url(cursor.astring()?) };
+            Ok(AppendMessage {
+                flags: Vec::new(),
+                date: None,
+                literal: AppendLiteral { size: 0, non_sync: true },
+                part,
+            })
+        }
+        _ => syntax("Expected TEXT or URL"),
+    }
+}
+
+fn literal_part(cursor: &mut Cursor<'_>, position: PartPosition) -> Parsed<AppendMessage> {
+    let source = if cursor.try_byte(b'~') { PartSource::Binary } else { PartSource::Literal };
     if cursor.peek() != Some(b'{') {
         return cursor.fail("Expected the message as a literal");
     }
     let announced = cursor.announcement()?;
     let literal = AppendLiteral { size: announced.size, non_sync: announced.non_sync };
-    Ok(AppendMessage { flags, date, literal })
+    Ok(AppendMessage { flags: Vec::new(), date: None, literal, part: MessagePart { position, source } })
 }
 
 fn store(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {

@@ -71,6 +71,20 @@ impl<'a> Cursor<'a> {
         self.rest.first().copied()
     }
 
+    pub(crate) fn remaining(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Consumes `text` if it is next, ignoring case.
+    pub(crate) fn try_text(&mut self, text: &str) -> bool {
+        let found =
+            self.rest.get(..text.len()).is_some_and(|next| next.eq_ignore_ascii_case(text.as_bytes()));
+        if found {
+            self.advance(text.len());
+        }
+        found
+    }
+
     fn advance(&mut self, count: usize) -> &'a [u8] {
         let (read, rest) = self.rest.split_at(count.min(self.rest.len()));
         self.rest = rest;
@@ -157,12 +171,7 @@ impl<'a> Cursor<'a> {
 
     /// Consumes `word` if it is the whole next atom, ignoring case.
     pub(crate) fn try_word(&mut self, word: &str) -> bool {
-        let next = self.rest.get(..word.len()).is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
-        let found = next && !self.rest.get(word.len()).is_some_and(|byte| is_atom_char(*byte));
-        if found {
-            self.advance(word.len());
-        }
-        found
+        !self.rest.get(word.len()).is_some_and(|byte| is_atom_char(*byte)) && self.try_text(word)
     }
 
     pub(crate) fn number64(&mut self) -> Parsed<u64> {

@@ -14,14 +14,14 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     let set = set(cursor)?;
     cursor.space()?;
     let items = items(cursor)?;
-    let mut command = FetchCommand { uid, set, items, changed_since: None, vanished: false };
+    let mut command = FetchCommand { uid, set, items, changed_since: None, vanished: false, partial: None };
     if cursor.more() {
         modifiers(cursor, &mut command)?;
     }
     Ok(Body::Fetch(command))
 }
 
-fn items(cursor: &mut Cursor<'_>) -> Parsed<Vec<FetchItem>> {
+pub(super) fn items(cursor: &mut Cursor<'_>) -> Parsed<Vec<FetchItem>> {
     const FAST: [FetchItem; 3] = [FetchItem::Flags, FetchItem::InternalDate, FetchItem::Rfc822Size];
     let mut items = Vec::new();
     if cursor.peek() == Some(b'(') {
@@ -51,11 +51,26 @@ fn items(cursor: &mut Cursor<'_>) -> Parsed<Vec<FetchItem>> {
 
 fn item(cursor: &mut Cursor<'_>) -> Parsed<FetchItem> {
     let name = cursor.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'.').to_ascii_uppercase();
+    let peek = name.ends_with(b".PEEK");
     let sectioned = cursor.peek() == Some(b'[');
     let item = match name.as_slice() {
         b"" => return cursor.fail("Expected a FETCH item"),
-        b"BODY" if sectioned => return section_item(cursor, false),
-        b"BODY.PEEK" if sectioned => return section_item(cursor, true),
+        b"BODY" | b"BODY.PEEK" if sectioned => {
+            FetchItem::Section { peek, section: bracketed(cursor)?, partial: partial(cursor)? }
+        }
+        b"BINARY" | b"BINARY.PEEK" => {
+            FetchItem::Binary { peek, section: bracketed(cursor)?, partial: partial(cursor)? }
+        }
+        b"BINARY.SIZE" => FetchItem::BinarySize(bracketed(cursor)?),
+        // LAZY allows NIL instead of a preview that is not cached. Roost always sends the preview.
+        b"PREVIEW" => {
+            cursor.try_text(" (LAZY)");
+            FetchItem::Preview
+        }
+        b"SNIPPET" => {
+            let _ = cursor.try_text(" (FUZZY)") || cursor.try_text(" (LAZY=FUZZY)");
+            FetchItem::Snippet
+        }
         b"BODY" => FetchItem::Body,
         b"BODYSTRUCTURE" => FetchItem::BodyStructure,
         b"EMAILID" => FetchItem::EmailId,
@@ -75,15 +90,13 @@ fn item(cursor: &mut Cursor<'_>) -> Parsed<FetchItem> {
     Ok(item)
 }
 
-fn section_item(cursor: &mut Cursor<'_>, peek: bool) -> Parsed<FetchItem> {
+fn bracketed(cursor: &mut Cursor<'_>) -> Parsed<Section> {
     cursor.byte(b'[')?;
     let section = section(cursor)?;
-    cursor.byte(b']')?;
-    let partial = if cursor.peek() == Some(b'<') { Some(partial(cursor)?) } else { None };
-    Ok(FetchItem::Section { peek, section, partial })
+    cursor.byte(b']').map(|()| section)
 }
 
-fn section(cursor: &mut Cursor<'_>) -> Parsed<Section> {
+pub(super) fn section(cursor: &mut Cursor<'_>) -> Parsed<Section> {
     let mut part = Vec::new();
     while cursor.peek().is_some_and(|byte| byte.is_ascii_digit()) {
         if part.len() == PART_DEPTH_MAX {
@@ -121,8 +134,10 @@ fn is_field_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= FIELD_NAME_BYTES_MAX && name.bytes().all(good)
 }
 
-fn partial(cursor: &mut Cursor<'_>) -> Parsed<Partial> {
-    cursor.byte(b'<')?;
+fn partial(cursor: &mut Cursor<'_>) -> Parsed<Option<Partial>> {
+    if !cursor.try_byte(b'<') {
+        return Ok(None);
+    }
     let offset = cursor.number64()?;
     // A missing length means the rest of the section.
     let length = if cursor.try_byte(b'.') { cursor.number64()? } else { u32::MAX.into() };
@@ -130,7 +145,7 @@ fn partial(cursor: &mut Cursor<'_>) -> Parsed<Partial> {
         return syntax("A partial must not be empty");
     }
     cursor.byte(b'>')?;
-    Ok(Partial { offset, length })
+    Ok(Some(Partial { offset, length }))
 }
 
 fn modifiers(cursor: &mut Cursor<'_>, command: &mut FetchCommand) -> Parsed<()> {
@@ -139,6 +154,9 @@ fn modifiers(cursor: &mut Cursor<'_>, command: &mut FetchCommand) -> Parsed<()> 
             "CHANGEDSINCE" if command.changed_since.is_none() => {
                 cursor.space()?;
                 command.changed_since = Some(cursor.number64()?);
+            }
+            "PARTIAL" if command.uid && command.partial.is_none() => {
+                command.partial = Some(super::search::partial_range(cursor)?)
             }
             "VANISHED" => command.vanished = true,
             _ => return syntax("Invalid FETCH modifier"),

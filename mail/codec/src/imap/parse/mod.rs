@@ -6,10 +6,11 @@ mod cursor;
 mod fetch;
 mod list;
 mod metadata;
+mod notify;
 mod quota;
 mod search;
 
-use super::command::{AppendMessage, BadCommand, BadKind, Command, Tag};
+use super::command::{AppendMessage, BadCommand, BadKind, Command, PartPosition, Tag};
 use cursor::{Cursor, ParseStop};
 
 pub(crate) use cursor::is_astring_char;
@@ -17,6 +18,8 @@ pub(crate) use cursor::is_astring_char;
 /// The result of parsing a complete or partial command.
 pub(crate) enum ParseOutcome {
     Command(Command),
+    /// An APPEND whose first part is a URL, and the number of bytes that follow the URL.
+    UrlPart(Command, usize),
     /// The command is valid so far and continues after a literal. Returned only for a partial command.
     Incomplete,
     Bad(BadCommand),
@@ -48,6 +51,9 @@ pub(crate) fn parse(bytes: &[u8], whole: bool) -> ParseOutcome {
         }
     };
     let (kind, message) = match body {
+        Ok(body) if body.message().is_some_and(|message| message.part.is_url()) => {
+            return ParseOutcome::UrlPart(Command { tag, body }, cursor.remaining());
+        }
         Ok(body) => return ParseOutcome::Command(Command { tag, body }),
         Err(ParseStop::Incomplete) => return ParseOutcome::Incomplete,
         Err(ParseStop::Syntax(message)) => (BadKind::Syntax, message.into_owned()),
@@ -56,9 +62,31 @@ pub(crate) fn parse(bytes: &[u8], whole: bool) -> ParseOutcome {
     ParseOutcome::Bad(BadCommand { tag: Some(tag), kind, message })
 }
 
-/// Parses the announcement of the next message in a MULTIAPPEND (RFC 3502). `line` includes its line ending.
-pub(crate) fn further_message(line: &[u8]) -> Result<AppendMessage, BadCommand> {
-    command::message(&mut Cursor::new(line, true)).map_err(|stop| {
+/// Parses one complete command from its encoded form. Its literals must be inline.
+pub fn parse_command(bytes: &[u8]) -> Result<Command, BadCommand> {
+    match parse(bytes.strip_suffix(b"\r\n").unwrap_or(bytes), true) {
+        ParseOutcome::Command(command) => Ok(command),
+        ParseOutcome::Bad(bad) => Err(bad),
+        ParseOutcome::UrlPart(..) | ParseOutcome::Incomplete => Err(super::framer::incomplete(None)),
+    }
+}
+
+/// Parses a section specifier without its brackets.
+pub(crate) fn parse_section(bytes: &[u8]) -> Option<super::Section> {
+    let mut cursor = Cursor::new(bytes, true);
+    fetch::section(&mut cursor).ok().filter(|_| cursor.remaining() == 0)
+}
+
+/// Parses the next message of a MULTIAPPEND (RFC 3502), or the next part in a CATENATE list. Also returns how
+/// much of `line`, which includes its line ending, was read.
+pub(crate) fn further_message(line: &[u8], in_list: bool) -> Result<(AppendMessage, usize), BadCommand> {
+    let mut cursor = Cursor::new(line, true);
+    let message = if in_list {
+        cursor.space().and_then(|()| command::listed_part(&mut cursor, PartPosition::Next))
+    } else {
+        command::message(&mut cursor)
+    };
+    message.map(|message| (message, line.len() - cursor.remaining())).map_err(|stop| {
         let message = match stop {
             ParseStop::Syntax(message) => message.into_owned(),
             ParseStop::Incomplete | ParseStop::UseAttr => "Expected another message".to_owned(),

@@ -11,34 +11,61 @@ use model::Keyword;
 use super::command::{bare_set, set};
 use super::cursor::{Cursor, Parsed, shortened, syntax};
 use crate::imap::command::{
-    Body, SearchCommand, SearchReturn, SortBy, SortCommand, SortCriterion, ThreadAlgorithm, ThreadCommand,
+    Body, PartialRange, SearchCommand, SearchReturn, SortBy, SortCommand, SortCriterion, Tag,
+    ThreadAlgorithm, ThreadCommand,
 };
 use crate::imap::date::Date;
+use crate::imap::notify::MailboxFilter;
 use crate::imap::search::{SEARCH_DEPTH_MAX, SearchKey};
 
 /// Maximum number of SORT criteria. A longer list would have to repeat one.
 const SORT_CRITERIA_MAX: usize = 2 * SortBy::ALL.len();
 
 pub(super) fn search(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
+    search_command(cursor, uid).map(Body::Search)
+}
+
+/// `ESEARCH IN (personal) RETURN (COUNT) UNSEEN`
+pub(super) fn multi_search(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     cursor.space()?;
-    let mut asked = None;
-    if cursor.try_word("RETURN") {
+    let mut sources = vec![MailboxFilter::Selected];
+    if cursor.try_word("IN") {
         cursor.space()?;
-        asked = Some(returns(cursor)?);
-        cursor.space()?;
+        sources = cursor.list(false, super::notify::filter)?;
     }
+    let mut search = search_command(cursor, true)?;
+    let returns = search.returns.get_or_insert(SearchReturn { all: true, ..SearchReturn::default() });
+    if sources.contains(&MailboxFilter::SelectedDelayed) {
+        return syntax("SELECTED-DELAYED is only for NOTIFY");
+    }
+    if returns.save && !sources.iter().all(MailboxFilter::is_selected) {
+        return syntax("SAVE is only for the selected mailbox");
+    }
+    Ok(Body::MultiSearch { sources, search })
+}
+
+pub(super) fn cancel_update(cursor: &mut Cursor<'_>) -> Parsed<Body> {
+    let mut tags = Vec::new();
+    while tags.is_empty() || cursor.more() {
+        tags.push(Tag::new(&text(cursor)?).map_or_else(|| syntax("Invalid tag"), Ok)?);
+    }
+    Ok(Body::CancelUpdate(tags))
+}
+
+fn search_command(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<SearchCommand> {
+    let returns = returns(cursor)?;
     let mut charset = None;
     if cursor.try_word("CHARSET") {
         cursor.space()?;
         charset = Some(charset_name(cursor)?);
         cursor.space()?;
     }
-    Ok(Body::Search(SearchCommand { uid, returns: asked, charset, key: top_level_key(cursor)? }))
+    Ok(SearchCommand { uid, returns, charset, key: top_level_key(cursor)? })
 }
 
 /// `SORT (REVERSE DATE SUBJECT) UTF-8 UNSEEN`
 pub(super) fn sort(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
-    cursor.space()?;
+    let returns = returns(cursor)?;
     let criteria = cursor.list(false, |cursor| {
         let reverse = cursor.try_word("REVERSE");
         if reverse {
@@ -51,7 +78,7 @@ pub(super) fn sort(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
         return syntax("Too many sort criteria");
     }
     let (charset, key) = charset_and_key(cursor)?;
-    Ok(Body::Sort(SortCommand { uid, criteria, charset, key }))
+    Ok(Body::Sort(SortCommand { uid, returns, criteria, charset, key }))
 }
 
 /// `THREAD REFERENCES UTF-8 SINCE 5-Mar-2000`
@@ -120,7 +147,7 @@ fn simple_key(cursor: &mut Cursor<'_>, open: &mut Vec<PendingOperator>) -> Parse
                 cursor.open()?;
                 open.push(PendingOperator::List(None));
             }
-            Some(b'0'..=b'9' | b'*') => return bare_set(cursor).map(SearchKey::Sequence),
+            Some(b'0'..=b'9' | b'*' | b'$') => return bare_set(cursor).map(SearchKey::Sequence),
             Some(_) | None => {
                 open.push(match cursor.word()?.as_str() {
                     "NOT" => PendingOperator::Not,
@@ -200,7 +227,25 @@ impl KeyTree {
     }
 }
 
-fn returns(cursor: &mut Cursor<'_>) -> Parsed<SearchReturn> {
+/// Parses a space and a range such as `1:50` or `-1:-50` (RFC 9394 §4).
+pub(super) fn partial_range(cursor: &mut Cursor<'_>) -> Parsed<PartialRange> {
+    cursor.space()?;
+    let (from_end, one) = (cursor.try_byte(b'-'), cursor.nz_number()?);
+    cursor.byte(b':')?;
+    if from_end {
+        cursor.byte(b'-')?;
+    }
+    let other = cursor.nz_number()?;
+    Ok(PartialRange { first: one.min(other), last: one.max(other), from_end })
+}
+
+/// Parses the optional `RETURN (...)` and the spaces around it.
+fn returns(cursor: &mut Cursor<'_>) -> Parsed<Option<SearchReturn>> {
+    cursor.space()?;
+    if !cursor.try_word("RETURN") {
+        return Ok(None);
+    }
+    cursor.space()?;
     let mut returns = SearchReturn::default();
     cursor.list(true, |cursor| {
         match cursor.word()?.as_str() {
@@ -208,6 +253,11 @@ fn returns(cursor: &mut Cursor<'_>) -> Parsed<SearchReturn> {
             "MAX" => returns.max = true,
             "ALL" => returns.all = true,
             "COUNT" => returns.count = true,
+            "SAVE" => returns.save = true,
+            "UPDATE" => returns.update = true,
+            "PARTIAL" if returns.partial.is_none() => returns.partial = Some(partial_range(cursor)?),
+            // This is only a hint that the client will search again.
+            "CONTEXT" => {}
             _ => return syntax("Invalid SEARCH return option"),
         }
         Ok(())
@@ -216,7 +266,10 @@ fn returns(cursor: &mut Cursor<'_>) -> Parsed<SearchReturn> {
     if returns == SearchReturn::default() {
         returns.all = true;
     }
-    Ok(returns)
+    if returns.all && returns.partial.is_some() {
+        return syntax("ALL and PARTIAL exclude each other");
+    }
+    cursor.space().map(|()| Some(returns))
 }
 
 fn simple(name: &str) -> Option<SearchKey> {

@@ -191,7 +191,7 @@ impl Imap {
 fn append_header(message: &MessageView) -> AppendMessage {
     let date = Some(DateTime::utc(message.internal_date));
     let literal = AppendLiteral { size: message.wire_size, non_sync: true };
-    AppendMessage { flags: flags(message), date, literal }
+    AppendMessage { flags: flags(message), date, literal, part: Default::default() }
 }
 
 fn flags(message: &MessageView) -> Vec<Flag> {

@@ -45,7 +45,7 @@ impl Guest {
     /// Returns `None` if the account's own user arrives through another account. That user sees every
     /// mailbox, without a prefix.
     pub(in crate::imap) fn new(visitor: GuestLogin) -> Option<Self> {
-        let GuestLogin { who, root, subscribed, condstore: _, qresync: _ } = visitor;
+        let GuestLogin { who, root, subscribed, condstore: _, qresync: _, modes: _ } = visitor;
         root.map(|root| Self {
             who,
             root,
@@ -70,7 +70,7 @@ impl Guest {
         SharedAccount { user: self.root.leaf().into(), root: Some(self.root.clone()) }
     }
 
-    fn rights(&self, seen: &Snapshot, mailbox: MailboxId) -> Rights {
+    pub(in crate::imap) fn rights(&self, seen: &Snapshot, mailbox: MailboxId) -> Rights {
         seen.access.get(mailbox).map_or(Rights::NONE, |list| list.rights_of(&self.who))
     }
 

@@ -13,13 +13,14 @@
 pub(super) mod copy;
 pub(super) mod guest;
 pub(super) mod relay;
+pub(super) mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use codec::imap::command::{AppendCommand, BadCommand, Select, StatusItem};
+use codec::imap::command::{AppendCommand, BadCommand, PartPosition, Select, StatusItem};
 use codec::imap::command_encode::{encode_command, encode_next_message};
 use codec::imap::{AppendDecision, Body, Code, Command, FetchItem, Frame, Tag, WireMailbox};
 use model::MailboxName;
@@ -28,15 +29,15 @@ use model::name::SEPARATOR;
 use super::append::AppendTotals;
 use super::list::PendingList;
 use super::search::modseq_in;
-use super::shared::relay::{ResponseRelay, Tagged};
 use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, dispatch, no, ok};
 use crate::{BackendRequest, SharedSession, SharedSessionError};
+use relay::{ResponseRelay, Tagged};
 
 /// Total time that a LIST waits for other accounts.
 const LIST_WAIT: Duration = Duration::from_secs(5);
 /// Maximum accounts that one LIST queries. Mailboxes of the rest are listed from the subscriptions.
-const HOSTS_MAX: usize = 100;
+pub(super) const HOSTS_MAX: usize = 100;
 
 /// Settings for the namespace of shared mailboxes.
 #[derive(Clone, Debug)]
@@ -66,6 +67,8 @@ pub(super) struct ForwardedCommand {
     host: SharedAccount,
     relayed: ResponseRelay,
     kind: ForwardKind,
+    /// True while an APPEND is inside the parentheses of CATENATE.
+    in_list: bool,
 }
 
 impl ForwardedCommand {
@@ -74,7 +77,7 @@ impl ForwardedCommand {
     }
 }
 
-enum ForwardKind {
+pub(super) enum ForwardKind {
     /// May modify data, so an interruption leaves its outcome unknown.
     Change,
     Poll,
@@ -84,6 +87,8 @@ enum ForwardKind {
     Idle,
     /// An APPEND whose messages are still being forwarded.
     Append(AppendTotals),
+    /// One step of an ESEARCH.
+    MultiSearch(Box<super::multi_search::MultiSearch>),
     /// One step of a LIST that queries several accounts in turn.
     List {
         rest: Vec<SharedAccount>,
@@ -128,7 +133,8 @@ fn scope_of(body: &Body) -> CommandScope<'_> {
         | Body::Fetch(_)
         | Body::Store(_)
         | Body::Copy { .. }
-        | Body::Move { .. } => CommandScope::Selected,
+        | Body::Move { .. }
+        | Body::CancelUpdate(_) => CommandScope::Selected,
         Body::Capability
         | Body::Logout
         | Body::Id(_)
@@ -144,7 +150,11 @@ fn scope_of(body: &Body) -> CommandScope<'_> {
         | Body::Replace(_)
         | Body::GetQuota(_)
         | Body::SetQuota(_)
-        | Body::Namespace => CommandScope::Other,
+        | Body::Namespace
+        | Body::Compress
+        | Body::Unauthenticate
+        | Body::Notify(_)
+        | Body::MultiSearch { .. } => CommandScope::Other,
     }
 }
 
@@ -250,16 +260,27 @@ impl Imap {
         if let Some(user) = self.user.as_mut().filter(|_| enables_condstore(&body)) {
             user.condstore = true;
         }
+        Ok(self.forward_as(tag, host, body, kind))
+    }
+
+    pub(super) fn forward_as(
+        &mut self,
+        tag: &Tag,
+        host: SharedAccount,
+        body: Body,
+        kind: ForwardKind,
+    ) -> CommandState {
         self.open_shared(&host);
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
         self.send_shared(&host, command.freeze());
         self.read_shared(&host);
-        Ok(CommandState::Forwarded(Box::new(ForwardedCommand {
+        CommandState::Forwarded(Box::new(ForwardedCommand {
             host,
             relayed: ResponseRelay::new(tag),
             kind,
-        })))
+            in_list: false,
+        }))
     }
 
     fn begin_select(&mut self, host: &SharedAccount, select: &Select) -> ForwardKind {
@@ -295,17 +316,7 @@ impl Imap {
         if user.shared_selection.as_ref().is_some_and(|selection| selection.host == *host) {
             return;
         }
-        let subscribed =
-            user.snapshot.subscriptions.iter().filter(|name| host.contains(name)).cloned().collect();
-        let (condstore, qresync) = (user.condstore, user.qresync);
-        let (user, root) = (Arc::clone(&host.user), host.root.clone());
-        self.out.request(BackendRequest::Visit(SharedSession::Begin {
-            user,
-            root,
-            condstore,
-            qresync,
-            subscribed,
-        }));
+        self.out.request(BackendRequest::Visit(host.begin_for(user)));
     }
 
     pub(super) fn send_shared(&mut self, host: &SharedAccount, octets: Bytes) {
@@ -358,6 +369,9 @@ impl Imap {
                 "Account moves to another node, please connect again",
                 CloseReason::Kicked("the account moved during IDLE in a shared mailbox"),
             ),
+            None if !idling.is_mid_response() && self.out.has_capacity(super::COMMAND_RESERVE) => {
+                self.push_events()
+            }
             None => {}
             Some(frame) => {
                 idling.kind = ForwardKind::Poll;
@@ -386,6 +400,7 @@ impl Imap {
     fn forward_done(&mut self, tag: &Tag, forwarded: ForwardedCommand, tagged: &Tagged) {
         let ForwardedCommand { host, kind, .. } = forwarded;
         let selected = match kind {
+            ForwardKind::MultiSearch(multi) => return self.host_searched(tag, &host, multi, tagged.is_ok()),
             ForwardKind::List { rest, listing, until } => {
                 self.release_shared(&host);
                 return self.list_next(tag, rest, listing, until);
@@ -405,13 +420,30 @@ impl Imap {
         }
         self.release_shared(&host);
         self.running = None;
+        if self.interrupted.is_some() {
+            return;
+        }
         self.tally.end(tagged.result());
         self.sync(UpdateMode::Any);
         self.out.text().extend_from_slice(&tagged.line);
     }
 
+    fn host_searched(
+        &mut self,
+        tag: &Tag,
+        host: &SharedAccount,
+        mut multi: Box<super::multi_search::MultiSearch>,
+        is_complete: bool,
+    ) {
+        self.release_shared(host);
+        if !is_complete {
+            multi.unreadable = Some(Code::Unavailable);
+        }
+        self.search_next_mailbox(tag, multi);
+    }
+
     fn forward_failed(&mut self, tag: &Tag, forwarded: ForwardedCommand, why: &SharedSessionError) {
-        let ForwardedCommand { host, kind, relayed } = forwarded;
+        let ForwardedCommand { host, kind, relayed, .. } = forwarded;
         if !relayed.is_between_responses() {
             self.out.discard();
             return self.end(CloseReason::Failed("shared-mailbox session ended mid-response".into()));
@@ -426,6 +458,9 @@ impl Imap {
             ForwardKind::List { rest, listing, until } => {
                 self.list_known(&[host], &listing);
                 self.list_next(tag, rest, listing, until);
+            }
+            ForwardKind::MultiSearch(multi) => {
+                self.host_searched(tag, &host, multi, *why == SharedSessionError::NoSuchUser)
             }
             ForwardKind::Change | ForwardKind::Append(_) if matches!(why, SharedSessionError::Broken(_)) => {
                 self.unknown_outcome()
@@ -473,6 +508,8 @@ impl Imap {
             None
         };
         let octets = append.as_ref().map_or(0, |append| append.message.literal.size);
+        let in_list =
+            append.as_ref().is_some_and(|append| append.message.part.position != PartPosition::Only);
         let brought = AppendTotals { messages: 1, octets };
         let is_asked =
             append.is_some_and(|append| !std::mem::replace(&mut append.message.literal.non_sync, true));
@@ -483,8 +520,12 @@ impl Imap {
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
         self.send_shared(&host, command.freeze());
-        let forwarded =
-            ForwardedCommand { host, relayed: ResponseRelay::new(&tag), kind: ForwardKind::Append(brought) };
+        let forwarded = ForwardedCommand {
+            host,
+            relayed: ResponseRelay::new(&tag),
+            kind: ForwardKind::Append(brought),
+            in_list,
+        };
         self.suspend(tag, name, CommandState::Forwarded(Box::new(forwarded)));
     }
 
@@ -524,12 +565,21 @@ impl Imap {
                     self.encoder().continuation("OK");
                 }
                 let mut between = BytesMut::new();
+                let position = message.part.position;
+                if std::mem::replace(&mut forwarded.in_list, position != PartPosition::Only)
+                    && position != PartPosition::Next
+                {
+                    between.extend_from_slice(b")");
+                }
                 encode_next_message(&message, &mut between);
                 self.send_shared(&forwarded.host, between.freeze());
                 self.suspend(tag, name, CommandState::Forwarded(forwarded));
             }
             Some(Frame::LiteralEnd(Ok(()))) => {
-                self.send_shared(&forwarded.host, Bytes::from_static(b"\r\n"));
+                self.send_shared(
+                    &forwarded.host,
+                    Bytes::from_static(if forwarded.in_list { b")\r\n" } else { b"\r\n" }),
+                );
                 forwarded.kind = ForwardKind::Change;
                 self.suspend(tag, name, CommandState::Forwarded(forwarded));
             }
@@ -607,7 +657,7 @@ impl Imap {
         else {
             return;
         };
-        let ForwardedCommand { host, relayed, kind } = *forwarded;
+        let ForwardedCommand { host, relayed, kind, .. } = *forwarded;
         if !relayed.is_between_responses() {
             self.out.discard();
             return self.end(CloseReason::Failed("shared LIST timed out mid-response".into()));
@@ -631,19 +681,26 @@ impl Imap {
         let Some(host) = rest.pop() else {
             return self.finish(tag, ok("List completed"), UpdateMode::Any);
         };
-        self.open_shared(&host);
-        let mut command = BytesMut::new();
         let body = Body::List(listing.command.clone());
-        encode_command(&Command { tag: tag.clone(), body }, &mut command);
-        self.send_shared(&host, command.freeze());
-        self.read_shared(&host);
-        let kind = ForwardKind::List { rest, listing, until };
-        let forwarded = ForwardedCommand { host, relayed: ResponseRelay::new(tag), kind };
-        self.suspend(tag.clone(), "LIST", CommandState::Forwarded(Box::new(forwarded)));
+        let state = self.forward_as(tag, host, body, ForwardKind::List { rest, listing, until });
+        self.suspend(tag.clone(), "LIST", state);
     }
 }
 
 impl SharedAccount {
+    fn begin_for(&self, user: &super::User) -> SharedSession {
+        let subscribed =
+            user.snapshot.subscriptions.iter().filter(|name| self.contains(name)).cloned().collect();
+        SharedSession::Begin {
+            user: Arc::clone(&self.user),
+            root: self.root.clone(),
+            condstore: user.condstore,
+            qresync: user.qresync,
+            modes: user.modes,
+            subscribed,
+        }
+    }
+
     /// Whether the name is below this account's prefix.
     pub(super) fn contains(&self, name: &MailboxName) -> bool {
         self.root.as_ref().is_some_and(|root| name.is_below(root))

@@ -29,6 +29,7 @@ use store::spool::{Incoming, Spool, Spooled};
 
 mod access;
 mod mailbox;
+mod read;
 mod shared;
 pub(crate) use mailbox::Mailbox;
 
@@ -97,6 +98,8 @@ pub(crate) fn connection() -> Connection {
         tls_available: true,
         plaintext_without_tls: false,
         may_forward: false,
+        may_compress: false,
+        may_unauthenticate: false,
         mechanisms_plain: Arc::new([]),
         mechanisms_tls: Arc::new(["PLAIN".to_owned(), "SCRAM-SHA-256".to_owned()]),
         host: "mx.example.org".into(),
@@ -116,6 +119,7 @@ pub(crate) fn options() -> Options {
         sharing: None,
         reads_only: false,
         sieve_url: None,
+        workarounds: Default::default(),
     }
 }
 
@@ -293,6 +297,7 @@ impl World {
                 continue;
             };
             match output {
+                Output::Switch(..) => panic!("this connection offers no switch"),
                 Output::Send(bytes) => {
                     self.clients[client].received.extend_from_slice(&bytes);
                     self.clients[client].in_flight += bytes.len();
@@ -320,6 +325,7 @@ impl World {
     ) -> Option<BackendReply> {
         self.requests.push(name_of(&backend_request));
         let answer = match backend_request {
+            BackendRequest::Watch(_) => panic!("watchers are tested on real nodes"),
             BackendRequest::SetClientAddress(_) => return None,
             BackendRequest::Login { user, password } => login(&user, &password.0, self.snapshot()),
             BackendRequest::SaslStart { initial: Some(initial), .. } => sasl_plain(&initial, self.snapshot()),
@@ -353,7 +359,9 @@ impl World {
                 BackendReply::Account(result.map(|reply| api::AccountResponse { reply, snapshot }))
             }
             BackendRequest::Read(read) => {
-                self.now += self.read_duration;
+                if !matches!(read, Read::Narrow { .. }) {
+                    self.now += self.read_duration;
+                }
                 self.read(read)
             }
             BackendRequest::Visit(visit) => return self.shared_request(client, ticket, visit),
@@ -687,51 +695,6 @@ impl World {
         let body = self.bodies.get(&message.entry).ok_or(ReadFailed::Gone)?;
         let end = if self.short.contains(&message.uid) { body.len() / 2 } else { body.len() };
         Ok(&body[..end])
-    }
-
-    fn read(&self, read: Read) -> BackendReply {
-        match read {
-            Read::Describe { messages, fields, .. } => {
-                let describe = |view: &MessageView| {
-                    let wire = self.body(view)?;
-                    // Simulate a header that is too long to cache.
-                    let is_kept = |field: &Fields| fields.intersects(*field);
-                    let others = [Fields::STRUCTURE, Fields::PARTS].into_iter().filter(is_kept);
-                    let without_header = others.fold(Fields::ENVELOPE, |all, field| all | field);
-                    let fields = if self.headers_uncached { without_header } else { fields };
-                    Ok(Description::new(wire, wire.len() as u64, fields, 0))
-                };
-                BackendReply::Described(messages.iter().map(describe).collect())
-            }
-            Read::Octets { message, offset, length, .. } => {
-                let octets = self.body(&message).map(|body| {
-                    let start = (offset as usize).min(body.len());
-                    let end = (start + length as usize).min(body.len());
-                    Bytes::copy_from_slice(&body[start..end])
-                });
-                BackendReply::Octets(octets)
-            }
-            Read::Whole { messages, .. } => {
-                let bodies = messages.iter().map_while(|view| self.body(view).ok());
-                BackendReply::Octets(Ok(bodies.collect::<Vec<_>>().concat().into()))
-            }
-            Read::Search { messages, query, .. } => {
-                let search = |view: &MessageView| Ok(evaluate(&query, view, self.body(view)?));
-                BackendReply::Found(messages.iter().map(search).collect())
-            }
-            Read::Place { messages, sort_spec, .. } => {
-                let place = |view: &MessageView| {
-                    let wire = self.body(view)?;
-                    let message = message::parse(wire, &message::Limits::default());
-                    let mut fields = message::header::fields(wire);
-                    let references = fields.find(|field| field.is(b"references"));
-                    let references = references.map_or_else(Vec::new, |field| field.unfolded(usize::MAX));
-                    Ok(sort_spec.sort_values(view, Some(&message.envelope), &references))
-                };
-                BackendReply::Placed(messages.iter().map(place).collect())
-            }
-            Read::Sort { values, sort_spec } => BackendReply::Sorted(Ok(sort_spec.sort(values))),
-        }
     }
 }
 

@@ -60,6 +60,7 @@ impl World {
         let who = AclPrincipal { user: user.to_owned(), groups: vec!["staff".to_owned()] };
         let root = Some(MailboxName::new("shared/bob@example.org").unwrap());
         self.add_guest(GuestLogin {
+            modes: Default::default(),
             who,
             root,
             condstore: false,
@@ -82,9 +83,9 @@ impl World {
         visit: SharedSession,
     ) -> Option<BackendReply> {
         match visit {
-            SharedSession::Begin { user, root, condstore, qresync, subscribed } => {
+            SharedSession::Begin { user, root, condstore, qresync, modes, subscribed } => {
                 let who = AclPrincipal { user: "ada@example.org".to_owned(), groups: Vec::new() };
-                let visitor = GuestLogin { who, root, condstore, qresync, subscribed };
+                let visitor = GuestLogin { who, root, condstore, qresync, modes, subscribed };
                 let host = self.others.worlds.get_mut(&*user);
                 if let Some(host) = host.filter(|_| !self.others.unreachable.contains(&*user)) {
                     let there = host.add_guest(visitor);

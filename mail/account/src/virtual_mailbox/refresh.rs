@@ -1,0 +1,286 @@
+//! Brings a virtual mailbox up to date. The first refresh examines every source message, and later ones only
+//! those that have changed.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use model::{Clock, Epoch, ModSeq, Stamp, Uid};
+
+use super::uid_map::{MapRow, MapSource, UidMap};
+use super::{RefreshContext, VirtualDefinition, VirtualError, VirtualMailbox};
+use crate::reader::ReadError;
+use crate::reader::query::Query;
+use crate::snapshot::chunks::{Edits, is_unseen};
+use crate::snapshot::{MailboxKind, MailboxView, MessageView, Vanished};
+
+/// Messages that are unpacked at a time.
+const BATCH: usize = 4096;
+/// UIDs catch up with the clock only after this many seconds, so that a young mailbox has no gaps.
+const CLOCK_SLACK_S: i64 = 3600;
+
+pub(super) struct LoadedMailbox {
+    pub(super) epoch: Epoch,
+    lsn: u64,
+    pub(super) map: UidMap,
+    pub(super) view: Arc<MailboxView>,
+    /// In the order of the map's sources.
+    sources: Vec<LoadedSource>,
+    /// The rows that stay although their messages no longer match.
+    unmatched: BTreeSet<usize>,
+    has_assigned: bool,
+}
+
+#[derive(Default)]
+struct LoadedSource {
+    /// The view at the last refresh.
+    view: Option<Arc<MailboxView>>,
+    /// The row of each source UID that is in the virtual mailbox.
+    rows: BTreeMap<Uid, usize>,
+}
+
+/// The findings of one refresh. Rows are named by index.
+#[derive(Default)]
+struct RefreshPlan {
+    /// The arrival time, source, source UID and mod-sequence of each new message.
+    added: Vec<(i64, u32, Uid, ModSeq)>,
+    removed: BTreeSet<usize>,
+    /// Rows whose change has a mod-sequence that clients would take for an old one.
+    raised: Vec<usize>,
+    /// Rows to read again from their sources.
+    changed: Vec<usize>,
+}
+
+impl LoadedMailbox {
+    pub(super) fn load(
+        mailbox: &VirtualMailbox,
+        context: &RefreshContext<'_>,
+    ) -> Result<Box<Self>, VirtualError> {
+        let VirtualDefinition { mailboxes, search, .. } = &*mailbox.definition;
+        let identity = blake3::derive_key(
+            "roost virtual UID map 1",
+            &bincode::serialize(&(context.site.slot(), mailboxes, search))?,
+        );
+        let map = UidMap::load(context, context.directory.join(mailbox.id.to_string()), identity)?;
+        let mut sources: Vec<LoadedSource> =
+            map.head.sources.iter().map(|_| LoadedSource::default()).collect();
+        for (at, row) in map.rows.iter().enumerate() {
+            sources[row.source as usize].rows.insert(row.source_uid, at);
+        }
+        // No message is ever `\Recent` here.
+        let empty = MailboxView::empty(mailbox.id, map.head.uid_validity, u32::MAX);
+        let view = Arc::new(MailboxView {
+            kind: MailboxKind::Virtual,
+            uid_next: map.head.uid_next,
+            highest_modseq: map.head.highest_modseq,
+            vanished: Vanished::new(map.head.highest_modseq, Vec::new()),
+            ..empty
+        });
+        Ok(Box::new(Self {
+            epoch: context.snapshot.epoch,
+            lsn: 0,
+            map,
+            view,
+            sources,
+            unmatched: BTreeSet::new(),
+            has_assigned: false,
+        }))
+    }
+
+    pub(super) fn refresh(
+        &mut self,
+        definition: &VirtualDefinition,
+        context: &RefreshContext<'_>,
+    ) -> Result<(), VirtualError> {
+        let query = (definition.query)(context.now.unix_s());
+        let has_aged = context.drops_unmatched && query != (definition.query)(0);
+        let mut plan = RefreshPlan::default();
+        // A concurrent refresh may have used a later snapshot.
+        if context.snapshot.lsn >= self.lsn {
+            self.lsn = context.snapshot.lsn;
+            for (source, view) in self.current_sources(definition, context).into_iter().enumerate() {
+                match &view {
+                    Some(view) => self.examine(source, view, (&query, has_aged), context, &mut plan)?,
+                    None => plan.removed.extend(self.sources[source].rows.values()),
+                }
+                self.map.head.sources[source].seen = view.as_ref().map(|view| view.highest_modseq);
+                self.sources[source].view = view;
+            }
+        }
+        if context.drops_unmatched {
+            plan.removed.append(&mut self.unmatched);
+        }
+        if self.map.is_new() || !plan.added.is_empty() || !plan.removed.is_empty() || !plan.raised.is_empty()
+        {
+            self.update_map(&mut plan, context)?;
+        } else if plan.changed.is_empty() {
+            return Ok(());
+        }
+        self.update_view(plan);
+        Ok(())
+    }
+
+    /// The current view of each source in the map, after adding the new ones.
+    fn current_sources(
+        &mut self,
+        definition: &VirtualDefinition,
+        context: &RefreshContext<'_>,
+    ) -> Vec<Option<Arc<MailboxView>>> {
+        let included = context
+            .snapshot
+            .mailboxes
+            .iter()
+            .filter(|(name, entry)| definition.includes(name, entry.special_use));
+        let mut included: BTreeMap<_, _> = included
+            .filter_map(|(_, entry)| entry.view.clone())
+            .map(|view| ((view.id, view.uid_validity), view))
+            .collect();
+        let mut views: Vec<_> = self
+            .map
+            .head
+            .sources
+            .iter()
+            .map(|source| included.remove(&(source.id, source.uid_validity)))
+            .collect();
+        for ((id, uid_validity), view) in included {
+            self.map.head.sources.push(MapSource { id, uid_validity, seen: None });
+            self.sources.push(LoadedSource::default());
+            views.push(Some(view));
+        }
+        views
+    }
+
+    /// `has_aged` means that unchanged messages may match differently now.
+    fn examine(
+        &mut self,
+        source: usize,
+        view: &Arc<MailboxView>,
+        (query, has_aged): (&Query, bool),
+        context: &RefreshContext<'_>,
+        plan: &mut RefreshPlan,
+    ) -> Result<(), ReadError> {
+        let (LoadedSource { view: old, rows }, seen) =
+            (&self.sources[source], self.map.head.sources[source].seen);
+        let messages: Box<dyn Iterator<Item = MessageView>> = match old.as_ref().filter(|_| !has_aged) {
+            Some(old) if Arc::ptr_eq(old, view) => return Ok(()),
+            Some(old) => {
+                let changes = view.changes_since(old);
+                plan.removed.extend(changes.expunged.iter().filter_map(|uid| rows.get(uid)));
+                Box::new(changes.changed.into_iter().chain(changes.added).filter_map(view.finder()))
+            }
+            None => {
+                plan.removed
+                    .extend(rows.iter().filter(|(uid, _)| view.rank_of(**uid).is_err()).map(|(_, row)| row));
+                Box::new(view.iter())
+            }
+        };
+        for message in messages {
+            let (row, has_changed) = (rows.get(&message.uid).copied(), Some(message.modseq) > seen);
+            let matches = match query.decide(&message) {
+                Some(matches) => matches,
+                // The stored map spares a second scan of the messages that did not match.
+                None if !has_changed && !has_aged && old.is_none() && row.is_none() => false,
+                None => match context
+                    .reader
+                    .search(context.now, view.id, std::slice::from_ref(&message), query)
+                    .pop()
+                {
+                    Some(Err(ReadError::Gone)) | None => false,
+                    Some(found) => found?,
+                },
+            };
+            let Some(row) = row else {
+                plan.added.extend(matches.then_some((
+                    message.internal_date,
+                    source as u32,
+                    message.uid,
+                    message.modseq,
+                )));
+                continue;
+            };
+            if matches {
+                self.unmatched.remove(&row);
+            } else {
+                self.unmatched.insert(row);
+            }
+            plan.changed.push(row);
+            plan.raised.extend((has_changed && message.modseq <= self.view.highest_modseq).then_some(row));
+        }
+        Ok(())
+    }
+
+    fn update_map(
+        &mut self,
+        plan: &mut RefreshPlan,
+        context: &RefreshContext<'_>,
+    ) -> Result<(), VirtualError> {
+        let is_new = self.map.is_new();
+        let UidMap { head, rows, .. } = &mut self.map;
+        let mut clock = Clock::new(context.site);
+        head.sources
+            .iter()
+            .filter_map(|source| source.seen)
+            .chain([self.view.highest_modseq])
+            .for_each(|modseq| clock.observe(Stamp::from_u64(modseq.0)));
+        head.highest_modseq = clock.issue(context.now.unix_ms()).into();
+        let mut saved: Vec<usize> = plan.raised.iter().chain(&plan.removed).copied().collect();
+        plan.raised.iter().for_each(|row| rows[*row].modseq_floor = head.highest_modseq);
+        for at in &plan.removed {
+            let row = &mut rows[*at];
+            row.is_removed = true;
+            self.sources[row.source as usize].rows.remove(&row.source_uid);
+            self.unmatched.remove(at);
+        }
+        // The map may be from a backup. Skipping one UID for each second avoids those that were assigned since.
+        if !plan.added.is_empty() && !std::mem::replace(&mut self.has_assigned, true) {
+            let by_clock = context.now.unix_s() - head.clock_base;
+            if by_clock > i64::from(head.uid_next.get()) + CLOCK_SLACK_S {
+                head.uid_next =
+                    u32::try_from(by_clock).ok().and_then(Uid::new).ok_or(VirtualError::NoUids)?;
+            }
+        }
+        plan.added.sort_unstable_by_key(|(arrival, source, uid, modseq)| (*arrival, *modseq, *source, *uid));
+        for (_, source, source_uid, modseq) in std::mem::take(&mut plan.added) {
+            saved.push(rows.len());
+            self.sources[source as usize].rows.insert(source_uid, rows.len());
+            let modseq_floor =
+                if modseq > self.view.highest_modseq { ModSeq(0) } else { head.highest_modseq };
+            rows.push(MapRow { uid: head.uid_next, source, source_uid, modseq_floor, is_removed: false });
+            head.uid_next = head.uid_next.next().ok_or(VirtualError::NoUids)?;
+        }
+        if is_new {
+            head.clock_base -= rows.len() as i64;
+        }
+        plan.changed.extend(&saved);
+        self.map.save(context.fs, &saved)
+    }
+
+    fn update_view(&mut self, mut plan: RefreshPlan) {
+        let (view, UidMap { head, rows, .. }) = (Arc::make_mut(&mut self.view), &self.map);
+        (view.uid_next, view.highest_modseq) = (head.uid_next, view.highest_modseq.max(head.highest_modseq));
+        view.vanished.extend(plan.removed.iter().map(|row| (head.highest_modseq, rows[*row].uid)).collect());
+        plan.changed.sort_unstable();
+        plan.changed.dedup();
+        let mut finders = HashMap::new();
+        let mut current = |row: &MapRow| {
+            let source = self.sources[row.source as usize].view.as_ref().filter(|_| !row.is_removed)?;
+            let message = finders.entry(row.source).or_insert_with(|| source.finder())(row.source_uid)?;
+            Some(MessageView { uid: row.uid, modseq: message.modseq.max(row.modseq_floor), ..message })
+        };
+        for batch in plan.changed.chunks(BATCH) {
+            let edits: Edits = batch.iter().map(|row| (rows[*row].uid, current(&rows[*row]))).collect();
+            for (uid, new) in &edits {
+                if let Some(old) = view.by_uid(*uid) {
+                    view.unseen -= u32::from(is_unseen(&old));
+                    view.size_bytes -= old.wire_size;
+                }
+                if let Some(new) = new {
+                    view.unseen += u32::from(is_unseen(new));
+                    view.size_bytes += new.wire_size;
+                    view.highest_modseq = view.highest_modseq.max(new.modseq);
+                }
+            }
+            view.learn_keywords(edits.values().flatten());
+            view.messages = view.messages.edited(edits);
+        }
+    }
+}

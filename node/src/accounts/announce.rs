@@ -1,0 +1,155 @@
+//! Finds the changes that were made at this site, for webhooks.
+//!
+//! Local requests and replication are committed separately, so the snapshots around a commit differ by the
+//! changes of one side only. A new message can stay hidden until another site assigns its UID. It is announced
+//! when it appears.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use account::api::AccountResponse;
+use account::snapshot::quota::QuotaAmount;
+use account::{Owner, Refused, Reply, Request, Snapshot};
+use config::EventKind;
+use model::EntryId;
+use serde_json::json;
+
+use super::quota::reports::has_reached;
+use super::{Account, now};
+use crate::events::MessageChanges;
+
+type Answers = Vec<Result<AccountResponse, Refused>>;
+
+#[derive(Default)]
+pub(super) struct Announcements {
+    /// This site's new messages that have no UID yet.
+    pub(super) awaited: parking_lot::Mutex<std::collections::BTreeSet<EntryId>>,
+    /// Whether the account has been announced as full, and has not shrunk since.
+    is_full: std::sync::atomic::AtomicBool,
+}
+
+/// Mail that is migrated from another server is not news either.
+fn is_local(request: &Request) -> bool {
+    !matches!(
+        request,
+        Request::Exchange(_)
+            | Request::Number
+            | Request::MoveHomes { .. }
+            | Request::Import(_)
+            | Request::RebuildIndex
+    )
+}
+
+impl Account {
+    /// Commits the requests in order, and publishes their events.
+    pub(super) fn commit_announced(&self, owner: &mut Owner, mut requests: Vec<Request>) -> Answers {
+        if !self.shared.events.is_active() {
+            return owner.commit(now(), requests);
+        }
+        let mut answers = Vec::new();
+        while let Some(local) = requests.first().map(is_local) {
+            let count = requests.iter().take_while(|request| is_local(request) == local).count();
+            let before = owner.snapshot();
+            let some = owner.commit(now(), requests.drain(..count).collect());
+            for reply in some.iter().flatten().map(|response| &response.reply) {
+                if let Reply::Appended { entries, .. } | Reply::Copied { entries, .. } = reply {
+                    self.announcements.awaited.lock().extend(entries);
+                }
+            }
+            self.announce(owner, &before, local);
+            if local && self.shared.events.wants(EventKind::Quota) {
+                self.announce_quota([&before, &owner.snapshot()], &some);
+            }
+            answers.extend(some);
+        }
+        answers
+    }
+
+    pub(super) fn announce(&self, owner: &Owner, before: &Arc<Snapshot>, is_local: bool) {
+        let (after, events, mut awaited) =
+            (owner.snapshot(), &self.shared.events, self.announcements.awaited.lock());
+        let has_news = !Arc::ptr_eq(before, &after) && (is_local || !awaited.is_empty());
+        for change in has_news.then(|| after.mailboxes.changes_since(&before.mailboxes)).into_iter().flatten()
+        {
+            let [old_name, new_name] =
+                [change.old, change.new].map(|side| side.map(|(name, _)| name.as_str()));
+            if is_local && old_name != new_name {
+                events.publish(EventKind::MailboxChanged, &self.user, || match (old_name, new_name) {
+                    (None, name) => json!({ "change": "created", "mailbox": name }),
+                    (name, None) => json!({ "change": "deleted", "mailbox": name }),
+                    (old, name) => json!({ "change": "renamed", "mailbox": name, "old_mailbox": old }),
+                });
+            }
+            let Some((name, new)) = change.new else { continue };
+            let empty =
+                || Arc::new(account::MailboxView::from_messages(new.id, new.uid_validity, Vec::new()));
+            let old = change
+                .old
+                .map(|(_, old)| Arc::clone(old))
+                .filter(|old| old.uid_validity == new.uid_validity)
+                .unwrap_or_else(empty);
+            let mut changes = new.changes_since(&old);
+            // A rescan adds messages without naming them. They are local unless hidden ones have just got their UIDs.
+            changes.added.retain(|uid| {
+                new.by_uid(*uid).is_some_and(|message| awaited.remove(&message.entry))
+                    || (is_local && before.pending_uids == 0)
+            });
+            if !is_local {
+                (changes.changed, changes.expunged) = Default::default();
+            }
+            events.publish_messages(
+                &self.user,
+                MessageChanges {
+                    mailbox: name.clone(),
+                    old,
+                    new: Arc::clone(new),
+                    changes,
+                    reader: owner.reader(),
+                },
+            );
+        }
+        if after.pending_uids == 0 {
+            awaited.clear();
+        }
+    }
+
+    fn announce_quota(&self, snapshots: [&Snapshot; 2], answers: &Answers) {
+        let (quota, events) = (self.quota.limits.current(), &self.shared.events);
+        let [before, used] = snapshots.map(|snapshot| quota.used(snapshot));
+        let publish = |percent: u32, below: bool| {
+            events.publish(EventKind::Quota, &self.user, || {
+                json!({
+                    "percent": percent, "below": below,
+                    "bytes": used.bytes, "bytes_limit": quota.bytes,
+                    "messages": used.messages, "messages_limit": quota.messages,
+                })
+            })
+        };
+        let warnings = self
+            .shared
+            .usage_reports
+            .iter()
+            .flat_map(|reports| &reports.warnings)
+            .filter(|warning| warning.below || warning.percent != 100);
+        for warning in warnings {
+            if [before, used].map(|used| has_reached(warning, &quota, used))
+                == [warning.below, !warning.below]
+            {
+                publish(warning.percent, warning.below);
+            }
+        }
+        let is_at_limit = |used: QuotaAmount| {
+            quota.bytes.is_some_and(|limit| used.bytes >= limit)
+                || quota.messages.is_some_and(|limit| used.messages >= limit)
+        };
+        let is_refused = answers.iter().any(|answer| matches!(answer, Err(Refused::OverQuota { .. })));
+        if used.bytes < before.bytes {
+            self.announcements.is_full.store(false, Ordering::Relaxed);
+        }
+        if (is_refused || (is_at_limit(used) && !is_at_limit(before)))
+            && !self.announcements.is_full.swap(true, Ordering::Relaxed)
+        {
+            publish(100, false);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Uses and builds the text indexes of this node's accounts.
+//!
+//! A search that has to scan many bodies starts the indexing of its account. One thread of low priority builds
+//! all indexes, a batch at a time, so a large account does not hold up the others.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use account::MailboxView;
+use account::reader::query::Query;
+use fts::{AccountIndex, Backlog, Engine, IndexError};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::Account;
+use crate::pool::Pool;
+use crate::time;
+
+/// Scanning fewer messages than this costs less than indexing them.
+const BACKLOG_MIN: usize = 32;
+/// How long the search cluster is left alone after a failure, and an account after its indexing has failed.
+const PAUSE: Duration = Duration::from_secs(30);
+const NICE: i32 = 10;
+
+pub struct TextIndexer {
+    engine: Box<dyn Engine>,
+    thread: Pool,
+    runtime: Handle,
+    paused_until: Mutex<Option<Instant>>,
+}
+
+impl TextIndexer {
+    pub fn start(engine: Box<dyn Engine>) -> std::io::Result<Self> {
+        Ok(Self {
+            engine,
+            thread: Pool::start("text-index", 1)?,
+            runtime: Handle::current(),
+            paused_until: Mutex::default(),
+        })
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, IndexError> + Send + 'static,
+    ) -> Result<T, IndexError> {
+        let work = || {
+            // On Linux, this applies to the calling thread and to the threads that it starts.
+            let _ = cfg!(target_os = "linux").then(|| rustix::process::setpriority_process(None, NICE));
+            work()
+        };
+        self.thread.once(work).await.unwrap_or(Err(IndexError::Interrupted))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct AccountText {
+    pub(super) index: Mutex<Option<Arc<AccountIndex>>>,
+    is_indexing: AtomicBool,
+}
+
+impl Account {
+    /// Returns a query with the same matches that reads fewer messages. Blocking.
+    pub fn narrow(self: &Arc<Self>, view: &Arc<MailboxView>, query: &Query) -> Option<Query> {
+        let indexer = self.shared.indexer.as_ref().filter(|indexer| {
+            query.has_key(Query::is_text_key)
+                && indexer.paused_until.lock().is_none_or(|until| until <= time::now())
+        })?;
+        let narrowed = self.with_index(|index| index.narrow(view, query));
+        let missing = match &narrowed {
+            Ok((_, missing)) => *missing,
+            Err(IndexError::Cluster(_)) => 0,
+            Err(_) => view.len() as usize,
+        };
+        if missing >= BACKLOG_MIN
+            && query.has_key(|key| matches!(key, Query::Body(_) | Query::Text(_)))
+            && !self.text.is_indexing.swap(true, Ordering::AcqRel)
+        {
+            let this = Arc::clone(self);
+            indexer.runtime.spawn(async move {
+                if this.index_text().await.is_err() {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                this.text.is_indexing.store(false, Ordering::Release);
+            });
+        }
+        let (query, missing) = narrowed.ok()?;
+        if missing < view.len() as usize {
+            self.shared.metrics.indexed_searches.inc();
+        }
+        Some(query)
+    }
+
+    /// Completes the account's index, and returns the finished backlog.
+    pub async fn index_text(self: &Arc<Self>) -> Result<Backlog, IndexError> {
+        match self.complete_index().await {
+            Err(IndexError::Damaged(_) | IndexError::Incomplete) => self.complete_index().await,
+            done => done,
+        }
+    }
+
+    async fn complete_index(self: &Arc<Self>) -> Result<Backlog, IndexError> {
+        let (indexer, snapshot) =
+            self.shared.indexer.as_ref().zip(self.snapshot()).ok_or(IndexError::Interrupted)?;
+        // This keeps the account open.
+        let (_session, this) = (self.activity.join(), Arc::clone(self));
+        let mut backlog = indexer
+            .run(move || this.with_index(|index| index.check().map(|()| index.backlog(&snapshot))))
+            .await?;
+        while !backlog.is_empty() {
+            let this = Arc::clone(self);
+            backlog = indexer.run(move || this.index_batch(backlog)).await?;
+        }
+        *indexer.paused_until.lock() = None;
+        Ok(backlog)
+    }
+
+    fn index_batch(&self, mut backlog: Backlog) -> Result<Backlog, IndexError> {
+        let may_continue = || self.reader.lock().is_some() && !self.shared.monitor.is_suspended();
+        let (reader, before) =
+            (self.reader().filter(|_| may_continue()).ok_or(IndexError::Interrupted)?, backlog.indexed);
+        self.with_index(|index| index.index_batch(&reader, &mut backlog, may_continue))?;
+        self.shared.metrics.indexed_messages.inc_by((backlog.indexed - before) as u64);
+        Ok(backlog)
+    }
+
+    /// Opens the index if needed. After an error it is opened again, or built again if it is damaged.
+    fn with_index<T>(
+        &self,
+        work: impl FnOnce(&AccountIndex) -> Result<T, IndexError>,
+    ) -> Result<T, IndexError> {
+        let indexer = self.shared.indexer.as_ref().ok_or(IndexError::Interrupted)?;
+        let known = self.text.index.lock().clone();
+        let open = || {
+            let index = Arc::new(AccountIndex::new(indexer.engine.open(self.id)?)?);
+            Ok(Arc::clone(self.text.index.lock().get_or_insert(index)))
+        };
+        known.map_or_else(open, Ok).and_then(|index| work(&index)).inspect_err(|error| {
+tracing::warn!(user = self.user, %error, "cannot use the text index; searches read the messages instead");
+self.shared.metrics.index_errors.inc();
+*self.text.index.lock() = None;
+match error { IndexError::Damaged(_) => self.remove_text_index(), IndexError::Cluster(_) => *indexer.paused_until.lock() = Some(time::now() + PAUSE),
+IndexError::Incomplete | IndexError::Full | IndexError::File(_) | IndexError::Interrupted => {} } })
+    }
+
+    pub(super) fn remove_text_index(&self) {
+        if let Some(Err(error)) = self.shared.indexer.as_ref().map(|indexer| indexer.engine.remove(self.id)) {
+            tracing::warn!(user = self.user, %error, "cannot remove the text index");
+        }
+    }
+}

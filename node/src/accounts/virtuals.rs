@@ -1,0 +1,95 @@
+//! An account's virtual mailboxes on this node, and their refresh on the volume's threads.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use account::virtual_mailbox::{RefreshContext, VirtualDefinition, VirtualMailbox};
+use account::{Reader, Refused};
+use model::{MailboxId, MailboxName};
+use parking_lot::Mutex;
+
+use super::Account;
+use crate::time;
+
+/// Opening a virtual mailbox scans all mailboxes for other programs' changes at most this often.
+const RESCAN_US: u64 = 10_000_000;
+
+#[derive(Default)]
+pub struct AccountVirtuals {
+    pub all: Vec<VirtualMailbox>,
+    /// Where the UID maps are. It is known once the account has been opened.
+    pub(super) directory: Mutex<PathBuf>,
+    rescanned_us: AtomicU64,
+}
+
+impl AccountVirtuals {
+    pub(super) fn new(definitions: &[Arc<VirtualDefinition>]) -> Self {
+        Self { all: definitions.iter().cloned().map(VirtualMailbox::new).collect(), ..Self::default() }
+    }
+
+    pub fn find(&self, id: MailboxId) -> Option<&VirtualMailbox> {
+        self.all.iter().find(|mailbox| mailbox.id == id)
+    }
+}
+
+impl Account {
+    /// Makes a reader find the messages of virtual mailboxes.
+    pub fn virtual_reader(self: &Arc<Self>, reader: Reader) -> Reader {
+        let this = Arc::clone(self);
+        reader.with_origins(Arc::new(move |id, uid| {
+            this.virtuals.find(id).map_or(Some(id), |mailbox| Some(mailbox.origin(uid)?.0.mailbox))
+        }))
+    }
+
+    /// The mailbox to scan on behalf of a virtual one: INBOX, or `None` if a scan of all is due.
+    pub fn virtual_rescan(&self) -> Option<MailboxId> {
+        let now_us = time::unix_us();
+        self.virtuals
+            .rescanned_us
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+                (now_us.abs_diff(last) >= RESCAN_US).then_some(now_us)
+            })
+            .err()?;
+        Some(self.snapshot()?.by_name(&MailboxName::inbox())?.view.as_ref()?.id)
+    }
+
+    /// Refreshes each mailbox for which `choose` returns a value: whether to drop messages that no longer match.
+    pub async fn refresh_virtual(
+        self: &Arc<Self>,
+        choose: impl Fn(&VirtualMailbox) -> Option<bool> + Send + 'static,
+    ) -> Result<(), Refused> {
+        if self.virtuals.all.iter().all(|mailbox| choose(mailbox).is_none()) {
+            return Ok(());
+        }
+        let this = Arc::clone(self);
+        let refresh = move || {
+            this.virtuals.all.iter().try_for_each(|mailbox| {
+                choose(mailbox).map_or(Ok(()), |drops| this.refresh_one(mailbox, drops))
+            })
+        };
+        self.shared.threads.run(refresh).await.map_err(|why| Refused::Unavailable(why.to_string()))?
+    }
+
+    fn refresh_one(&self, mailbox: &VirtualMailbox, drops_unmatched: bool) -> Result<(), Refused> {
+        let (snapshot, reader) =
+            self.snapshot().zip(self.reader()).filter(|_| self.may_serve()).ok_or(Refused::NotOwner)?;
+        if mailbox.is_shadowed(&snapshot) {
+            return Ok(());
+        }
+        let directory = self.virtuals.directory.lock().clone();
+        let context = RefreshContext {
+            fs: &*self.shared.fs,
+            directory,
+            site: self.shared.site,
+            now: time::wall(),
+            reader,
+            snapshot,
+            drops_unmatched,
+        };
+        // The second attempt reloads the UID map, to which the previous owner may have added.
+        mailbox.refresh(&context).or_else(|error| if self.may_serve() { mailbox.refresh(&context) } else { Err(error) }).map_err(|error| {
+tracing::warn!(user = self.user, mailbox = %mailbox.definition.name, %error, "cannot update a virtual mailbox");
+Refused::Unavailable("the virtual mailbox cannot be updated".into()) })
+    }
+}

@@ -1,0 +1,118 @@
+//! Builds the text indexer, the virtual mailboxes and the webhooks from the configuration.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use account::MailboxView;
+use account::reader::query::Query;
+use account::virtual_mailbox::VirtualDefinition;
+use anyhow::{Context as _, Result};
+use auth::passdb::SecretText;
+use config::{Config, DatabaseUrl, SearchEngine, VirtualPurpose};
+use http_client::HttpEndpoint;
+use model::{ContentId, MailboxId, MailboxName, SpecialUse, UidValidity};
+use nfs_compat::{DiskFs, Fs};
+use session::imap::criteria::Criteria;
+
+use crate::accounts::text_index::TextIndexer;
+use crate::events::{EventQueue, Webhook, WebhookOptions};
+use crate::frontend::key_files::KeyFiles;
+use crate::telemetry::metrics::Metrics;
+
+fn secret(key: &str, value: &SecretText, keys: &KeyFiles) -> Result<String> {
+    Ok(userdb::read_secret(key, value, &|path| {
+        keys.read(&DiskFs::new(), path).map_err(std::io::Error::other)
+    })?)
+}
+
+/// Returns the endpoint and its URL.
+fn endpoint(
+    key: &str,
+    url: Option<&DatabaseUrl>,
+    ca: Option<&Path>,
+    keys: &KeyFiles,
+) -> Result<(HttpEndpoint, String)> {
+    let url = url.map(|url| secret(key, &url.0, keys)).transpose()?.unwrap_or_default();
+    let pem = ca.map(|path| keys.read(&DiskFs::new(), path)).transpose()?;
+    let endpoint = HttpEndpoint::new(url.trim(), &http_client::tls_config(pem.as_deref()));
+    Ok((endpoint.with_context(|| format!("{key}: write an https:// or http:// address"))?, url))
+}
+
+pub fn search_engine(config: &Config, keys: &KeyFiles) -> Result<Option<Box<dyn fts::Engine>>> {
+    let (search, clock) =
+        (&config.search, || SystemTime::UNIX_EPOCH + Duration::from_micros(crate::time::unix_us()));
+    Ok(match search.engine {
+        SearchEngine::None => None,
+        SearchEngine::Embedded => Some(Box::new(fts::Embedded::new(
+            Arc::new(DiskFs::new()),
+            config.node.state_dir.join("text"),
+            search.max_size.0,
+            clock,
+        ))),
+        SearchEngine::Opensearch => {
+            let (endpoint, _) = endpoint("search.url", search.url.as_ref(), search.ca.as_deref(), keys)?;
+            Some(Box::new(fts::OpenSearch::new(endpoint, &config.cluster.site)))
+        }
+    })
+}
+
+pub(super) fn indexer(config: &Config, keys: &KeyFiles) -> Result<Option<TextIndexer>> {
+    Ok(search_engine(config, keys)?.map(TextIndexer::start).transpose()?)
+}
+
+pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>> {
+    let options = |(index, hook): (usize, &config::Webhook)| {
+        let (endpoint, url) = endpoint("events.webhook.url", hook.url.as_ref(), hook.ca.as_deref(), keys)?;
+        let secret =
+            hook.secret.as_ref().map(|value| secret("events.webhook.secret", value, keys)).transpose()?;
+        anyhow::ensure!(secret.as_deref() != Some(""), "events.webhook.secret is empty");
+        // The URL names the file, so pending events never go to another receiver.
+        let same_url = config.events.webhook[..index].iter().filter(|other| other.url == hook.url).count();
+        let file = format!("{}.{same_url}", hex::encode(&ContentId::of(url.as_bytes()).as_bytes()[..8]));
+        Ok(WebhookOptions {
+            endpoint,
+            events: hook.events.clone(),
+            secret,
+            events_max: hook.queue as usize,
+            directory: config.node.state_dir.join("events"),
+            file,
+        })
+    };
+    config.events.webhook.iter().enumerate().map(options).collect()
+}
+
+pub(super) fn events(config: &Config, keys: &KeyFiles, metrics: &Arc<Metrics>) -> Result<Arc<EventQueue>> {
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
+    let hooks = webhooks(config, keys)?
+        .into_iter()
+        .map(|options| Webhook::start(options, Arc::clone(&fs), Arc::clone(metrics)));
+    Ok(EventQueue::start(hooks.collect::<Result<_, _>>()?))
+}
+
+pub(super) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> {
+    let define = |mailbox: &config::VirtualMailbox| {
+        // The keys that need a view are not allowed here.
+        let (key, view) = (
+            mailbox.key().ok()?,
+            MailboxView::from_messages(MailboxId::from_bytes([0; 16]), UidValidity::new(1)?, Vec::new()),
+        );
+        let query = move |now_unix_s| {
+            Criteria { view: &view, recent: Vec::new(), saved: &[], now_unix_s, site: None, translated: None }
+                .query(&key)
+                .unwrap_or(Query::None)
+        };
+        let special_use = mailbox.special_use.map(|purpose| match purpose {
+            VirtualPurpose::All => SpecialUse::All,
+            VirtualPurpose::Flagged => SpecialUse::Flagged,
+        });
+        Some(Arc::new(VirtualDefinition {
+            name: MailboxName::new(&mailbox.name).ok()?,
+            mailboxes: mailbox.mailboxes.iter().map(|pattern| pattern.trim().to_owned()).collect(),
+            search: mailbox.search.clone(),
+            query: Box::new(query),
+            special_use,
+        }))
+    };
+    config.mail.r#virtual.iter().filter_map(define).collect()
+}

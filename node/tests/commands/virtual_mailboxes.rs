@@ -1,0 +1,119 @@
+//! The UIDs and mod-sequences of virtual mailboxes over restarts, damage and sites.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::node::{ADA, Node, eventually};
+use super::old_server::{ImapAddr, Session, between, number_after};
+use super::pair::{Pair, pair};
+
+const FLAGGED: &str =
+    "[[mail.virtual]]\nname = \"Flagged\"\nmailboxes = [\"*\", \"-Trash\"]\nsearch = \"FLAGGED\"";
+
+fn session(node: &Node) -> Session {
+    Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA)
+}
+
+fn append(client: &mut Session, mailbox: &str, subject: u32) {
+    client.append(mailbox, "\\Flagged", "01-Jan-2026 00:00:00 +0000", &format!("Subject: {subject}\r\n\r\n"));
+}
+
+/// The subject and flags of each UID in a FETCH.
+fn fetch(client: &mut Session, modifier: &str) -> BTreeMap<u32, (u32, String)> {
+    let response =
+        client.request(&format!("UID FETCH 1:* (FLAGS BODY.PEEK[]){modifier}")).replace(" \\Recent", "");
+    response
+        .split(" FETCH ")
+        .skip(1)
+        .map(|line| {
+            (
+                number_after(line, "UID "),
+                (number_after(line, "Subject: "), between(line, "FLAGS (", ")").to_owned()),
+            )
+        })
+        .collect()
+}
+
+#[test]
+fn a_client_that_resynchronizes_by_mod_sequence_misses_nothing() {
+    let (mut node, mut rng) = (Node::start(), StdRng::seed_from_u64(testkit::seed(7)));
+    node.restart_adding(FLAGGED);
+    session(&node).request("CREATE Work");
+    let (mut names, mut cache, mut ever, mut modseq, mut validity) =
+        (["Work", "Trash"], BTreeMap::new(), BTreeMap::new(), "1".to_owned(), None);
+    for round in 0..90 {
+        let mut client = session(&node);
+        let [here, there] = if rng.random() { ["INBOX", names[0]] } else { [names[0], "INBOX"] };
+        append(&mut client, here, round);
+        let number = rng.random_range(
+            1..=number_after(&client.request(&format!("STATUS {here} (MESSAGES)")), "MESSAGES "),
+        );
+        client.request(&format!("SELECT {here}"));
+        client.request(&match rng.random_range(0..8) {
+            0 => format!("MOVE {number} {there}"),
+            1 => {
+                names.reverse();
+                format!("RENAME {} {}", names[1], names[0])
+            }
+            _ => format!(
+                "STORE {number} FLAGS ({})",
+                ["", "\\Flagged", "\\Flagged \\Seen", "\\Flagged $Work", "\\Deleted"][rng.random_range(0..5)]
+            ),
+        });
+        client.request("CLOSE");
+        if round % 20 == 9 {
+            node.kill();
+            node.start_again();
+            client = session(&node);
+        }
+        let selected = client.request("SELECT Flagged");
+        assert_eq!(
+            *validity.get_or_insert(number_after(&selected, "UIDVALIDITY ")),
+            number_after(&selected, "UIDVALIDITY ")
+        );
+        let (all, highest) = (fetch(&mut client, ""), between(&selected, "HIGHESTMODSEQ ", "]").to_owned());
+        if highest != modseq {
+            cache.extend(fetch(&mut client, &format!(" (CHANGEDSINCE {modseq})")));
+            cache.retain(|uid, _| all.contains_key(uid));
+        }
+        modseq = highest;
+        assert_eq!(cache, all, "round {round}");
+        assert!(all.iter().all(|(uid, (subject, _))| ever.entry(*uid).or_insert(*subject) == subject));
+        let mut expected = BTreeMap::new();
+        for mailbox in ["INBOX", names[0]].into_iter().filter(|name| *name != "Trash") {
+            client.request(&format!("EXAMINE {mailbox}"));
+            expected
+                .extend(fetch(&mut client, "").into_values().filter(|(_, flags)| flags.contains("Flagged")));
+        }
+        assert_eq!(all.len(), expected.len());
+        assert_eq!(all.into_values().collect::<BTreeMap<_, _>>(), expected, "round {round}");
+    }
+    node.roost(&["verify", ADA]).ok();
+}
+
+#[test]
+fn another_site_another_definition_and_a_damaged_map_each_have_their_own_uidvalidity() {
+    let Pair { mut a, mut b, _pki } = pair([("", ""), ("", "")]);
+    a.restart_adding(FLAGGED);
+    b.restart_adding(FLAGGED);
+    append(&mut session(&a), "INBOX", 1);
+    let validity = |node: &Node| {
+        eventually("the message", || {
+            let selected = session(node).request("SELECT Flagged");
+            selected.contains("* 1 EXISTS").then(|| number_after(&selected, "UIDVALIDITY "))
+        })
+    };
+    let mut seen = std::collections::BTreeSet::from([validity(&a), validity(&b)]);
+    a.restart_with("\"FLAGGED\"", "\"UNSEEN\"");
+    seen.insert(validity(&a));
+    a.stop();
+    let truncate = ["-path", "*/virtual/*", "-type", "f", "-exec", "truncate", "-s", "40", "{}", "+"];
+    assert!(
+        std::process::Command::new("find").arg(a.path("mail")).args(truncate).status().unwrap().success()
+    );
+    a.start_again();
+    seen.insert(validity(&a));
+    assert_eq!(seen.len(), 4);
+}

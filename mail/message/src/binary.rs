@@ -26,7 +26,7 @@ pub struct EncodedPiece {
     pub encoded: Span,
     /// The piece's place in the decoded data.
     pub decoded: Span,
-    /// `None` for a Content-Transfer-Encoding field, which is replaced.
+    /// `None` for an inserted Content-Transfer-Encoding field, which ignores its encoded bytes.
     encoding: Option<TransferEncoding>,
 }
 
@@ -70,8 +70,10 @@ impl DecodedLayout {
                 {
                     let field = Span { offset: at + field.start as u64, len: field.len() as u64 };
                     layout.add(source, at..field.offset, TransferEncoding::Identity);
-                    layout.push(field, None, b"");
-                    at = field.end();
+                    // The new field comes last, before the blank line, as with Dovecot.
+                    at = part.body.offset.saturating_sub(2).max(field.end());
+                    layout.add(source, field.end()..at, TransferEncoding::Identity);
+                    layout.push(Span { offset: at - 1, len: 1 }, None, b"");
                 }
             }
             layout.add(source, at..part.body.offset, TransferEncoding::Identity);

@@ -21,7 +21,7 @@ pub(crate) const NAME: &str = "text-search";
 pub(crate) const ABOUT: &str =
     "indexing and searching beside fts-xapian; All Mail; idle sessions with NOTIFY";
 const MESSAGES: u64 = 367_000;
-const COMPARED_MESSAGES: u64 = 5000;
+const COMPARED_MESSAGES: u64 = 500;
 const FOLDERS: u64 = 100;
 const VOCABULARY: f64 = 300_000.0;
 /// This many words each occur in one message.

@@ -300,8 +300,8 @@ impl Worker<'_> {
             let verdict =
                 verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(location.uid)));
             let outcome = match verdict {
-                // The message was moved or expunged since the last fetch.
-                Ok(false) => Outcome::Fail,
+                // The message has left the mailbox. A move in the same commit carries the new flag with it.
+Ok(false) => Outcome::Info,
                 Ok(true) | Err(_) => outcome_of(&verdict),
             };
             self.record_outcome(started, outcome, Op::Flag { token, flag: flag.to_owned(), set });

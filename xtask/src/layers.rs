@@ -60,6 +60,6 @@ mod tests {
         assert!(
             check("node/src/volume/mod.rs", "//! [`crate::cli`]\nuse crate::{pool, volume::a};").is_empty()
         );
-        assert_eq!(check("node/src/events.rs", "").len(), 1);
+        assert_eq!(check("node/src/unlisted.rs", "").len(), 1);
     }
 }

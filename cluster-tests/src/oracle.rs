@@ -215,6 +215,7 @@ impl Oracle {
             | Request::Settle
             | Request::RebuildIndex
             | Request::Purge
+            | Request::Convert(_)
             | Request::Restore(_)
             | Request::Exchange(_)
             | Request::Import(_)

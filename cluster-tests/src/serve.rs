@@ -540,6 +540,7 @@ fn clone_request(request: &Request) -> Request {
         Request::Settle => Request::Settle,
         Request::RebuildIndex => Request::RebuildIndex,
         Request::Purge => Request::Purge,
+        Request::Convert(conversion) => Request::Convert(*conversion),
         Request::Restore(wanted) => Request::Restore(wanted.clone()),
         Request::Exchange(sync_request) => Request::Exchange(sync_request.clone()),
         Request::Import(import) => Request::Import(import.clone()),

@@ -63,8 +63,7 @@ fn node(config: &Config, reader: &mut Reader<'_>) {
 
 fn mail(mail: &Mail, reader: &mut Reader<'_>) {
     if mail
-        .alternative
-        .as_ref()
+        .alternative_volume()
         .is_some_and(|other| is_within(other, &mail.root) || is_within(&mail.root, other))
     {
         let advice = "mail.alternative and mail.root must not contain each other; choose a directory on \

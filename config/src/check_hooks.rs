@@ -14,6 +14,7 @@ use crate::value::{DictDriver, Size};
 pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     dicts(config, reader);
     crate::keys_search::check(config, reader);
+    crate::keys_storage::check(config, reader);
     let Config { quota, sieve, auth, .. } = config;
     for (index, warning) in quota.warning.iter().enumerate() {
         command(&warning.command, &format!("quota.warning[{index}].command"), reader);

@@ -9,13 +9,14 @@ use std::time::Duration;
 use auth::passdb::{Network, SecretText};
 
 use crate::keys_search::{Events, Search, VirtualMailbox};
+use crate::keys_storage::{Alternative, Encryption, Objects, Retention};
 use crate::listener::Listener;
 use crate::location::MailLocation;
 use crate::scripts::{PersonalScripts, ScriptSource};
 use crate::section::{Tables, section};
 use crate::user_path::UserPath;
 use crate::value::{
-    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause,
+    Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause,
     ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Pop3Workaround, Purpose,
     QuotaResource, ReplicationMode, ScoreType, Separator, Service, SiteRole, Size, TlsVersion,
 };
@@ -59,6 +60,8 @@ section! {
         search: Search = Search::default(),
         /// Notifications to other systems.
         events: Events = Events::default(),
+        /// Periods for which removed mail is kept. Must be the same on all nodes and at all sites.
+        retention: Tables<Retention> = Tables::default(),
         /// Mailboxes that users share with each other.
         acl: Acl = Acl::default(),
         /// Resource limits and timeouts.
@@ -98,19 +101,23 @@ section! {
     Mail requires [] {
         /// Root of the mail tree, on a local disk or NFS. All nodes of the site must use the same tree.
         root: PathBuf = "/srv/mail".into(),
-        /// Format of new accounts: "maildir", "mdbox" (many messages per file) or "sdbox" (one message per
-        /// file). Accounts that already have mail keep their format. Only Maildir allows other programs to
-        /// deliver directly.
+        /// Format of new accounts: "maildir", "mdbox" (many messages per file), "sdbox" (one message per file) or
+        /// "objects" (in [mail.objects]). Accounts that already have mail keep their format until `roost convert`.
+        /// Only Maildir allows other programs to deliver directly.
         format: MailFormat = MailFormat::Maildir,
+        /// Compression of new mail: "none", "zstd", "lz4" or "gz". Stored mail is read in any of these.
+        compression: Compression = Compression::None,
         /// Template for an account's home directory, relative to root. The variables are {domain}, {local},
         /// {user} and {hash:N} (N hexadecimal digits).
         account_dir: String = "{domain}/{local}".to_owned(),
         /// A cheaper volume to which `roost altmove` moves old mail of mdbox and sdbox accounts. It has the
         /// same directory layout as root. The path must be the same on all nodes of the site.
-        alternative: Option<PathBuf> = None,
+        /// With "objects", old mail moves to [mail.objects] instead.
+        alternative: Option<Alternative> = None,
         /// Dovecot's mail_location, needed only if existing stores are not in the default places. Supports
         /// LAYOUT= and ALT=, as in "mdbox:~/store:ALT=/old/%d/%n". It applies to accounts that have a store
         /// at that location and have never had mail in another store.
+        /// For mbox files, write "mbox:~/mail:INBOX=/var/mail/%u".
         location: Option<MailLocation> = None,
         /// Whether a new account's Maildir is created at location too, instead of in its home.
         create_at_location: bool = false,
@@ -135,6 +142,10 @@ section! {
         /// Separator between user and detail in a recipient address, as in user+detail. An empty string
         /// disables subaddressing.
         recipient_delimiter: String = "+".to_owned(),
+        /// Encryption at rest, in the format of Dovecot's mail_crypt.
+        encryption: Encryption = Encryption::default(),
+        /// Object storage with the S3 API. Must be the same on all nodes of a site.
+        objects: Objects = Objects::default(),
         /// Settings for a named mailbox in every account, like Dovecot's mailbox { } block. Must be the same
         /// on all nodes and at all sites.
         mailbox: Tables<Mailbox> = Tables::default(),
@@ -157,6 +168,9 @@ section! {
         create: bool = false,
         /// Whether a mailbox that is created this way is also subscribed.
         subscribe: bool = true,
+        /// Messages are expunged this long after they were saved or moved here. "0s" keeps them. For this key,
+        /// name may have the wildcards * and ?.
+        autoexpunge: Duration = seconds(0),
     }
 }
 
@@ -717,6 +731,8 @@ section! {
         level: LogLevel = LogLevel::Info,
         /// "text" or "json".
         format: LogFormat = LogFormat::Text,
+        /// The audit log, as JSON lines. The default is audit.jsonl in node.state_dir.
+        audit: Option<PathBuf> = None,
     }
 }
 

@@ -14,6 +14,7 @@ mod check_hooks;
 mod file;
 mod keys;
 mod keys_search;
+mod keys_storage;
 mod listener;
 mod location;
 mod nearest;
@@ -31,6 +32,7 @@ pub use keys::{
     ReplicationUsers, ScoreHeader, Sieve, Sni, Tls,
 };
 pub use keys_search::{Events, Search, VirtualMailbox, Webhook};
+pub use keys_storage::{Alternative, Encryption, Objects, Retention, RetentionPeriod};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};
 pub use options::PAM_SERVICE;
@@ -39,8 +41,8 @@ pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
 pub use user_path::UserPath;
 pub use value::{
-    DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, EventKind, ImapCause,
-    ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Pop3Workaround, Purpose,
-    QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator, Service, SiteRole, Size, TlsVersion,
-    VirtualPurpose,
+    Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, EventKind,
+    ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Pop3Workaround,
+    Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator, Service, SiteRole, Size,
+    TlsVersion, VirtualPurpose,
 };

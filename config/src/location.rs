@@ -30,7 +30,10 @@ const IGNORED_OPTIONS: [&str; 8] = [
 pub struct MailLocation {
     /// The original text of the setting.
     text: String,
+    /// For mbox, this is the format that new mail has by default.
     pub driver: MailFormat,
+    /// The file that holds INBOX. It is set only for mbox.
+    pub mbox_inbox: Option<UserPath>,
     pub root: UserPath,
     pub layout: Option<MailLayout>,
     /// Alternative storage, from `ALT=`.
@@ -54,15 +57,11 @@ impl MailLocation {
     fn parse(text: &str, scope: Scope) -> Result<Self, String> {
         let mut fields = text.split(':');
         let driver = match fields.next().unwrap_or_default() {
-            "maildir" => MailFormat::Maildir,
+            "maildir" | "mbox" => MailFormat::Maildir,
             "mdbox" => MailFormat::Mdbox,
             "sdbox" | "dbox" => MailFormat::Sdbox,
-            "mbox" => {
-                return Err("mbox cannot be served in place; remove this setting and import each mbox \
-                     with `roost adopt`"
-                    .to_owned());
-            }
-            other => return Err(format!("{other:?} is not maildir, mdbox or sdbox; {EXAMPLE}")),
+
+            other => return Err(format!("{other:?} is not maildir, mdbox, sdbox or mbox; {EXAMPLE}")),
         };
         let path = fields.next().ok_or_else(|| format!("the location has no path; {EXAMPLE}"))?;
         if driver != MailFormat::Maildir && Path::new(path).ends_with("Maildir") {
@@ -73,7 +72,12 @@ impl MailLocation {
             );
         }
         let root = UserPath::parse(path, scope)?;
-        let mut location = Self { text: text.to_owned(), driver, root, layout: None, alternative: None };
+        let mbox_inbox = text
+            .starts_with("mbox:")
+            .then(|| UserPath::parse(&format!("{}/inbox", path.trim_end_matches('/')), scope))
+            .transpose()?;
+        let mut location =
+            Self { mbox_inbox, text: text.to_owned(), driver, root, layout: None, alternative: None };
         for option in fields {
             location.apply_option(option, scope)?;
         }
@@ -83,6 +87,14 @@ impl MailLocation {
     fn apply_option(&mut self, option: &str, scope: Scope) -> Result<(), String> {
         let is_maildir = self.driver == MailFormat::Maildir;
         match option.split_once('=').unwrap_or((option, "")) {
+            ("INBOX", path) if self.mbox_inbox.is_some() => {
+                self.mbox_inbox = Some(UserPath::parse(path, scope)?)
+            }
+            ("LAYOUT", layout) if self.mbox_inbox.is_some() && layout != "fs" => {
+                return Err(format!(
+                    "{option} is not supported with mbox; migrate the accounts over IMAP with `roost dsync`"
+                ));
+            }
             ("LAYOUT", "maildir++") if is_maildir => self.layout = Some(MailLayout::MaildirPlusPlus),
             ("LAYOUT", "fs") => self.layout = Some(MailLayout::Fs),
             ("LAYOUT", "index") => self.layout = Some(MailLayout::Index),
@@ -103,7 +115,7 @@ impl MailLocation {
                 return Err(format!(
                     "{option} is not supported with {}; remove this key and migrate the accounts \
                      over IMAP with `roost dsync`",
-                    self.driver.name()
+                    self.text.split(':').next().unwrap_or_default()
                 ));
             }
         }
@@ -151,7 +163,7 @@ mod tests {
         assert_eq!((served.driver, served.layout), (MailFormat::Sdbox, Some(MailLayout::Index)));
         assert_eq!(served.alternative.unwrap().expand(Path::new(""), "ada"), Some("/old/ada".into()));
         for (text, advice) in [
-            ("mbox:~/mail", "roost adopt"),
+            ("mbox:~/mail:LAYOUT=maildir++", "roost dsync"),
             ("~/Maildir", "such as"),
             ("maildir:/var/mail/%d", "%u or %n"),
             ("maildir:~/../all", "below ~/"),

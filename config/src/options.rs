@@ -28,13 +28,17 @@ impl Config {
                     .chain(self.events.webhook.iter().flat_map(|hook| &hook.url))
                     .map(|url| &url.0),
             )
-            .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret));
+            .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret))
+            .chain(&self.mail.objects.access_key)
+            .chain(&self.mail.objects.secret_key);
         let files = databases()
             .map(|entry| &entry.dovecot_file)
             .chain(self.dict.iter().map(|dict| &dict.dovecot_file));
         secrets
             .filter_map(|secret| if let SecretText::File(path) = secret { Some(path) } else { None })
             .chain(files.flatten())
+            .chain(&self.mail.encryption.public_key)
+            .chain(&self.mail.encryption.private_keys)
     }
 }
 

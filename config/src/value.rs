@@ -137,23 +137,29 @@ impl<V: Value> Value for BTreeMap<String, V> {
 }
 
 const DURATION: &str = "a duration with its unit, such as \"250ms\", \"30s\", \"10m\", \"2h\" or \"7d\"";
-/// Longer than any useful setting. The limit keeps time arithmetic from overflowing.
-const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
-const DURATION_UNITS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+const YEAR_MS: u64 = 31_557_600_000;
+const DURATION_UNITS: [(&str, u64); 6] =
+    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000), ("y", YEAR_MS)];
+
+/// Reads a duration of at most this many years. The bound keeps deadlines from overflowing.
+pub(crate) fn read_duration(value: &DeValue<'_>, (years, in_words): (u64, &str)) -> Result<Duration, String> {
+    let text = text(DURATION, value)?.trim();
+    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let unit = DURATION_UNITS.iter().find(|(name, _)| *name == unit.trim_start());
+    let (Ok(number), Some((_, factor))) = (number.parse::<u64>(), unit) else {
+        return Err(format!("{text:?} is not a duration; write {DURATION}"));
+    };
+    let duration = number
+        .checked_mul(*factor)
+        .map(Duration::from_millis)
+        .filter(|duration| *duration <= Duration::from_millis(years * YEAR_MS));
+    duration.ok_or_else(|| format!("{text:?} is more than {in_words} years"))
+}
 
 impl Value for Duration {
     fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
-        let text = text(DURATION, value)?.trim();
-        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at(digits);
-        let unit = DURATION_UNITS.iter().find(|(name, _)| *name == unit.trim_start());
-        let (Ok(number), Some((_, factor))) = (number.parse::<u64>(), unit) else {
-            return Err(format!("{text:?} is not a duration; write {DURATION}"));
-        };
-        let duration =
-            number.checked_mul(*factor).map(Self::from_millis).filter(|duration| *duration <= DURATION_MAX);
-        duration.ok_or_else(|| format!("{text:?} is more than ten years"))
+        read_duration(value, (10, "ten"))
     }
 
     fn toml(&self) -> Option<String> {
@@ -382,7 +388,11 @@ choices! {
 }
 choices! {
     /// How new accounts store messages.
-    MailFormat { Maildir = "maildir", Mdbox = "mdbox", Sdbox = "sdbox" }
+    MailFormat { Maildir = "maildir", Mdbox = "mdbox", Sdbox = "sdbox", Objects = "objects" }
+}
+choices! {
+    /// The compression of new mail.
+    Compression { None = "none", Zstd = "zstd", Lz4 = "lz4", Gz = "gz" }
 }
 choices! {
     /// The special use of a mailbox (RFC 6154).

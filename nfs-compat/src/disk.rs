@@ -290,6 +290,15 @@ impl File for DiskFile {
         self.file.write_all_at(bytes, offset).map_err(self.error("write"))
     }
 
+    fn try_lock_shared(&self) -> bool {
+        use rustix::fs::{FlockOperation::NonBlockingLockShared, fcntl_lock, flock};
+        use rustix::io::Errno;
+        // Other errors mean that the file system has no locks.
+        [fcntl_lock(&self.file, NonBlockingLockShared), flock(&self.file, NonBlockingLockShared)]
+            .iter()
+            .all(|locked| !matches!(*locked, Err(Errno::AGAIN | Errno::ACCESS)))
+    }
+
     fn begin_sync(&self) {
         // `POSIX_FADV_DONTNEED` starts writing dirty pages at once, and leaves them cached because they are
         // not clean yet.

@@ -127,6 +127,12 @@ pub trait File: Send + Sync {
     /// syncing any lets the disk batch the work. It is only a hint: it makes nothing durable, and `sync`
     /// reports any errors.
     fn begin_sync(&self) {}
+
+    /// Takes shared fcntl and flock locks until the file is closed. Returns false if another program has an exclusive
+    /// one. This is for files that other programs write; Roost's own safety never depends on it.
+    fn try_lock_shared(&self) -> bool {
+        true
+    }
     /// Makes the data and the length durable, and the timestamps where the system stores them together.
     fn sync(&self) -> Result<()>;
     /// Reserves space up to `length` without changing the length. Best effort: an unsupported call is `Ok`.

@@ -159,6 +159,10 @@ impl VolumeIo for Services {
         self.spool.begin()
     }
 
+    fn encoding(&self) -> &store::transform::Encoding {
+        self.spool.encoding()
+    }
+
     fn is_full(&self) -> bool {
         self.registry.is_full()
     }

@@ -17,6 +17,7 @@ pub fn check(lsn: u64, answers: &[Result<AccountResponse, Refused>]) -> Result<(
         Reply::Explained(_) => "an explain request",
         Reply::Restored(_) => "a restore",
         Reply::Purged(_) => "a purge",
+        Reply::Converted(_) => "a conversion",
         Reply::Created { .. } | Reply::Translated { .. } | Reply::HomesMoved { .. } | Reply::Done => {
             "a change"
         }

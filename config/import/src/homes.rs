@@ -40,7 +40,7 @@ impl Importer {
         let own =
             rows.iter().filter_map(|row| self.check_location(row.get("mail")?)).collect::<Vec<_>>().pop();
         // An invalid location keeps the node from starting. Without it, a store could be adopted without its indexes.
-        let mut location = location.filter(|text| !text.starts_with("mbox:"));
+        let mut location = location;
         let store = location
             .as_ref()
             .and_then(|text| text.split(':').nth(1))

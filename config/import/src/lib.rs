@@ -22,6 +22,7 @@ mod output;
 mod quota;
 mod scripts;
 mod search;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod values;

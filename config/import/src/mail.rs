@@ -25,6 +25,7 @@ impl Importer {
         let location = self.homes(location);
         let is_dotted = location.as_ref().is_none_or(|at| {
             at.driver == MailFormat::Maildir
+                && at.mbox_inbox.is_none()
                 && at.layout.is_none_or(|layout| layout == MailLayout::MaildirPlusPlus)
         });
         self.out.put_some("mail.format", location.map(|at| at.driver.name()));
@@ -47,6 +48,7 @@ impl Importer {
         self.out.put("acl.enabled", false);
         namespaces.into_iter().for_each(|namespace| self.other_namespace(namespace, &separator));
         self.protocol_settings();
+        self.storage();
     }
 
     /// Converts a mailbox name as clients see it to Roost's own form.
@@ -64,7 +66,9 @@ impl Importer {
         let location = MailLocation::of_user(text)
             .map_err(|why| self.unsupported(setting, format!("existing mail is not shown: {why}")))
             .ok()?;
-        if text.contains(":INDEX=/") && location.driver == MailFormat::Maildir {
+        if location.mbox_inbox.is_some() {
+            self.note(setting, "mail is copied from the mbox files, which Roost never shrinks; see mbox.md");
+        } else if text.contains(":INDEX=/") && location.driver == MailFormat::Maildir {
             self.note(setting, "the separate INDEX is not read, so clients check their flags once, and a mailbox keeps only its first 26 keywords");
         }
         Some(location)
@@ -81,6 +85,12 @@ impl Importer {
         let auto = block.take("auto").map(|value| value.to_ascii_lowercase()).filter(|value| value != "no");
         entry.put_some("subscribe", auto.as_ref().filter(|value| *value == "create").map(|_| false));
         entry.put_some("create", auto.map(|_| true));
+        for key in ["autoexpunge", "mailbox_autoexpunge"] {
+            if let Some(age) = block.get(key).and_then(crate::values::duration) {
+                block.remove(key);
+                entry.put("autoexpunge", age);
+            }
+        }
         if entry.len() > 1 {
             self.out.push("mail.mailbox", entry);
         }

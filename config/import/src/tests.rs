@@ -37,9 +37,8 @@ fn tuning_and_unloaded_plugins_are_not_reported() {
 fn each_loss_is_named_with_its_consequence_and_without_its_value() {
     for (more, expected) in [
         ("invented = hunter2", "invented: Roost has no equivalent"),
-        ("plugin {;mail_crypt_global_private_key = hunter2;}", "encrypted messages"),
+        ("mail_plugins = mail_crypt;plugin {;mail_crypt_global_private_key = hunter2;}", "PEM files"),
         ("mail_plugins = $mail_plugins fts;plugin {;fts_tika = hunter2;}", "attachments"),
-        ("mail_location = mbox:~/mail", "roost adopt"),
         ("userdb {;driver = passwd;}", "separate uid"),
         ("namespace {;prefix = Virtual.;location = virtual:~/virtual;}", "virtual mailboxes"),
         ("auth_ssl_require_client_cert = yes", "not enforced"),
@@ -145,4 +144,15 @@ fn virtual_mailboxes_are_read_from_their_definitions() {
     );
     assert_eq!(all.mailboxes, ["*", "-Trash/*"]);
     assert!(unsupported.contains("several searches") && unsupported.contains("INTHREAD"), "{unsupported}");
+}
+
+#[test]
+fn mbox_compression_and_expiry_carry_over() {
+    let (config, unsupported) = with(
+        "mail_location = mbox:~/mail;mail_plugins = zlib lazy_expunge;plugin {;zlib_save = GZ;lazy_expunge = Old/;};\
+         namespace inbox {;mailbox Trash {;autoexpunge = 2 weeks;};}",
+    );
+    assert_eq!((unsupported.as_str(), config.mail.compression), ("", config::Compression::Gz));
+    assert!(config.mail.location.unwrap().mbox_inbox.is_some() && !config.mail.hold_expunged.is_zero());
+    assert_eq!(config.mail.mailbox[0].autoexpunge.as_secs(), 14 * 86_400);
 }

@@ -18,6 +18,7 @@ use store::dovecot::{
     DecodedMessage, LegacyMailbox, LegacyMessage, LegacyStore, Location, MboxMessage, read, read_mbox,
 };
 use store::spool::{Incoming, Spooled};
+use store::transform::Encoding;
 use store::volume_io::IoClass;
 
 use super::roost_tree;
@@ -43,6 +44,7 @@ pub(crate) struct StoreSource {
 enum ScannedStore {
     Dovecots {
         location: Location,
+        encoding: Encoding,
         store: LegacyStore,
     },
     /// All mbox files at this path.
@@ -54,9 +56,14 @@ enum ScannedStore {
 }
 
 impl ScannedStore {
-    fn scan(fs: &Arc<dyn Fs>, path: &Path, local_to_unix: fn(i64) -> i64) -> Result<Self, SyncError> {
+    fn scan(
+        fs: &Arc<dyn Fs>,
+        path: &Path,
+        encoding: Encoding,
+        local_to_unix: fn(i64) -> i64,
+    ) -> Result<Self, SyncError> {
         let is_file = fs.metadata(path).is_ok_and(|found| found.kind == EntryKind::File);
-        if !is_file && let Some(account) = roost_tree::read(fs, path)? {
+        if !is_file && let Some(account) = roost_tree::read(fs, path, &encoding)? {
             return Ok(Self::Ours(account));
         }
         let location = if is_file { None } else { Location::recognise(&**fs, path)? };
@@ -75,8 +82,8 @@ impl ScannedStore {
         };
         let location = location.ok_or_else(|| SyncError::Refused(nothing()))?;
         let mut store = read(&**fs, &location)?;
-        fill_wire_sizes(&**fs, &location, &mut store);
-        Ok(Self::Dovecots { location, store })
+        fill_wire_sizes(&**fs, &location, &encoding, &mut store);
+        Ok(Self::Dovecots { location, encoding, store })
     }
 
     fn messages(&self, mailbox: &MailboxName) -> Vec<SourceMessage> {
@@ -110,7 +117,7 @@ impl ScannedStore {
         let arrived = |body| FetchedMessage { uid, dates, body: Arc::new(body), uidl };
         let body = match self {
             Self::Mbox { path, .. } => copy_from_mbox(fs, path, message, incoming),
-            Self::Dovecots { location, .. } => copy(fs, location, message, incoming),
+            Self::Dovecots { location, encoding, .. } => copy(fs, location, encoding, message, incoming),
             Self::Ours(_) => return None,
         };
         Some(body.map(arrived))
@@ -128,10 +135,11 @@ impl StoreSource {
         }
         let (fs, path) = (Arc::clone(&self.environment.fs), self.path.clone());
         let local_to_unix = self.environment.local_to_unix;
+        let encoding = self.environment.volume.encoding().clone();
         let found = Arc::new(
             self.environment
                 .volume
-                .run(IoClass::Command, move || ScannedStore::scan(&fs, &path, local_to_unix))
+                .run(IoClass::Command, move || ScannedStore::scan(&fs, &path, encoding, local_to_unix))
                 .await??,
         );
         self.found = Some(Arc::clone(&found));
@@ -215,10 +223,11 @@ fn find_mailbox<'a>(store: &'a LegacyStore, mailbox: &MailboxName) -> Option<&'a
 fn copy(
     fs: &dyn Fs,
     location: &Location,
+    encoding: &Encoding,
     message: &LegacyMessage,
     incoming: Incoming,
 ) -> nfs_compat::Result<Spooled> {
-    let mut plain = DecodedMessage::open(fs, location, &message.extent)?;
+    let mut plain = DecodedMessage::open(fs, location, &message.extent, encoding)?;
     let mut buffer = vec![0; READ_BYTES];
     write_all(incoming, |offset| {
         let count = plain.read_at(&mut buffer, offset)?;
@@ -280,14 +289,14 @@ fn synthetic_uid_validity(legacy: &LegacyMailbox) -> u32 {
 }
 
 /// Computes the CRLF sizes of messages without stored UIDs, because they are matched by date and size.
-fn fill_wire_sizes(fs: &dyn Fs, location: &Location, store: &mut LegacyStore) {
+fn fill_wire_sizes(fs: &dyn Fs, location: &Location, encoding: &Encoding, store: &mut LegacyStore) {
     let without_uid = store.mailboxes.iter_mut().filter(|mailbox| mailbox.uid_validity.is_none());
     for message in without_uid.flat_map(|mailbox| &mut mailbox.messages) {
         if message.wire_size.is_some() {
             continue;
         }
         // An unreadable message is reported later, when it is copied.
-        let Ok(mut plain) = DecodedMessage::open(fs, location, &message.extent) else { continue };
+        let Ok(mut plain) = DecodedMessage::open(fs, location, &message.extent, encoding) else { continue };
         let (mut counter, mut buffer) = (WireSizeCounter::default(), vec![0; READ_BYTES]);
         while let Ok(count @ 1..) = plain.read_at(&mut buffer, counter.stored()) {
             counter.push(buffer.get(..count).unwrap_or_default());

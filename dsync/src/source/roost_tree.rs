@@ -13,6 +13,7 @@ use model::{Flag, MailboxName, Uid};
 use nfs_compat::Fs;
 use store::format::dbox::{DboxKind, Origin};
 use store::spool::Incoming;
+use store::transform::Encoding;
 
 use super::local_store::write_all;
 use super::spool::{FetchedMessage, SourceDates};
@@ -24,7 +25,11 @@ use crate::run::SyncError;
 const READ_BYTES: usize = 256 << 10;
 
 /// Reads the Roost account whose home, mdbox or sdbox is at `path`. Returns `None` if there is none.
-pub(crate) fn read(fs: &Arc<dyn Fs>, path: &Path) -> Result<Option<OfflineAccount>, SyncError> {
+pub(crate) fn read(
+    fs: &Arc<dyn Fs>,
+    path: &Path,
+    encoding: &Encoding,
+) -> Result<Option<OfflineAccount>, SyncError> {
     // A dbox with a `mailboxes` directory was written by Dovecot and is read as a Dovecot store.
     let names = [Origin::Ours, Origin::Adopted]
         .map(|origin| [DboxKind::OfMany, DboxKind::OfOne].map(|files| files.directory(origin)));
@@ -33,7 +38,7 @@ pub(crate) fn read(fs: &Arc<dyn Fs>, path: &Path) -> Result<Option<OfflineAccoun
         Some(home) if is_store && !fs.exists(&path.join("mailboxes"))? => home,
         Some(_) | None => path,
     };
-    OfflineAccount::read(fs, home).map_err(|error| match error {
+    OfflineAccount::read(fs, home, encoding).map_err(|error| match error {
         OpenError::Fs(error) => error.into(),
         error @ (OpenError::Durability(_)
         | OpenError::Behind(_)

@@ -12,6 +12,8 @@ use message::header::header_len;
 use message::wire;
 use nfs_compat::{File, Result};
 
+use crate::transform::StoredForm;
+
 /// Maximum size of a read when converting line endings.
 const CHUNK: usize = 64 * 1024;
 /// Minimum size of a read when converting line endings.
@@ -29,6 +31,7 @@ pub struct Body {
     /// The entire stored message, if it was already read while opening.
     stored: Option<Vec<u8>>,
     converted: ConversionState,
+    form: StoredForm,
 }
 
 /// Progress of the line ending conversion.
@@ -45,7 +48,14 @@ struct ConversionState {
 impl Body {
     /// `is_wire`: the file is known to have no bare LF (its size is its wire size).
     pub fn new(file: Box<dyn File>, is_wire: bool) -> Self {
-        Self { file, is_wire, size: OnceLock::new(), stored: None, converted: ConversionState::default() }
+        Self {
+            file,
+            is_wire,
+            size: OnceLock::new(),
+            stored: None,
+            converted: ConversionState::default(),
+            form: StoredForm::default(),
+        }
     }
 
     /// Supplies the file size, if the caller already knows it.
@@ -56,6 +66,15 @@ impl Body {
     /// Supplies the stored bytes, if the caller has already read all of them.
     pub(crate) fn with_stored(self, stored: Option<Vec<u8>>) -> Self {
         Self { stored, ..self }
+    }
+
+    pub(crate) fn with_form(self, form: StoredForm) -> Self {
+        Self { form, ..self }
+    }
+
+    /// How the message is encoded in its file. All reads return decoded bytes.
+    pub fn form(&self) -> StoredForm {
+        self.form
     }
 
     /// Returns the stored size in bytes.

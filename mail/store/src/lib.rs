@@ -4,6 +4,7 @@
 //! account's owner decides the order of store and journal writes.
 
 pub mod body;
+pub mod bucket;
 mod courier;
 pub mod dovecot;
 pub mod format;
@@ -12,8 +13,10 @@ pub mod heal;
 pub mod index;
 pub mod location;
 pub mod paths;
+pub mod read_only;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded;
 pub mod spool;
 mod text;
+pub mod transform;
 pub mod volume_io;

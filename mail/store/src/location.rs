@@ -101,7 +101,7 @@ impl ConfiguredLocation {
 
 /// Claims the store for `account`. Returns false if another account has it, such as a user with the same
 /// local part or a previous holder of the name.
-fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<bool> {
+pub fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<bool> {
     let (name, text) = (blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex(), format!("{account}\n"));
     fs.create_dir_all(claims)?;
     let file = claims.join(name.as_str());

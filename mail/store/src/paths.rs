@@ -9,9 +9,12 @@
 //! ROOT/.roost/stores/         accounts' claims on stores outside homes (path built by the node)
 //! ROOT/.roost/renamed/        the account of each renamed user
 //! ROOT/.roost/deleted/        each deleted account's deletion time, and the sites not yet notified
+//! ROOT/.roost/holds/          a copy of each legal hold
 //! HOME/Maildir/               a Maildir store (or HOME itself, if that is a Maildir)
 //! HOME/mdbox/, HOME/sdbox/    an mdbox or sdbox store
 //! HOME/mdbox.roost/           new mail next to an adopted mdbox; likewise sdbox.roost/
+//! HOME/objects/               the subscriptions and markers of an account in object storage
+//! HOME/.roost/converted       the marker of an account that has changed its format
 //! HOME/.roost/j/              journal segments
 //! HOME/.roost/c/              checkpoints
 //! HOME/.roost/p/              checkpoint pages for other nodes
@@ -20,20 +23,35 @@
 //! ```
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nfs_compat::{Error, Fs, Result};
 
-use crate::dovecot::{Layout, Location, ScriptPaths, StoreKind, names};
+use crate::bucket::Bucket;
+use crate::dovecot::{Layout, Location, MboxStore, ScriptPaths, StoreKind, names};
 use crate::location;
+use crate::transform::Encoding;
 
 /// Roost's private directory in a home.
 const STATE_DIRECTORY: &str = ".roost";
 /// The location file in Roost's private directory. See [`location`].
 pub(crate) const LOCATION: &str = "location";
 
+/// The settings with which an account's store is opened.
+#[derive(Clone, Default)]
+pub struct StorageOptions {
+    pub encoding: Encoding,
+    /// The account's part of the site's bucket.
+    pub bucket: Option<Arc<dyn Bucket>>,
+    /// Whether a new account keeps its messages in the bucket.
+    pub prefers_objects: bool,
+    pub mbox: Option<MboxStore>,
+}
+
 /// Paths of one account.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Home {
+    pub storage: StorageOptions,
     home: PathBuf,
     maildir: PathBuf,
     has_maildir: bool,
@@ -55,6 +73,7 @@ impl Home {
                 maildir: at.root.clone(),
                 has_maildir: true,
                 scripts: None,
+                storage: StorageOptions::default(),
                 configured,
             });
         }
@@ -67,6 +86,7 @@ impl Home {
             maildir,
             has_maildir: is_inside || itself,
             scripts: None,
+            storage: StorageOptions::default(),
             configured,
         })
     }
@@ -74,6 +94,10 @@ impl Home {
     /// Names other places than the default ones for the previous server's Sieve scripts.
     pub fn with_scripts(self, scripts: Option<ScriptPaths>) -> Self {
         Self { scripts, ..self }
+    }
+
+    pub fn with_storage(self, storage: StorageOptions) -> Self {
+        Self { storage, ..self }
     }
 
     pub fn scripts(&self) -> ScriptPaths {
@@ -200,4 +224,8 @@ pub fn renamed(root: &Path) -> PathBuf {
 
 pub fn deleted(root: &Path) -> PathBuf {
     root.join(".roost").join("deleted")
+}
+
+pub fn holds(root: &Path) -> PathBuf {
+    root.join(".roost").join("holds")
 }

@@ -4,6 +4,7 @@
 //! - A [`Spooled`] is a complete message with a known size, wire size and content id.
 //! - Its file is created on demand ([`Spooled::durable_path`]) and synced before its path is shared. A dbox store
 //!   needs neither step, because it copies from memory or from the unsynced file.
+//! - The file holds the message as the stores do, compressed and encrypted if that is configured.
 //! - Reads from an unsynced file are verified by checksum, because a failed write is reported only on sync.
 //! - The spool is on the mail volume, so delivery is a hard link and all recipients share one copy.
 //! - A file is unlinked when its last `Spooled` is dropped, and leftovers from a crash are swept at startup.
@@ -13,7 +14,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::SystemTime;
 
 use message::wire;
@@ -21,7 +22,10 @@ use model::ContentId;
 use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::body::Body;
+use crate::dovecot::DecodedMessage;
 use crate::dovecot::dbox::read_at;
+use crate::transform::{Encoder, Encoding};
 
 /// Bytes buffered before the file is created, and between writes.
 pub const MEMORY_MAX: usize = 128 * 1024;
@@ -33,6 +37,11 @@ pub struct Spooled {
     /// `None` if another node owns the file.
     removal: Option<Removal>,
     held: Mutex<SpoolState>,
+    encoding: Encoding,
+    /// The length of the file. It is unknown until the file is written or, for another node's, examined.
+    stored_size: OnceLock<u64>,
+    /// Kept between reads of an encoded file, so that each continues the previous one.
+    decoded: Mutex<Option<Box<Body>>>,
     pub size: u64,
     pub wire_size: u64,
     pub content: ContentId,
@@ -116,15 +125,66 @@ impl Spooled {
 
     /// Reads `bytes_max` bytes at `offset`, or fewer at the end of the message.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>> {
-        let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX).min(bytes_max);
+        if let Some(octets) = self.octets() {
+            return Ok(octets
+                .iter()
+                .skip(usize::try_from(offset).unwrap_or(usize::MAX))
+                .take(bytes_max)
+                .copied()
+                .collect());
+        }
+        let length = self.stored_size()?;
+        if length == self.size {
+            return self.read_stored(offset, bytes_max);
+        }
+        let mut decoded = self.decoded.lock();
+        if let Some(body) = &*decoded {
+            return body.read_stored(offset, bytes_max);
+        }
+        let message = DecodedMessage::of_range(
+            self.fs.open(&self.path)?.into(),
+            (0, length),
+            self.size,
+            &self.encoding,
+        )?;
+        decoded
+            .insert(Box::new(message.into_body(false, SystemTime::UNIX_EPOCH)))
+            .read_stored(offset, bytes_max)
+    }
+
+    /// The length of the file, which must exist.
+    pub(crate) fn stored_size(&self) -> Result<u64> {
+        if let Some(length) = self.stored_size.get() {
+            return Ok(*length);
+        }
+        let file = self.fs.open(&self.path)?;
+        let length = file.metadata()?.length;
+        if length != self.size && DecodedMessage::sniff(&*file)? == (false, false) {
+            return Err(self.write_error(ErrorKind::Failed));
+        }
+        Ok(*self.stored_size.get_or_init(|| length))
+    }
+
+    /// Returns the encoded message if it has no file yet.
+    pub(crate) fn stored_octets(&self) -> Result<Option<Arc<Vec<u8>>>> {
+        self.octets().map(|octets| self.encode(&octets)).transpose()
+    }
+
+    fn encode(&self, octets: &Arc<Vec<u8>>) -> Result<Arc<Vec<u8>>> {
+        if self.encoding.is_plain() {
+            return Ok(Arc::clone(octets));
+        }
+        self.encoding.encode(octets).map(Arc::new).map_err(|error| Error::new("encode", &self.path, error))
+    }
+
+    /// Reads the file without decoding it.
+    pub(crate) fn read_stored(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>> {
+        let left =
+            usize::try_from(self.stored_size()?.saturating_sub(offset)).unwrap_or(usize::MAX).min(bytes_max);
         let is_wanted = |piece: &&WrittenChunk| piece.end() > offset && piece.offset < offset + left as u64;
         let unsynced: Vec<_> = match &*self.held.lock() {
-            SpoolState::Octets(octets) => {
-                let from = usize::try_from(offset).unwrap_or(usize::MAX);
-                return Ok(octets.iter().skip(from).take(left).copied().collect());
-            }
             SpoolState::Written(_, pieces) => pieces.iter().filter(is_wanted).copied().collect(),
-            SpoolState::Stable => Vec::new(),
+            SpoolState::Octets(_) | SpoolState::Stable => Vec::new(),
             SpoolState::Lost(kind) => return Err(self.write_error(*kind)),
         };
         let file = self.fs.open(&self.path)?;
@@ -161,6 +221,8 @@ impl Spooled {
         let mut held = self.held.lock();
         match &*held {
             SpoolState::Octets(octets) => {
+                let octets = &self.encode(octets)?;
+                self.stored_size.get_or_init(|| octets.len() as u64);
                 let written = create(&*self.fs, &self.path).and_then(|file| {
                     WrittenChunk::write(&*file, octets, 0).map(|all| SpoolState::Written(file, vec![all]))
                 });
@@ -192,6 +254,9 @@ impl std::fmt::Debug for Spooled {
 impl Drop for Spooled {
     fn drop(&mut self) {
         let Some(removal) = self.removal.take() else { return };
+        if let Some(body) = self.decoded.get_mut().take() {
+            removal.remove(Leftover::Body(body));
+        }
         match std::mem::replace(self.held.get_mut(), SpoolState::Stable) {
             // It never had a file.
             SpoolState::Octets(_) => return,
@@ -206,6 +271,7 @@ impl Drop for Spooled {
 enum Leftover {
     /// Closing a file can block on the file server. On NFS it must be closed before it is unlinked.
     File(Box<dyn File>),
+    Body(Box<Body>),
     Name(PathBuf),
 }
 
@@ -231,6 +297,7 @@ impl Removal {
 fn remove(fs: &dyn Fs, leftover: Leftover) {
     match leftover {
         Leftover::File(file) => drop(file),
+        Leftover::Body(body) => drop(body),
         Leftover::Name(path) => {
             if let Err(error) = fs.unlink(&path) {
                 tracing::debug!(%error, "cannot remove a spool file; it stays until the next start");
@@ -278,6 +345,7 @@ impl EarlierRuns {
 
 /// The spool of one node. Other nodes on the volume have their own directory.
 pub struct Spool {
+    encoding: Encoding,
     fs: Arc<dyn Fs>,
     directory: PathBuf,
     removal: Removal,
@@ -303,7 +371,15 @@ impl Spool {
         }
         let unswept = swept.is_err().then_some(earlier);
         let removal = Removal::AtOnce(Arc::clone(&fs));
-        Self { fs, directory, removal, next: AtomicU64::new(0), run, unswept }
+        Self { fs, directory, removal, next: AtomicU64::new(0), run, unswept, encoding: Encoding::default() }
+    }
+
+    pub fn with_encoding(self, encoding: Encoding) -> Self {
+        Self { encoding, ..self }
+    }
+
+    pub fn encoding(&self) -> &Encoding {
+        &self.encoding
     }
 
     /// Delegates the cleanup of all future messages to the returned remover.
@@ -327,7 +403,20 @@ impl Spool {
         path.set_file_name(node.to_string());
         path.push(name);
         let (fs, held) = (Arc::clone(&self.fs), Mutex::new(SpoolState::Stable));
-        Spooled { fs, removal: None, path, held, size, wire_size, content, received: content, prefix_size: 0 }
+        Spooled {
+            fs,
+            removal: None,
+            encoding: self.encoding.clone(),
+            stored_size: OnceLock::new(),
+            decoded: Mutex::default(),
+            path,
+            held,
+            size,
+            wire_size,
+            content,
+            received: content,
+            prefix_size: 0,
+        }
     }
 
     /// Begins a message.
@@ -338,6 +427,8 @@ impl Spool {
             removal: self.removal.clone(),
             path: self.directory.join(format!("{:x}-{number:x}", self.run)),
             file: None,
+            encoding: self.encoding.clone(),
+            encoder: None,
             written: Vec::new(),
             waiting: Vec::new(),
             measure: Measure::default(),
@@ -352,6 +443,9 @@ pub struct Incoming {
     removal: Removal,
     path: PathBuf,
     file: Option<Box<dyn File>>,
+    encoding: Encoding,
+    /// Starts with the file, unless messages are stored plain.
+    encoder: Option<Box<Encoder>>,
     written: Vec<WrittenChunk>,
     waiting: Vec<u8>,
     measure: Measure,
@@ -374,7 +468,7 @@ impl Incoming {
             measure.feed(octets);
         }
         self.waiting.extend_from_slice(octets);
-        if self.waiting.len() >= MEMORY_MAX { self.flush() } else { Ok(()) }
+        if self.waiting.len() >= MEMORY_MAX { self.flush(false) } else { Ok(()) }
     }
 
     /// Whether the next `write` of this many octets touches the disk.
@@ -383,7 +477,7 @@ impl Incoming {
     }
 
     pub fn size(&self) -> u64 {
-        self.written.last().map_or(0, WrittenChunk::end) + self.waiting.len() as u64
+        self.measure.size
     }
 
     /// True if part of the message is already on the volume, so completing it requires I/O.
@@ -391,16 +485,24 @@ impl Incoming {
         self.file.is_some()
     }
 
-    fn flush(&mut self) -> Result<()> {
-        if self.waiting.is_empty() {
-            return Ok(());
+    fn encode_waiting(&mut self, is_last: bool) -> std::io::Result<Vec<u8>> {
+        let encoder = self.encoder.take().map_or_else(|| self.encoding.encoder(None).map(Box::new), Ok)?;
+        if is_last { encoder.finish(&self.waiting) } else { self.encoder.insert(encoder).push(&self.waiting) }
+    }
+
+    fn flush(&mut self, is_last: bool) -> Result<()> {
+        if !self.encoding.is_plain() {
+            self.waiting =
+                self.encode_waiting(is_last).map_err(|error| Error::new("encode", &self.path, error))?;
         }
         let file = match &self.file {
             Some(file) => file,
             None => self.file.insert(create(&*self.fs, &self.path)?),
         };
         let offset = self.written.last().map_or(0, WrittenChunk::end);
-        self.written.push(WrittenChunk::write(&**file, &self.waiting, offset)?);
+        if !self.waiting.is_empty() {
+            self.written.push(WrittenChunk::write(&**file, &self.waiting, offset)?);
+        }
         self.waiting.clear();
         Ok(())
     }
@@ -409,8 +511,9 @@ impl Incoming {
     /// longer message's file stays open until it is synced.
     pub fn complete(mut self) -> Result<Spooled> {
         if self.is_on_volume() {
-            self.flush()?;
+            self.flush(true)?;
         }
+        let stored_size = self.written.last().map_or_else(OnceLock::new, |last| last.end().into());
         let held = match self.file.take() {
             Some(file) => SpoolState::Written(file, std::mem::take(&mut self.written)),
             None => SpoolState::Octets(Arc::new(std::mem::take(&mut self.waiting))),
@@ -423,6 +526,9 @@ impl Incoming {
         Ok(Spooled {
             fs,
             removal: Some(removal),
+            encoding: self.encoding.clone(),
+            stored_size,
+            decoded: Mutex::default(),
             path,
             held: Mutex::new(held),
             size,

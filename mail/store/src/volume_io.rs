@@ -14,6 +14,9 @@ pub trait VolumeIo: Send + Sync {
     /// Starts a message in this node's spool.
     fn begin_spool(&self) -> Incoming;
 
+    /// Has the keys with which this node reads encrypted stores.
+    fn encoding(&self) -> &crate::transform::Encoding;
+
     /// Whether free space has fallen into the reserve, so that new mail must be refused.
     fn is_full(&self) -> bool;
 

@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! - Files are destroyed only after the coordination service has removed the witness under this node's epoch.
+//! - A legal hold or retention period refuses the deletion, also if a peer site asks for it.
 //! - The time is recorded last. After a crash, the operator or the peer site repeats the deletion.
 //! - A deletion that arrives late destroys no mail that was saved after it.
 
@@ -14,13 +15,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use account::Snapshot;
+use account::api::admin::{Restore, Restored};
+use account::{Reply, Request, Snapshot};
 use auth::UserRecord;
 use model::AccountId;
 use nfs_compat::Fs;
 use replication::AUDIT;
 use replication::host::Deletion;
 use rpc::replication::{AccountChange, Change};
+use store::body::Body;
+use store::paths::StorageOptions;
 
 use super::{AccountAdminError, on_volume};
 use crate::accounts::Account;
@@ -60,13 +64,24 @@ pub async fn delete(
     if late == LateMail::All {
         return on_volume(&services.threads, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
     }
+    check_unprotected(services, &account).await?;
     let alternative = services.directory.alternative.as_ref();
     let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
     services.sessions.kick(user, DELETED);
     let (closed, shared) = (Arc::clone(&account), Arc::clone(services));
     let work = services.threads.run_to_completion(move || {
         let uid_validity = closed.greatest_uid_validity()?;
-        let (aside, roots) = set_aside(&*fs, &closed, alternative, at_us)?;
+        // List first, so that an outage stops the deletion before it has changed anything.
+let StorageOptions { bucket, mbox, .. } = closed.storage_options()?;
+let objects: Vec<String> = bucket.as_ref().map(|bucket| bucket.list()).transpose()?.into_iter().flatten().map(|(name, _)| name).collect();
+let mboxes = mbox.map(|store| store.mailbox_paths(&*fs)).transpose()?.unwrap_or_default();
+let (aside, roots) = set_aside(&*fs, &closed, (alternative, mboxes), at_us)?;
+if let Some(bucket) = bucket {
+if let Some(directory) = aside.directories.first().filter(|_| late == LateMail::Some) {
+objects.iter().try_for_each(|name| nfs_compat::publish(&*fs, directory, name, &Body::new(bucket.open(name, false)?, true).read_all(usize::MAX)?))?;
+}
+bucket.delete(&objects)?;
+}
         record_deletion(&*fs, notes, &of, &deletion, uid_validity)?;
         shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
         if late == LateMail::Some {
@@ -89,17 +104,34 @@ pub async fn delete(
     Ok(())
 }
 
+/// An account without a listed hold or a retention rule is not opened, so that a damaged one can be deleted.
+async fn check_unprotected(services: &Services, account: &Account) -> Result<(), AccountAdminError> {
+    let (fs, file) = (Arc::clone(&services.directory.fs), account.hold_file());
+    let is_listed = !on_volume(&services.threads, move || read_note(&*fs, &file)).await?.is_empty();
+    if !is_listed && account.retention().is_zero() && account.snapshot().is_none() {
+        return Ok(());
+    }
+    match account.request(Request::Restore(Restore::Protection)).await.map(|response| response.reply) {
+        Ok(Reply::Restored(Restored::Protected(why))) => {
+            why.map_or(Ok(()), |why| Err(AccountAdminError::Protected(why)))
+        }
+        Ok(_) | Err(_) => Err(AccountAdminError::Protected(
+            "it cannot be opened to check its legal hold and retention period",
+        )),
+    }
+}
+
 /// Moves the files aside and removes the witness. Also returns the directories that held the files.
 fn set_aside(
     fs: &dyn Fs,
     account: &Account,
-    alternative: Option<PathBuf>,
+    (alternative, mboxes): (Option<PathBuf>, Vec<PathBuf>),
     at_us: u64,
 ) -> Result<(SetAside, Vec<PathBuf>), AccountAdminError> {
     let epoch = account.granted_epoch()?;
     let home = account.home_for_removal()?;
     let roots = files::roots(&home, alternative);
-    let paths = files::of_account(fs, &roots)?;
+    let paths = [files::of_account(fs, &roots)?, mboxes].concat();
     let label = format!("roost-deleted-{at_us}-{}", time::unix_us() % 1_000_000);
     let aside = SetAside::of(fs, &paths, &label)?;
     if let Err(why) = account.forget_witness(epoch) {

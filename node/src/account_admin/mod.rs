@@ -15,6 +15,8 @@ use crate::volume::io_pool::IoPool;
 /// Why an account was not deleted or renamed.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountAdminError {
+    #[error("the account cannot be deleted: {0}")]
+    Protected(&'static str),
     #[error("the deletion record of {account} is corrupt")]
     CorruptRecord { account: AccountId },
     #[error("the account is deleted, but some of its files remain: {error}")]

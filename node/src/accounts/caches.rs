@@ -58,6 +58,7 @@ pub async fn prune_periodically(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: 
 /// Returns the field cache and paging settings for an account that is being opened.
 pub fn of_account(
     fs: &Arc<dyn Fs>,
+    cache_fs: &Arc<dyn Fs>,
     directory: &Path,
     account: AccountId,
 ) -> (Arc<FieldCache>, PagingOptions) {
@@ -65,7 +66,7 @@ pub fn of_account(
     // Mark the files as used. A failure only causes early eviction.
     [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
     let paging = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
-    (Arc::new(FieldCache::new(Arc::clone(fs), fields)), paging)
+    (Arc::new(FieldCache::new(Arc::clone(cache_fs), fields)), paging)
 }
 
 /// Removes a deleted account's cache files. A leftover file is never used again and expires after [`UNUSED_MAX`].

@@ -55,7 +55,8 @@ impl AccountDirectory {
     pub fn open(config: &Config, fs: Arc<dyn Fs>, monitor: Arc<VolumeMonitor>) -> nfs_compat::Result<Self> {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
-        let (location, alternative) = (config.mail.location.clone(), config.mail.alternative.clone());
+        let (location, alternative) =
+            (config.mail.location.clone(), config.mail.alternative_volume().cloned());
         let (renamed, renames, seen, deletions, is_recording) = Default::default();
         let directory = Self {
             fs,

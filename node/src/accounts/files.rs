@@ -10,7 +10,8 @@ use nfs_compat::{Fs, Result};
 use store::paths::Home;
 
 /// The directories that Roost creates in a home: the journal's first, then the stores.
-pub const ROOST_DIRS: [&str; 6] = [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost"];
+pub const ROOST_DIRS: [&str; 8] =
+    [".roost", "Maildir", "mdbox", "sdbox", "mdbox.roost", "sdbox.roost", "objects", "objects.roost"];
 /// The directories at the root of a Maildir or a dbox.
 const STORE: [&str; 5] = ["cur", "new", "tmp", "mailboxes", "storage"];
 /// Name prefixes of a store's other files.
@@ -49,7 +50,14 @@ pub(crate) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
         names.sort_by_key(|name| name != ".roost");
         for name in names {
             let path = root.join(&name);
-            let is_own = ROOST_DIRS.contains(&name.as_str())
+            // A user may have a directory of this name for other things.
+            let is_users = name == "objects"
+                && self::names(fs, &path).is_ok_and(|inside| {
+                    inside.iter().any(|name| {
+                        !["subscriptions", "counted", "search", "storage"].contains(&name.as_str())
+                    })
+                });
+            let is_own = ROOST_DIRS.contains(&name.as_str()) && !is_users
                 || name == "sieve"
                 || name.starts_with(".dovecot.")
                 || (is_store && STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))

@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use auth::{UserName, UserRecord};
 use config::{MailFormat, MailLayout, MailLocation, UserPath};
 use model::user::account_id;
-use store::dovecot::{Layout, StoreKind};
+use store::dovecot::{Layout, MboxStore, StoreKind};
 use store::location::ConfiguredLocation;
 
 /// Resolves homes from `mail.root` and the validated `mail.account_dir` pattern.
@@ -111,9 +111,27 @@ impl AccountLocation {
         configured: Option<&MailLocation>,
         user: &str,
     ) -> Result<Option<ConfiguredLocation>, HomePathError> {
+        let location = self.effective(configured, user)?.filter(|location| location.mbox_inbox.is_none());
+        location.map(|location| resolve_location(&location, &self.home, user)).transpose()
+    }
+
+    /// The user's mbox files, if the location is of that kind.
+    pub fn mbox(&self, configured: Option<&MailLocation>, user: &str) -> Option<MboxStore> {
+        let location = self.effective(configured, user).ok()??;
+        Some(MboxStore {
+            inbox: location.mbox_inbox?.expand(&self.home, user),
+            root: location.root.expand(&self.home, user)?,
+            local_to_unix: crate::time::local_to_unix,
+        })
+    }
+
+    fn effective(
+        &self,
+        configured: Option<&MailLocation>,
+        user: &str,
+    ) -> Result<Option<MailLocation>, HomePathError> {
         let own = self.mail.as_deref().map(MailLocation::of_user).transpose();
-        let own = own.map_err(|why| HomePathError::Location(user.to_owned(), why))?;
-        own.as_ref().or(configured).map(|location| resolve_location(location, &self.home, user)).transpose()
+        Ok(own.map_err(|why| HomePathError::Location(user.to_owned(), why))?.or_else(|| configured.cloned()))
     }
 }
 
@@ -137,7 +155,8 @@ fn resolve_location(
 pub fn kind(format: MailFormat) -> StoreKind {
     match format {
         MailFormat::Maildir => StoreKind::Maildir,
-        MailFormat::Mdbox => StoreKind::Mdbox,
+        // Objects are dbox files, and a delivery only appends to the journal.
+        MailFormat::Mdbox | MailFormat::Objects => StoreKind::Mdbox,
         MailFormat::Sdbox => StoreKind::Sdbox,
     }
 }

@@ -34,6 +34,7 @@ mod request_kind;
 pub mod rollback_check;
 pub(crate) mod sieve_lock;
 mod spool_sync;
+pub mod storage;
 pub mod suspended;
 pub mod takeovers;
 pub mod text_index;
@@ -107,6 +108,7 @@ pub struct RegistryContext {
     pub configured: Vec<ConfiguredMailbox>,
     /// The storage format for new accounts.
     pub format: StoreKind,
+    pub storage: storage::SiteStorage,
     pub location: Option<config::MailLocation>,
     pub create_at_location: bool,
     pub personal_scripts: Option<config::PersonalScripts>,
@@ -194,6 +196,8 @@ pub struct Account {
     pub quota: AccountQuota,
     pub virtuals: virtuals::AccountVirtuals,
     text: text_index::AccountText,
+    /// The legal hold that was last copied to the site's list.
+    listed_hold: Mutex<Option<Vec<u8>>>,
     announcements: announce::Announcements,
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
@@ -344,6 +348,7 @@ impl Account {
             quota: AccountQuota::default(),
             virtuals: virtuals::AccountVirtuals::new(&registry.shared.virtuals),
             text: Default::default(),
+            listed_hold: Mutex::default(),
             announcements: Default::default(),
             times: AccountTimers::default(),
             opening: AccountOpener::default(),
@@ -522,7 +527,7 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
         let epoch = shared.epochs.epoch(self.id)?;
-        let home = self.find_home()?.with_scripts(self.script_paths());
+        let home = self.find_home()?.with_scripts(self.script_paths()).with_storage(self.storage_options()?);
         if !shared.virtuals.is_empty() {
             *self.virtuals.directory.lock() = home.roost_dir().join("virtual");
         }
@@ -532,7 +537,7 @@ impl Account {
         let fencing = Fencing { epoch, volume: shared.volume, watched: shared.monitor.clone(), witness };
         let format = format::of_account(&fs, &home, shared.format, epoch)?;
         self.links.store(format.links_files(), Ordering::Relaxed);
-        let (cache, paging) = caches::of_account(&fs, &shared.caches, self.id);
+        let (cache, paging) = caches::of_account(&fs, &shared.storage.cache_fs, &shared.caches, self.id);
         Ok(Setup {
             account: self.id,
             user: self.user.clone(),
@@ -544,7 +549,7 @@ impl Account {
             fs,
             format,
             fencing,
-            limits: shared.limits.clone(),
+            limits: Limits { retention: self.retention(), ..shared.limits.clone() },
             quota: Arc::clone(&self.quota.limits),
             messages: Arc::clone(&self.messages),
             configured: shared.configured.clone(),
@@ -587,6 +592,7 @@ impl Account {
         if let Some(this) = self.this.upgrade().filter(|_| is_new) {
             self.shared.replicator.notify_changed(&this.replica());
             self.report_usage();
+            self.list_hold(owner);
         }
     }
 

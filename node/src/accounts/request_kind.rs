@@ -31,6 +31,7 @@ pub(super) fn is_user_change(request: &Request) -> bool {
         | Request::Settle
         | Request::RebuildIndex
         | Request::Purge
+        | Request::Convert(_)
         | Request::Restore(_) => false,
     }
 }

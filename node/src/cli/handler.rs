@@ -7,7 +7,8 @@ use std::sync::Arc;
 use rpc::admin::{Call, Declined, Event, Events, Input};
 
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::{self, Cli, Context, Output};
+use crate::cli::target::CommandTarget;
+use crate::cli::{self, Cli, Command, Context, Output};
 use crate::server::NodeContext;
 use crate::server::admin::CommandRunner;
 
@@ -69,12 +70,36 @@ async fn run(running: Arc<NodeContext>, call: Call, input: Input, events: Events
         Ok(cli) => {
             let out = Output::new(events.clone());
             let (json, input) = (cli.globals.json, Some(input));
+            if forwarded.is_none() {
+                audit(&cli.command, &arguments);
+            }
             let context = Context { running, out, input, json, words: arguments, forwarded };
             cli::forward::run(context, cli.command).await
         }
         Err(failure) => Err(failure),
     };
     finish(&events, outcome).await
+}
+
+/// Records a command's name and users. Its other arguments can hold passwords and search text.
+fn audit(command: &Command, arguments: &[String]) {
+    // MTAs and monitoring run these all the time.
+    if matches!(command, Command::Deliver(_) | Command::Stats(_) | Command::Who(_) | Command::Lock(_)) {
+        return;
+    }
+    let matches = cli::definitions().no_binary_name(true).try_get_matches_from(arguments).unwrap_or_default();
+    let levels: Vec<_> =
+        std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand()).collect();
+    let user = match command.target() {
+        CommandTarget::NoAccount if levels.last().is_some_and(|(name, _)| *name == "status") => return,
+        CommandTarget::NoAccount => {
+            levels.last().and_then(|(_, inner)| inner.try_get_raw("user").ok()??.next()?.to_str())
+        }
+        CommandTarget::User(user) | CommandTarget::FormerUser(user) => Some(user),
+        CommandTarget::Chosen { selector, words, .. } => selector.described(words),
+    };
+    let command = levels.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(" ");
+    tracing::info!(target: replication::AUDIT, command, user, "administrative command");
 }
 
 async fn finish(events: &Events, outcome: Result<Exit, Failure>) -> u8 {

@@ -153,6 +153,11 @@ pub(crate) enum Command {
     Altmove(commands::altmove::AltmoveArgs),
     /// Reclaim the space of expunged messages in an mdbox or sdbox
     Purge(commands::purge::PurgeArgs),
+    Convert(commands::convert::ConvertArgs),
+    /// Set, release and list legal holds
+    #[command(subcommand)]
+    Hold(commands::hold::HoldCommand),
+    Export(commands::export::ExportArgs),
     /// Print a whole account as JSON
     Dump(commands::dump::DumpArgs),
     /// Migrate mail from another server while it is still in use
@@ -265,6 +270,9 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Release(_)
         | Command::Altmove(_)
         | Command::Purge(_)
+        | Command::Convert(_)
+        | Command::Hold(_)
+        | Command::Export(_)
         | Command::Dump(_)
         | Command::Dsync(_)
         | Command::Verify(_)
@@ -305,6 +313,9 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Release(args) => commands::release::run(context, &args).await,
         Command::Altmove(args) => commands::altmove::run(context, &args).await,
         Command::Purge(args) => commands::purge::run(context, &args).await,
+        Command::Convert(args) => commands::convert::run(context, &args).await,
+        Command::Hold(command) => commands::hold::run(context, &command).await,
+        Command::Export(args) => commands::export::run(context, &args).await,
         Command::Dump(args) => commands::dump::run(context, &args).await,
         Command::Dsync(command) => commands::dsync::run(context, &command).await,
         Command::Verify(args) => commands::verify::run(context, &args).await,

@@ -16,7 +16,7 @@ use crate::delivery::run_scripts;
 use crate::descriptors::{self, FileLimit};
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
-use crate::server::{options, peer_listener, privileges, search_options, sockets};
+use crate::server::{options, peer_listener, privileges, search_options, sockets, storage_options};
 
 /// The longest path of a UNIX socket on Linux.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -71,8 +71,17 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", run_scripts::options(config).map(drop));
     report.record_error("", options::quotas(config).map(drop));
-    report.record_error("", search_options::search_engine(config, &keys).map(drop));
+    report.record_error("", search_options::search_engine(config, &keys, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", search_options::webhooks(config, &keys).map(drop));
+    let encoding = storage_options::encoding(config, &keys);
+    report.warnings.extend(
+        encoding
+            .iter()
+            .filter(|encoding| !encoding.can_read_back())
+            .map(|_| storage_options::UNREADABLE.to_owned()),
+    );
+    report.record_error("", encoding.map(drop));
+    report.record_error("", storage_options::bucket(config, &keys).map(drop));
     for dict in config.dict.iter() {
         report.record_error("", options::dict(dict, &keys).map(drop));
     }

@@ -55,13 +55,18 @@ pub(crate) fn current_mailboxes(one: &SelectedAccount) -> Result<SearchedMailbox
 
 /// Returns the retained expunged messages, under their former mailbox names and UIDs.
 pub(crate) async fn expunged(context: &Context, one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
-    if context.running.config.mail.hold_expunged.is_zero() {
-        let why = "expunged messages are not kept here: mail.hold_expunged is \"0s\"";
-        return Err(Failure::new(Exit::NotFound, why));
-    }
     let Restored::Expunged(ExpungedMail(mailboxes)) = request_restore(one, Restore::Expunged).await? else {
         return Err(unexpected_reply());
     };
+    if mailboxes.is_empty()
+        && context.running.config.mail.hold_expunged.is_zero()
+        && one.account.retention().is_zero()
+    {
+        return Err(Failure::new(
+            Exit::NotFound,
+            "expunged messages are not kept here: mail.hold_expunged is \"0s\"",
+        ));
+    }
     Ok(mailboxes.into_iter().collect())
 }
 

@@ -26,6 +26,13 @@ pub(crate) struct UserSelector {
     pattern: Option<String>,
 }
 
+impl UserSelector {
+    /// The user or pattern that was given.
+    pub(crate) fn described<'a>(&'a self, words: &'a [String]) -> Option<&'a str> {
+        if self.all { Some("*") } else { self.pattern.as_ref().or(words.first()).map(String::as_str) }
+    }
+}
+
 /// The selected users and the remaining positional arguments.
 pub(crate) struct SelectedUsers {
     pub(crate) users: Vec<UserRecord>,

@@ -97,6 +97,9 @@ impl Command {
             Self::Release(args) => CommandTarget::User(&args.user),
             Self::Altmove(args) => args.target(),
             Self::Purge(args) => args.target(),
+            Self::Convert(args) => args.target(),
+            Self::Hold(command) => command.target(),
+            Self::Export(args) => CommandTarget::FormerUser(&args.user),
             Self::Dump(args) => args.target(),
             Self::Dsync(command) => command.target(),
             Self::Verify(args) => args.target(),
@@ -166,6 +169,9 @@ impl Command {
             | Self::Release(_)
             | Self::Altmove(_)
             | Self::Purge(_)
+            | Self::Convert(_)
+            | Self::Hold(_)
+            | Self::Export(_)
             | Self::Dump(_)
             | Self::Dsync(_)
             | Self::Verify(_)

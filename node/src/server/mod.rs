@@ -23,6 +23,7 @@ pub mod search_options;
 pub mod share_volume;
 pub mod sockets;
 pub mod startup;
+pub mod storage_options;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,7 @@ use tokio::task::JoinHandle;
 use crate::accounts::directory::{self, AccountDirectory};
 use crate::accounts::homes::Homes;
 use crate::accounts::quota::reports::UsageReports;
+use crate::accounts::storage::SiteStorage;
 use crate::accounts::takeovers::TakeOvers;
 use crate::accounts::witness::RaftWitness;
 use crate::accounts::{Registry, RegistryContext, caches};
@@ -156,6 +158,10 @@ pub fn run(config: Config, config_file: PathBuf, runner: &'static dyn CommandRun
         "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
     )?;
     startup_check::examine_at_start(&config, silent)?;
+    crate::telemetry::audit::start(
+        config.log.audit.clone().unwrap_or_else(|| config.node.state_dir.join("audit.jsonl")),
+    )
+    .map_err(Misconfigured::of)?;
     let outcome = runtime.block_on(serve(config, config_file, sockets, hangup, runner));
     // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
@@ -460,7 +466,13 @@ fn assemble(
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let (auth, mut dicts) = open_databases(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
-    let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us);
+    let encoding = storage_options::encoding(&config, &keys).map_err(Misconfigured::of)?;
+    if !encoding.can_read_back() {
+        tracing::error!("{}", storage_options::UNREADABLE);
+    }
+    let cache_fs = storage_options::cache_fs(&config.node.state_dir, &encoding)?;
+    let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us)
+        .with_encoding(encoding.clone());
     let remover = spool.remover();
     std::thread::Builder::new().name("spool".to_owned()).spawn(move || remover.run())?;
     let caches = config.node.state_dir.join("cache");
@@ -468,7 +480,8 @@ fn assemble(
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
-    let events = search_options::events(&config, &keys, &metrics).map_err(Misconfigured::of)?;
+    let events =
+        search_options::events(&config, &keys, &metrics, Arc::clone(&cache_fs)).map_err(Misconfigured::of)?;
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -495,8 +508,16 @@ fn assemble(
         directory: Arc::clone(&directory),
         slots: FileLimit::current().account_slots(),
         virtuals: search_options::virtual_mailboxes(&config),
-        indexer: search_options::indexer(&config, &keys).map_err(Misconfigured::of)?,
+        indexer: search_options::indexer(&config, &keys, Arc::clone(&cache_fs)).map_err(Misconfigured::of)?,
         events: Arc::clone(&events),
+        storage: SiteStorage {
+            encoding,
+            cache_fs,
+            bucket: storage_options::bucket(&config, &keys).map_err(Misconfigured::of)?,
+            prefers_objects: config.mail.format == config::MailFormat::Objects,
+            retention: config.retention.0.clone(),
+            holds: store::paths::holds(&config.mail.root),
+        },
     };
     let (spool, names) = (Arc::new(spool), protocols::names(&config));
     let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());

@@ -43,6 +43,19 @@ pub fn limits(config: &Config) -> Limits {
         reserve_percent: config.limits.volume_reserve_percent,
         hold: config.mail.hold,
         hold_expunged: config.mail.hold_expunged,
+        autoexpunge: config
+            .mail
+            .mailbox
+            .iter()
+            .filter(|mailbox| !mailbox.autoexpunge.is_zero())
+            .map(|mailbox| {
+                (
+                    MailboxName::new(&mailbox.name)
+                        .map_or_else(|_| mailbox.name.clone(), |name| name.to_string()),
+                    mailbox.autoexpunge,
+                )
+            })
+            .collect(),
         purge_adopted: config.mail.purge_adopted,
         uidl_format: account::snapshot::uidl::UidlFormat::read(&config.quirks.pop3_uidl_format),
         ..Limits::default()

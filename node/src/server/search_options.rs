@@ -20,7 +20,7 @@ use crate::events::{EventQueue, Webhook, WebhookOptions};
 use crate::frontend::key_files::KeyFiles;
 use crate::telemetry::metrics::Metrics;
 
-fn secret(key: &str, value: &SecretText, keys: &KeyFiles) -> Result<String> {
+pub(super) fn secret(key: &str, value: &SecretText, keys: &KeyFiles) -> Result<String> {
     Ok(userdb::read_secret(key, value, &|path| {
         keys.read(&DiskFs::new(), path).map_err(std::io::Error::other)
     })?)
@@ -39,13 +39,17 @@ fn endpoint(
     Ok((endpoint.with_context(|| format!("{key}: write an https:// or http:// address"))?, url))
 }
 
-pub fn search_engine(config: &Config, keys: &KeyFiles) -> Result<Option<Box<dyn fts::Engine>>> {
+pub fn search_engine(
+    config: &Config,
+    keys: &KeyFiles,
+    fs: Arc<dyn Fs>,
+) -> Result<Option<Box<dyn fts::Engine>>> {
     let (search, clock) =
         (&config.search, || SystemTime::UNIX_EPOCH + Duration::from_micros(crate::time::unix_us()));
     Ok(match search.engine {
         SearchEngine::None => None,
         SearchEngine::Embedded => Some(Box::new(fts::Embedded::new(
-            Arc::new(DiskFs::new()),
+            fs,
             config.node.state_dir.join("text"),
             search.max_size.0,
             clock,
@@ -57,8 +61,8 @@ pub fn search_engine(config: &Config, keys: &KeyFiles) -> Result<Option<Box<dyn 
     })
 }
 
-pub(super) fn indexer(config: &Config, keys: &KeyFiles) -> Result<Option<TextIndexer>> {
-    Ok(search_engine(config, keys)?.map(TextIndexer::start).transpose()?)
+pub(super) fn indexer(config: &Config, keys: &KeyFiles, fs: Arc<dyn Fs>) -> Result<Option<TextIndexer>> {
+    Ok(search_engine(config, keys, fs)?.map(TextIndexer::start).transpose()?)
 }
 
 pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>> {
@@ -82,8 +86,12 @@ pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>>
     config.events.webhook.iter().enumerate().map(options).collect()
 }
 
-pub(super) fn events(config: &Config, keys: &KeyFiles, metrics: &Arc<Metrics>) -> Result<Arc<EventQueue>> {
-    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
+pub(super) fn events(
+    config: &Config,
+    keys: &KeyFiles,
+    metrics: &Arc<Metrics>,
+    fs: Arc<dyn Fs>,
+) -> Result<Arc<EventQueue>> {
     let hooks = webhooks(config, keys)?
         .into_iter()
         .map(|options| Webhook::start(options, Arc::clone(&fs), Arc::clone(metrics)));

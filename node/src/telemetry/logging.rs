@@ -12,7 +12,19 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, reload};
 
 /// Libraries whose `info` is of no use to an operator.
-const CHATTY: [&str; 8] = ["sqlx", "ldap3", "sled", "h2", "hyper", "hyper_util", "tonic", "tower"];
+const CHATTY: [&str; 11] = [
+    "object_store",
+    "reqwest",
+    "tantivy",
+    "sqlx",
+    "ldap3",
+    "sled",
+    "h2",
+    "hyper",
+    "hyper_util",
+    "tonic",
+    "tower",
+];
 
 const CONSENSUS: &str = "openraft";
 
@@ -30,7 +42,19 @@ pub fn start(level: LogLevel, format: LogFormat) {
             tracing_subscriber::fmt::layer().json().flatten_event(true).with_writer(stderr).boxed()
         }
     };
-    if tracing_subscriber::registry().with(filter).with(output).try_init().is_ok() {
+    let audit = tracing_subscriber::fmt::layer()
+        .json()
+        .flatten_event(true)
+        .with_target(false)
+        .log_internal_errors(true)
+        .with_writer(|| super::audit::AuditWriter);
+    if tracing_subscriber::registry()
+        .with(filter)
+        .with(output)
+        .with(audit.with_filter(Targets::new().with_target(AUDIT, LevelFilter::INFO)))
+        .try_init()
+        .is_ok()
+    {
         // Only the first call gets here, so the cell is empty.
         let _ = LEVEL.set(handle);
     }

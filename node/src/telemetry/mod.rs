@@ -1,5 +1,6 @@
 //! Logs and metrics. Every layer of the node reports through this module.
 
+pub mod audit;
 pub mod cluster_metrics;
 pub mod logging;
 pub mod metrics;

@@ -23,6 +23,12 @@ pub(crate) fn rfc5322(unix_s: i64) -> String {
     utc(unix_s).format("%a, %-d %b %Y %T %z").to_string()
 }
 
+pub(crate) fn rfc3339(unix_s: i64) -> String {
+    chrono::DateTime::from_timestamp(unix_s, 0)
+        .unwrap_or_default()
+        .to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
+}
+
 /// Parses a date (`1-Feb-2026` or `2026-02-01`), a UNIX time, or an age (`30d`, `2 weeks`) into UNIX seconds.
 /// A date means the start of that day in UTC.
 pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {

@@ -176,6 +176,10 @@ impl File for MeteredFile {
         self.file().write_at(bytes, offset)
     }
 
+    fn try_lock_shared(&self) -> bool {
+        self.file().try_lock_shared()
+    }
+
     fn begin_sync(&self) {
         self.file().begin_sync();
     }

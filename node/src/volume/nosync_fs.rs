@@ -84,6 +84,10 @@ impl Fs for NoSyncFs {
 struct NoSyncFile(Box<dyn File>);
 
 impl File for NoSyncFile {
+    fn try_lock_shared(&self) -> bool {
+        self.0.try_lock_shared()
+    }
+
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         self.0.read_at(buffer, offset)
     }

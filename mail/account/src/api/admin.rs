@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use model::state::EntryExplanation;
 use model::{EntryId, MailboxId, MailboxName, ModSeq, Uid};
+use store::format::dbox::DboxKind;
 
 use crate::snapshot::MailboxView;
 
@@ -66,6 +67,10 @@ pub enum Restore {
     Undelete { mailbox: MailboxId, name: MailboxName },
     /// Lists the expunged messages that can be restored. Read-only.
     Expunged,
+    /// Lists those, and the messages of deleted mailboxes. Read-only.
+    AllRetained,
+    /// Says whether a legal hold or a retention period forbids deleting the account. Read-only.
+    Protection,
     /// Restores expunged messages into a mailbox.
     Unexpunge { messages: Vec<EntryId>, into: MailboxName },
 }
@@ -79,6 +84,8 @@ pub enum Restored {
     /// The number of messages restored.
     Undeleted(u64),
     Expunged(ExpungedMail),
+    /// Why the account must not be deleted.
+    Protected(Option<&'static str>),
 }
 
 /// A deleted mailbox that can be restored.
@@ -109,3 +116,28 @@ impl PartialEq for ExpungedMail {
 }
 
 impl Eq for ExpungedMail {}
+
+/// Which bodies are stored anew, in the configured encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conversion {
+    /// All that have another format or encoding. `None` is Maildir.
+    ToFormat(Option<DboxKind>),
+    /// Those in dbox files whose messages were all saved before this time.
+    ToObjects {
+        before_unix_s: i64,
+    },
+    FromObjects,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConversionProgress {
+    pub checked: u64,
+    pub total: u64,
+    pub converted: u64,
+    pub bytes: u64,
+    /// The bases of missing and damaged bodies. They stay in their store, which is then kept.
+    pub unreadable: Vec<String>,
+    /// Files that other programs added to the Maildir after the account left it.
+    pub unknown_files: u64,
+    pub is_finished: bool,
+}

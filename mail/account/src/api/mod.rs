@@ -126,6 +126,8 @@ pub enum Request {
     RebuildIndex,
     /// Reclaims the space of removed messages in shared files, a few files at a time.
     Purge,
+    /// Runs the next step of a conversion. Repeat it until the reply says that it has finished.
+    Convert(admin::Conversion),
     /// An operator's request about lost or deleted mail.
     Restore(Restore),
 }
@@ -249,6 +251,7 @@ pub enum Reply {
     },
     Restored(Restored),
     Purged(Freed),
+    Converted(admin::ConversionProgress),
     /// The client has seen every local change up to `known_to`. `None` means that it needs a full
     /// resynchronization.
     Translated {

@@ -9,6 +9,11 @@ use crate::api::now::Now;
 use crate::reader::Reader;
 use crate::snapshot::Snapshot;
 
+/// Whether the account's new mail goes into an mdbox or sdbox.
+pub fn applies(reader: &Reader) -> bool {
+    reader.format().store_type().dbox().is_some_and(|kind| kind != store::format::dbox::DboxKind::Objects)
+}
+
 /// Plans the move. Blocks on disk I/O. `reader` must not come from an earlier owner than `snapshot`.
 ///
 /// Returns `None` for a Maildir, whose files must stay where other programs expect them.

@@ -16,8 +16,10 @@ use store::body::Body;
 use store::dovecot::StoreKind;
 use store::format::maildir::base_epoch;
 use store::format::{self, Format};
-use store::paths::Home;
+use store::paths::{Home, StorageOptions};
+use store::transform::Encoding;
 
+use crate::owner::admin::convert::recorded_format;
 use crate::owner::open::{OpenError, newest_readable, replay_after};
 use crate::owner::state::AccountImage;
 use crate::snapshot::{MessageView, Snapshot};
@@ -32,8 +34,9 @@ pub struct OfflineAccount {
 
 impl OfflineAccount {
     /// Reads the account in this home directory. Returns `None` if there is no Roost account.
-    pub fn read(fs: &Arc<dyn Fs>, home: &Path) -> Result<Option<Self>, OpenError> {
-        let home = Home::recognise(&**fs, home)?;
+    pub fn read(fs: &Arc<dyn Fs>, home: &Path, encoding: &Encoding) -> Result<Option<Self>, OpenError> {
+        let home = Home::recognise(&**fs, home)?
+            .with_storage(StorageOptions { encoding: encoding.clone(), ..StorageOptions::default() });
         let journal = home.journal();
         let Some(account) = journal::account_of(&**fs, &journal).map_err(to_open_error)? else {
             return Ok(None);
@@ -59,7 +62,10 @@ impl OfflineAccount {
         let snapshot =
             image.view_builder.snapshot(&image.state, (model::Epoch::from_u64(0), last), ModSeq::default());
         // The epoch does not matter, because nothing is written.
-        let format = format::of_account(fs, &home, StoreKind::Maildir, Epoch::from_u64(0))?;
+        let format = match recorded_format(&image.state, &**fs, &home)? {
+            Some(converted) => converted.open(fs, &home, Epoch::from_u64(0)),
+            None => format::of_account(fs, &home, StoreKind::Maildir, Epoch::from_u64(0))?,
+        };
         let unnamed = count_unscanned(&*format, &snapshot)?;
         Ok(Some(Self { snapshot, unnamed, format }))
     }

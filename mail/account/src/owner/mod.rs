@@ -56,6 +56,7 @@ use crate::owner::replica::removal_guard::RemovalGuard;
 use crate::owner::replica::uid_home::SiteActivity;
 use crate::owner::state::AccountImage;
 use crate::owner::state::error::ImageError;
+use crate::reader::source::BodySource;
 use crate::snapshot::{Snapshot, VisibleVersion};
 
 pub use crate::api::now::Now;
@@ -83,6 +84,9 @@ pub struct Owner {
     scan: RescanState,
     recovery: RecoveryState,
     adoption: AdoptionState,
+    /// The store as readers see it.
+    bodies: Arc<BodySource>,
+    conversion: Option<Box<admin::convert::RunningConversion>>,
     /// Why the owner has stopped, if it has.
     broken: Option<&'static str>,
 }
@@ -124,6 +128,8 @@ struct RescanState {
     removed_externally: bool,
     /// True if a scan found message files that could not be read.
     has_unreadable: bool,
+    /// The error of a file that could not be adopted, because its key is missing.
+    missing_key: Option<String>,
 }
 
 /// Damage and uncommitted work that the owner has to report or work around.
@@ -193,6 +199,8 @@ impl Owner {
                 suspects: SuspectBodies::default(),
             },
             adoption: AdoptionState::default(),
+            bodies: BodySource::new(Arc::clone(&setup.format)),
+            conversion: None,
             setup,
             image,
             log,
@@ -264,6 +272,7 @@ impl Owner {
             | Request::Settle
             | Request::RebuildIndex
             | Request::Purge
+            | Request::Convert(_)
             | Request::Restore(_) => return true,
             // Replication and import also need all earlier requests committed.
             Request::Exchange(_) | Request::Import(_) => return true,
@@ -315,8 +324,10 @@ impl Owner {
             Request::Grant { mailbox, grants } => self.grant(now, &mailbox, &grants),
             Request::Script(edit) => self.edit_script(now, edit),
             Request::Remember(states) => self.record_sieve_history(now, states),
-            Request::Discover => self.scan_for_mailboxes(now),
-            Request::Observe { mailbox } => self.rescan(now, mailbox),
+            Request::Discover => self.follow_mboxes(now, None).and_then(|()| self.scan_for_mailboxes(now)),
+            Request::Observe { mailbox } => {
+                self.follow_mboxes(now, mailbox).and_then(|()| self.rescan(now, mailbox))
+            }
             Request::Settle => self.flush(now),
             Request::Exchange(sync_request) => self.handle_sync(now, sync_request),
             Request::Import(import) => self.import(now, import),
@@ -326,6 +337,7 @@ impl Owner {
             Request::MoveHomes { to } => Ok(self.move_homes(now, to)),
             Request::RebuildIndex => self.rebuild_index(now),
             Request::Purge => self.purge(now),
+            Request::Convert(wanted) => self.convert(now, wanted),
             Request::Restore(wanted) => self.restore(now, wanted),
         }
     }

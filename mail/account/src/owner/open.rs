@@ -26,6 +26,7 @@ use crate::api::fencing::{Volume, WitnessError, Witnessed};
 use crate::api::high_water::HighWaterMarks;
 use crate::api::now::Now;
 use crate::api::open_retry::Shortfall;
+use crate::owner::admin::convert::recorded_format;
 use crate::owner::persist::clean_close::{self, CleanClose};
 use crate::owner::persist::commit::{CommitLog, JournalAtOpen};
 use crate::owner::persist::writeback::CHECKPOINT_AT_ONCE;
@@ -85,7 +86,7 @@ impl Owner {
     /// Returns a handle that reads messages from any thread without waiting for the owner.
     pub fn reader(&self) -> Reader {
         Reader::new(
-            Arc::clone(&self.setup.format),
+            Arc::clone(&self.bodies),
             self.setup.cache.clone(),
             Arc::clone(&self.recovery.suspects.read_failures),
         )
@@ -94,12 +95,15 @@ impl Owner {
     /// Starts an owner on a loaded account. `stalls` is the volume's stall count from before the account was
     /// read.
     pub(crate) fn from_loaded(
-        setup: Setup,
+        mut setup: Setup,
         start: LoadedAccount,
         witness: Option<&Witnessed>,
         stalls: u64,
         now: Now,
     ) -> Result<Self, OpenError> {
+        if let Some(converted) = recorded_format(&start.image.state, &*setup.fs, &setup.home)? {
+            setup.format = converted.open(&setup.fs, &setup.home, setup.fencing.epoch);
+        }
         let mut high_water = HighWaterMarks::from_state(&start.image.state);
         witness.iter().for_each(|witness| high_water.join(&witness.high_water));
         high_water.uid_validity = high_water.uid_validity.max(setup.rollback.uid_validity_floor());
@@ -154,7 +158,10 @@ impl Owner {
             self.report_invalid_names()?;
         }
         // If the store cannot be listed, it is scanned again later. Journaled mail stays readable meanwhile.
-        match (!self.defer_empty_home(now)).then(|| self.discover(now)) {
+        let discovered = (!self.defer_empty_home(now)).then(|| self.discover(now));
+        // Clients would take an empty mailbox as a sign that its messages were removed.
+        self.scan.missing_key.take().map_or(Ok(()), |why| Err(OpenError::NotStored(why)))?;
+        match discovered {
             None => {}
             Some(Ok(true)) => {
                 self.finish_recovery_scan(now)?;
@@ -167,6 +174,7 @@ impl Owner {
                 self.ensure_inbox(now).map_err(refused)?;
             }
         }
+
         self.finish_store_adoption(now);
         self.declare_homes(now);
         if let Err(refused) = self.resolve_uids(now) {
@@ -182,6 +190,8 @@ impl Owner {
         self.check_healthy().map_err(refused)?;
         self.write_commit_marker(is_new || self.recovery.lost_state)?;
         self.recovery.lost_state = false;
+        self.follow_mboxes(now, None).map_err(refused)?;
+
         if self.wants_checkpoint()
             && let Err(what) = self.checkpoint(now)
         {

@@ -47,6 +47,10 @@ pub struct Limits {
     pub hold: Duration,
     /// How long an expunged message can be restored.
     pub hold_expunged: Duration,
+    /// No message is destroyed until this long after it was saved, even if the volume is full.
+    pub retention: Duration,
+    /// Patterns of mailbox names, each with the age at which its messages are expunged.
+    pub autoexpunge: Vec<(String, Duration)>,
     /// Whether to reclaim the space of removed messages in an adopted Dovecot mdbox or sdbox.
     pub purge_adopted: bool,
     /// A checkpoint up to this size is cheap and always written in full. Larger ones are extended by
@@ -66,6 +70,8 @@ impl Default for Limits {
             reserve_percent: RESERVE_PERCENT_DEFAULT,
             hold: HOLD_DEFAULT,
             hold_expunged: Duration::ZERO,
+            retention: Duration::ZERO,
+            autoexpunge: Vec::new(),
             purge_adopted: false,
             whole_checkpoint_bytes: 1 << 20,
             uidl_format: UidlFormat::default(),

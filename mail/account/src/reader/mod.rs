@@ -15,6 +15,7 @@ pub mod query;
 mod recent;
 mod search;
 pub mod sort;
+pub(crate) mod source;
 mod window;
 
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use crate::api::replication::BodyRef;
 use crate::reader::cache::fields::Fields;
 use crate::reader::cache::record::CachedFields;
 use crate::reader::cache::{FieldCache, day};
-use crate::reader::failures::{ReadFailures, open_checked};
+use crate::reader::failures::ReadFailures;
 use crate::reader::sort::cache::SortCache;
 use crate::reader::sort::{SortSpec, SortValues};
 use crate::snapshot::MessageView;
@@ -57,7 +58,7 @@ pub enum ReadError {
     /// The disk failed.
     #[error("the message cannot be read: {0}")]
     Failed(String),
-    /// The alternative storage that holds the body is not mounted.
+    /// The volume, bucket or key that the body needs is unavailable.
     #[error("the message cannot be read now: {0}")]
     Unavailable(String),
 }
@@ -75,7 +76,7 @@ impl From<nfs_compat::Error> for ReadError {
 /// A handle for reading an account's messages. Cloning is cheap.
 #[derive(Clone)]
 pub struct Reader {
-    format: Arc<dyn Format>,
+    bodies: Arc<source::BodySource>,
     read_failures: Arc<ReadFailures>,
     cache: Option<Arc<FieldCache>>,
     recent: Arc<RecentFields>,
@@ -96,12 +97,12 @@ struct ToRead<'a> {
 
 impl Reader {
     pub(crate) fn new(
-        format: Arc<dyn Format>,
+        bodies: Arc<source::BodySource>,
         cache: Option<Arc<FieldCache>>,
         read_failures: Arc<ReadFailures>,
     ) -> Self {
         Self {
-            format,
+            bodies,
             read_failures,
             cache,
             recent: Arc::default(),
@@ -121,8 +122,7 @@ impl Reader {
             .as_ref()
             .map_or(Some(mailbox), |origins| origins(mailbox, message.uid))
             .ok_or(ReadError::Gone)?;
-        open_checked(&*self.format, mailbox, message)
-            .map_err(|error| self.read_failures.record(message.entry, error))
+        self.bodies.open(mailbox, message).map_err(|error| self.read_failures.record(message.entry, error))
     }
 
     /// Whether reading a message or the cache failed. The owner investigates in its next
@@ -132,12 +132,12 @@ impl Reader {
     }
 
     pub(crate) fn format(&self) -> Arc<dyn Format> {
-        Arc::clone(&self.format)
+        self.bodies.format()
     }
 
     /// Opens a body to send to a peer site.
     pub fn open_body_ref(&self, held: &BodyRef) -> Result<Body, ReadError> {
-        Ok(self.format.open(held.mailbox, &held.base)?)
+        Ok(self.format().open(held.mailbox, &held.base)?)
     }
 
     /// Concatenates the messages in wire form, stopping before the first that is unreadable or has the wrong

@@ -41,6 +41,7 @@ impl Request {
             | Self::MoveHomes { .. }
             | Self::RebuildIndex
             | Self::Purge
+            | Self::Convert(_)
             | Self::Restore(_) => (None, Vec::new()),
         }
     }

@@ -456,6 +456,10 @@ impl AccountState {
         registers::present(&self.facts.metadata)
     }
 
+    pub fn metadata_value(&self, key: &str) -> Option<&[u8]> {
+        self.facts.metadata.get(key)?.get().as_deref()
+    }
+
     /// The visible Sieve scripts, including conflict copies (conflict table row 36).
     pub fn scripts(&self) -> Vec<ShownScript> {
         self.facts.scripts.shown()

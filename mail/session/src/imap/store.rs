@@ -100,6 +100,7 @@ impl Imap {
             | Reply::Explained(_)
             | Reply::Restored(_)
             | Reply::Purged(_)
+            | Reply::Converted(_)
             | Reply::Translated { .. }
             | Reply::HomesMoved { .. }
             | Reply::Done => &[],

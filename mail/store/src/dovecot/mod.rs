@@ -2,7 +2,7 @@
 //! indexes hold. [`release`] writes such stores.
 //!
 //! [`read`] returns mailboxes and messages with all client-visible metadata, and [`DecodedMessage`] reads a message
-//! body in place. [`read_mbox`] and [`MboxMessage`] do the same for mbox, which is not served in place.
+//! body in place. [`read_mbox`] and [`MboxMessage`] do the same for mbox.
 //! `index` parses index files and `dbox` parses message files. `mdbox`, `sdbox` and `maildir` combine these
 //! sources for each format.
 //!
@@ -36,13 +36,14 @@ mod sdbox;
 mod tree;
 
 pub use acl::LegacyAcl;
-pub use decode::{DecodedFile, DecodedMessage};
+pub(crate) use decode::compression::LZ4_MAGIC;
+pub use decode::{DecodedMessage, compression::CompressionFormat};
 pub use extent::{Attachment, Base64Lines, BodyExtent};
 pub use guids::Guids;
 pub(crate) use legacy::names;
 pub use legacy::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacyStore, Location, StoreKind};
 pub use maildirsize::MaildirQuota;
-pub use mbox::{MboxMessage, Zone, read_mbox};
+pub use mbox::{MboxCursor, MboxFile, MboxMessage, MboxScan, MboxStore, Zone, read_mbox};
 pub use scripts::{LegacyScripts, ScriptPaths, legacy_scripts};
 
 use crate::format::maildir::lists::read_subscriptions;

@@ -19,8 +19,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use model::{EntryId, Epoch, Keyword, MailboxId, MailboxName, NameError};
-use nfs_compat::{Error, ErrorKind, File, Fs, Result};
+use nfs_compat::{Error, ErrorKind, Fs, Result};
 
+use super::convert::{FormerStores, StoreType};
 use super::maildir::{self, Maildir};
 use super::{
     BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
@@ -29,8 +30,8 @@ use super::{
 };
 use crate::body::Body;
 use crate::dovecot::{
-    self, Attachment, BodyExtent, DecodedFile, DecodedMessage, Layout, LegacyAcl, LegacyMessage, LegacyStore,
-    Location, MaildirQuota, StoreKind,
+    self, Attachment, BodyExtent, DecodedMessage, Layout, LegacyAcl, LegacyMessage, LegacyStore, Location,
+    MaildirQuota, StoreKind,
 };
 use crate::paths::Home;
 
@@ -39,8 +40,6 @@ const REFERENCE_PREFIX: &str = "in ";
 /// Path prefix for Roost's own files in the home. Earlier releases resolve all paths from the legacy store's
 /// root, and this prefix lets them find these files too.
 pub(super) const HOME_PREFIX: &str = "../";
-/// Octets copied at a time.
-const COPY_BYTES: usize = 1 << 20;
 
 pub struct AdoptedStore {
     ours: Maildir,
@@ -48,6 +47,8 @@ pub struct AdoptedStore {
     home: Home,
     /// The legacy store's location, detected on first use.
     location: OnceLock<Location>,
+    /// The stores that the account used before a conversion.
+    pub(super) former: Option<Arc<FormerStores>>,
 }
 
 /// The decoded form of a base that points into a file.
@@ -99,7 +100,7 @@ fn is_read_only(name: &str, found: &Location, ours: &Path) -> bool {
 impl AdoptedStore {
     pub fn new(fs: Arc<dyn Fs>, home: &Home) -> Self {
         let ours = Maildir::new(Arc::clone(&fs), home);
-        Self { ours, fs, home: home.clone(), location: OnceLock::new() }
+        Self { ours, fs, home: home.clone(), location: OnceLock::new(), former: None }
     }
 
     /// Builds the base of a legacy message whose wire size has been measured.
@@ -171,6 +172,10 @@ impl AdoptedStore {
             .any(|part| maildir::layout::files(&*self.fs, &part).is_ok_and(|inside| !inside.is_empty())))
     }
 
+    fn former_for(&self, base: &str) -> Option<&FormerStores> {
+        self.former.as_deref().filter(|_| !self.is_listed(base))
+    }
+
     fn open_decoded(&self, Reference { extent, .. }: &Reference) -> Result<DecodedMessage> {
         let Some(at) = self.location()?.filter(|_| !extent.is_missing()) else {
             return Err(missing("find message", &self.home.home().join(&*extent.file)));
@@ -182,28 +187,32 @@ impl AdoptedStore {
                 &*self.fs,
                 &home,
                 &BodyExtent { file: file.into(), ..extent.clone() },
+                &self.home.storage.encoding,
             );
         }
-        DecodedMessage::open(&*self.fs, at, extent)
+        DecodedMessage::open(&*self.fs, at, extent, &self.home.storage.encoding)
     }
 
     fn body(&self, reference: &Reference) -> Result<Body> {
         let plain = self.open_decoded(reference)?;
         plain.check_length()?;
         // The mtime is a placeholder, because the journal has the date.
-        let path = PathBuf::from(&*reference.extent.file);
-        let file = DecodedFile::new(plain, path, SystemTime::UNIX_EPOCH);
-        Ok(Body::new(Box::new(file), reference.is_wire))
+        Ok(plain.into_body(reference.is_wire, SystemTime::UNIX_EPOCH))
     }
 
     /// Stages a copy as a separate file, because the legacy store may be deleted later.
-    fn stage_copy(&self, mailbox: MailboxId, base: &str, reference: &Reference) -> Result<()> {
-        let body = self.body(reference)?;
+    fn stage_copy(&self, mailbox: MailboxId, base: &str, body: &Body) -> Result<()> {
         let directory = self.home.hold();
         self.fs.create_dir_all(&directory)?;
         let path = directory.join(format!("copy-{base}"));
         let file = self.fs.create_unique(&path)?;
-        let copied = copy(&body, &*file).and_then(|()| self.ours.stage(mailbox, base, Source::File(&path)));
+        let copied = self
+            .home
+            .storage
+            .encoding
+            .write(body, &*file, 0)
+            .and_then(|_| file.sync())
+            .and_then(|()| self.ours.stage(mailbox, base, Source::File(&path)));
         // The temporary name is no longer needed, whether or not staging succeeded.
         let removed = self.fs.unlink(&path);
         copied.and(removed)
@@ -212,18 +221,6 @@ impl AdoptedStore {
 
 fn has_messages(store: &LegacyStore) -> bool {
     store.mailboxes.iter().any(|mailbox| !mailbox.messages.is_empty())
-}
-
-pub(super) fn copy(from: &Body, to: &dyn File) -> Result<()> {
-    let mut offset = 0;
-    loop {
-        let octets = from.read_stored(offset, COPY_BYTES)?;
-        if octets.is_empty() {
-            return to.sync();
-        }
-        to.write_at(&octets, offset)?;
-        offset += octets.len() as u64;
-    }
 }
 
 impl MailboxDirectories for AdoptedStore {
@@ -269,7 +266,9 @@ impl MailboxDirectories for AdoptedStore {
 impl BodyStore for AdoptedStore {
     fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
         match source {
-            Source::Spooled { .. } | Source::File(_) => self.ours.stage_new(mailbox, new, source),
+            Source::Spooled { .. } | Source::File(_) | Source::Body { .. } => {
+                self.ours.stage_new(mailbox, new, source)
+            }
             Source::Message { .. } => {
                 stage_named(self, mailbox, new, |base| self.stage(mailbox, base, source))
             }
@@ -278,11 +277,14 @@ impl BodyStore for AdoptedStore {
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
         if let Source::Message { base: from, .. } = source
-            && let Some(reference) = Reference::of(from)
+            && !self.is_listed(from)
         {
-            return self.stage_copy(mailbox, base, &reference);
+            return self.stage_copy(mailbox, base, &self.open(mailbox, from)?);
         }
         // A removed message is being restored, and its body is still in the legacy store.
+        if let Some(former) = self.former_for(base) {
+            return former.stage(mailbox, base, source);
+        }
         if let Some(reference) = Reference::of(base) {
             return self.open_decoded(&reference).map(drop);
         }
@@ -305,6 +307,9 @@ impl BodyStore for AdoptedStore {
     }
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
+        if let Some(former) = self.former_for(base) {
+            return former.open(mailbox, base);
+        }
         match Reference::of(base) {
             Some(reference) => self.body(&reference),
             None => self.ours.open(mailbox, base),
@@ -320,6 +325,9 @@ impl BodyStore for AdoptedStore {
     }
 
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
+        if let Some(former) = self.former_for(base) {
+            return super::found(former.open(mailbox, base));
+        }
         let Some(reference) = Reference::of(base) else { return self.ours.has(mailbox, base) };
         super::found(self.open_decoded(&reference))
     }
@@ -359,7 +367,7 @@ impl BodyStore for AdoptedStore {
 
 impl ExternalChanges for AdoptedStore {
     fn is_listed(&self, base: &str) -> bool {
-        !base.starts_with(REFERENCE_PREFIX)
+        !base.starts_with(REFERENCE_PREFIX) && self.former.as_ref().is_none_or(|former| !former.has_maildir())
     }
 
     fn write_flags(
@@ -378,9 +386,11 @@ impl ExternalChanges for AdoptedStore {
     }
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
-        let Some(reference) = Reference::of(base) else { return self.ours.examine(mailbox, base) };
+        if self.is_listed(base) {
+            return self.ours.examine(mailbox, base);
+        }
         // The caller gets the date from the legacy store's metadata.
-        examine(&self.body(&reference)?, 0)
+        examine(&self.open(mailbox, base)?, 0)
     }
 
     fn end_changes(&self) {
@@ -481,6 +491,10 @@ impl JournalLossRecovery for AdoptedStore {
 }
 
 impl Format for AdoptedStore {
+    fn store_type(&self) -> StoreType {
+        StoreType::Maildir
+    }
+
     fn maildir(&self) -> Option<&Maildir> {
         Some(&self.ours)
     }

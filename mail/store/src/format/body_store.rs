@@ -122,8 +122,10 @@ pub struct Flags<'a> {
 }
 
 /// Where staged bytes come from.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub enum Source<'a> {
+    /// A message from outside the store, to be copied. `date` is its internal date.
+    Body { body: &'a Body, date: i64 },
     /// A new message, which is linked, written from memory or copied into a shared file. `date` is its
     /// internal date in UNIX seconds, and defaults to the arrival time.
     Spooled { message: &'a Spooled, date: Option<i64> },

@@ -29,10 +29,12 @@ use crate::dovecot::StoreKind;
 use crate::paths::Home;
 use crate::spool::Measure;
 use adopted::AdoptedStore;
+use convert::StoreType;
 use dbox::{Dbox, DboxKind, Origin};
 
 pub mod adopted;
 mod body_store;
+pub mod convert;
 pub mod dbox;
 mod external_changes;
 mod hold;
@@ -52,6 +54,9 @@ pub use mailbox_directories::{FoundMailbox, MailboxDirectories};
 pub trait Format:
     MailboxDirectories + BodyStore + ExternalChanges + LegacySource + JournalLossRecovery + Send + Sync
 {
+    /// Where new messages go.
+    fn store_type(&self) -> StoreType;
+
     /// Downcasts for operations that only mdbox and sdbox support ([`dbox::altmove`]).
     fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
         None
@@ -66,13 +71,17 @@ pub trait Format:
 /// Opens an account's store in its existing format, or in format `new` if it has no mail yet. `epoch` is the
 /// owner's epoch.
 pub fn of_account(fs: &Arc<dyn Fs>, home: &Home, new: StoreKind, epoch: Epoch) -> Result<Arc<dyn Format>> {
-    let (kind, origin) = kind_of(fs, home)?.unwrap_or((new, Origin::Ours));
-    let dbox = |files| Arc::new(Dbox::new(Arc::clone(fs), home, (files, origin), epoch));
-    Ok(match kind {
-        StoreKind::Maildir => Arc::new(AdoptedStore::new(Arc::clone(fs), home)),
-        StoreKind::Mdbox => dbox(DboxKind::OfMany),
-        StoreKind::Sdbox => dbox(DboxKind::OfOne),
-    })
+    let found = kind_of(fs, home)?;
+    let objects = home.home().join(DboxKind::Objects.directory(Origin::Ours));
+    let is_objects = found.is_none() && (home.storage.prefers_objects || fs.exists(&objects)?);
+    let (kind, origin) = found.unwrap_or((new, Origin::Ours));
+    let store_type = match kind {
+        _ if is_objects => StoreType::Dbox(DboxKind::Objects, origin),
+        StoreKind::Maildir => StoreType::Maildir,
+        StoreKind::Mdbox => StoreType::Dbox(DboxKind::OfMany, origin),
+        StoreKind::Sdbox => StoreType::Dbox(DboxKind::OfOne, origin),
+    };
+    Ok(store_type.open(fs, home, epoch, None))
 }
 
 /// Detects the format of a home. A Maildir takes precedence over any other store, because earlier releases
@@ -99,7 +108,7 @@ fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(StoreKind, Origin)>>
         [("mdbox", StoreKind::Mdbox), ("sdbox", StoreKind::Sdbox), ("mail", StoreKind::Maildir)]
     {
         let root = home.home().join(name);
-        if fs.exists(&root)? {
+        if (name != "mail" || home.storage.mbox.is_none()) && fs.exists(&root)? {
             let is_former = fs.exists(&root.join("mailboxes"))?
                 || fs.exists(&root.join("storage/dovecot.map.index"))?
                 || fs.exists(&root.join("storage/dovecot.map.index.log"))?;
@@ -144,11 +153,8 @@ fn found<T>(looked: Result<T>) -> Result<bool> {
     }
 }
 
-/// The magic of Dovecot's mail_crypt plugin. Roost does not have the keys.
-const ENCRYPTED: &[u8] = b"CRYPTED\x03\x07";
-
 /// Reads a whole message to compute its sizes and content id.
-fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
+pub fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
     const READ_BYTES: u64 = 1 << 20;
     let mut measure = Measure::default();
     let length = body.size()?.clamp(1, READ_BYTES);
@@ -159,12 +165,7 @@ fn examine(body: &Body, internal_date: i64) -> Result<Examined> {
             0 => break,
             count => {
                 let read = octets.get(..count).unwrap_or_default();
-                if offset == 0 && read.starts_with(ENCRYPTED) {
-                    let what = "it is encrypted by mail_crypt: decrypt the store with the previous \
-                         server first";
-                    let source = std::io::Error::new(std::io::ErrorKind::Unsupported, what);
-                    return Err(Error::new("read message", body.file().path(), source));
-                }
+
                 measure.feed(read);
                 offset += count as u64;
             }

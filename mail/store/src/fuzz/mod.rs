@@ -117,7 +117,7 @@ pub fn store(data: &[u8]) {
 /// Reads a decoded message, up to [`READ_BYTES_MAX`].
 fn octets(fs: &dyn Fs, at: &Location, extent: &dovecot::BodyExtent) -> nfs_compat::Result<Vec<u8>> {
     let (mut plain, mut octets, mut piece) =
-        (dovecot::DecodedMessage::open(fs, at, extent)?, Vec::new(), [0; 4096]);
+        (dovecot::DecodedMessage::open(fs, at, extent, &Default::default())?, Vec::new(), [0; 4096]);
     while octets.len() < READ_BYTES_MAX
         && let count @ 1.. = plain.read_at(&mut piece, octets.len() as u64)?
     {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use account::Now;
+use account::api::admin::Conversion;
 use account::inspect::altmove;
 use auth::UserRecord;
 use clap::Args;
@@ -15,8 +16,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, for_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, open, resolve_users};
 use crate::cli::target::{CommandTarget, OutputShape};
-use crate::time;
-use crate::time::format;
+use crate::time::{self, format};
 
 /// Number of files processed between progress updates.
 const FILES_AT_A_TIME: u32 = 16;
@@ -67,13 +67,21 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
     let turn = |record: UserRecord| {
         async move {
             let user = record.user.as_str().to_owned();
-            let direction = move_direction(context, &record, before).await?;
-            match move_files(context, record, direction, many).await? {
+            let moved = if context.running.config.mail.moves_to_objects() {
+                move_objects(context, record, before, many).await?
+            } else {
+                let direction = move_direction(context, &record, before).await?;
+                move_files(context, record, direction, many).await?
+            };
+            match moved {
                 Some(moved) => Ok(Some(summarize(&user, &moved, args.reverse))),
                 None if many => Ok(None),
                 None => {
                     let why = "only an mdbox or sdbox that Roost writes has an alternative storage";
-                    Err(Failure::new(Exit::Data, format!("{user} gets new mail into a Maildir: {why}")))
+                    Err(Failure::new(
+                        Exit::Data,
+                        format!("{user} gets new mail into a Maildir or bucket: {why}"),
+                    ))
                 }
             }
         }
@@ -92,7 +100,7 @@ async fn move_direction(
     let Some(before_unix_s) = before else { return Ok(AltMoveDirection::Back) };
     let (config, services) = (&context.running.config, &context.running.services);
     // Stores record this path, so it must not depend on the working directory.
-    let Some(Ok(alternative)) = config.mail.alternative.as_ref().map(std::path::absolute) else {
+    let Some(Ok(alternative)) = config.mail.alternative_volume().map(std::path::absolute) else {
         return Err(Failure::new(Exit::Config, "there is no alternative storage: set mail.alternative"));
     };
     let home = services.homes.home_below(&alternative, record);
@@ -128,6 +136,27 @@ async fn move_files(
         }
     }
     Ok(Some(moving.moved().clone()))
+}
+
+/// Each message becomes an object, which counts as one file.
+async fn move_objects(
+    context: &Context,
+    record: UserRecord,
+    before: Option<i64>,
+    many: bool,
+) -> Result<Option<AltMoveProgress>, Failure> {
+    let one = open(context, record, many).await?;
+    if !altmove::applies(&one.reader()?) {
+        return Ok(None);
+    }
+    let wanted =
+        before.map_or(Conversion::FromObjects, |before_unix_s| Conversion::ToObjects { before_unix_s });
+    let done = super::convert::convert(context, &one, wanted).await?;
+    Ok(Some(AltMoveProgress {
+        files: done.converted,
+        bytes: done.bytes,
+        damaged: done.unreadable.iter().map(Into::into).collect(),
+    }))
 }
 
 fn move_batch(mut moving: AltMove) -> nfs_compat::Result<AltMove> {

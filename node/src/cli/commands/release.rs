@@ -13,7 +13,7 @@ use model::{MailboxId, MailboxName};
 use nfs_compat::Fs;
 use serde_json::json;
 use store::body::Body;
-use store::dovecot::release::{Mailbox, Message, Release, ReleaseError, ReleaseFormat, SCRIPTS};
+use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseError, ReleaseFormat, SCRIPTS};
 use store::dovecot::{Guids, MaildirQuota};
 
 use crate::cli::exit::{Exit, Failure};
@@ -50,6 +50,7 @@ enum Format {
     Maildir,
     Mdbox,
     Sdbox,
+    Mbox,
 }
 
 impl From<Format> for ReleaseFormat {
@@ -58,6 +59,7 @@ impl From<Format> for ReleaseFormat {
             Format::Maildir => Self::Maildir,
             Format::Mdbox => Self::Mdbox,
             Format::Sdbox => Self::Sdbox,
+            Format::Mbox => Self::Mbox,
         }
     }
 }
@@ -98,6 +100,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         snapshot: Arc::clone(&snapshot),
         reader,
         guids,
+        encoding: services.spool.encoding().clone(),
         latest: Box::new(move || account.snapshot()),
     };
     let out = context.out.blocking();
@@ -114,7 +117,14 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
             Some((name.as_str(), entry.view.as_ref().and(entry.special_use)?.as_str()))
         })
         .collect();
-    let (option, setting, why) = if needs_fs_layout {
+    let mbox_options = [":DIRNAME=", ", mailbox_directory_name = "].map(|key| format!("{key}{MBOX_FILE}"));
+    let (option, setting, why) = if needs_fs_layout && args.to == Format::Mbox {
+        (
+            &*mbox_options[0],
+            &*mbox_options[1],
+            "Folders are directories, because some have both messages and subfolders.\n",
+        )
+    } else if needs_fs_layout {
         (
             ":LAYOUT=fs",
             ", mailbox_list_layout = fs",
@@ -203,6 +213,7 @@ struct ReleaseSource {
     snapshot: Arc<Snapshot>,
     reader: Reader,
     guids: Guids,
+    encoding: store::transform::Encoding,
     /// Returns the account's current snapshot.
     latest: Box<dyn Fn() -> Option<Arc<Snapshot>> + Send>,
 }
@@ -225,7 +236,7 @@ fn release(
 ) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
     let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
     let names = views(&all.snapshot).map(|(name, _)| name);
-    let begun = Release::begin(fs, root, to, names, now)?;
+    let begun = Release::begin(fs, root, to, names, now)?.with_encoding(all.encoding.clone());
     write_contents(begun, all, out).map_err(|failure| {
         let root = root.display();
         let message =

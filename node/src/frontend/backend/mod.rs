@@ -726,6 +726,7 @@ fn reply_without_quorum(joined: &SessionAccount, request: &Request) -> Result<Ac
         | Request::Settle
         | Request::RebuildIndex
         | Request::Purge
+        | Request::Convert(_)
         | Request::Restore(_) => Err(Refused::NoMajority),
     }
 }

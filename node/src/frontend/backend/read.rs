@@ -127,6 +127,8 @@ fn read_octets(
         Err(error) => return (Err(failed(error)), None),
     };
     match body.read_wire(offset, length as usize) {
+        // An idle session must not keep the buffers of a decompressor.
+        Ok(octets) if offset + u64::from(length) >= message.wire_size => (Ok(octets.into()), None),
         Ok(octets) => (Ok(octets.into()), Some((mailbox, message.entry, body))),
         Err(error) => (Err(ReadFailed::Failed(error.to_string())), None),
     }

@@ -1,5 +1,6 @@
 //! Operator requests that need the owner: verify, explain, purge and restore.
 
+pub(crate) mod convert;
 pub mod explain;
 pub(crate) mod purge;
 pub mod restore;

@@ -17,6 +17,11 @@ use crate::owner::persist::writeback::hold_cutoff;
 
 impl Owner {
     pub(crate) fn purge(&mut self, now: Now) -> Result<Reply, Refused> {
+        // An account that is opened only for the purge may be closed before its first tick.
+        while self.next_autoexpunge().is_some_and(|due_us| due_us <= now.unix_us) {
+            self.autoexpunge(now);
+            self.commit_now(now)?;
+        }
         // A Maildir has no shared files to purge.
         let Some(dbox) = Arc::clone(&self.setup.format).into_dbox() else {
             return Ok(Reply::Purged(Freed::default()));

@@ -17,7 +17,11 @@ impl Owner {
             }
             Restore::Held => Restored::Held(self.list_retained(now)),
             Restore::Undelete { mailbox, name } => Restored::Undeleted(self.undelete(now, mailbox, &name)?),
-            Restore::Expunged => Restored::Expunged(self.list_expunged(now)),
+            Restore::Expunged => Restored::Expunged(self.list_expunged(now, Vec::new())),
+            Restore::AllRetained => {
+                Restored::Expunged(self.list_expunged(now, self.in_deleted_mailboxes(now)))
+            }
+            Restore::Protection => Restored::Protected(self.deletion_obstacle(now)),
             Restore::Unexpunge { messages, into } => {
                 Restored::Undeleted(self.unexpunge(now, &messages, &into)?)
             }

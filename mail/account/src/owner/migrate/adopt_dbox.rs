@@ -52,7 +52,7 @@ impl Owner {
         let store = self.setup.format.legacy_store().map_err(|error| refused_by_disk(&error))?;
         // This must be the first record. After a crash, an account with only other records would seem to have
         // no legacy store.
-        if store.is_some() || self.has_legacy_maildir(now) {
+        if store.is_some() || self.setup.home.storage.mbox.is_some() || self.has_legacy_maildir(now) {
             self.set_adopting_store(now, true);
             self.commit_now(now)?;
         }
@@ -60,6 +60,7 @@ impl Owner {
         // After a journal loss the legacy scripts are outdated: the current ones were in the journal.
         if !self.recovery.lost_state {
             self.adopt_scripts(now)?;
+            self.adopt_mboxes(now)?;
         }
         let Some(store) = store else { return Ok(()) };
         self.report_legacy_damage(&store.root, &store.damage);
@@ -143,7 +144,7 @@ impl Owner {
         self.issue(stamp, Op::Metadata { mailbox: None, key, value });
     }
 
-    fn commit_now(&mut self, now: Now) -> Result<(), Refused> {
+    pub(crate) fn commit_now(&mut self, now: Now) -> Result<(), Refused> {
         self.finish_batch(now, Vec::new());
         self.check_healthy()
     }

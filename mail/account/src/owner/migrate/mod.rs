@@ -6,3 +6,4 @@ pub mod import;
 pub(crate) mod legacy_damage;
 pub mod legacy_metadata;
 pub(crate) mod legacy_modseq;
+mod mbox;

@@ -22,6 +22,7 @@ use crate::api::admin::RetainedMailbox;
 use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
+use crate::owner::ops::retained_messages::ExpungedEntry;
 
 /// Bounds the walk up the hierarchy, because concurrent renames can make parents form a cycle.
 const LEVELS_MAX: usize = 100;
@@ -41,13 +42,16 @@ impl Owner {
     pub(crate) fn retained_mailboxes(&self, now: Now) -> BTreeSet<MailboxId> {
         let deleted = self.image.deleted.iter();
         deleted
-            .filter(|(_, at_ms)| now.unix_ms() < self.retained_until_ms(**at_ms))
+            .filter(|(_, at_ms)| {
+                now.unix_ms() < self.retained_until_ms(**at_ms) || self.legal_hold().is_some()
+            })
             .map(|(id, _)| *id)
             .collect()
     }
 
     fn retained_until_ms(&self, deleted_ms: u64) -> u64 {
-        let hold_ms = u64::try_from(self.setup.limits.hold.as_millis()).unwrap_or(u64::MAX);
+        let hold_ms = u64::try_from(self.setup.limits.hold.max(self.setup.limits.retention).as_millis())
+            .unwrap_or(u64::MAX);
         deleted_ms.saturating_add(hold_ms)
     }
 
@@ -101,6 +105,21 @@ impl Owner {
         let mut held: Vec<_> = held.filter(|held| held.messages > 0).collect();
         held.sort_by(|a, b| (&a.name, a.deleted).cmp(&(&b.name, b.deleted)));
         held
+    }
+
+    /// Describes the messages of retained mailboxes as if they had been expunged.
+    pub(crate) fn in_deleted_mailboxes(&self, now: Now) -> Vec<(EntryId, ExpungedEntry, EntryHeader)> {
+        let describe = |mailbox| {
+            self.retained_in(mailbox).into_iter().map(move |RetainedMessage { entry, header, uid }| {
+                let uid = uid.map_or(model::Uid::FIRST, |(_, uid)| uid);
+                (
+                    entry,
+                    ExpungedEntry { mailbox, uid, stamp: Stamp::ZERO, is_kept_back: false, is_back: false },
+                    header,
+                )
+            })
+        };
+        self.retained_mailboxes(now).into_iter().flat_map(describe).collect()
     }
 
     pub(crate) fn last_name(&self, mailbox: MailboxId) -> Option<MailboxName> {

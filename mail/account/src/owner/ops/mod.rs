@@ -11,6 +11,7 @@ pub(crate) mod limits;
 pub(crate) mod mailboxes;
 pub mod metadata;
 pub mod retained_messages;
+pub mod retention;
 pub mod scripts;
 pub mod sieve_history;
 pub(crate) mod uid;

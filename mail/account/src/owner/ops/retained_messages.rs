@@ -5,6 +5,7 @@
 //!   message stays in the state without a mailbox, and the store keeps its body. It is invisible to clients
 //!   and uses no quota.
 //! - If the volume is full, the owner releases retained messages at its next check.
+//! - A legal hold or retention period ([`super::retention`]) overrides both limits.
 //! - A restored message is a copy with a new UID. Clients have seen the old UID expunged (I8), and peer sites
 //!   may have dropped the entry.
 
@@ -60,20 +61,24 @@ impl Owner {
             .image
             .expunged
             .iter()
-            .filter(move |(_, gone)| has_room && self.is_within_retention(gone, now));
+            .filter(move |(entry, gone)| self.is_within_retention(**entry, gone, now, has_room));
         held.filter_map(|(entry, gone)| {
             Some((*entry, gone, self.image.state.entry(*entry)?.header().clone()))
         })
     }
 
-    fn is_within_retention(&self, gone: &ExpungedEntry, now: Now) -> bool {
+    fn is_within_retention(&self, entry: EntryId, gone: &ExpungedEntry, now: Now, has_space: bool) -> bool {
         let hold_ms = u64::try_from(self.setup.limits.hold_expunged.as_millis()).unwrap_or(u64::MAX);
-        !gone.is_back && now.unix_ms() < gone.stamp.unix_ms().saturating_add(hold_ms)
+        !gone.is_back
+            && (has_space && now.unix_ms() < gone.stamp.unix_ms().saturating_add(hold_ms)
+                || self.must_keep(entry, now))
     }
 
     fn is_retained(&self, entry: EntryId, now: Now) -> bool {
-        self.image.expunged.get(&entry).is_some_and(|gone| self.is_within_retention(gone, now))
-            && self.has_free_space()
+        self.image
+            .expunged
+            .get(&entry)
+            .is_some_and(|gone| self.is_within_retention(entry, gone, now, self.has_free_space()))
     }
 
     pub(crate) fn has_free_space(&self) -> bool {
@@ -94,8 +99,11 @@ impl Owner {
     /// Releases the messages whose retention has expired, or all of them if the volume is full.
     pub(crate) fn expire_expunged(&mut self, now: Now) {
         let has_room = self.has_free_space();
-        let over =
-            self.image.expunged.iter().filter(|(_, gone)| !has_room || !self.is_within_retention(gone, now));
+        let over = self
+            .image
+            .expunged
+            .iter()
+            .filter(|(entry, gone)| !self.is_within_retention(**entry, gone, now, has_room));
         let over: Vec<_> = over.map(|(entry, gone)| (*entry, *gone)).collect();
         for (entry, gone) in over {
             self.image.expunged.remove(&entry);
@@ -105,13 +113,20 @@ impl Owner {
         }
     }
 
-    /// Lists the restorable messages, except those that still have a visible copy.
-    pub(crate) fn list_expunged(&self, now: Now) -> ExpungedMail {
+    /// Lists the restorable messages and `others`, except those that still have a visible copy.
+    pub(crate) fn list_expunged(
+        &self,
+        now: Now,
+        others: Vec<(EntryId, ExpungedEntry, EntryHeader)>,
+    ) -> ExpungedMail {
         let builder = &self.image.view_builder;
         let shown: HashSet<MessageId> =
             builder.views().flat_map(|(_, view)| view.iter().map(|message| message.message)).collect();
         let mut last: BTreeMap<MessageId, (EntryId, &ExpungedEntry, EntryHeader)> = BTreeMap::new();
-        let held = self.retained_expunged(now).filter(|(entry, ..)| builder.pending.has_body(*entry));
+        let held = self
+            .retained_expunged(now)
+            .chain(others.iter().map(|(entry, gone, header)| (*entry, gone, header.clone())))
+            .filter(|(entry, ..)| builder.pending.has_body(*entry));
         for held in held.filter(|(.., header)| !shown.contains(&header.message)) {
             if last.get(&held.2.message).is_none_or(|last| last.1.stamp < held.1.stamp) {
                 last.insert(held.2.message, held);
@@ -205,7 +220,8 @@ impl Owner {
         burst.of = burst.of.max(self.snapshot.messages).max(burst.removed);
         if !burst.is_logged && is_burst(burst.removed, burst.of) {
             burst.is_logged = true;
-            let is_kept = !self.setup.limits.hold_expunged.is_zero();
+            let is_kept = !self.setup.limits.hold_expunged.max(self.setup.limits.retention).is_zero()
+                || self.image.state.metadata_value(super::retention::LEGAL_HOLD).is_some();
             let advice = if is_kept {
                 "`roost undelete` restores them"
             } else {

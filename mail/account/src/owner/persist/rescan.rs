@@ -371,6 +371,11 @@ impl Owner {
             let examined = match examined {
                 // The file disappeared during the scan.
                 Err(error) if error.is_not_found() => continue,
+                // Skipping the file would cost the message its UID.
+                Err(error) if store::format::dbox::is_unmounted(&error) && self.is_adopting(id) => {
+                    self.scan.missing_key = Some(error.to_string());
+                    return Err(refused_by_disk(&error));
+                }
                 Err(error) if self.must_defer_adoption(id, &error) => return Err(refused_by_disk(&error)),
                 Err(error) => {
                     self.scan.has_unreadable = true;

@@ -77,6 +77,7 @@ impl Owner {
             self.log_failure("cannot assign UIDs to messages from another site", &refused);
         }
         self.check_read_failures(now);
+        self.autoexpunge(now);
         if self.has_pending() {
             self.finish_batch(now, Vec::new());
         }
@@ -135,6 +136,7 @@ impl Owner {
             early,
             self.recovery.suspects.next_unix_us(),
             self.next_eviction(),
+            self.next_autoexpunge(),
             self.next_page_fetch(),
         ]
         .into_iter()

@@ -154,9 +154,16 @@ impl AccountImage {
         }
         let mut shows = false;
         for entry in entries {
+            // A conversion gives a visible message a new base.
+            let is_converted = self
+                .view_builder
+                .visible(*entry)
+                .zip(self.state.entry(*entry))
+                .is_some_and(|((_, shown), known)| *shown.base != *known.header().base);
+            let pending = &mut self.view_builder.pending;
             pending.body_arrived(*entry);
             // Any entry that was not lost may have been hidden until now. Replay cannot tell which.
-            if !pending.lost.remove(entry) {
+            if !pending.lost.remove(entry) && !is_converted {
                 shows = true;
             } else if let (Some(placement), Some(known)) =
                 (self.state.place_of(*entry), self.state.entry(*entry))

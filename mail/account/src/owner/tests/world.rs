@@ -127,6 +127,7 @@ pub(super) struct World {
     /// The account's store format.
     pub(super) kind: StoreKind,
     pub(super) runs: u64,
+    pub(super) storage: store::paths::StorageOptions,
     /// Paging settings. The page file is on a separate simulated disk.
     pub(super) paging: PagingOptions,
 }
@@ -158,6 +159,7 @@ impl World {
             rollback: Arc::new(RollbackState::confirmed()),
             kind: StoreKind::Maildir,
             runs: 0,
+            storage: Default::default(),
             paging: PagingOptions::page_everything(Arc::new(SimFs::new(8)), "/pages".into()),
         }
     }
@@ -172,7 +174,7 @@ impl World {
         let epoch = Epoch::new(1, self.epoch);
         self.witness.grant(epoch);
         let fs = Arc::clone(&self.fs);
-        let home = Home::recognise(&*fs, Path::new("/mail/ada"))?;
+        let home = Home::recognise(&*fs, Path::new("/mail/ada"))?.with_storage(self.storage.clone());
         Ok(Setup {
             account: account(),
             user: "ada".to_owned(),
@@ -217,7 +219,8 @@ impl World {
         // Use a different node number for each message, so that opening the next spool does not sweep it
         // away.
         let node = (self.runs % 250) as u8;
-        let spool = Spool::open(Arc::clone(&self.fs), Path::new("/mail"), node, self.runs);
+        let spool = Spool::open(Arc::clone(&self.fs), Path::new("/mail"), node, self.runs)
+            .with_encoding(self.storage.encoding.clone());
         let mut incoming = spool.begin();
         incoming.write(octets)?;
         // A real node keeps a single message in memory. Alternate between that and a spool file.

@@ -243,6 +243,7 @@ impl Guest {
             | Request::MoveHomes { .. }
             | Request::RebuildIndex
             | Request::Purge
+            | Request::Convert(_)
             | Request::Restore(_) => return Err(denied()),
         })
     }

@@ -633,6 +633,7 @@ impl World {
             | Request::Settle
             | Request::RebuildIndex
             | Request::Purge
+            | Request::Convert(_)
             | Request::Restore(_) => Ok(Reply::Done),
         }
     }

@@ -77,7 +77,7 @@ impl DboxMetadata {
         tree::name(&levels)
     }
 
-    /// Encodes the block for an uncompressed message without external attachments, including the magic and
+    /// Encodes the block for a message without external attachments, including the magic and
     /// the final empty line.
     pub(crate) fn write(&self) -> Vec<u8> {
         let mut text = String::new();
@@ -85,6 +85,7 @@ impl DboxMetadata {
             value.into_iter().for_each(|value| text.push_str(&format!("{key}{value}\n")));
         };
         line('R', self.received.map(|received| format!("{received:x}")));
+        line('Z', self.plain_size.map(|size| format!("{size:x}")));
         line('V', self.wire_size.map(|size| format!("{size:x}")));
         line('P', self.pop3_uidl.as_deref().map(str::to_owned));
         line('O', self.pop3_order.map(|order| order.to_string()));

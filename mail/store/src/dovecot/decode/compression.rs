@@ -9,10 +9,10 @@ use super::lz4::Lz4;
 const WINDOW_BYTES_MAX: u32 = 128 << 20;
 /// Length of the longest magic.
 pub(super) const MAGIC_BYTES_MAX: usize = 15;
-pub(super) const LZ4_MAGIC: &[u8; 15] = b"Dovecot-LZ4\x0d\x2a\x9b\xc5";
+pub(crate) const LZ4_MAGIC: &[u8; 15] = b"Dovecot-LZ4\x0d\x2a\x9b\xc5";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CompressionFormat {
+pub enum CompressionFormat {
     Gzip,
     Bzip2,
     Xz,
@@ -41,11 +41,9 @@ impl CompressionFormat {
             Self::Bzip2 => Box::new(bzip2_rs::DecoderReader::new(packed)),
             Self::Xz => Box::new(lzma_rust2::XzReader::new_mem_limit(packed, true, WINDOW_BYTES_MAX / 1024)),
             Self::Zstd => {
-                let decoder = ruzstd::decoding::StreamingDecoder::new_with_max_window_size(
-                    packed,
-                    u64::from(WINDOW_BYTES_MAX),
-                );
-                Box::new(decoder.map_err(io::Error::other)?)
+                let mut decoder = zstd::Decoder::with_buffer(packed)?;
+                decoder.window_log_max(WINDOW_BYTES_MAX.ilog2())?;
+                Box::new(decoder)
             }
             Self::Lz4 => Box::new(Lz4::new(packed)?),
         })

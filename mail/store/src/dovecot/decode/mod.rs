@@ -1,4 +1,4 @@
-//! Reads the original bytes of a message from a Dovecot store, undoing compression and attachment extraction.
+//! Reads the original bytes of a message from a Dovecot store, undoing encryption, compression and attachment extraction.
 //!
 //! Invariants:
 //! - A range of an uncompressed body is read directly from its file.
@@ -7,22 +7,24 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use nfs_compat::{Error, ErrorKind, File, Fs, Result};
+use parking_lot::Mutex;
 
 use super::dbox::metadata::MAGIC;
 use super::dbox::{HEADER_BYTES, read_at};
 use super::extent::{Attachment, BodyExtent};
 use super::legacy::Location;
-
-mod attachment;
-mod compression;
-mod file;
-mod lz4;
-
+use crate::read_only::ReadOnlyFile;
+use crate::transform::{Encoding, StoredForm};
 use attachment::AttachmentReader;
 use compression::{CompressionFormat, MAGIC_BYTES_MAX};
-pub use file::DecodedFile;
+
+mod attachment;
+pub(super) mod compression;
+mod decrypt;
+mod lz4;
 
 const SKIP_BYTES: usize = 64 * 1024;
 /// A body that looks compressed and has no known decoded size is decompressed once to measure it. If it
@@ -35,6 +37,7 @@ pub struct DecodedMessage {
     /// Contiguous ranges that cover the whole message, in order.
     parts: Vec<DecodedRange>,
     size: u64,
+    form: StoredForm,
 }
 
 struct DecodedRange {
@@ -51,42 +54,93 @@ enum Source {
 
 impl DecodedMessage {
     /// Opens a message of the store at `at`.
-    pub fn open(fs: &dyn Fs, at: &Location, extent: &BodyExtent) -> Result<Self> {
+    pub fn open(fs: &dyn Fs, at: &Location, extent: &BodyExtent, encoding: &Encoding) -> Result<Self> {
         let stored =
             StoredRange { file: open_file(fs, at, extent)?, offset: extent.offset, length: extent.stored };
         stored.check_not_purged()?;
         let attached = extent.attachments.iter().fold(0, |sum: u64, part| sum.saturating_add(part.length));
-        let (body, body_size) = Body::recognise(stored, extent.plain.saturating_sub(attached))?;
-        let size = body_size.saturating_add(attached);
-        let parts = lay_out(fs, at, &extent.attachments, body_size, size)?;
-        Ok(Self { body, parts, size })
+        // If the store records the stored length as the size, it may not know the decoded one.
+        let recorded = Some(extent.plain.saturating_sub(attached)).filter(|size| *size != extent.stored);
+        let body = Self::of_encoded(stored.file, (stored.offset, stored.length), recorded, encoding)?;
+        let size = body.size.saturating_add(attached);
+        Ok(Self { parts: lay_out(fs, at, &extent.attachments, body.size, size)?, size, ..body })
     }
 
-    /// True if the file starts with the magic of a compression format.
-    pub(crate) fn is_compressed(file: &dyn File) -> Result<bool> {
-        let mut first = [0; MAGIC_BYTES_MAX];
-        let filled = file.read_at(&mut first, 0)?;
-        Ok(CompressionFormat::of(&first[..filled]).is_some())
+    /// Returns whether the file starts with the magic of encryption, and whether with that of compression.
+    pub(crate) fn sniff(file: &dyn File) -> Result<(bool, bool)> {
+        let first = read_at(file, 0, MAGIC_BYTES_MAX)?;
+        Ok((first.starts_with(crypt::MAGIC), CompressionFormat::of(&first).is_some()))
     }
 
-    /// Decompresses a whole file to measure it. Returns `None` if it is not compressed or the stream is
-    /// damaged.
-    pub(crate) fn unpacked_size(file: &Arc<dyn File>) -> Result<Option<u64>> {
-        let plain = Self::of_file(Arc::clone(file), file.metadata()?.length)?;
-        Ok(matches!(plain.body, Body::Packed { .. }).then_some(plain.size))
+    /// Opens a range in which Roost stored a message of `size` bytes.
+    pub(crate) fn of_range(
+        file: Arc<dyn File>,
+        (offset, length): (u64, u64),
+        size: u64,
+        encoding: &Encoding,
+    ) -> Result<Self> {
+        if length != size {
+            return Self::of_encoded(file, (offset, length), Some(size), encoding);
+        }
+        Ok(Self::whole(Body::Plain(StoredRange { file, offset, length }), size, StoredForm::default()))
     }
 
-    /// Opens a range of a file that holds a message verbatim.
-    pub(crate) fn of_range(file: Arc<dyn File>, offset: u64, length: u64) -> Self {
-        let body = Body::Plain(StoredRange { file, offset, length });
-        Self { body, parts: vec![DecodedRange { start: 0, length, source: Source::Body(0) }], size: length }
+    /// Opens a range by its magic. Without a `size`, it is decompressed once to measure it, and is taken verbatim if that fails.
+    pub(crate) fn of_encoded(
+        file: Arc<dyn File>,
+        (offset, length): (u64, u64),
+        size: Option<u64>,
+        encoding: &Encoding,
+    ) -> Result<Self> {
+        let (mut stored, mut form, mut first) =
+            (StoredRange { file, offset, length }, StoredForm::default(), [0; MAGIC_BYTES_MAX]);
+        let mut filled = stored.fill(&mut first, 0)?;
+        if first.starts_with(crypt::MAGIC) {
+            let (plain, key) = decrypt::decrypt(&stored, &encoding.private_keys)?;
+            (filled, stored, form.key) = (plain.fill(&mut first, 0)?, plain, Some(key));
+        }
+        let length = stored.length;
+        if let Some(packing) = CompressionFormat::of(&first[..filled])
+            && let Some(size) = match size {
+                // Dovecot may write a stream that is exactly as long as its message.
+                Some(size) if size == length => {
+                    unpacked_size(&stored, packing, size).filter(|found| *found == size)
+                }
+                Some(size) => Some(size),
+                None => unpacked_size(&stored, packing, UNKNOWN_BYTES_MAX),
+            }
+        {
+            form.compression = Some(packing);
+            return Ok(Self::whole(
+                Body::Packed { unpacked: unpack(&stored, packing)?, stored, packing },
+                size,
+                form,
+            ));
+        }
+        Ok(Self::whole(Body::Plain(stored), length, form))
     }
 
-    /// Opens a file that holds one message. `size` is the decompressed size.
-    pub(crate) fn of_file(file: Arc<dyn File>, size: u64) -> Result<Self> {
-        let length = file.metadata()?.length;
-        let (body, size) = Body::recognise(StoredRange { file, offset: 0, length }, size)?;
-        Ok(Self { body, parts: vec![DecodedRange { start: 0, length: size, source: Source::Body(0) }], size })
+    fn whole(body: Body, size: u64, form: StoredForm) -> Self {
+        Self {
+            body,
+            parts: vec![DecodedRange { start: 0, length: size, source: Source::Body(0) }],
+            size,
+            form,
+        }
+    }
+
+    pub(crate) fn form(&self) -> StoredForm {
+        self.form
+    }
+
+    /// `modified` is the modification time that the body's file will report.
+    pub(crate) fn into_body(self, is_wire: bool, modified: SystemTime) -> crate::body::Body {
+        let (path, size, form) = (self.body.path().to_owned(), self.size, self.form);
+        let message = Mutex::new(self);
+        let mut file =
+            ReadOnlyFile::new(&path, size, move |buffer, offset| message.lock().read_at(buffer, offset));
+        file.modified = modified;
+        crate::body::Body::new(Box::new(file), is_wire).with_form(form)
     }
 
     /// Returns the decoded size in bytes, with the stored line endings.
@@ -220,7 +274,10 @@ struct Stream {
 
 impl std::io::Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let count = self.stored.read_at(buffer, self.at).map_err(std::io::Error::other)?;
+        let count = self
+            .stored
+            .read_at(buffer, self.at)
+            .map_err(|error| std::io::Error::new(error.source.kind(), error))?;
         self.at += count as u64;
         Ok(count)
     }
@@ -243,23 +300,6 @@ impl Body {
         match self {
             Self::Plain(stored) | Self::Packed { stored, .. } => stored.file.path(),
         }
-    }
-
-    /// Detects compression. `size` is the decoded size according to the store. Returns the body and its
-    /// actual size.
-    fn recognise(stored: StoredRange, size: u64) -> Result<(Self, u64)> {
-        let mut first = [0; MAGIC_BYTES_MAX];
-        let filled = stored.fill(&mut first, 0)?;
-        let length = stored.length;
-        let Some(packing) = CompressionFormat::of(&first[..filled]) else {
-            return Ok((Self::Plain(stored), length));
-        };
-        // A message may just happen to start with a compression magic. Compression usually changes the size,
-        // so if the sizes are equal, test whether the body decompresses.
-        let size = if size == length { unpacked_size(&stored, packing) } else { Some(size) };
-        let Some(size) = size else { return Ok((Self::Plain(stored), length)) };
-        let unpacked = unpack(&stored, packing)?;
-        Ok((Self::Packed { stored, packing, unpacked }, size))
     }
 
     fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
@@ -299,11 +339,11 @@ fn unpack(stored: &StoredRange, packing: CompressionFormat) -> Result<Decompress
 }
 
 /// Returns the decompressed size, or `None` if the body does not decompress.
-fn unpacked_size(stored: &StoredRange, packing: CompressionFormat) -> Option<u64> {
+fn unpacked_size(stored: &StoredRange, packing: CompressionFormat, limit: u64) -> Option<u64> {
     let mut unpacked = unpack(stored, packing).ok()?;
     let mut skipped = vec![0; SKIP_BYTES];
     while unpacked.read(&mut skipped, stored).ok()? > 0 {
-        if unpacked.at > UNKNOWN_BYTES_MAX {
+        if unpacked.at > limit {
             return None;
         }
     }

@@ -49,7 +49,7 @@ fn read(plain: &mut DecodedMessage, offset: u64, length: usize) -> Vec<u8> {
 fn a_compressed_message_is_read_in_any_order() {
     let text = format!("Subject: packed\n\n{}", "one line like another\n".repeat(40)).into_bytes();
     let (fs, extent) = stored(XZ, text.len() as u64);
-    let mut plain = DecodedMessage::open(&fs, &location(), &extent).unwrap();
+    let mut plain = DecodedMessage::open(&fs, &location(), &extent, &Default::default()).unwrap();
     assert_eq!(plain.size(), text.len() as u64);
     for (offset, length) in [(500, 100), (0, 10), (10, 2000), (897, 1)] {
         let end = text.len().min(offset + length);
@@ -61,7 +61,7 @@ fn a_compressed_message_is_read_in_any_order() {
 fn a_message_that_only_looks_compressed_is_returned_verbatim() {
     let text = b"BZh9 is how some files begin\n";
     let (fs, extent) = stored(text, text.len() as u64);
-    let mut plain = DecodedMessage::open(&fs, &location(), &extent).unwrap();
+    let mut plain = DecodedMessage::open(&fs, &location(), &extent, &Default::default()).unwrap();
     assert_eq!(read(&mut plain, 0, 100), text);
 }
 
@@ -69,7 +69,7 @@ fn a_message_that_only_looks_compressed_is_returned_verbatim() {
 fn a_truncated_message_is_an_error() {
     let (fs, mut extent) = stored(b"text", 40);
     extent.stored = 40;
-    let mut plain = DecodedMessage::open(&fs, &location(), &extent).unwrap();
+    let mut plain = DecodedMessage::open(&fs, &location(), &extent, &Default::default()).unwrap();
     let mut octets = [0; 40];
     assert_eq!(plain.read_at(&mut octets, 0).unwrap(), 6);
     assert!(plain.read_at(&mut octets, 6).is_err());

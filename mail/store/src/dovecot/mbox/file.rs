@@ -15,6 +15,13 @@ const READ_BYTES: usize = 256 << 10;
 const HEADER_BYTES_MAX: usize = 1 << 20;
 /// Appears in the subject of the pseudo-message that holds mailbox metadata.
 const PSEUDO_SUBJECT: &[u8] = b"FOLDER INTERNAL DATA";
+/// The flags in `X-Status`.
+pub(crate) const STATUS_LETTERS: [(char, SystemFlag); 4] = [
+    ('A', SystemFlag::Answered),
+    ('F', SystemFlag::Flagged),
+    ('D', SystemFlag::Deleted),
+    ('T', SystemFlag::Draft),
+];
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 
 /// A message's position in the file and the metadata from its header.
@@ -57,9 +64,9 @@ pub(super) struct ImapBase {
     pub(super) is_pseudo_message: bool,
 }
 
-/// Returns all messages in a file, or `None` if it is not an mbox.
-pub(super) fn scan_messages(file: &dyn File) -> Result<Option<Vec<MboxEntry>>> {
-    let (mut lines, mut letters) = (Lines::new(file, 0), Vec::new());
+/// Returns all messages from an offset on, or `None` if none starts there.
+pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<MboxEntry>>> {
+    let (mut lines, mut letters) = (Lines::new(file, from), Vec::new());
     let mut open: Option<PartialEntry> = None;
     let mut follows_blank = true;
     while let Some(line) = lines.next()? {
@@ -69,6 +76,9 @@ pub(super) fn scan_messages(file: &dyn File) -> Result<Option<Vec<MboxEntry>>> {
             letters.extend(open.take().map(PartialEntry::end));
             open = Some(PartialEntry::new(line.at, line.octets.len(), sent));
             follows_blank = false;
+            continue;
+        }
+        if open.is_none() && from > 0 && is_blank(line.octets) {
             continue;
         }
         let Some(open) = &mut open else { return Ok(None) };
@@ -208,6 +218,10 @@ fn parse_from_line(line: &[u8]) -> Option<FromLineDate> {
     Some(FromLineDate { unix_s, is_local: zone.is_none() })
 }
 
+pub(crate) fn without_internal_fields(header: &[u8]) -> Vec<u8> {
+    split(header).0
+}
+
 /// Splits a header into the visible fields and the parsed internal fields.
 fn split(header: &[u8]) -> (Vec<u8>, InternalHeaders) {
     let (mut shown, mut notes) = (Vec::with_capacity(header.len()), InternalHeaders::default());
@@ -241,12 +255,7 @@ impl InternalHeaders {
         };
         match name.to_ascii_lowercase().as_str() {
             "status" => flags(&[('R', SystemFlag::Seen)]),
-            "x-status" => flags(&[
-                ('A', SystemFlag::Answered),
-                ('F', SystemFlag::Flagged),
-                ('D', SystemFlag::Deleted),
-                ('T', SystemFlag::Draft),
-            ]),
+            "x-status" => flags(&STATUS_LETTERS),
             "x-keywords" => self.keywords.extend(words.filter_map(Keyword::new)),
             "x-uid" => self.uid = words.next().and_then(|uid| uid.parse().ok()),
             "content-length" => self.length = words.next().and_then(|length| length.parse().ok()),

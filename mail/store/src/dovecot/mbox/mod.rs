@@ -8,6 +8,7 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use model::{MailboxName, Uid};
 use nfs_compat::{EntryKind, Error, File, Fs, Result};
@@ -19,10 +20,12 @@ use super::index_flags::{self, Keywords};
 use super::legacy::{LegacyMailbox, LegacyMessage, LegacyStore};
 use super::tree::NameAllocator;
 use crate::format::maildir::lists::parse_subscriptions;
-
-mod file;
-
 use file::{FromLineDate, ImapBase, MboxEntry};
+
+pub(super) mod file;
+mod served;
+
+pub use served::{MboxCursor, MboxFile, MboxScan, MboxStore};
 
 /// Deeper than any valid name. Stops symlink cycles.
 const LEVELS_MAX: usize = 64;
@@ -129,13 +132,17 @@ impl MboxReader<'_> {
     /// Returns `None` if the file is not an mbox. An empty file is an empty mailbox.
     fn mailbox(&mut self, name: MailboxName, below: &str) -> Result<Option<LegacyMailbox>> {
         let file = self.fs.open(&at(self.root, below))?;
-        let Some(letters) = file::scan_messages(&*file)? else {
+        let Some(letters) = file::scan_messages(&*file, 0)? else {
             let mut first = [0; 5];
             if file.read_at(&mut first, 0)? == 5 && &first == b"From " {
                 self.damage.report(below, "the first line is not a valid From line; left out");
             }
             return Ok(None);
         };
+        self.with_uids(name, below, &letters).map(Some)
+    }
+
+    fn with_uids(&mut self, name: MailboxName, below: &str, letters: &[MboxEntry]) -> Result<LegacyMailbox> {
         let mut mailbox = LegacyMailbox::empty(name);
         let numbers = letters.first().and_then(|letter| letter.notes.numbers);
         // An implausibly high last UID was forged by a sender.
@@ -151,7 +158,7 @@ impl MboxReader<'_> {
             uids.into_iter().zip(shown).map(|(uid, letter)| self.message(uid, letter, below)).collect();
         mailbox.messages.sort_by_key(|message| message.uid);
         self.apply_index(below, &mut mailbox)?;
-        Ok(Some(mailbox))
+        Ok(mailbox)
     }
 
     fn message(&self, uid: Uid, letter: &MboxEntry, below: &str) -> LegacyMessage {
@@ -192,6 +199,11 @@ impl MboxReader<'_> {
             return Ok(());
         }
         let read = index::read(self.fs, &self.root.join(&called), "dovecot.index", &called, self.damage)?;
+        // An empty file has no header for its UIDVALIDITY.
+        if mailbox.uid_validity.is_none() && mailbox.messages.is_empty() {
+            mailbox.uid_validity =
+                read.as_ref().map(|read| read.index.uid_validity()).filter(|validity| *validity != 0);
+        }
         let Some(read) = read.filter(|read| Some(read.index.uid_validity()) == mailbox.uid_validity) else {
             return Ok(());
         };
@@ -250,7 +262,7 @@ fn subscriptions(fs: &dyn Fs, directory: &Path, mailboxes: &[LegacyMailbox]) -> 
 /// An open mbox message, without the server's internal header fields.
 pub struct MboxMessage {
     header: Vec<u8>,
-    file: Box<dyn File>,
+    file: Arc<dyn File>,
     /// Offset and length of the body.
     text: (u64, u64),
 }
@@ -258,8 +270,10 @@ pub struct MboxMessage {
 impl MboxMessage {
     /// Opens a message. `path` is the path passed to [`read_mbox`], and `extent` comes from its result.
     pub fn open(fs: &dyn Fs, path: &Path, extent: &BodyExtent) -> Result<Self> {
-        let path = at(path, &extent.file);
-        let file = fs.open(&path)?;
+        Self::in_file(fs.open(&at(path, &extent.file))?.into(), extent)
+    }
+
+    fn in_file(file: Arc<dyn File>, extent: &BodyExtent) -> Result<Self> {
         let end = extent.offset.saturating_add(extent.stored);
         if let Some((header, text)) = file::header(&*file, extent.offset)?
             && let Some(length) = end.checked_sub(text)
@@ -268,7 +282,7 @@ impl MboxMessage {
             return Ok(Self { header, file, text: (text, length) });
         }
         let changed = std::io::Error::other("the mailbox has changed since it was scanned: try again");
-        Err(Error::new("read message in", &path, changed))
+        Err(Error::new("read message in", file.path(), changed))
     }
 
     /// Reads up to the buffer's length; 0 only at the end.

@@ -16,7 +16,7 @@ use nfs_compat::{Fs, Result};
 use super::cache::SaveDates;
 use super::mailbox_index::MailboxIndexWriter;
 use super::mdbox::ENTRY_BYTES_MAX;
-use super::{Mailbox, Message, SCRIPTS, UNFINISHED, copy, put};
+use super::{Mailbox, Message, SCRIPTS, UNFINISHED, put};
 use crate::body::Body;
 use crate::dovecot::Layout;
 use crate::format::maildir::filename::{self, ParsedFileName};
@@ -24,6 +24,7 @@ use crate::format::maildir::keywords::Keywords;
 use crate::format::maildir::layout::directory_name;
 use crate::format::maildir::lists::{UIDLIST, Uidlist, UidlistLine, uidlist_text};
 use crate::format::maildir::{base_epoch, unix_seconds, unix_time};
+use crate::transform::Encoding;
 
 /// After this many seconds, the kernel has written back any change to a file without an explicit sync.
 const WRITTEN_BACK_S: i64 = 60 * 60;
@@ -100,14 +101,14 @@ impl MaildirMailbox {
         Ok(Self { fs, path, letters, first_recent, now_unix_s, uidlist, marks, save_dates })
     }
 
-    pub(super) fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
+    pub(super) fn push(&mut self, message: &Message<'_>, body: &Body, encoding: &Encoding) -> Result<()> {
         let size = body.size()?;
         let base = base(message, size);
         let letters = self.letters.letters(&*self.fs, &self.path, message.keywords)?;
         let suffix = filename::suffix(old_suffix(body), message.flags, &letters);
         let is_fresh = message.uid.get() >= self.first_recent && suffix == ":2,";
         let name = if is_fresh { format!("new/{base}") } else { format!("cur/{base}{suffix}") };
-        self.store(&self.path.join(name), message, body)?;
+        self.store(&self.path.join(name), message, body, encoding)?;
         let named = filename::sizes(&base);
         // Fields in the UID list cannot contain spaces.
         let guid = (message.guid != base).then(|| {
@@ -128,7 +129,7 @@ impl MaildirMailbox {
 
     /// Hard-links the message's file. Copies the message instead if linking fails, or if the file is not
     /// exactly the message with the right mtime.
-    fn store(&self, to: &Path, message: &Message<'_>, body: &Body) -> Result<()> {
+    fn store(&self, to: &Path, message: &Message<'_>, body: &Body, encoding: &Encoding) -> Result<()> {
         let file = body.file();
         let (opened, named) = (file.metadata()?, self.fs.metadata(file.path()));
         let is_message = named.is_ok_and(|named| named.inode == opened.inode && opened.inode != 0);
@@ -138,11 +139,16 @@ impl MaildirMailbox {
             unix_seconds(opened.changed) < i64::from(self.now_unix_s) - WRITTEN_BACK_S
                 || file.set_modified(opened.modified).is_ok() && file.sync().is_ok()
         };
-        if is_message && shows_date && keeps_date() && self.fs.link(file.path(), to).is_ok() {
+        if is_message
+            && encoding.is_plain()
+            && shows_date
+            && keeps_date()
+            && self.fs.link(file.path(), to).is_ok()
+        {
             return Ok(());
         }
         let copied = self.fs.create(to)?;
-        copy(body, &*copied, 0)?;
+        encoding.write(body, &*copied, 0)?;
         copied.set_modified(unix_time(message.internal_date))?;
         copied.sync()
     }

@@ -15,10 +15,11 @@ use nfs_compat::{Error, File, Fs, Result};
 
 use super::index::{Encoder, Extension, IndexHeader};
 use super::mailbox_index::MailboxIndexWriter;
-use super::{Mailbox, Message, copy, put};
+use super::{Mailbox, Message, put};
 use crate::body::Body;
 use crate::dovecot::dbox::metadata::{DboxMetadata, short_guid};
 use crate::dovecot::dbox::{HEADER_BYTES, header};
+use crate::transform::Encoding;
 
 /// Dovecot's `mdbox_rotate_size`. A message that is larger has a file to itself.
 const FILE_BYTES_MAX: u64 = 10 << 20;
@@ -83,7 +84,13 @@ impl Storage {
     }
 
     /// Stores a message of the named mailbox and returns its map UID.
-    fn store(&mut self, message: &Message<'_>, body: &Body, mailbox: &str) -> Result<u32> {
+    fn store(
+        &mut self,
+        message: &Message<'_>,
+        body: &Body,
+        encoding: &Encoding,
+        mailbox: &str,
+    ) -> Result<u32> {
         let shared = SharingKey {
             id: message.id,
             size: body.size()?,
@@ -98,14 +105,20 @@ impl Storage {
                 return Ok(*number);
             }
         }
-        let stored = self.append(body, shared.size, &metadata(message, Some(mailbox)))?;
+        let stored = self.append(
+            body,
+            encoding,
+            &metadata(message, Some(mailbox), (!encoding.is_plain()).then_some(shared.size)),
+        )?;
         self.map.push(stored);
         let number = self.map.len() as u32;
         self.numbers.insert(shared, number);
         Ok(number)
     }
 
-    fn append(&mut self, body: &Body, size: u64, metadata: &[u8]) -> Result<MapRecord> {
+    fn append(&mut self, body: &Body, encoding: &Encoding, metadata: &[u8]) -> Result<MapRecord> {
+        let (file, start) = self.file_with_space(HEADER_BYTES + body.size()? + metadata.len() as u64)?;
+        let size = encoding.write(body, &*file, start + HEADER_BYTES)?;
         let length = HEADER_BYTES + size + metadata.len() as u64;
         let wrong = |what: &str| {
             let source = std::io::Error::other(what.to_owned());
@@ -113,10 +126,7 @@ impl Storage {
         };
         let whole =
             u32::try_from(length).map_err(|_| wrong("mdbox cannot store a message of 4 GiB or more"))?;
-        let (file, start) = self.file_with_space(length)?;
-        if copy(body, &*file, start + HEADER_BYTES)? != size {
-            return Err(wrong("the message's length changed during the copy"));
-        }
+
         file.write_at(header(size).as_bytes(), start)?;
         file.write_at(metadata, start + HEADER_BYTES + size)?;
         self.file = Some((file, start + length));
@@ -181,8 +191,9 @@ pub(super) fn mailbox_header(mailbox: &Mailbox) -> Vec<u8> {
 }
 
 /// Encodes the metadata block that follows a message body.
-pub(super) fn metadata(message: &Message<'_>, mailbox: Option<&str>) -> Vec<u8> {
+pub(super) fn metadata(message: &Message<'_>, mailbox: Option<&str>, plain_size: Option<u64>) -> Vec<u8> {
     let metadata = DboxMetadata {
+        plain_size,
         received: Some(message.internal_date),
         wire_size: Some(message.wire_size),
         pop3_uidl: message.pop3_uidl.map(Arc::from),
@@ -216,8 +227,8 @@ impl<'a> MdboxMailbox<'a> {
         Self { storage, name, marks }
     }
 
-    pub(super) fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
-        let number = self.storage.store(message, body, &self.name)?;
+    pub(super) fn push(&mut self, message: &Message<'_>, body: &Body, encoding: &Encoding) -> Result<()> {
+        let number = self.storage.store(message, body, encoding, &self.name)?;
         let saved = u32::try_from(message.save_date).unwrap_or(0);
         let own = [number, saved].map(u32::to_le_bytes).concat();
         self.marks.push(message, &[&[], &own, &short_guid(message.guid)]);

@@ -7,30 +7,32 @@
 //! Invariants:
 //! - The target directory must be empty or absent at the start. It contains the marker [`UNFINISHED`] until
 //!   everything in it is durable.
-//! - Stored message bytes are unchanged. A file is hard-linked only if it contains exactly the message.
+//! - Messages are encoded like new mail, except in mbox. A file is hard-linked only if it contains exactly the message.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use model::rights::AccessList;
 use model::{Keyword, MailboxId, MailboxName, MessageId, SystemFlags, Uid, UidValidity};
-use nfs_compat::{File, Fs, Result};
+use nfs_compat::{Fs, Result};
 
 use super::legacy::{Layout, names};
 use super::maildirsize::{self, MaildirQuota};
 use crate::body::Body;
 use crate::format::maildir::lists::write_subscriptions;
+use crate::transform::Encoding;
+use maildir::MaildirMailbox;
+use mbox::MboxMailbox;
+use mdbox::{MdboxMailbox, Storage};
+use sdbox::SdboxMailbox;
 
 mod cache;
 mod index;
 mod mailbox_index;
 mod maildir;
+mod mbox;
 mod mdbox;
 mod sdbox;
-
-use maildir::MaildirMailbox;
-use mdbox::{MdboxMailbox, Storage};
-use sdbox::SdboxMailbox;
 
 /// Marker file in the root of a store that is incomplete or not yet durable.
 pub const UNFINISHED: &str = "roost-release-unfinished";
@@ -40,8 +42,8 @@ pub const SCRIPTS: &str = "roost-sieve";
 const SCRIPT_NAME_BYTES_MAX: usize = 180;
 const UNFINISHED_TEXT: &[u8] =
     b"This store is not whole. Remove the directory, and release the account again.\n";
-/// Octets copied at a time.
-const COPY_BYTES: usize = 1 << 20;
+/// The name of each mbox file if mailboxes must be directories, as in Dovecot's `DIRNAME=`.
+pub const MBOX_FILE: &str = "mbox-Mails";
 
 /// The format of the exported store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,7 @@ pub enum ReleaseFormat {
     Maildir,
     Mdbox,
     Sdbox,
+    Mbox,
 }
 
 /// The reason that a release could not start.
@@ -109,6 +112,7 @@ pub struct Release {
     now_unix_s: u32,
     last_uid_validity: u32,
     messages: Messages,
+    encoding: Encoding,
 }
 
 /// Format-specific state for storing messages.
@@ -117,15 +121,20 @@ enum Messages {
     /// mdbox: all mailboxes share one storage.
     Together(Storage),
     Sdboxes,
+    /// `in_directories` is needed if a mailbox has both messages and children.
+    Mboxes {
+        in_directories: bool,
+    },
 }
 
 /// Writes one mailbox of a release.
-pub struct MailboxWriter<'a>(FormatWriter<'a>);
+pub struct MailboxWriter<'a>(FormatWriter<'a>, &'a Encoding);
 
 enum FormatWriter<'a> {
     Maildir(MaildirMailbox),
     Mdbox(MdboxMailbox<'a>),
     Sdbox(SdboxMailbox),
+    Mbox(MboxMailbox),
 }
 
 impl Release {
@@ -139,10 +148,11 @@ impl Release {
     ) -> Result<Self, ReleaseError> {
         let mailboxes: Vec<_> = mailboxes.into_iter().collect();
         let layout = maildir::layout(&mailboxes);
+        let in_directories = mbox::needs_directories(&mailboxes);
         for name in mailboxes {
             let checked = match to {
                 ReleaseFormat::Maildir => maildir::check(name, layout),
-                ReleaseFormat::Mdbox | ReleaseFormat::Sdbox => mdbox::check(name),
+                ReleaseFormat::Mdbox | ReleaseFormat::Sdbox | ReleaseFormat::Mbox => mdbox::check(name),
             };
             checked.map_err(|why| ReleaseError::Name { name: name.clone(), why })?;
         }
@@ -160,26 +170,47 @@ impl Release {
             ReleaseFormat::Maildir => Messages::Maildirs(layout),
             ReleaseFormat::Mdbox => Messages::Together(Storage::begin(Arc::clone(&fs), root, now_unix_s)?),
             ReleaseFormat::Sdbox => Messages::Sdboxes,
+            ReleaseFormat::Mbox => Messages::Mboxes { in_directories },
         };
-        Ok(Self { fs, root: root.to_owned(), now_unix_s, last_uid_validity: 0, messages })
+        Ok(Self {
+            fs,
+            root: root.to_owned(),
+            now_unix_s,
+            last_uid_validity: 0,
+            messages,
+            encoding: Encoding::default(),
+        })
     }
 
-    /// True if Dovecot must be configured with `LAYOUT=fs`.
+    pub fn with_encoding(self, encoding: Encoding) -> Self {
+        Self { encoding, ..self }
+    }
+
+    /// True if Dovecot must be configured with `LAYOUT=fs`, or for mbox with [`MBOX_FILE`].
     pub fn needs_fs_layout(&self) -> bool {
-        matches!(self.messages, Messages::Maildirs(Layout::Directories))
+        matches!(
+            self.messages,
+            Messages::Maildirs(Layout::Directories) | Messages::Mboxes { in_directories: true }
+        )
     }
 
     pub fn mailbox(&mut self, mailbox: &Mailbox) -> Result<MailboxWriter<'_>> {
         self.last_uid_validity = self.last_uid_validity.max(mailbox.uid_validity.get());
         let fs = Arc::clone(&self.fs);
         let (root, now_unix_s) = (&self.root, self.now_unix_s);
-        Ok(MailboxWriter(match &mut self.messages {
-            Messages::Maildirs(layout) => {
-                FormatWriter::Maildir(MaildirMailbox::begin(fs, (root, *layout), mailbox, now_unix_s)?)
-            }
-            Messages::Together(storage) => FormatWriter::Mdbox(MdboxMailbox::begin(storage, mailbox)),
-            Messages::Sdboxes => FormatWriter::Sdbox(SdboxMailbox::begin(fs, root, mailbox, now_unix_s)?),
-        }))
+        Ok(MailboxWriter(
+            match &mut self.messages {
+                Messages::Maildirs(layout) => {
+                    FormatWriter::Maildir(MaildirMailbox::begin(fs, (root, *layout), mailbox, now_unix_s)?)
+                }
+                Messages::Together(storage) => FormatWriter::Mdbox(MdboxMailbox::begin(storage, mailbox)),
+                Messages::Sdboxes => FormatWriter::Sdbox(SdboxMailbox::begin(fs, root, mailbox, now_unix_s)?),
+                Messages::Mboxes { in_directories } => {
+                    FormatWriter::Mbox(MboxMailbox::begin(fs, root, mailbox, *in_directories)?)
+                }
+            },
+            &self.encoding,
+        ))
     }
 
     /// Writes the account's quota limits and usage. Does nothing unless the format is Maildir.
@@ -191,7 +222,7 @@ impl Release {
                 maildirsize::FILE,
                 format!("{limits}\n{bytes} {messages}\n").as_bytes(),
             ),
-            Messages::Together(_) | Messages::Sdboxes => Ok(()),
+            Messages::Together(_) | Messages::Sdboxes | Messages::Mboxes { .. } => Ok(()),
         }
     }
 
@@ -215,14 +246,20 @@ impl Release {
     /// Completes the store and makes it durable.
     pub fn finish(self, subscriptions: &[MailboxName]) -> Result<()> {
         let Self { fs, root, last_uid_validity, messages, .. } = self;
+        let is_mbox = matches!(messages, Messages::Mboxes { .. });
         if let Messages::Together(storage) = messages {
             storage.finish()?;
         }
         write_subscriptions(&*fs, &root, "/", subscriptions)?;
-        // Dovecot gives the next new mailbox a higher UIDVALIDITY than this.
-        let last = format!("{last_uid_validity:08x}");
-        put(&*fs, &root, "dovecot-uidvalidity", last.as_bytes())?;
-        put(&*fs, &root, &format!("dovecot-uidvalidity.{last}"), b"")?;
+        if is_mbox {
+            // Every file without a leading dot would be a mailbox.
+            fs.rename(&root.join("subscriptions"), &root.join(".subscriptions"))?;
+        } else {
+            // Dovecot gives the next new mailbox a higher UIDVALIDITY than this.
+            let last = format!("{last_uid_validity:08x}");
+            put(&*fs, &root, "dovecot-uidvalidity", last.as_bytes())?;
+            put(&*fs, &root, &format!("dovecot-uidvalidity.{last}"), b"")?;
+        }
         fs.sync_dir(&root)?;
         fs.unlink(&root.join(UNFINISHED))?;
         fs.sync_dir(&root)
@@ -233,9 +270,10 @@ impl MailboxWriter<'_> {
     /// Adds a message. UIDs must ascend.
     pub fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
         match &mut self.0 {
-            FormatWriter::Maildir(mailbox) => mailbox.push(message, body),
-            FormatWriter::Mdbox(mailbox) => mailbox.push(message, body),
-            FormatWriter::Sdbox(mailbox) => mailbox.push(message, body),
+            FormatWriter::Mbox(mailbox) => mailbox.push(message, body),
+            FormatWriter::Maildir(mailbox) => mailbox.push(message, body, self.1),
+            FormatWriter::Mdbox(mailbox) => mailbox.push(message, body, self.1),
+            FormatWriter::Sdbox(mailbox) => mailbox.push(message, body, self.1),
         }
     }
 
@@ -244,6 +282,7 @@ impl MailboxWriter<'_> {
             FormatWriter::Maildir(mailbox) => mailbox.finish(),
             FormatWriter::Mdbox(mailbox) => mailbox.finish(),
             FormatWriter::Sdbox(mailbox) => mailbox.finish(),
+            FormatWriter::Mbox(mailbox) => mailbox.finish(),
         }
     }
 }
@@ -253,19 +292,6 @@ fn put(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let file = fs.create(&directory.join(name))?;
     file.write_at(bytes, 0)?;
     file.sync()
-}
-
-/// Copies a message's stored bytes to offset `at` and returns their count.
-fn copy(body: &Body, to: &dyn File, at: u64) -> Result<u64> {
-    let mut copied = 0;
-    loop {
-        let octets = body.read_stored(copied, COPY_BYTES)?;
-        if octets.is_empty() {
-            return Ok(copied);
-        }
-        to.write_at(&octets, at + copied)?;
-        copied += octets.len() as u64;
-    }
 }
 
 #[cfg(test)]

@@ -5,15 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use model::utf7::encode_utf7;
-use nfs_compat::{Error, Fs, Result};
+use nfs_compat::{Fs, Result};
 
 use super::cache::SaveDates;
 use super::index::Extension;
 use super::mailbox_index::MailboxIndexWriter;
 use super::mdbox::{MAILS, file_header, mailbox_header, metadata};
-use super::{Mailbox, Message, copy};
+use super::{Mailbox, Message};
 use crate::body::Body;
 use crate::dovecot::dbox::{HEADER_BYTES, header};
+use crate::transform::Encoding;
 
 pub(super) struct SdboxMailbox {
     fs: Arc<dyn Fs>,
@@ -49,17 +50,13 @@ impl SdboxMailbox {
         })
     }
 
-    pub(super) fn push(&mut self, message: &Message<'_>, body: &Body) -> Result<()> {
-        let size = body.size()?;
+    pub(super) fn push(&mut self, message: &Message<'_>, body: &Body, encoding: &Encoding) -> Result<()> {
         let file = self.fs.create(&self.path.join(format!("u.{}", message.uid)))?;
         let begin = file_header(self.now_unix_s);
-        file.write_at(format!("{begin}{}", header(size)).as_bytes(), 0)?;
         let at = begin.len() as u64 + HEADER_BYTES;
-        if copy(body, &*file, at)? != size {
-            let source = std::io::Error::other("the message's length changed during the copy");
-            return Err(Error::new("release", body.file().path(), source));
-        }
-        file.write_at(&metadata(message, None), at + size)?;
+        let size = encoding.write(body, &*file, at)?;
+        file.write_at(format!("{begin}{}", header(size)).as_bytes(), 0)?;
+        file.write_at(&metadata(message, None, (!encoding.is_plain()).then_some(body.size()?)), at + size)?;
         file.sync()?;
         self.marks.push(message, &[&[], &self.save_dates.push(message.save_date)]);
         Ok(())

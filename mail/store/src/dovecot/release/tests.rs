@@ -190,8 +190,10 @@ fn round_trip(to: ReleaseFormat) -> Bench {
         for (wanted, read) in messages.iter().zip(&read.messages) {
             compare(wanted, read);
             let mut octets = vec![0; 100];
-            let count =
-                DecodedMessage::open(&*bench.fs, &at, &read.extent).unwrap().read_at(&mut octets, 0).unwrap();
+            let count = DecodedMessage::open(&*bench.fs, &at, &read.extent, &Default::default())
+                .unwrap()
+                .read_at(&mut octets, 0)
+                .unwrap();
             assert_eq!(&octets[..count], BODY);
             assert_eq!(read.save_date, Some(wanted.save_date));
         }

@@ -217,7 +217,9 @@ fn unmounted_alternative_storage_is_not_treated_as_empty() {
         for _ in ["no directory", "one that nothing is mounted on"] {
             is_told(read(&fs, &at).unwrap_err());
             // A previously located message is not reported as missing either.
-            is_told(crate::dovecot::DecodedMessage::open(&fs, &at, moved).err().unwrap());
+            is_told(
+                crate::dovecot::DecodedMessage::open(&fs, &at, moved, &Default::default()).err().unwrap(),
+            );
             drop(fs.create_dir(&sample.home.join("alt")));
         }
     }

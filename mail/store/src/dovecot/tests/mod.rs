@@ -93,7 +93,8 @@ impl Sample {
 
 /// Reads a message in odd-sized chunks, so that reads align with no internal boundary.
 fn plain(fs: &dyn Fs, at: &Location, message: &LegacyMessage) -> Result<Vec<u8>, String> {
-    let mut plain = DecodedMessage::open(fs, at, &message.extent).map_err(|error| error.to_string())?;
+    let mut plain = DecodedMessage::open(fs, at, &message.extent, &Default::default())
+        .map_err(|error| error.to_string())?;
     let mut octets = Vec::new();
     let mut piece = [0; 1013];
     loop {

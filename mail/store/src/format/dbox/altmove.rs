@@ -21,10 +21,10 @@ use nfs_compat::{Error, File, Fs, Result, publish, publish_new};
 use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier};
 use super::writer::temporary_name;
 use super::{BaseTarget, Dbox};
+use crate::dovecot::BodyExtent;
 use crate::dovecot::dbox::read_at;
-use crate::format::BodyStore as _;
+use crate::format::{BodyStore as _, examine};
 use crate::paths;
-use crate::spool::Measure;
 
 /// A marker file with identical contents in the store's root and in its directory on the alternative volume.
 const MARK: &str = "mark";
@@ -78,8 +78,8 @@ pub struct AltMove {
 struct FileToMove {
     /// The tiers on which the file name was seen, in ascending order.
     tiers: Vec<StorageTier>,
-    /// Offset, length and content id of each message to verify.
-    messages: Vec<(u64, u64, ContentId)>,
+    /// The messages to verify.
+    messages: Vec<(BodyExtent, ContentId)>,
     has_new_mail: bool,
 }
 
@@ -108,7 +108,7 @@ impl AltMove {
                 // Skip verification for a message that is now read from a standalone file. Also skip it when
                 // moving back, since leaving a damaged file behind would not help.
                 if is_out && !at_home.contains(&Dbox::standalone_name(&base)) {
-                    load.messages.push((reference.extent.offset, reference.extent.stored, content));
+                    load.messages.push((reference.extent, content));
                 }
                 load.has_new_mail |= before_unix_s.is_some_and(|before| save_date >= before);
             }
@@ -194,7 +194,7 @@ impl AltMove {
             self.made.insert(target.number);
         }
         let temporary = self.temporary(target, name);
-        let put = copy_and_check(fs, source, &temporary, load).and_then(|length| {
+        let put = copy_and_check(&self.dbox, source, &temporary, load).and_then(|length| {
             if length.is_some() {
                 fs.rename(&temporary, &target.directory.join(name))?;
                 fs.sync_dir(&target.directory)?;
@@ -324,11 +324,12 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
 
 /// Copies a file, verifies the copy and returns its length. Returns `None` if the copy is exact but a message
 /// does not match its content id in the journal.
-fn copy_and_check(fs: &dyn Fs, source: &dyn File, to: &Path, load: &FileToMove) -> Result<Option<u64>> {
+fn copy_and_check(dbox: &Dbox, source: &dyn File, to: &Path, load: &FileToMove) -> Result<Option<u64>> {
+    let fs = &*dbox.fs;
     let length = copy(source, &*fs.create_unique(to)?)?;
     // Read back from the volume, bypassing this host's cache.
     fs.revalidate(to)?;
-    let copied = fs.open(to)?;
+    let copied: Arc<dyn File> = fs.open(to)?.into();
     for offset in (0..=length).step_by(PIECE_BYTES) {
         if read_at(source, offset, PIECE_BYTES)? != read_at(&*copied, offset, PIECE_BYTES)? {
             let what = "the copy differs from the file, so the original is kept: try again, and check the \
@@ -336,14 +337,14 @@ fn copy_and_check(fs: &dyn Fs, source: &dyn File, to: &Path, load: &FileToMove) 
             return Err(Error::new("copy", source.path(), io::Error::other(what)));
         }
     }
-    for (offset, size, content) in &load.messages {
-        let mut measure = Measure::default();
-        for at in (0..*size).step_by(PIECE_BYTES) {
-            let piece = usize::try_from(size - at).unwrap_or(usize::MAX).min(PIECE_BYTES);
-            measure.feed(&read_at(&*copied, offset.saturating_add(at), piece)?);
-        }
-        if measure.finish().2 != *content {
-            return Ok(None);
+    for (extent, content) in &load.messages {
+        match dbox.decode(Arc::clone(&copied), extent.offset, extent, true).and_then(|body| examine(&body, 0))
+        {
+            Ok(found) if found.content == *content => {}
+            Err(error) if super::is_unmounted(&error) || error.source.raw_os_error().is_some() => {
+                return Err(error);
+            }
+            Ok(_) | Err(_) => return Ok(None),
         }
     }
     Ok(Some(length))

@@ -29,6 +29,7 @@ use nfs_compat::{ErrorKind, File, Fs, Result};
 use parking_lot::Mutex;
 
 use super::adopted::{AdoptedStore, HOME_PREFIX, Reference};
+use super::convert::StoreType;
 use super::hold::Hold;
 use super::maildir::{lists, unix_seconds, unix_time};
 use super::{
@@ -37,10 +38,12 @@ use super::{
     missing,
 };
 use crate::body::Body;
+use crate::bucket::Bucket;
 use crate::dovecot::dbox::metadata::{self, DboxMetadata};
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
-use crate::dovecot::{BodyExtent, DecodedFile, DecodedMessage, LegacyStore, MaildirQuota};
+use crate::dovecot::{BodyExtent, DecodedMessage, LegacyStore, MaildirQuota};
 use crate::paths::Home;
+use crate::transform::Encoding;
 use purge::PurgeTracker;
 use purge_adopted::LegacyRemovals;
 use rescan::RescanState;
@@ -49,6 +52,8 @@ use writer::{AppendSource, Writer};
 
 pub mod altmove;
 mod commit_marker;
+mod convert;
+mod objects;
 mod purge;
 mod purge_adopted;
 mod rescan;
@@ -76,6 +81,8 @@ pub enum DboxKind {
     OfMany,
     /// sdbox
     OfOne,
+    /// Each message is a dbox file of its own in the bucket.
+    Objects,
 }
 
 impl DboxKind {
@@ -86,6 +93,8 @@ impl DboxKind {
             (Self::OfOne, Origin::Ours) => "sdbox",
             (Self::OfMany, Origin::Adopted) => "mdbox.roost",
             (Self::OfOne, Origin::Adopted) => "sdbox.roost",
+            (Self::Objects, Origin::Ours) => "objects",
+            (Self::Objects, Origin::Adopted) => "objects.roost",
         }
     }
 }
@@ -99,6 +108,9 @@ pub enum Origin {
 
 pub struct Dbox {
     adopted: AdoptedStore,
+    encoding: Encoding,
+    bucket: Option<Arc<dyn Bucket>>,
+    uploads: Mutex<objects::PendingUploads>,
     fs: Arc<dyn Fs>,
     root: PathBuf,
     /// The path prefix of Roost's own files in bases.
@@ -127,6 +139,8 @@ pub struct Dbox {
 enum BaseTarget {
     /// In Roost's dbox file with this number.
     Written(u32, Reference),
+    /// In an object that was created at this time.
+    Object(u32, Reference),
     /// In a standalone file.
     Standalone,
     /// In the adopted legacy store.
@@ -139,6 +153,7 @@ impl Dbox {
         let (prefix, most) = match files {
             DboxKind::OfMany => ("m.", FILE_BYTES_MAX),
             DboxKind::OfOne => ("u.", 0),
+            DboxKind::Objects => ("o.", 0),
         };
         let name = files.directory(origin);
         let storage = match origin {
@@ -152,6 +167,9 @@ impl Dbox {
             hold: Hold::new(Arc::clone(&fs), home.hold()),
             tiers: StorageTiers::new(Arc::clone(&fs), root.clone()),
             writer: Mutex::new(writer),
+            encoding: home.storage.encoding.clone(),
+            bucket: home.storage.bucket.clone(),
+            uploads: Mutex::default(),
             fs,
             root,
             storage,
@@ -171,13 +189,20 @@ impl Dbox {
 
     fn resolve(&self, base: &str) -> BaseTarget {
         let Some(reference) = Reference::of(base) else { return BaseTarget::Elsewhere };
+        if let Some((_, created)) =
+            reference.extent.file.strip_prefix(objects::PREFIX).and_then(objects::parse_name)
+        {
+            return BaseTarget::Object(created, reference);
+        }
         match reference.extent.file.strip_prefix(&self.storage) {
             Some(name) if name.starts_with(STANDALONE_PREFIX) => BaseTarget::Standalone,
             Some(name) => match self.number_of(name) {
                 Some(number) => BaseTarget::Written(number, reference),
                 None => BaseTarget::Elsewhere,
             },
-            None if self.origin == Origin::Adopted => BaseTarget::Legacy(reference),
+            None if self.origin == Origin::Adopted && !reference.extent.file.starts_with(HOME_PREFIX) => {
+                BaseTarget::Legacy(reference)
+            }
             None => BaseTarget::Elsewhere,
         }
     }
@@ -233,13 +258,24 @@ impl Dbox {
         };
         let stored =
             salvage::check_complete(&*file, extent, header).inspect_err(|_| self.close_read_files())?;
-        let plain = DecodedMessage::of_range(file, extent.offset, extent.stored);
-        Ok(Body::new(Box::new(DecodedFile::new(plain, path, SystemTime::UNIX_EPOCH)), *is_wire)
-            .with_stored(stored))
+        Ok(self
+            .decode(file, extent.offset, extent, *is_wire)?
+            .with_stored(stored.filter(|_| extent.stored == extent.plain)))
+    }
+
+    /// Opens the body at `offset`. One that cannot be decoded counts as absent, so that a repaired copy is tried.
+    fn decode(&self, file: Arc<dyn File>, offset: u64, extent: &BodyExtent, is_wire: bool) -> Result<Body> {
+        match DecodedMessage::of_range(file, (offset, extent.stored), extent.plain, &self.encoding) {
+            Err(error) if error.source.kind() == std::io::ErrorKind::InvalidData => {
+                Err(nfs_compat::Error { kind: ErrorKind::NotFound, ..error })
+            }
+            message => Ok(message?.into_body(is_wire, SystemTime::UNIX_EPOCH)),
+        }
     }
 
     fn open_standalone(&self, base: &str) -> Result<Body> {
-        let is_wire = Reference::of(base).is_some_and(|reference| reference.is_wire);
+        let (size, is_wire) =
+            Reference::of(base).map_or((0, false), |reference| (reference.extent.plain, reference.is_wire));
         let path = self.standalone_path(base);
         let file = match self.fs.open(&path) {
             Err(error) if error.is_not_found() => {
@@ -247,7 +283,12 @@ impl Dbox {
             }
             file => file?,
         };
-        Ok(Body::new(file, is_wire))
+        let metadata = file.metadata()?;
+        if metadata.length == size {
+            return Ok(Body::new(file, is_wire).with_size(size));
+        }
+        Ok(DecodedMessage::of_range(file.into(), (0, metadata.length), size, &self.encoding)?
+            .into_body(is_wire, metadata.modified))
     }
 
     /// Falls back to the standalone copy if the original body is missing or unreachable.
@@ -265,19 +306,21 @@ impl Dbox {
         Ok(match self.resolve(base) {
             // For a restored message, a stale owner may still be purging the original body, and may have
             // moved the standalone file into the hold.
-            BaseTarget::Written(..) | BaseTarget::Legacy(_) if super::found(self.open_standalone(base))? => {
+            BaseTarget::Written(..) | BaseTarget::Legacy(_) | BaseTarget::Object(..)
+                if super::found(self.open_standalone(base))? =>
+            {
                 None
             }
             BaseTarget::Written(_, reference) => self.open_record(&reference).is_ok().then_some(reference),
+            BaseTarget::Object(_, reference) => Some(reference),
             BaseTarget::Legacy(reference) => self.adopted.open(mailbox, base).is_ok().then_some(reference),
             BaseTarget::Standalone | BaseTarget::Elsewhere => None,
         })
     }
 
     /// Reads the received date from the message's metadata.
-    fn received(&self, extent: &BodyExtent) -> Result<i64> {
-        let file = self.file(&self.path_of(extent))?;
-        let behind = read_at(&*file, extent.offset.saturating_add(extent.stored), METADATA_BYTES)?;
+    fn received(file: &dyn File, extent: &BodyExtent) -> Result<i64> {
+        let behind = read_at(file, extent.offset.saturating_add(extent.stored), METADATA_BYTES)?;
         let read = behind.strip_prefix(metadata::MAGIC).map(|text| metadata::parse(text).0);
         Ok(read.and_then(|read| read.received).unwrap_or(0))
     }
@@ -301,7 +344,7 @@ impl Dbox {
 
     fn copy_standalone(&self, body: &Body, base: &str) -> Result<()> {
         let (temporary, file) = self.writer.lock().create(&self.root.join(STORAGE))?;
-        let copied = super::adopted::copy(body, &*file);
+        let copied = self.encoding.write(body, &*file, 0).and_then(|_| file.sync());
         drop(file);
         let linked = copied.and_then(|()| self.link_standalone(&temporary, base));
         // The temporary name is no longer needed, whether or not the link succeeded.
@@ -309,7 +352,7 @@ impl Dbox {
         linked.and(removed)
     }
 
-    fn metadata(&self, mailbox: MailboxId, new: &NewBody, received: i64) -> Vec<u8> {
+    fn metadata(&self, mailbox: MailboxId, new: &NewBody, stored: u64, received: i64) -> Vec<u8> {
         let name = self.names.lock().get(&mailbox).map(|name| {
             let levels: Vec<String> = name.levels().map(encode_utf7).collect();
             levels.join("/").into()
@@ -318,11 +361,47 @@ impl Dbox {
             guid: Some(new.entry.to_string().into()),
             received: Some(received),
             wire_size: Some(new.wire_size),
+            plain_size: (stored != new.size).then_some(new.size),
             mailbox: name,
             mailbox_id: Some(mailbox),
             ..DboxMetadata::default()
         };
         metadata.write()
+    }
+
+    /// Stages a new body in the current file, or as an object, and returns its base.
+    pub fn append(
+        &self,
+        mailbox: MailboxId,
+        new: NewBody,
+        source: Source<'_>,
+        as_object: bool,
+    ) -> Result<Arc<str>> {
+        let now_unix_s = u32::try_from(new.unix_us / 1_000_000).unwrap_or(u32::MAX);
+        let opened: Body;
+        let (octets, received) = match source {
+            Source::Spooled { message, date } => {
+                (message.stored_octets()?.map_or(AppendSource::Spooled(message), AppendSource::Held), date)
+            }
+            Source::Body { body, date } => (AppendSource::Stored(body), Some(date)),
+            Source::File(path) => {
+                opened = Body::new(self.fs.open(path)?, true);
+                (AppendSource::Stored(&opened), None)
+            }
+            Source::Message { mailbox, base } => {
+                opened = self.open(mailbox, base)?;
+                (AppendSource::Stored(&opened), Some(self.stored_date(mailbox, base)?))
+            }
+        };
+        let (octets, stored) = octets.encoded(&self.encoding, new.size)?;
+        let metadata = self.metadata(mailbox, &new, stored, received.unwrap_or(now_unix_s.into()));
+        let (file, offset) = if as_object {
+            self.upload(&new, (&octets, stored), &metadata, now_unix_s)?
+        } else {
+            let (number, offset) = self.writer.lock().append(&octets, stored, &metadata, now_unix_s)?;
+            (format!("{}{}{number}", self.storage, self.prefix), offset)
+        };
+        Ok(reference(file, (offset, stored), &new).base(new.entry))
     }
 
     /// Moves a standalone file back from the hold, if necessary.
@@ -337,12 +416,12 @@ impl Dbox {
 }
 
 /// Builds the reference for a new message.
-fn reference(file: String, offset: u64, new: &NewBody) -> Reference {
+fn reference(file: String, (offset, stored): (u64, u64), new: &NewBody) -> Reference {
     let extent = BodyExtent {
         file: file.into(),
         is_alternative: false,
         offset,
-        stored: new.size,
+        stored,
         plain: new.size,
         attachments: Vec::new(),
     };
@@ -431,7 +510,8 @@ impl BodyStore for Dbox {
     }
 
     fn base(&self, new: NewBody) -> Arc<str> {
-        reference(format!("{}{STANDALONE_PREFIX}{}", self.storage, new.entry), 0, &new).base(new.entry)
+        reference(format!("{}{STANDALONE_PREFIX}{}", self.storage, new.entry), (0, new.size), &new)
+            .base(new.entry)
     }
 
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
@@ -443,33 +523,23 @@ impl BodyStore for Dbox {
                 self.link_standalone(message.durable_path()?, base)?;
                 date.map_or(Ok(()), |date| self.fs.set_modified(&self.standalone_path(base), unix_time(date)))
             }
+            Source::Body { body, .. } => self.copy_standalone(body, base),
             Source::File(path) => self.link_standalone(path, base),
             Source::Message { mailbox, base: from } => self.copy_standalone(&self.open(mailbox, from)?, base),
         }
     }
 
     fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
-        let now_unix_s = i64::try_from(new.unix_us / 1_000_000).unwrap_or(i64::MAX);
-        let (octets, received) = match source {
-            Source::Spooled { message, date } => (
-                message.octets().map_or(AppendSource::Spooled(message), AppendSource::Held),
-                date.unwrap_or(now_unix_s),
-            ),
-            Source::File(path) => (AppendSource::Stored(Body::new(self.fs.open(path)?, true)), now_unix_s),
-            Source::Message { mailbox, base } => {
-                if let Some(reference) = self.shareable_reference(mailbox, base)? {
-                    return Ok(reference.base(new.entry));
-                }
-                (AppendSource::Stored(self.open(mailbox, base)?), self.stored_date(mailbox, base)?)
-            }
-        };
-        let metadata = self.metadata(mailbox, &new, received);
-        let now_unix_s = u32::try_from(now_unix_s).unwrap_or(u32::MAX);
-        let (number, offset) = self.writer.lock().append(&octets, new.size, &metadata, now_unix_s)?;
-        Ok(reference(format!("{}{}{number}", self.storage, self.prefix), offset, &new).base(new.entry))
+        if let Source::Message { mailbox, base } = source
+            && let Some(reference) = self.shareable_reference(mailbox, base)?
+        {
+            return Ok(reference.base(new.entry));
+        }
+        self.append(mailbox, new, source, self.files == DboxKind::Objects)
     }
 
     fn sync_staged(&self, _mailboxes: &[MailboxId]) -> Result<()> {
+        self.uploads.lock().finish()?;
         self.writer.lock().sync()
     }
 
@@ -492,7 +562,7 @@ impl BodyStore for Dbox {
         now_unix_s: i64,
     ) -> Result<()> {
         match self.resolve(base) {
-            BaseTarget::Written(..) | BaseTarget::Legacy(_) => Ok(()),
+            BaseTarget::Written(..) | BaseTarget::Legacy(_) | BaseTarget::Object(..) => Ok(()),
             BaseTarget::Standalone => self.place_standalone(base),
             BaseTarget::Elsewhere => self.adopted.place(mailbox, base, from, flags, now_unix_s),
         }
@@ -506,7 +576,7 @@ impl BodyStore for Dbox {
 
     fn retire(&self, mailbox: MailboxId, base: &str, now_unix_s: i64) -> Result<()> {
         match self.resolve(base) {
-            BaseTarget::Written(number, reference) => {
+            BaseTarget::Object(number, reference) | BaseTarget::Written(number, reference) => {
                 self.removed.lock().record(now_unix_s, number, &reference.extent);
                 Ok(())
             }
@@ -538,13 +608,16 @@ impl BodyStore for Dbox {
         let there = match self.resolve(base) {
             BaseTarget::Elsewhere => return self.adopted.restore_body(mailbox, base),
             BaseTarget::Standalone => self.place_standalone(base),
-            BaseTarget::Written(..) | BaseTarget::Legacy(_)
+            BaseTarget::Written(..) | BaseTarget::Legacy(_) | BaseTarget::Object(..)
                 if self.fs.exists(&self.standalone_path(base))? =>
             {
                 Ok(())
             }
             BaseTarget::Legacy(_) => {
                 self.adopted.open(mailbox, base).and_then(|body| self.copy_standalone(&body, base))
+            }
+            BaseTarget::Object(_, reference) => {
+                self.open_object(&reference, true).and_then(|(body, _)| self.copy_standalone(&body, base))
             }
             BaseTarget::Written(_, reference) => {
                 self.open_record(&reference).and_then(|body| self.copy_standalone(&body, base))
@@ -564,7 +637,14 @@ impl BodyStore for Dbox {
         match self.resolve(base) {
             BaseTarget::Written(_, reference) => self.or_standalone(self.open_record(&reference), base),
             BaseTarget::Legacy(_) => self.or_standalone(self.adopted.open(mailbox, base), base),
-            BaseTarget::Standalone => self.open_standalone(base),
+            BaseTarget::Object(_, reference) => {
+                self.or_standalone(self.open_object(&reference, true).map(|(body, _)| body), base)
+            }
+            // The standalone files of all dbox formats have the same kind of base.
+            BaseTarget::Standalone => match (self.open_standalone(base), &self.adopted.former) {
+                (Err(error), Some(former)) if error.is_not_found() => former.open(mailbox, base),
+                (opened, _) => opened,
+            },
             BaseTarget::Elsewhere => self.adopted.open(mailbox, base),
         }
     }
@@ -604,6 +684,9 @@ impl ExternalChanges for Dbox {
     }
 
     fn examine(&self, mailbox: MailboxId, base: &str) -> Result<Examined> {
+        if let BaseTarget::Object(_, reference) = self.resolve(base) {
+            return self.examine_object(&reference, base);
+        }
         examine(&self.open(mailbox, base)?, self.stored_date(mailbox, base)?)
     }
 
@@ -712,6 +795,10 @@ impl JournalLossRecovery for Dbox {
 }
 
 impl Format for Dbox {
+    fn store_type(&self) -> StoreType {
+        StoreType::Dbox(self.files, self.origin)
+    }
+
     fn into_dbox(self: Arc<Self>) -> Option<Arc<Dbox>> {
         Some(self)
     }
@@ -722,8 +809,9 @@ impl Dbox {
     fn stored_date(&self, mailbox: MailboxId, base: &str) -> Result<i64> {
         match self.resolve(base) {
             BaseTarget::Written(_, reference) if self.open_record(&reference).is_ok() => {
-                self.received(&reference.extent)
+                Self::received(&*self.file(&self.path_of(&reference.extent))?, &reference.extent)
             }
+            BaseTarget::Object(created, _) => Ok(created.into()),
             // The caller gets the date from the legacy store's metadata.
             BaseTarget::Legacy(_) => Ok(0),
             BaseTarget::Written(..) | BaseTarget::Standalone | BaseTarget::Elsewhere => {

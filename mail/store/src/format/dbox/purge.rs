@@ -162,6 +162,7 @@ impl Dbox {
         }
         let Some(lately) = self.removed.lock().begin_pass(before_unix_s) else { return Ok(None) };
         let all = all();
+        let recent: HashSet<u32> = lately.iter().map(|(number, _)| *number).collect();
         let mut kept: HashMap<u32, Vec<Range>> = HashMap::new();
         lately.into_iter().for_each(|(number, range)| kept.entry(number).or_default().push(range));
         for base in &all {
@@ -187,7 +188,11 @@ impl Dbox {
         for tier in self.tiers.alternative_tiers()? {
             self.purge_tier(&tier, &mut pass)?;
         }
-        self.removed.lock().end_pass(pass.is_done);
+        // An object shares its number with those of the same second, so a recent removal protects all of them.
+        let is_old = |created: u32| i64::from(created) < before_unix_s && !recent.contains(&created);
+        let (freed, is_done) = self.collect_objects(&all, &is_old, REMOVED_AT_ONCE)?;
+        pass.freed += freed;
+        self.removed.lock().end_pass(pass.is_done && is_done);
         Ok(Some(pass))
     }
 

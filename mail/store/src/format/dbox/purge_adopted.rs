@@ -161,7 +161,10 @@ impl Dbox {
     ) -> Vec<(Arc<str>, Vec<Range>)> {
         let there = all.iter().filter_map(|base| match self.resolve(base) {
             BaseTarget::Legacy(reference) => Some(reference.extent),
-            BaseTarget::Written(..) | BaseTarget::Standalone | BaseTarget::Elsewhere => None,
+            BaseTarget::Written(..)
+            | BaseTarget::Object(..)
+            | BaseTarget::Standalone
+            | BaseTarget::Elsewhere => None,
         });
         let mut kept: HashMap<Arc<str>, BTreeMap<u64, u64>> = HashMap::new();
         let there = there.map(|extent| (extent.file, (extent.offset, extent.stored)));

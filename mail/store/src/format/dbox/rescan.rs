@@ -15,9 +15,9 @@ use nfs_compat::{File, Result, publish};
 
 use super::commit_marker::CommitMarker;
 use super::writer::FileHeader;
-use super::{Dbox, NewBody, STANDALONE_PREFIX, STORAGE, reference, unix_seconds};
-use crate::dovecot::dbox;
+use super::{Dbox, DboxKind, NewBody, STANDALONE_PREFIX, STORAGE, objects, reference, unix_seconds};
 use crate::dovecot::dbox::scan::DboxRecord;
+use crate::dovecot::{DecodedMessage, dbox};
 use crate::format::{FoundMailbox, Observed, ObservedFile};
 
 /// The search marker's file name in the store's root.
@@ -178,9 +178,14 @@ impl Dbox {
         let (mut left, note) = (Vec::new(), self.read_marker());
         for name in &names {
             if let Some(entry) = name.strip_prefix(STANDALONE_PREFIX).and_then(EntryId::parse_hex) {
-                let size = self.fs.metadata(&directory.join(name))?.length;
+                let file = self.fs.open(&directory.join(name))?;
+                let length = file.metadata()?.length;
+                let size = match DecodedMessage::of_encoded(file.into(), (0, length), None, &self.encoding) {
+                    Err(error) if super::is_unmounted(&error) => return Err(error),
+                    message => message.map_or(length, |message| message.size()),
+                };
                 let new = NewBody { entry, epoch: Epoch::from_u64(0), unix_us: 0, size, wire_size: 0 };
-                let base = reference(format!("{}{name}", self.storage), 0, &new).base(entry);
+                let base = reference(format!("{}{name}", self.storage), (0, size), &new).base(entry);
                 left.push(RescannedMessage { entry, base, mailbox: None, name: MailboxName::inbox() });
             } else if self.number_of(name).is_some() {
                 match self
@@ -197,6 +202,17 @@ impl Dbox {
                         self.rescan_state.lock().has_unread = true;
                     }
                 }
+            }
+        }
+        if let Some(bucket) = &self.bucket
+            && (self.files == DboxKind::Objects || self.fs.exists(&self.root)?)
+        {
+            for (name, _) in bucket.list()?.iter().filter(|(name, _)| objects::parse_name(name).is_some()) {
+                left.extend(scan_file(
+                    &*bucket.open(name, true)?,
+                    &format!("{}{name}", objects::PREFIX),
+                    note.as_ref(),
+                )?);
             }
         }
         Ok(left)
@@ -237,8 +253,14 @@ fn recover_record(name: &str, stored: &DboxRecord) -> Option<RescannedMessage> {
     let metadata = &stored.metadata;
     let entry = EntryId::parse_hex(metadata.guid.as_deref()?)?;
     let wire_size = metadata.wire_size.unwrap_or(0);
-    let new = NewBody { entry, epoch: Epoch::from_u64(0), unix_us: 0, size: stored.size, wire_size };
-    let base = reference(name.to_owned(), stored.body, &new).base(entry);
+    let new = NewBody {
+        entry,
+        epoch: Epoch::from_u64(0),
+        unix_us: 0,
+        size: metadata.plain_size.unwrap_or(stored.size),
+        wire_size,
+    };
+    let base = reference(name.to_owned(), (stored.body, stored.size), &new).base(entry);
     let name = metadata.mailbox_name().unwrap_or_else(MailboxName::inbox);
     Some(RescannedMessage { entry, base, mailbox: metadata.mailbox_id, name })
 }

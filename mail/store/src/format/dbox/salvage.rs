@@ -9,16 +9,15 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use model::ContentId;
 use nfs_compat::{Error, ErrorKind, File, Result};
 
 use super::{BaseTarget, Dbox};
-use crate::body::Body;
+
+use crate::dovecot::BodyExtent;
 use crate::dovecot::dbox::scan::message_header;
 use crate::dovecot::dbox::{HEADER_BYTES, messages, read_at};
-use crate::dovecot::{BodyExtent, DecodedFile, DecodedMessage};
 use crate::format::{examine, found};
 
 /// A body up to this size is read together with its header, which proves it complete and saves a call.
@@ -95,10 +94,9 @@ impl Dbox {
         let as_long = scanned.insert(scan).messages.iter().filter(|(_, size)| *size == extent.stored);
         let offsets = [extent.offset].into_iter().chain(as_long.map(|(offset, _)| *offset));
         for offset in offsets.filter(|offset| offset.saturating_add(extent.stored) <= length) {
-            let plain = DecodedMessage::of_range(Arc::clone(&file), offset, extent.stored);
-            let octets = DecodedFile::new(plain, path.clone(), SystemTime::UNIX_EPOCH);
-            let body = Body::new(Box::new(octets), reference.is_wire);
-            if examine(&body, 0)?.content == content {
+            if let Ok(body) = self.decode(Arc::clone(&file), offset, extent, reference.is_wire)
+                && examine(&body, 0).is_ok_and(|found| found.content == content)
+            {
                 self.copy_standalone(&body, base)?;
                 self.writer.lock().sync()?;
                 return Ok(true);

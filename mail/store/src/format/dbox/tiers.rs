@@ -181,7 +181,7 @@ impl StorageTiers {
     }
 }
 
-/// True if the error means that the alternative storage is unmounted, so the message may still exist.
+/// True if the error means that a volume, the bucket or a key is unavailable, so the message may still exist.
 pub fn is_unmounted(error: &Error) -> bool {
     error.source.kind() == io::ErrorKind::NotConnected
 }

@@ -17,6 +17,7 @@ use nfs_compat::{Error, File, Fs, Result};
 use crate::body::Body;
 use crate::dovecot::dbox::{HEADER_BYTES, header, read_at};
 use crate::spool::Spooled;
+use crate::transform::Encoding;
 
 /// Octets read and written at a time. Most messages are shorter, and written at once.
 const COPY_BYTES: usize = 1 << 20;
@@ -62,19 +63,33 @@ impl FileHeader {
 pub(super) enum AppendSource<'a> {
     Held(Arc<Vec<u8>>),
     Spooled(&'a Spooled),
-    Stored(Body),
+    Stored(&'a Body),
 }
 
 impl AppendSource<'_> {
+    /// Returns a source of the bytes to store, and their number. A stored message has `size` bytes and is not encoded yet.
+    pub(super) fn encoded(self, encoding: &Encoding, size: u64) -> Result<(Self, u64)> {
+        let stored = match &self {
+            Self::Held(held) => held.len() as u64,
+            Self::Spooled(message) => message.stored_size()?,
+            Self::Stored(_) if encoding.is_plain() => size,
+            Self::Stored(body) if body.size()? != size => return Err(changed(body.file().path())),
+            Self::Stored(body) => {
+                return Self::Held(Arc::new(encoding.encode_body(body)?)).encoded(encoding, size);
+            }
+        };
+        Ok((self, stored))
+    }
+
     /// Reads [`COPY_BYTES`] bytes, or fewer at the end.
-    fn read(&self, offset: u64) -> Result<Cow<'_, [u8]>> {
+    pub(super) fn read(&self, offset: u64) -> Result<Cow<'_, [u8]>> {
         match self {
             Self::Held(held) => {
                 let rest = usize::try_from(offset).ok().and_then(|offset| held.get(offset..));
                 let rest = rest.unwrap_or_default();
                 Ok(Cow::Borrowed(rest.get(..COPY_BYTES).unwrap_or(rest)))
             }
-            Self::Spooled(message) => message.read(offset, COPY_BYTES).map(Cow::Owned),
+            Self::Spooled(message) => message.read_stored(offset, COPY_BYTES).map(Cow::Owned),
             Self::Stored(body) => body.read_stored(offset, COPY_BYTES).map(Cow::Owned),
         }
     }
@@ -272,7 +287,7 @@ fn write(file: &dyn File, at: u64, message: &AppendSource<'_>, size: u64, metada
     file.write_at(&octets, written)
 }
 
-fn changed(path: &Path) -> Error {
+pub(super) fn changed(path: &Path) -> Error {
     Error::new(
         "copy message into",
         path,

@@ -18,6 +18,7 @@ use model::{Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{Fs, Result, publish};
 use parking_lot::Mutex;
 
+use super::convert::StoreType;
 use super::hold::Hold;
 use super::{
     BodyStore, Examined, ExternalChanges, Flags, Format, FoundMailbox, JournalLossRecovery, LegacyLists,
@@ -25,12 +26,15 @@ use super::{
     OwnFlagsCheck, Source, missing, stage_named,
 };
 use crate::body::Body;
-use crate::dovecot::{self, DecodedFile, DecodedMessage, LegacyAcl};
+use crate::dovecot::{self, LegacyAcl};
 use crate::paths::Home;
 use crate::spool::Spooled;
+use crate::transform::Encoding;
 use mailbox::{Mailbox, MaildirEntry, MtimeWatch};
 
+mod convert;
 mod directories;
+mod encoded;
 pub(crate) mod filename;
 pub(crate) mod keywords;
 pub(crate) mod layout;
@@ -55,6 +59,7 @@ pub struct Maildir {
     fs: Arc<dyn Fs>,
     root: PathBuf,
     hold: Hold,
+    encoding: Encoding,
     mailboxes: Mutex<HashMap<MailboxId, Arc<Mutex<Mailbox>>>>,
     /// The cached mailbox listing. `None` after Roost changes a mailbox directory.
     found: Mutex<Option<RootListing>>,
@@ -81,7 +86,18 @@ impl Maildir {
         let root = home.maildir().to_owned();
         let (mailboxes, found, reconciled) = (Mutex::default(), Mutex::default(), Mutex::default());
         let (changing, linked) = Default::default();
-        Self { fs, root, hold, mailboxes, found, reconciled, changing, linked, keywords }
+        Self {
+            fs,
+            root,
+            hold,
+            mailboxes,
+            found,
+            reconciled,
+            changing,
+            linked,
+            keywords,
+            encoding: home.storage.encoding.clone(),
+        }
     }
 
     /// Durably writes a file in `tmp`. The base must not be journaled yet, because a crash can leave the file
@@ -319,6 +335,7 @@ impl BodyStore for Maildir {
                 self.fs.link(message.durable_path()?, &to)?;
                 date.map_or(Ok(()), |date| self.fs.set_modified(&to, unix_time(date)))
             }
+            Source::Body { body, date } => self.write_body(&to, body, unix_time(date)),
             Source::File(path) => self.fs.link(path, &to),
             Source::Message { mailbox, base } => {
                 self.with_body_path(mailbox, base, |from| self.fs.link(from, &to))
@@ -328,11 +345,13 @@ impl BodyStore for Maildir {
 
     fn stage_new(&self, mailbox: MailboxId, new: NewBody, source: Source<'_>) -> Result<Arc<str>> {
         stage_named(self, mailbox, new, |base| match source {
-            Source::Spooled { message, date } if let Some(octets) = message.octets() => {
+            Source::Spooled { message, date } if let Some(octets) = message.stored_octets()? => {
                 self.write_new(mailbox, base, &octets, date)
             }
             Source::Spooled { message, date } => self.link_new(mailbox, base, message, date),
-            Source::File(_) | Source::Message { .. } => self.stage(mailbox, base, source),
+            Source::Body { .. } | Source::File(_) | Source::Message { .. } => {
+                self.stage(mailbox, base, source)
+            }
         })
     }
 
@@ -486,11 +505,11 @@ impl BodyStore for Maildir {
     }
 
     fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
-        body(self.with_body_path(mailbox, base, |path| self.fs.open(path))?, base, None)
+        self.body(self.with_body_path(mailbox, base, |path| self.fs.open(path))?, base, None)
     }
 
     fn open_sized(&self, mailbox: MailboxId, base: &str, sizes: (u64, u64)) -> Result<Body> {
-        body(self.with_body_path(mailbox, base, |path| self.fs.open(path))?, base, Some(sizes))
+        self.body(self.with_body_path(mailbox, base, |path| self.fs.open(path))?, base, Some(sizes))
     }
 
     fn has(&self, mailbox: MailboxId, base: &str) -> Result<bool> {
@@ -612,7 +631,7 @@ impl ExternalChanges for Maildir {
             }
             file => file?,
         };
-        let body = body(file, base, None)?;
+        let body = self.body(file, base, None)?;
         let modified = body.file().metadata()?.modified;
         super::examine(&body, unix_seconds(modified))
     }
@@ -666,9 +685,7 @@ impl JournalLossRecovery for Maildir {
         let mut staged = Vec::new();
         for entry in layout::files(&*self.fs, &stage)? {
             let name = entry.name.to_string_lossy();
-            if filename::read_own(&name).is_some()
-                && filename::sizes(&name).0 == Some(self.fs.metadata(&stage.join(&entry.name))?.length)
-            {
+            if filename::read_own(&name).is_some() && self.is_complete(&stage.join(&entry.name), &name)? {
                 staged.push(name.into());
             }
         }
@@ -677,6 +694,10 @@ impl JournalLossRecovery for Maildir {
 }
 
 impl Format for Maildir {
+    fn store_type(&self) -> StoreType {
+        StoreType::Maildir
+    }
+
     fn maildir(&self) -> Option<&Maildir> {
         Some(self)
     }
@@ -718,28 +739,6 @@ impl Maildir {
             found => found,
         }
     }
-}
-
-/// Wraps a message file, decompressing it if needed. `measured` is the size and wire size from the journal.
-/// Sizes in a foreign file name can be wrong.
-fn body(file: Box<dyn nfs_compat::File>, base: &str, measured: Option<(u64, u64)>) -> Result<Body> {
-    let metadata = file.metadata()?;
-    let (length, named) = (metadata.length, filename::sizes(base));
-    let measured = measured.or_else(|| filename::read_own(base).and(named.0.zip(named.1)));
-    // The name of a file that Dovecot compressed has the size of the uncompressed message.
-    if let Some(named_size) = named.0.filter(|size| *size != length)
-        && DecodedMessage::is_compressed(&*file)?
-    {
-        let (path, file) = (file.path().to_owned(), Arc::from(file));
-        let size = match measured {
-            Some((size, _)) => size,
-            // A damaged stream fails when it is read.
-            None => DecodedMessage::unpacked_size(&file)?.unwrap_or(named_size),
-        };
-        let unpacked = DecodedFile::new(DecodedMessage::of_file(file, size)?, path, metadata.modified);
-        return Ok(Body::new(Box::new(unpacked), measured == Some((size, size))));
-    }
-    Ok(Body::new(file, measured == Some((length, length))).with_size(length))
 }
 
 pub(crate) fn unix_time(seconds: i64) -> SystemTime {

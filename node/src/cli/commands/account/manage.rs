@@ -70,7 +70,11 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit,
         anyhow::Ok(running.replicator.send_deletion(&change).await)
     });
     let deleted = deleted.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
-    let unconfirmed = deleted.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
+    let unconfirmed = deleted.map_err(|why| {
+        let is_protected =
+            matches!(why.downcast_ref(), Some(crate::account_admin::AccountAdminError::Protected(_)));
+        Failure::new(if is_protected { Exit::NotPermitted } else { Exit::TryAgain }, format!("{user}: {why}"))
+    })?;
     let mut text = format!("{user}: the account is deleted\n");
     for (site, why) in &unconfirmed {
         text.push_str(&format!("{user}: site {site} deletes it as soon as it can ({why})\n"));

@@ -17,6 +17,7 @@ use crate::owner::state::paging::PageUnreadable;
 
 mod adopted;
 mod altmove;
+mod storage;
 mod stores;
 
 const KINDS: [StoreKind; 3] = [StoreKind::Maildir, StoreKind::Mdbox, StoreKind::Sdbox];
@@ -47,6 +48,7 @@ impl SavedWorld {
             kind: *kind,
             runs: *runs,
             limits: self.world.limits.clone(),
+            storage: self.world.storage.clone(),
             ..World::new(*volume)
         };
         world.witness.restore(self.witness);

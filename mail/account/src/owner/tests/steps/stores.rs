@@ -63,7 +63,7 @@ fn read(world: &World, root: &Path) -> Vec<String> {
         let dovecot::LegacyMailbox { name, uid_validity, uid_next, access, .. } = mailbox;
         said.push(format!("{name} {uid_validity:?} {uid_next} {:?}", access.list("")));
         for dovecot::LegacyMessage { uid, flags, keywords, internal_date, extent, .. } in &mailbox.messages {
-            let mut plain = DecodedMessage::open(&*world.fs, &at, extent).unwrap();
+            let mut plain = DecodedMessage::open(&*world.fs, &at, extent, &Default::default()).unwrap();
             let (mut text, mut piece) = (Vec::new(), [0; 100]);
             while let count @ 1.. = plain.read_at(&mut piece, text.len() as u64).unwrap() {
                 text.extend_from_slice(&piece[..count]);

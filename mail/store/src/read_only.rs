@@ -1,24 +1,26 @@
-//! Presents a decoded Dovecot message as a read-only `File`.
+//! Presents a decoded message or an object as a read-only `File`.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use nfs_compat::{EntryKind, Error, File, Metadata, Result};
-use parking_lot::Mutex;
 
-use super::DecodedMessage;
+type ReadAt = dyn Fn(&mut [u8], u64) -> Result<usize> + Send + Sync;
 
-pub struct DecodedFile {
-    plain: Mutex<DecodedMessage>,
+pub struct ReadOnlyFile {
+    read: Box<ReadAt>,
     size: u64,
     path: PathBuf,
-    modified: SystemTime,
+    pub(crate) modified: SystemTime,
 }
 
-impl DecodedFile {
-    /// `modified` is the modification time that the file will report.
-    pub fn new(plain: DecodedMessage, path: PathBuf, modified: SystemTime) -> Self {
-        Self { size: plain.size(), plain: Mutex::new(plain), path, modified }
+impl ReadOnlyFile {
+    pub fn new(
+        path: &Path,
+        size: u64,
+        read: impl Fn(&mut [u8], u64) -> Result<usize> + Send + Sync + 'static,
+    ) -> Self {
+        Self { read: Box::new(read), size, path: path.to_owned(), modified: SystemTime::UNIX_EPOCH }
     }
 
     fn read_only(&self) -> Error {
@@ -26,9 +28,9 @@ impl DecodedFile {
     }
 }
 
-impl File for DecodedFile {
+impl File for ReadOnlyFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        self.plain.lock().read_at(buffer, offset)
+        (self.read)(buffer, offset)
     }
 
     fn write_at(&self, _bytes: &[u8], _offset: u64) -> Result<()> {

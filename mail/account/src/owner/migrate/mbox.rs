@@ -1,0 +1,206 @@
+//! Adopts mbox files, and then takes in the mail that other programs append to them.
+//!
+//! Messages are copied into the account's store, because their offsets change whenever a mail reader rewrites a file.
+//!
+//! Invariants:
+//! - A file's cursor is journaled after its messages. If a crash separates them, their content ids prevent duplicates.
+//! - Nothing that happens to a file removes or changes a message in the account.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bincode::Options;
+use model::op::{Append, EntryHeader, QualifiedUid};
+use model::{ContentId, Flag, MailboxId, Op, UidValidity};
+use store::dovecot::{LegacyMessage, MboxCursor, MboxFile, MboxScan, MboxStore};
+use store::format::{Examined, FoundMailbox, Source, examine};
+
+use crate::api::Refused;
+use crate::owner::ops::append::{new_message_id, refused_by_disk};
+use crate::owner::state::options;
+use crate::owner::{Now, Owner};
+
+const BATCH_MESSAGES: usize = 500;
+
+fn refused(error: nfs_compat::Error) -> Refused {
+    refused_by_disk(&error)
+}
+
+fn examine_all(scan: &MboxScan) -> Result<Vec<(&LegacyMessage, Examined)>, Refused> {
+    let all = scan.mailbox.messages.iter().map(|message| Ok((message, examine(&scan.open(message)?, 0)?)));
+    all.collect::<Result<_, _>>().map_err(refused)
+}
+
+impl Owner {
+    /// Adopts all files with their UIDs. A file that is locked or unreadable fails the attempt, which can be repeated.
+    pub(crate) fn adopt_mboxes(&mut self, now: Now) -> Result<(), Refused> {
+        let (Some(store), fs) = (self.setup.home.storage.mbox.clone(), Arc::clone(&self.setup.fs)) else {
+            return Ok(());
+        };
+        // A Maildir beside the files has UIDs of its own. The files are then taken in as new mail.
+        if self.setup.format.mailboxes(now.unix_us).map_err(refused)?.iter().any(|found| found.id.is_none())
+            && self.existing_mailboxes().is_empty()
+        {
+            return Ok(());
+        }
+        for file in store.files(&*fs).map_err(refused)? {
+            let Some(scan) = store.scan(&*fs, &file, None, now.unix_s()).map_err(refused)? else { continue };
+            let id = self.claim_found(
+                now,
+                &FoundMailbox { name: file.name.clone(), id: None },
+                scan.mailbox.uid_validity.and_then(UidValidity::new),
+            )?;
+            self.commit_now(now)?;
+            if !self.is_adopting(id) {
+                continue;
+            }
+            let (uid_validity, messages) = (self.uid_validity(id)?, examine_all(&scan)?);
+            let adopted = self.image.state.mailbox(id).map_or(0, |known| known.greatest_uid(uid_validity));
+            let new = messages.partition_point(|(message, _)| message.uid.get() <= adopted);
+            self.copy_from_mbox(now, id, &scan, &messages[new..], Some(uid_validity))?;
+            self.raise_uid_next(now, id, scan.mailbox.uid_next);
+            self.clear_recent_up_to(id, scan.mailbox.uid_next - 1);
+            self.record_cursor(now, &file, &scan, &messages);
+            self.finish_adoption(now, id);
+            self.commit_now(now)?;
+        }
+        store
+            .subscriptions(&*fs)
+            .map_err(refused)?
+            .iter()
+            .try_for_each(|name| self.subscribe(now, name, true).map(drop))
+    }
+
+    /// Takes in new mail for one mailbox, or for all. A file that cannot be read now is tried again at the next call.
+    pub(crate) fn follow_mboxes(&mut self, now: Now, only: Option<MailboxId>) -> Result<(), Refused> {
+        let Some(store) = self.setup.home.storage.mbox.clone().filter(|_| !self.setup.sites.is_standby())
+        else {
+            return Ok(());
+        };
+        let only = only.and_then(|id| self.image.view_builder.name_of(&self.image.state, id));
+        let files = store
+            .files(&*self.setup.fs)
+            .inspect_err(|error| self.log_failure("cannot list the mbox files; will retry", error));
+        for file in files.iter().flatten().filter(|file| only.as_ref().is_none_or(|name| *name == file.name))
+        {
+            if let Err(error) = self.follow_mbox(now, &store, file) {
+                self.log_failure("cannot take in new mail from an mbox file; will retry", &error);
+            }
+            self.commit_now(now)?;
+        }
+        Ok(())
+    }
+
+    fn follow_mbox(&mut self, now: Now, store: &MboxStore, file: &MboxFile) -> Result<(), Refused> {
+        let cursor: Option<MboxCursor> = self
+            .image
+            .state
+            .metadata_value(&self.cursor_key(file))
+            .and_then(|value| options().deserialize(value).ok());
+        let scan = match store.scan(&*self.setup.fs, file, cursor.as_ref(), now.unix_s()) {
+            Err(error) if error.source.kind() == std::io::ErrorKind::WouldBlock => None,
+            scan => scan.map_err(refused)?,
+        };
+        let Some(scan) = scan.filter(|scan| Some(&scan.cursor) != cursor.as_ref()) else { return Ok(()) };
+        let messages = examine_all(&scan)?;
+        // In a rewritten file, new mail follows the last message that was taken in.
+        let last = messages
+            .iter()
+            .position(|(_, found)| !scan.is_continuation && Some(found.content) == scan.cursor.last);
+        let view = self.snapshot.by_name(&file.name).and_then(|entry| entry.view.as_ref());
+        let compared = if scan.is_continuation { messages.len() + BATCH_MESSAGES } else { usize::MAX };
+        let known: HashSet<(ContentId, i64)> = view
+            .iter()
+            .flat_map(|view| view.iter().rev().take(compared))
+            .map(|message| (message.content.id(), message.internal_date))
+            .collect();
+        let mut new = messages[last.map_or(0, |last| last + 1)..].to_vec();
+        new.retain(|(message, found)| !known.contains(&(found.content, message.internal_date)));
+        if !new.is_empty() {
+            if matches!(self.writable_mailbox(&file.name), Err(Refused::NoMailbox(_))) {
+                self.create(now, &file.name, None)?;
+                self.commit_now(now)?;
+            }
+            let id = self.writable_mailbox(&file.name)?;
+            self.copy_from_mbox(now, id, &scan, &new, None)?;
+        }
+        self.record_cursor(now, file, &scan, &messages);
+        Ok(())
+    }
+
+    /// With `adopted_under`, the messages keep their UIDs under that UIDVALIDITY.
+    fn copy_from_mbox(
+        &mut self,
+        now: Now,
+        mailbox: MailboxId,
+        scan: &MboxScan,
+        messages: &[(&LegacyMessage, Examined)],
+        adopted_under: Option<UidValidity>,
+    ) -> Result<(), Refused> {
+        for (index, (message, found)) in messages.iter().enumerate() {
+            if index % BATCH_MESSAGES == 0 {
+                self.commit_now(now)?;
+                self.check_space()?;
+            }
+            let (uid, entry): (Option<QualifiedUid>, _) = match adopted_under {
+                Some(validity) => (
+                    Some((validity, message.uid)),
+                    self.imported_entry(mailbox, (validity.get(), message.uid), found.content.as_bytes())?,
+                ),
+                None => (self.assign_uids(mailbox, 1)?.with_validity().next().flatten(), self.new_entry(0)?),
+            };
+            let source =
+                Source::Body { body: &scan.open(message).map_err(refused)?, date: message.internal_date };
+            let base = self
+                .setup
+                .format
+                .stage_new(mailbox, self.new_body(now, entry, found.size, found.wire_size), source)
+                .map_err(refused)?;
+            self.note_staged(mailbox, Arc::clone(&base));
+            let header = EntryHeader {
+                message: new_message_id(entry),
+                content: found.content,
+                size: found.size,
+                wire_size: found.wire_size,
+                internal_date: message.internal_date,
+                save_date: now.unix_s(),
+                base,
+                delivery: None,
+                uidl: adopted_under
+                    .and_then(|validity| self.setup.limits.uidl_format.legacy_uidl(validity, message)),
+            };
+            let flags = message
+                .flags
+                .iter()
+                .map(Flag::System)
+                .chain(message.keywords.iter().cloned().map(Flag::Keyword))
+                .collect();
+            let stamp = self.stamp(now);
+            self.issue(stamp, Op::Append(Append { entry, mailbox, header, flags, uid }));
+        }
+        Ok(())
+    }
+
+    fn cursor_key(&self, file: &MboxFile) -> String {
+        format!("/private/vendor/roost/mbox/{}/{}", self.setup.site, file.name)
+    }
+
+    fn record_cursor(
+        &mut self,
+        now: Now,
+        file: &MboxFile,
+        scan: &MboxScan,
+        messages: &[(&LegacyMessage, Examined)],
+    ) {
+        let (mut cursor, stamp) = (scan.cursor.clone(), self.stamp(now));
+        cursor.last = messages.last().map(|(_, found)| found.content).or(cursor.last);
+        self.issue(
+            stamp,
+            Op::Metadata {
+                mailbox: None,
+                key: self.cursor_key(file),
+                value: options().serialize(&cursor).ok(),
+            },
+        );
+    }
+}

@@ -1,0 +1,223 @@
+//! Object storage through the S3 API, with a local cache. The keys are `PREFIX/SITE/ACCOUNT/NAME`.
+//!
+//! Requests run on a runtime of their own, so that blocked store threads never depend on the node's.
+
+mod cache;
+mod reader;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use nfs_compat::{Error, ErrorKind, File, Fs, Result};
+use object_store::aws::AmazonS3Builder;
+use object_store::path::Path as Key;
+use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use store::bucket::{Bucket, Upload};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
+
+use cache::{BLOCK_BYTES, BlockCache};
+
+/// The time for a request with its retries. An upload gets another second for each block.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The requests that may wait for a server whose last request failed. Others fail at once, and keep no thread.
+const PROBES_MAX: usize = 4;
+/// The most keys in one listing or deletion.
+const PAGE_KEYS: usize = 1000;
+
+pub struct Options {
+    /// `s3://BUCKET/PREFIX`.
+    pub url: String,
+    pub endpoint: Option<String>,
+    pub region: String,
+    pub access_key: String,
+    pub secret_key: String,
+    pub ca_pem: Option<Vec<u8>>,
+    pub site: String,
+    pub cache_directory: PathBuf,
+    pub cache_bytes: u64,
+}
+
+/// The bucket of a site.
+pub struct SiteBucket {
+    store: Arc<dyn ObjectStore>,
+    /// `s3://BUCKET`, for error messages.
+    address: String,
+    prefix: String,
+    runtime: Handle,
+    cache: BlockCache,
+    is_failing: AtomicBool,
+    probes: Arc<Semaphore>,
+    /// The runtime ends when this is dropped.
+    _running: oneshot::Sender<()>,
+}
+
+impl SiteBucket {
+    /// Sends no request, so a node starts while the server is down.
+    pub fn new(options: Options, fs: Arc<dyn Fs>) -> io::Result<Arc<Self>> {
+        // This fails only if the provider is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let location = options.url.trim().split_once("://").map_or("", |(_, rest)| rest);
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+        let authorities =
+            options.ca_pem.as_deref().map(Certificate::from_pem_bundle).transpose()?.unwrap_or_default();
+        let client = authorities.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate);
+        let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(name)
+            .with_region(options.region.trim())
+            .with_access_key_id(options.access_key.trim())
+            .with_secret_access_key(options.secret_key.trim())
+            .with_client_options(client.with_allow_http(true).with_timeout_disabled())
+            .with_retry(RetryConfig { backoff, max_retries: 4, retry_timeout: TIMEOUT });
+        let store = options
+            .endpoint
+            .iter()
+            .fold(builder, |builder, endpoint| builder.with_endpoint(endpoint.trim()))
+            .build()?;
+        let (runtime, (running, stopped)) =
+            (tokio::runtime::Builder::new_current_thread().enable_all().build()?, oneshot::channel());
+        let handle = runtime.handle().clone();
+        std::thread::Builder::new().name("objects".to_owned()).spawn(move || runtime.block_on(stopped))?;
+        Ok(Arc::new(Self {
+            store: Arc::new(store),
+            address: format!("s3://{name}"),
+            prefix: format!("{prefix}/{}", options.site),
+            runtime: handle,
+            cache: BlockCache::new(fs, options.cache_directory, options.cache_bytes),
+            is_failing: AtomicBool::new(false),
+            probes: Arc::new(Semaphore::new(PROBES_MAX)),
+            _running: running,
+        }))
+    }
+
+    pub fn of_account(self: &Arc<Self>, account: impl std::fmt::Display) -> Arc<dyn Bucket> {
+        Arc::new(AccountBucket { site: Arc::clone(self), prefix: format!("{}/{account}", self.prefix) })
+    }
+
+    fn path(&self, key: &Key) -> PathBuf {
+        format!("{}/{key}", self.address).into()
+    }
+
+    /// Starts a request, and returns a function that waits for its result.
+    fn start<T, F>(
+        self: &Arc<Self>,
+        operation: &'static str,
+        key: &Key,
+        limit: Duration,
+        request: F,
+    ) -> Result<impl FnOnce() -> Result<T> + Send + use<T, F>>
+    where
+        T: Send + 'static,
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let (site, path) = (Arc::clone(self), self.path(key));
+        let probe =
+            self.is_failing.load(Ordering::Relaxed).then(|| Arc::clone(&self.probes).try_acquire_owned());
+        let probe = probe
+            .transpose()
+            .map_err(|_| unavailable(operation, &path, "the object storage does not answer"))?;
+        let task = self.runtime.spawn(async move {
+            let result = match tokio::time::timeout(limit, request).await {
+                Ok(Ok(value)) => Ok(value),
+                // A proxy or a missing bucket also gives status 404.
+                Ok(Err(object_store::Error::NotFound { source, .. }))
+                    if source.to_string().contains("NoSuchKey") =>
+                {
+                    Err(Error {
+                        kind: ErrorKind::NotFound,
+                        ..Error::new(operation, &path, io::ErrorKind::NotFound.into())
+                    })
+                }
+                Ok(Err(error)) => Err(unavailable(operation, &path, &error.to_string())),
+                Err(_) => Err(unavailable(operation, &path, "the object storage did not answer in time")),
+            };
+            site.is_failing
+                .store(result.as_ref().is_err_and(|error| !error.is_not_found()), Ordering::Relaxed);
+            drop(probe);
+            result
+        });
+        Ok(move || {
+            futures::executor::block_on(task).unwrap_or_else(|error| {
+                Err(unavailable(operation, Path::new("an object"), &error.to_string()))
+            })
+        })
+    }
+}
+
+fn unavailable(operation: &'static str, path: &Path, why: &str) -> Error {
+    Error::new(
+        operation,
+        path,
+        io::Error::new(io::ErrorKind::NotConnected, why.replace(char::is_control, " ")),
+    )
+}
+
+struct AccountBucket {
+    site: Arc<SiteBucket>,
+    prefix: String,
+}
+
+impl AccountBucket {
+    fn key(&self, name: &str) -> Key {
+        format!("{}/{name}", self.prefix).into()
+    }
+}
+
+impl Bucket for AccountBucket {
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<Upload> {
+        let (key, bytes, site) = (self.key(name), Bytes::from(bytes), Arc::clone(&self.site));
+        let (store, target, payload) = (Arc::clone(&site.store), key.clone(), bytes.clone().into());
+        let limit = TIMEOUT + Duration::from_secs((bytes.len() / BLOCK_BYTES) as u64);
+        let wait = site.start("write", &key, limit, async move { store.put(&target, payload).await })?;
+        Ok(Box::new(move || {
+            wait()?;
+            // New mail is the most likely to be read.
+            bytes
+                .chunks(BLOCK_BYTES)
+                .zip(0..)
+                .for_each(|(block, number)| site.cache.put(&key, number, bytes.len() as u64, block));
+            Ok(())
+        }))
+    }
+
+    fn open(&self, name: &str, use_cache: bool) -> Result<Box<dyn File>> {
+        reader::open(Arc::clone(&self.site), self.key(name), use_cache)
+    }
+
+    fn list(&self) -> Result<Vec<(String, u64)>> {
+        let (prefix, mut all) = (self.key(""), Vec::new());
+        let mut pages = self.site.store.list(Some(&prefix)).chunks(PAGE_KEYS).boxed();
+        loop {
+            let next = async move {
+                Ok((pages.next().await.into_iter().flatten().collect::<Result<Vec<_>, _>>()?, pages))
+            };
+            let (page, rest) = self.site.start("list", &prefix, TIMEOUT, next)?()?;
+            if page.is_empty() {
+                return Ok(all);
+            }
+            all.extend(
+                page.iter().filter_map(|object| Some((object.location.filename()?.to_owned(), object.size))),
+            );
+            pages = rest;
+        }
+    }
+
+    fn delete(&self, names: &[String]) -> Result<()> {
+        names.chunks(PAGE_KEYS).try_for_each(|names| {
+            let keys: Vec<Key> = names.iter().map(|name| self.key(name)).collect();
+            keys.iter().for_each(|key| self.site.cache.remove(key));
+            let deleted = self
+                .site
+                .store
+                .delete_stream(futures::stream::iter(keys).map(Ok).boxed())
+                .try_collect::<Vec<_>>();
+            self.site.start("delete in", &self.key(""), TIMEOUT * 3, deleted)?().map(drop)
+        })
+    }
+}

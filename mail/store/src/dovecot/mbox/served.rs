@@ -1,0 +1,205 @@
+//! Follows mbox files to which an MTA or procmail still appends. The files are never written.
+//!
+//! Invariants:
+//! - A file is read under shared fcntl and flock locks, and not while it has a dot lock.
+//! - A new message is complete once an empty line follows it, or the file has not changed for a minute.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use model::{ContentId, MailboxName};
+use nfs_compat::{EntryKind, File, Fs, Metadata, Result};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    DamageLog, LEVELS_MAX, LegacyMailbox, LegacyMessage, MboxMessage, MboxReader, NameAllocator, file,
+    is_mailbox_name,
+};
+use crate::body::Body;
+use crate::dovecot::dbox::read_at;
+use crate::format::maildir::unix_time;
+use crate::read_only::ReadOnlyFile;
+
+/// An older dot lock was left by a crash. This is Postfix's limit.
+const LOCK_AGE_MAX: Duration = Duration::from_secs(500);
+const WRITER_PAUSE_MAX: Duration = Duration::from_secs(60);
+const TAIL_BYTES: u64 = 64 << 10;
+/// These are in the directory of the mailboxes if that is the home.
+const OWN_STORES: [&str; 4] = ["Maildir", "mdbox", "sdbox", "objects"];
+
+#[derive(Clone)]
+pub struct MboxStore {
+    pub root: PathBuf,
+    /// `None` if the spool file belongs to another account.
+    pub inbox: Option<PathBuf>,
+    pub local_to_unix: fn(i64) -> i64,
+}
+
+#[derive(Clone)]
+pub struct MboxFile {
+    pub name: MailboxName,
+    pub path: PathBuf,
+    /// The path below the root, which locates Dovecot's index.
+    below: String,
+}
+
+/// How much of a file is in the account. It is stored in the journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MboxCursor {
+    offset: u64,
+    modified: SystemTime,
+    /// The hash of the bytes before `offset`. If they change, another program has rewritten the file.
+    tail: ContentId,
+    /// The last message before `offset`.
+    pub last: Option<ContentId>,
+}
+
+/// The complete messages after a cursor. The file stays locked until this is dropped.
+pub struct MboxScan {
+    file: Arc<dyn File>,
+    pub mailbox: LegacyMailbox,
+    /// False if the scan started at the beginning of the file, because there was no valid cursor.
+    pub is_continuation: bool,
+    pub cursor: MboxCursor,
+}
+
+impl MboxStore {
+    /// Lists the files that can be mailboxes. Links are not followed, because a user could point one at another's mail.
+    pub fn files(&self, fs: &dyn Fs) -> Result<Vec<MboxFile>> {
+        let (mut names, mut files, mut directories) =
+            (NameAllocator::default(), Vec::new(), vec![Vec::<String>::new()]);
+        let mut add = |levels: &[String], path: PathBuf| {
+            let below = levels.join("/");
+            files.push(MboxFile {
+                name: names.assign(levels, &below, &mut DamageLog::default()),
+                path,
+                below,
+            });
+        };
+        self.inbox.iter().for_each(|path| add(&["INBOX".to_owned()], path.clone()));
+        while let Some(levels) = directories.pop() {
+            let directory = self.root.join(levels.join("/"));
+            let mut entries = match fs.read_dir(&directory) {
+                Err(error) if error.is_not_found() => continue,
+                entries => entries?,
+            };
+            entries.sort_by(|one, other| one.name.cmp(&other.name));
+            for entry in entries {
+                let (name, path) = (entry.name.to_string_lossy().into_owned(), directory.join(&entry.name));
+                let is_own = levels.is_empty() && OWN_STORES.contains(&name.as_str());
+                if !is_mailbox_name(&name) || Some(&path) == self.inbox.as_ref() {
+                    continue;
+                }
+                let levels = [levels.clone(), vec![name]].concat();
+                match entry.kind {
+                    EntryKind::Directory if !is_own && levels.len() < LEVELS_MAX => directories.push(levels),
+                    EntryKind::File => add(&levels, path),
+                    EntryKind::Directory | EntryKind::Other => {}
+                }
+            }
+        }
+        Ok(files)
+    }
+
+    /// The files that hold mail, without the user's other files among them.
+    pub fn mailbox_paths(&self, fs: &dyn Fs) -> Result<Vec<PathBuf>> {
+        Ok(self
+            .files(fs)?
+            .into_iter()
+            .map(|file| file.path)
+            .filter(|path| fs.read(path, 5).is_ok_and(|start| start == b"From "))
+            .collect())
+    }
+
+    pub fn subscriptions(&self, fs: &dyn Fs) -> Result<Vec<MailboxName>> {
+        super::subscriptions(fs, &self.root, &[])
+    }
+
+    /// Returns `None` if the file is unchanged, missing or not an mbox. A locked file fails with `WouldBlock`.
+    pub fn scan(
+        &self,
+        fs: &dyn Fs,
+        at: &MboxFile,
+        cursor: Option<&MboxCursor>,
+        now_unix_s: i64,
+    ) -> Result<Option<MboxScan>> {
+        let file: Arc<dyn File> = match fs.open(&at.path) {
+            Err(error) if error.is_not_found() => return Ok(None),
+            file => file?.into(),
+        };
+        let before = file.metadata()?;
+        if cursor.is_some_and(|cursor| (cursor.offset, cursor.modified) == (before.length, before.modified)) {
+            return Ok(None);
+        }
+        let age =
+            |metadata: Metadata| unix_time(now_unix_s).duration_since(metadata.modified).unwrap_or_default();
+        if fs.metadata(&at.path.with_added_extension("lock")).is_ok_and(|lock| age(lock) < LOCK_AGE_MAX)
+            || !file.try_lock_shared()
+        {
+            return Err(locked(&at.path));
+        }
+        let appended = match cursor {
+            Some(cursor) if tail(&*file, cursor.offset)? == cursor.tail => {
+                file::scan_messages(&*file, cursor.offset)?
+            }
+            Some(_) | None => None,
+        };
+        let is_continuation = appended.is_some();
+        let Some(mut entries) = (if is_continuation { appended } else { file::scan_messages(&*file, 0)? })
+        else {
+            return Ok(None);
+        };
+        // Not every program ends a file with an empty line, so an existing file only has to end with a whole line.
+        let is_finished = age(before) > WRITER_PAUSE_MAX
+            || cursor.is_none() && read_at(&*file, before.length.saturating_sub(1), 1)? == b"\n";
+        let offset = entries
+            .pop_if(|last| last.at + last.stored >= before.length && !is_finished)
+            .map_or(before.length, |partial| partial.at);
+        let next = MboxCursor {
+            offset,
+            modified: before.modified,
+            tail: tail(&*file, offset)?,
+            last: cursor.and_then(|cursor| cursor.last),
+        };
+        if file.metadata()?.length != before.length {
+            return Err(locked(&at.path));
+        }
+        let mut reader =
+            MboxReader { fs, root: &self.root, zone: &self.local_to_unix, damage: &mut DamageLog::default() };
+        if cursor.is_some_and(|cursor| is_continuation && cursor.offset > 0) {
+            // A sender can write the fields that hold flags and UIDs.
+            entries.iter_mut().for_each(|entry| entry.notes = Default::default());
+        }
+        Ok(Some(MboxScan {
+            mailbox: reader.with_uids(at.name.clone(), &at.below, &entries)?,
+            file,
+            is_continuation,
+            cursor: next,
+        }))
+    }
+}
+
+impl MboxScan {
+    pub fn open(&self, message: &LegacyMessage) -> Result<Body> {
+        let opened = MboxMessage::in_file(Arc::clone(&self.file), &message.extent)?;
+        Ok(Body::new(
+            Box::new(ReadOnlyFile::new(self.file.path(), message.size, move |buffer, offset| {
+                opened.read_at(buffer, offset)
+            })),
+            false,
+        ))
+    }
+}
+
+fn tail(file: &dyn File, end: u64) -> Result<ContentId> {
+    Ok(ContentId::of(&read_at(file, end.saturating_sub(TAIL_BYTES), end.min(TAIL_BYTES) as usize)?))
+}
+
+fn locked(path: &Path) -> nfs_compat::Error {
+    nfs_compat::Error::new(
+        "read",
+        path,
+        std::io::Error::new(std::io::ErrorKind::WouldBlock, "another program is writing the mailbox"),
+    )
+}

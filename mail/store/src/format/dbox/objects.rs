@@ -1,0 +1,145 @@
+//! Bodies in object storage. Each object is a dbox file with one message, named `EPOCH-SECOND-ENTRY`.
+//!
+//! Invariants:
+//! - An upload has finished before the record that names it is written.
+//! - An object is never changed. Its name has the owner's epoch, so a stale owner overwrites nothing (L-FN1).
+//! - An owner deletes only objects of its own or an earlier epoch that no live or retained message names.
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
+
+use model::Epoch;
+use nfs_compat::{Error, File, Result};
+
+use super::writer::{AppendSource, FileHeader, changed};
+use super::{Dbox, NewBody, Reference};
+use crate::body::Body;
+use crate::bucket::{Bucket, Upload};
+use crate::dovecot::dbox::header;
+use crate::format::{Examined, examine, missing};
+
+/// Precedes the name of an object in a base.
+pub(super) const PREFIX: &str = "object:";
+/// A batch waits for its uploads once they reach this number or size.
+const UPLOADS_MAX: usize = 64;
+const UPLOAD_BYTES_MAX: usize = 16 << 20;
+
+/// Returns the epoch and the creation time of an object that Roost wrote.
+pub(super) fn parse_name(name: &str) -> Option<(Epoch, u32)> {
+    let mut parts = name.split('-');
+    Some((Epoch::parse_hex(parts.next()?)?, parts.next()?.parse().ok()?))
+}
+
+/// The uploads of the current batch, which run concurrently.
+#[derive(Default)]
+pub(super) struct PendingUploads {
+    running: Vec<Upload>,
+    bytes: usize,
+    /// Kept until the commit, which it must fail.
+    failure: Option<Error>,
+    has_directory: bool,
+}
+
+impl PendingUploads {
+    fn wait(&mut self) {
+        self.bytes = 0;
+        if let Err(error) = self.running.drain(..).try_for_each(|upload| upload()) {
+            self.failure = Some(error);
+        }
+    }
+
+    pub(super) fn finish(&mut self) -> Result<()> {
+        self.wait();
+        self.failure.take().map_or(Ok(()), Err)
+    }
+}
+
+impl Dbox {
+    fn bucket(&self) -> Result<&dyn Bucket> {
+        let unset = || io::Error::new(io::ErrorKind::NotConnected, "mail.objects.url is not set");
+        self.bucket.as_deref().ok_or_else(|| Error::new("use object storage for", &self.root, unset()))
+    }
+
+    /// Starts the upload of a body. Returns its file name for the base, and its offset.
+    pub(super) fn upload(
+        &self,
+        new: &NewBody,
+        (source, size): (&AppendSource<'_>, u64),
+        metadata: &[u8],
+        now_unix_s: u32,
+    ) -> Result<(String, u64)> {
+        let mut uploads = self.uploads.lock();
+        if uploads.running.len() >= UPLOADS_MAX || uploads.bytes >= UPLOAD_BYTES_MAX {
+            uploads.wait();
+        }
+        // The directory tells later owners the account's format.
+        if !uploads.has_directory {
+            self.fs.create_dir_all(&self.root)?;
+            uploads.has_directory = true;
+        }
+        let mut object = (FileHeader { created_unix_s: now_unix_s, epoch: new.epoch, purged: 0 }.line()
+            + &header(size))
+            .into_bytes();
+        let offset = object.len() as u64;
+        object.reserve(size as usize + metadata.len());
+        while let piece = source.read(object.len() as u64 - offset)?
+            && !piece.is_empty()
+        {
+            object.extend_from_slice(&piece);
+        }
+        if object.len() as u64 != offset + size {
+            return Err(changed(&self.root));
+        }
+        object.extend_from_slice(metadata);
+        // An imported or converted entry can be uploaded twice in one second.
+        let name = format!("{}-{now_unix_s}-{}-{:06}", new.epoch, new.entry, new.unix_us % 1_000_000);
+        uploads.bytes += object.len();
+        uploads.running.push(self.bucket()?.put(&name, object)?);
+        Ok((format!("{PREFIX}{name}"), offset))
+    }
+
+    pub(super) fn open_object(
+        &self,
+        Reference { extent, is_wire }: &Reference,
+        use_cache: bool,
+    ) -> Result<(Body, Arc<dyn File>)> {
+        let file: Arc<dyn File> = self.bucket()?.open(&extent.file[PREFIX.len()..], use_cache)?.into();
+        if file.metadata()?.length < extent.offset + extent.stored {
+            return Err(missing("find the end of the message in", file.path()));
+        }
+        Ok((self.decode(Arc::clone(&file), extent.offset, extent, *is_wire)?, file))
+    }
+
+    /// Reads the object from the bucket, because a cached copy would hide its loss.
+    pub(super) fn examine_object(&self, reference: &Reference, base: &str) -> Result<Examined> {
+        match self.open_object(reference, false) {
+            Ok((body, file)) => examine(&body, 0).and_then(|found| {
+                Ok(Examined { internal_date: Self::received(&*file, &reference.extent)?, ..found })
+            }),
+            Err(error) => examine(&self.or_standalone(Err(error), base)?, 0),
+        }
+    }
+
+    /// Deletes up to `limit` objects that no base in `needed` names. Returns their size, and whether none remain.
+    pub(super) fn collect_objects(
+        &self,
+        needed: &[Arc<str>],
+        is_old: &dyn Fn(u32) -> bool,
+        limit: usize,
+    ) -> Result<(u64, bool)> {
+        let Some(bucket) = &self.bucket else { return Ok((0, true)) };
+        let needed: HashSet<Arc<str>> =
+            needed.iter().filter_map(|base| Some(Reference::of(base)?.extent.file)).collect();
+        let (own, mut unused) = (self.writer.lock().epoch(), bucket.list()?);
+        unused.retain(|(name, _)| {
+            parse_name(name).is_some_and(|(epoch, _)| epoch <= own)
+                && !needed.contains(&*format!("{PREFIX}{name}"))
+        });
+        let old =
+            unused.iter().filter(|(name, _)| parse_name(name).is_some_and(|(_, created)| is_old(created)));
+        let (names, sizes): (Vec<String>, Vec<u64>) = old.take(limit).cloned().unzip();
+        bucket.delete(&names)?;
+        Ok((sizes.iter().sum(), names.len() == unused.len()))
+    }
+}

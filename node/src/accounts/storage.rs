@@ -1,0 +1,94 @@
+//! Applies the site's storage and retention settings to one account.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use account::Owner;
+use nfs_compat::{Fs, Result};
+use store::paths::StorageOptions;
+use store::transform::Encoding;
+
+use super::{Account, notes};
+
+pub struct SiteStorage {
+    pub encoding: Encoding,
+    /// Encrypts the field caches, if mail is encrypted.
+    pub cache_fs: Arc<dyn Fs>,
+    pub bucket: Option<Arc<objects::SiteBucket>>,
+    pub prefers_objects: bool,
+    pub retention: Vec<config::Retention>,
+    /// Has a file for each legal hold, so that holds can be listed without opening all accounts. The journal decides.
+    pub holds: PathBuf,
+}
+
+impl SiteStorage {
+    pub fn retention_of(&self, user: &str) -> Duration {
+        let applies = |rule: &&config::Retention| {
+            rule.users
+                .iter()
+                .any(|pattern| model::wildcard::matches(&pattern.trim().to_lowercase(), &user.to_lowercase()))
+        };
+        self.retention.iter().filter(applies).map(|rule| rule.keep.0).max().unwrap_or_default()
+    }
+}
+
+impl Account {
+    /// Blocking.
+    pub fn storage_options(&self) -> Result<StorageOptions> {
+        let (shared, storage) = (&self.shared, &self.shared.storage);
+        // Users of different domains can have the same `/var/mail/%n`.
+        let is_own = |path: &Path| -> Result<bool> {
+            Ok(path.starts_with(&self.location.home)
+                || store::location::claim(&*shared.fs, &shared.claims, path, self.id)?)
+        };
+        let mbox = match self.location.mbox(shared.location.as_ref(), &self.user) {
+            Some(mut store) if is_own(&store.root)? => {
+                if !store.inbox.as_deref().map_or(Ok(true), is_own)? {
+                    store.inbox = None;
+                }
+                Some(store)
+            }
+            Some(_) | None => None,
+        };
+        let bucket = storage.bucket.as_ref().map(|bucket| bucket.of_account(self.id));
+        Ok(StorageOptions {
+            encoding: storage.encoding.clone(),
+            bucket,
+            prefers_objects: storage.prefers_objects,
+            mbox,
+        })
+    }
+
+    pub fn retention(&self) -> Duration {
+        self.shared.storage.retention_of(&self.user)
+    }
+
+    /// The account's file in the list of holds.
+    pub fn hold_file(&self) -> PathBuf {
+        self.shared.storage.holds.join(self.id.to_string())
+    }
+
+    /// Updates the list if the hold has changed, here or at another site.
+    pub(super) fn list_hold(&self, owner: &Owner) {
+        let (mut listed, hold, fs) = (self.listed_hold.lock(), owner.legal_hold(), &*self.shared.fs);
+        if listed.as_deref() == hold || !owner.is_healthy() {
+            return;
+        }
+        let updated = match hold {
+            Some(hold) => notes::write_note(
+                fs,
+                &self.shared.storage.holds,
+                &self.id.to_string(),
+                &[&self.user, &String::from_utf8_lossy(hold)],
+            ),
+            None => fs.unlink(&self.hold_file()),
+        };
+        match updated {
+            Err(error) if !error.is_not_found() => {
+                tracing::warn!(user = self.user, %error, "cannot update the list of legal holds; will retry")
+            }
+            Ok(()) | Err(_) => *listed = hold.map(<[u8]>::to_vec),
+        }
+    }
+}

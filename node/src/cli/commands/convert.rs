@@ -1,0 +1,126 @@
+//! `roost convert` changes the format and encoding of an account's stored mail.
+
+use account::api::admin::{Conversion, ConversionProgress};
+use account::{Reply, Request};
+use auth::UserRecord;
+use clap::{Args, ValueEnum};
+use futures::FutureExt as _;
+use serde_json::json;
+use store::format::dbox::DboxKind;
+
+use super::undelete::unexpected_reply;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Context;
+use crate::cli::per_user::{UserOutcome, for_each_user};
+use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
+use crate::cli::target::{CommandTarget, OutputShape};
+
+/// Change the format, compression or encryption of stored mail
+///
+/// Each message is stored anew with the configured compression and public key, unless it already has them and the
+/// format. The user can keep working, and UIDs stay. Repeat the command to resume after an interruption. The old
+/// files are removed at the end. If a message is missing or damaged, they are kept and the command exits with 65.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "roost convert [OPTIONS] <USER> --to <FORMAT>\n       roost convert [OPTIONS] -A --to <FORMAT>"
+)]
+pub(crate) struct ConvertArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
+    user: Option<String>,
+    /// The new format, or the current one to change only the encoding
+    #[arg(long, value_name = "FORMAT", ignore_case = true)]
+    to: TargetFormat,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum TargetFormat {
+    Maildir,
+    Mdbox,
+    Sdbox,
+    Objects,
+}
+
+impl ConvertArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            selector: &self.whom,
+            words: self.user.as_slice(),
+            place: UserPosition::First,
+            shape: OutputShape::MapIfJson,
+        }
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &ConvertArgs) -> Result<Exit, Failure> {
+    let wanted = Conversion::ToFormat(match args.to {
+        TargetFormat::Maildir => None,
+        TargetFormat::Mdbox => Some(DboxKind::OfMany),
+        TargetFormat::Sdbox => Some(DboxKind::OfOne),
+        TargetFormat::Objects if context.running.config.mail.objects.url.is_some() => Some(DboxKind::Objects),
+        TargetFormat::Objects => {
+            return Err(Failure::new(Exit::Config, "there is no object storage: set mail.objects.url"));
+        }
+    });
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
+    let many = chosen.many;
+    let turn = |record: UserRecord| {
+        async move {
+            let one = open(context, record, many).await?;
+            Ok(Some(summarize(one.name(), convert(context, &one, wanted).await?)))
+        }
+        .boxed()
+    };
+    for_each_user(context, chosen, "convert", turn).await
+}
+
+pub(super) async fn convert(
+    context: &Context,
+    one: &SelectedAccount,
+    wanted: Conversion,
+) -> Result<ConversionProgress, Failure> {
+    if !context.running.services.spool.encoding().can_read_back() {
+        return Err(Failure::new(
+            Exit::Config,
+            "converted mail could not be read: add the private key of public_key to mail.encryption.private_keys",
+        ));
+    }
+    let _alone = one
+        .account
+        .importing
+        .try_lock()
+        .map_err(|_| Failure::try_again("another conversion or import of this account is running"))?;
+    let _session = one.account.activity.join();
+    loop {
+        let Reply::Converted(progress) = one.account.request(Request::Convert(wanted)).await?.reply else {
+            return Err(unexpected_reply());
+        };
+        context.out.progress(progress.checked, progress.total, "messages", one.name()).await?;
+        if progress.is_finished {
+            return Ok(progress);
+        }
+    }
+}
+
+fn summarize(user: &str, progress: ConversionProgress) -> UserOutcome {
+    let ConversionProgress { total, converted, bytes, unreadable, unknown_files, .. } = progress;
+    let mut text = format!("{user}: {converted} of {total} messages converted, {bytes} bytes\n");
+    if !unreadable.is_empty() {
+        text += &format!(
+            "{user}: {} messages are missing or damaged, so the old files are kept: see `roost verify {user}`\n",
+            unreadable.len()
+        );
+    }
+    if unknown_files > 0 {
+        text += &format!(
+            "{user}: {unknown_files} files in the old Maildir are not in the account: store them with `roost save`\n"
+        );
+    }
+    let exit = if unreadable.is_empty() && unknown_files == 0 { Exit::Ok } else { Exit::Data };
+    UserOutcome {
+        text,
+        exit,
+        value: json!({ "messages": total, "converted": converted, "bytes": bytes, "unreadable": unreadable, "unknown_files": unknown_files }),
+    }
+}

@@ -1,0 +1,164 @@
+//! `roost export` writes messages as files, with a manifest.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use account::api::admin::{ExpungedMail, Restore, Restored};
+use account::reader::Reader;
+use account::{MessageView, ReadError};
+use clap::Args;
+use nfs_compat::Fs;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use store::body::Body;
+
+use super::undelete::{request_restore, unexpected_reply};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::{BlockingOutput, Context};
+use crate::cli::paths::absolute_argument;
+use crate::cli::query::ParsedQuery;
+use crate::cli::select_messages::{MailboxMatches, search_account, search_in, unreadable};
+use crate::cli::select_users::{find_even_if_removed, open};
+use crate::time::{self, format::rfc3339};
+
+const COPY_BYTES: usize = 1 << 20;
+
+/// Write matching messages as .eml files, with a manifest of their checksums
+///
+/// The files are not encrypted. `manifest.jsonl` describes each message, and `SHA256SUMS` is written last. A missing or
+/// damaged message is listed in the manifest without a file, and the command then exits with 65.
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    pub(crate) user: String,
+    /// IMAP search keys and MAILBOX NAME, or `all`
+    #[arg(required = true)]
+    query: Vec<String>,
+    /// A new or empty directory on the node that owns the account
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    /// Include removed mail that is still kept
+    #[arg(long)]
+    retained: bool,
+}
+
+impl ExportArgs {
+    /// The arguments to send to the node, which has another working directory.
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+        let to = absolute_argument(&self.to)?;
+        let words = ["export", "--to", &to]
+            .into_iter()
+            .chain(self.retained.then_some("--retained"))
+            .chain(["--", &self.user]);
+        Ok(words.map(str::to_owned).chain(self.query.clone()).collect())
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Failure> {
+    let query = ParsedQuery::parse(&args.query, time::unix_s())?;
+    let one = open(context, find_even_if_removed(&context.running, &args.user).await?, false).await?;
+    let _session = one.account.activity.join();
+    let mut found = [search_account(&one, &query).await?, Vec::new()];
+    if args.retained {
+        let Restored::Expunged(ExpungedMail(mailboxes)) = request_restore(&one, Restore::AllRetained).await?
+        else {
+            return Err(unexpected_reply());
+        };
+        found[1] = search_in(&one, mailboxes.into_iter().collect(), &query).await?;
+    }
+    let (fs, reader, to, out) =
+        (Arc::clone(&context.running.fs), one.reader()?, args.to.clone(), context.out.blocking());
+    let (messages, missing) = context
+        .running
+        .services
+        .threads
+        .run_command(move || export(&*fs, &to, &reader, &found, &out))
+        .await??;
+    let dir = args.to.display().to_string();
+    tracing::info!(target: replication::AUDIT, user = one.name(), messages, retained = args.retained, dir, "mail exported");
+    context
+        .respond(
+            format!("{messages} messages are in {dir}\n"),
+            json!({ "messages": messages, "missing": missing, "dir": dir }),
+        )
+        .await?;
+    if missing == 0 {
+        Ok(Exit::Ok)
+    } else {
+        Err(Failure::new(
+            Exit::Data,
+            format!("{missing} messages are missing or damaged; the manifest lists them"),
+        ))
+    }
+}
+
+/// Writes the current and the retained messages. Returns the numbers of written and of missing ones.
+fn export(
+    fs: &dyn Fs,
+    to: &Path,
+    reader: &Reader,
+    found: &[Vec<MailboxMatches>; 2],
+    out: &BlockingOutput,
+) -> Result<(u64, u64), Failure> {
+    if !fs
+        .create_dir_all(to)
+        .and_then(|()| fs.read_dir(to))
+        .map_err(|error| Failure::new(Exit::CannotCreate, error.to_string()))?
+        .is_empty()
+    {
+        return Err(Failure::new(
+            Exit::CannotCreate,
+            format!("{} is not empty: choose an empty or new directory", to.display()),
+        ));
+    }
+    let total: u64 = found.iter().flatten().map(|mailbox| mailbox.messages.len() as u64).sum();
+    let (mut manifest, mut sums, mut written) = (String::new(), String::new(), 0);
+    for (mailbox, is_retained) in found
+        .iter()
+        .zip([false, true])
+        .flat_map(|(all, is_retained)| all.iter().map(move |mailbox| (mailbox, is_retained)))
+    {
+        for message in &mailbox.messages {
+            let file = format!("{:08}.eml", written + 1);
+            let sum = match reader.open(mailbox.view.id, message) {
+                Err(ReadError::Gone) => None,
+                body => write_message(
+                    fs,
+                    &to.join(&file),
+                    body.map_err(|error| unreadable(&mailbox.name, message, error))?,
+                    message,
+                )?,
+            };
+            let line = json!({
+                "file": sum.as_ref().map(|_| &file), "sha256": sum, "bytes": message.wire_size, "retained": is_retained,
+                "mailbox": mailbox.name.as_str(), "uidvalidity": mailbox.view.uid_validity.get(), "uid": message.uid.get(),
+                "received": rfc3339(message.internal_date), "saved": rfc3339(message.save_date),
+            });
+            manifest += &format!("{line}\n");
+            written += u64::from(sum.is_some());
+            sums.extend(sum.map(|sum| format!("{sum}  {file}\n")));
+            out.progress(written, total, "messages", "export")?;
+        }
+    }
+    nfs_compat::publish(fs, to, "manifest.jsonl", manifest.as_bytes())?;
+    nfs_compat::publish(fs, to, "SHA256SUMS", sums.as_bytes())?;
+    Ok((written, total - written))
+}
+
+/// Returns the file's SHA-256, or `None` if the body differs from the message that was saved.
+fn write_message(
+    fs: &dyn Fs,
+    path: &Path,
+    mut body: Body,
+    message: &MessageView,
+) -> nfs_compat::Result<Option<String>> {
+    if store::format::examine(&body, 0)?.content != message.content.id() {
+        return Ok(None);
+    }
+    let (file, mut hash) = (fs.create(path)?, Sha256::new());
+    for offset in (0..message.wire_size).step_by(COPY_BYTES) {
+        let piece = body.read_wire(offset, COPY_BYTES)?;
+        hash.update(&piece);
+        file.write_at(&piece, offset)?;
+    }
+    file.sync().map(|()| Some(hex::encode(hash.finalize())))
+}

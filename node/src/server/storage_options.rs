@@ -1,0 +1,89 @@
+//! Builds the encoding, the bucket and the file system of the caches from the configuration.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use config::{Compression, Config};
+use crypt::{EncryptedFs, HEADER_BYTES_MAX, Header, KeyError, MessageKey, PrivateKey, PublicKey};
+use nfs_compat::{DiskFs, Fs};
+use objects::SiteBucket;
+use store::transform::{CompressionFormat, Encoding};
+
+use super::search_options::secret;
+use crate::frontend::key_files::KeyFiles;
+
+/// The file in `state_dir` with the key of the caches, wrapped like the key of a message.
+const CACHE_KEY: &str = "cache-key";
+pub const UNREADABLE: &str =
+    "none of mail.encryption.private_keys matches public_key, so new mail is stored but cannot be read";
+
+pub fn encoding(config: &Config, keys: &KeyFiles) -> Result<Encoding> {
+    fn read<Key>(keys: &KeyFiles, path: &Path, parse: fn(&[u8]) -> Result<Key, KeyError>) -> Result<Key> {
+        parse(&keys.read(&DiskFs::new(), path)?).with_context(|| path.display().to_string())
+    }
+    let files = &config.mail.encryption;
+    let public = files.public_key.as_ref().map(|path| read(keys, path, PublicKey::from_pem).map(Arc::new));
+    let private = files.private_keys.iter().map(|path| read(keys, path, PrivateKey::from_pem));
+    Ok(Encoding {
+        compression: match config.mail.compression {
+            Compression::None => None,
+            Compression::Zstd => Some(CompressionFormat::Zstd),
+            Compression::Lz4 => Some(CompressionFormat::Lz4),
+            Compression::Gz => Some(CompressionFormat::Gzip),
+        },
+        public_key: public.transpose().context("mail.encryption.public_key")?,
+        private_keys: private.collect::<Result<_>>().context("mail.encryption.private_keys")?,
+    })
+}
+
+pub fn bucket(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<SiteBucket>>> {
+    let config::Objects {
+        url: Some(url),
+        access_key: Some(access),
+        secret_key: Some(key),
+        endpoint,
+        region,
+        ca,
+        cache,
+    } = &config.mail.objects
+    else {
+        return Ok(None);
+    };
+    let options = objects::Options {
+        url: url.clone(),
+        endpoint: endpoint.clone(),
+        region: region.clone(),
+        access_key: secret("mail.objects.access_key", access, keys)?,
+        secret_key: secret("mail.objects.secret_key", key, keys)?,
+        ca_pem: ca.as_ref().map(|path| keys.read(&DiskFs::new(), path)).transpose()?,
+        site: config.cluster.site.clone(),
+        cache_directory: config.node.state_dir.join("objects"),
+        cache_bytes: cache.0,
+    };
+    SiteBucket::new(options, Arc::new(DiskFs::new())).map(Some).context("mail.objects")
+}
+
+/// The file system for those files in `state_dir` that hold text from messages. If their key has changed, the caches
+/// are removed, so that no clear text outlives the start of encryption.
+pub(super) fn cache_fs(state_dir: &Path, encoding: &Encoding) -> Result<Arc<dyn Fs>> {
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
+    let stored = match fs.read(&state_dir.join(CACHE_KEY), HEADER_BYTES_MAX as u64) {
+        Err(error) if error.is_not_found() && encoding.public_key.is_none() => return Ok(fs),
+        stored => stored.ok().and_then(|stored| Header::read(&stored, &encoding.private_keys).ok()),
+    };
+    if stored.is_none() || encoding.public_key.is_none() {
+        for directory in ["cache", "text", "objects"].map(|name| state_dir.join(name)) {
+            if fs.exists(&directory)? {
+                nfs_compat::probe::remove_all(&*fs, &directory)?;
+            }
+        }
+    }
+    let Some(recipient) = &encoding.public_key else {
+        fs.unlink(&state_dir.join(CACHE_KEY))?;
+        return Ok(fs);
+    };
+    let key = stored.map_or_else(MessageKey::random, |header| header.key);
+    nfs_compat::publish(&*fs, state_dir, CACHE_KEY, &Header::write(&key, recipient)?)?;
+    Ok(Arc::new(EncryptedFs { inner: fs, key }))
+}

@@ -1,4 +1,4 @@
-//! Fixtures: private PostgreSQL, MariaDB, OpenLDAP and Redis servers from Debian's packages, on loopback.
+//! Fixtures: private PostgreSQL, MariaDB, OpenLDAP and Redis servers from Debian's packages, and MinIO.
 //!
 //! The TLS certificates are signed by `ca.pem` in the server's directory.
 #![expect(
@@ -101,6 +101,25 @@ impl DatabaseProcess {
         Some(server)
     }
 
+    /// An S3 server with the bucket `mail`. It listens on loopback, unless the caller has a private network.
+    pub fn minio(in_private_network: bool) -> Option<Self> {
+        let program = crate::storage::minio_program()?;
+        let serve = "HOME=$PWD MINIO_UPDATE=off MINIO_BROWSER=off MINIO_ROOT_USER=roost MINIO_ROOT_PASSWORD=roost-secret \
+            exec ./minio server --quiet --address $(cat host):$PORT data";
+        let mut server = Self::new(
+            "/usr/bin/curl",
+            serve,
+            Some("curl -sf --noproxy '*' http://127.0.0.1:$PORT/minio/health/cluster"),
+        )?;
+        std::fs::copy(program, server.path("minio")).unwrap();
+        server.run(
+            "mkdir -p data/mail && echo $1 > host",
+            if in_private_network { "0.0.0.0" } else { "127.0.0.1" },
+        );
+        server.start();
+        Some(server)
+    }
+
     fn new(program: &str, serve: &'static str, client: Option<&'static str>) -> Option<Self> {
         if !std::path::Path::new(program).exists() {
             crate::skip(&format!("{program} is missing"));
@@ -135,7 +154,13 @@ impl DatabaseProcess {
     pub fn stop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         // After SIGTERM, PostgreSQL would wait for its clients.
-        let signal = if self.serve.contains("postgres") { Signal::SIGINT } else { Signal::SIGTERM };
+        let signal = if self.serve.contains("postgres") {
+            Signal::SIGINT
+        } else if self.serve.contains("minio") {
+            Signal::SIGKILL
+        } else {
+            Signal::SIGTERM
+        };
         let _ = kill(Pid::from_raw(child.id().cast_signed()), signal);
         child.wait().unwrap();
     }

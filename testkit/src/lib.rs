@@ -11,6 +11,7 @@ mod ports;
 mod seeds;
 mod size;
 mod skip;
+pub mod storage;
 mod time_limit;
 
 pub use line_client::LineClient;

@@ -6,9 +6,10 @@ use std::process::Command;
 use crate::cargo::target_directory;
 
 /// The directory, the installer, and its arguments. The last argument takes the directory.
-const WANTED: [(&str, &str, &str); 3] = [
+const WANTED: [(&str, &str, &str); 4] = [
     ("imapclient", "python3", "-m pip install -q imapclient==4.1.0 --target"),
     ("imapflow", "npm", "install --silent --ignore-scripts imapflow@2.10.2 --prefix"),
+    ("minio", "micromamba", "create -q -y -c conda-forge minio-server -p"),
     ("opensearch", "micromamba", "create -q -y -c conda-forge opensearch=3.5 -p"),
 ];
 

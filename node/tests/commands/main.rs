@@ -83,6 +83,7 @@ mod shared;
 mod sieve_programs;
 mod site;
 mod sites;
+mod storage;
 mod text;
 mod text_index;
 mod traced;

@@ -455,7 +455,10 @@ pub(crate) fn account(address: &ImapAddr) -> BTreeMap<String, Mailbox> {
                     let text = between(&output, &format!("{name} \""), "\"");
                     DateTime::parse(text.as_bytes()).unwrap().unix_s()
                 };
-                let (date, saved) = (date("INTERNALDATE"), date("SAVEDATE"));
+                let (date, saved) = (
+                    date("INTERNALDATE"),
+                    if output.contains("SAVEDATE NIL") { 0 } else { date("SAVEDATE") },
+                );
                 let output = session.request(&format!("UID FETCH {uid} BODY.PEEK[]"));
                 let length = number_after(&output, "BODY[] {") as usize;
                 let start = output.find("}\r\n").unwrap() + 3;

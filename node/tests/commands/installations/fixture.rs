@@ -69,6 +69,7 @@ impl Installation {
         ["a-1.pem", "a-1.key"]
             .iter()
             .for_each(|name| _ = std::fs::copy(pki.path().join(name), node.path(name)).unwrap());
+        testkit::storage::encryption_keys(&node.path("site"), testkit::storage::P256);
         let ports = [
             ("@IMAP@", imap.port()),
             ("@IMAPS@", imaps.port()),

@@ -97,8 +97,7 @@ fn postfixadmin() {
 #[ignore = "soak: it starts a database and Dovecot"]
 fn ispmail() {
     let Some(database) = DatabaseProcess::mariadb() else { return };
-    let Some(site) = Installation::switched(include_str!("ispmail.txt"), Some(&database), &["autoexpunge"])
-    else {
+    let Some(site) = Installation::switched(include_str!("ispmail.txt"), Some(&database), &[]) else {
         return;
     };
     site.learns_spam();
@@ -135,4 +134,17 @@ fn mailu() {
     });
     site.dict_server = None;
     eventually("mail is deferred", || site.deliver(ADA, "down").starts_with("451").then_some(()));
+}
+
+#[test]
+#[ignore = "soak: the gate runs two installations"]
+fn other_kinds_of_storage() {
+    for (files, key) in [
+        (include_str!("mbox.txt"), "mbox:"),
+        (include_str!("encrypted.txt"), "public_key"),
+        (include_str!("encrypted_2_4.txt"), "public_key"),
+    ] {
+        let Some(site) = Installation::switched(files, None, &[]) else { return };
+        assert!(site.node.read("roost.toml").contains(key));
+    }
 }

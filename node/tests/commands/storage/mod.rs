@@ -1,0 +1,85 @@
+//! Compression, encryption, object storage, mbox and retention on running nodes.
+
+mod encryption;
+mod mbox;
+mod objects;
+mod retention;
+
+use std::process::Command;
+
+use crate::node::{ADA, CliOutput, Node};
+use crate::old_server::{Dovecot, ImapAddr, Session, account, mail_user};
+
+const HOME: &str = "mail/example.org/ada";
+const FLAT: &str = "namespace inbox {\n  separator = /\n  prefix =\n}\n";
+
+fn configure(node: &mut Node, keys: &str) {
+    node.restart_with("[mail]\n", &format!("[mail]\n{keys}\n"));
+}
+
+fn imap(node: &Node) -> ImapAddr {
+    ImapAddr::Unix(node.path("run/imap"))
+}
+
+fn shell(node: &Node, script: &str) -> String {
+    CliOutput::from(Command::new("sh").args(["-c", script]).current_dir(node.path("")).output().unwrap()).ok()
+}
+
+fn copy_home(node: &Node, dovecot: &Dovecot) {
+    shell(
+        node,
+        &format!(
+            "mkdir -p {HOME} && cp -a {}/* {HOME} && chown -R {} mail",
+            dovecot.path("mail/ada").display(),
+            mail_user().name
+        ),
+    );
+}
+
+/// Adds small and large messages with the word "marmalade", a copy, and a gap in the UIDs.
+fn fill(address: &ImapAddr) {
+    let mut client = Session::login(address);
+    let _ = client.try_request("CREATE Work");
+    for (flags, lines) in [("\\Deleted", 1), ("\\Seen $Work", 3), ("\\Flagged", 20_000)] {
+        let text: String = (0..lines)
+            .map(|line: u64| format!("From marmalade {:x}\r\n", line.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+            .collect();
+        client.append(
+            "INBOX",
+            flags,
+            "02-Jan-2026 03:04:05 +0000",
+            &format!("Subject: marmalade\r\n\r\n{text}"),
+        );
+    }
+    for command in ["SELECT INBOX", "EXPUNGE", "COPY 1 Work", "SUBSCRIBE Work", "CLOSE", "LOGOUT"] {
+        client.request(command);
+    }
+}
+
+/// A hash of what clients see in each mailbox, without the save dates, which Maildir and mbox do not store.
+fn view(address: &ImapAddr) -> Vec<(String, usize, model::ContentId)> {
+    let describe = |(name, mut mailbox): (String, crate::old_server::Mailbox)| {
+        mailbox.messages.values_mut().for_each(|message| message.saved = 0);
+        let text = format!("{mailbox:?}");
+        println!("{name}: {text:.700}");
+        (name, mailbox.messages.len(), model::ContentId::of(text.as_bytes()))
+    };
+    account(address).into_iter().map(describe).collect()
+}
+
+#[track_caller]
+fn assert_no_clear_text(node: &Node) {
+    assert_eq!(shell(node, "grep -rli marmalade . || true"), "");
+}
+
+/// Releases Ada's account, and checks that Dovecot shows the same.
+fn check_release(node: &Node, format: &str, settings: &str) {
+    let to = node.path("mail/released").display().to_string();
+    let location = node.roost(&["release", ADA, "--to", format, &to, "--json"]).json()["mail_location"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+
+    let dovecot = Dovecot::start_with(&format!("{FLAT}{settings}mail_location = {location}\n")).unwrap();
+    assert_eq!(view(&dovecot.imap()), view(&imap(node)), "{format}");
+}

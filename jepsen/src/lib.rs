@@ -31,6 +31,7 @@ pub mod rng;
 pub mod server;
 pub mod shared;
 pub mod site;
+mod storage;
 pub mod timeline;
 pub mod wait;
 pub mod workload;

@@ -49,6 +49,9 @@ enum Workload {
         /// Stop the clients and the server cleanly instead of killing the server
         #[arg(long)]
         gentle: bool,
+        /// Compress and encrypt the mail
+        #[arg(long)]
+        encrypt: bool,
     },
     /// Run idle and busy sessions, measure memory use and check for leaks
     Load {
@@ -183,8 +186,8 @@ fn main() -> anyhow::Result<ExitCode> {
         ServerArg::Dovecot => Kind::Dovecot,
     };
     match arguments.command {
-        Workload::Kill { rounds, seed, format, gentle } => {
-            let report = kill::run(kill::Options { kind, format, rounds, seed, gentle })?;
+        Workload::Kill { rounds, seed, format, gentle, encrypt } => {
+            let report = kill::run(kill::Options { kind, format, rounds, seed, gentle, encrypt })?;
             println!("{report:#?}");
         }
         Workload::Load { seconds, idle, busy } => {

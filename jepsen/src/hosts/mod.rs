@@ -24,7 +24,7 @@ pub use namespaces::{MissingPrerequisite, in_namespaces, missing, rerun_in_names
 pub type HostNumber = u8;
 
 /// The address of the switch, from which clients connect.
-const SWITCH: &str = "10.7.0.254/24";
+pub(crate) const SWITCH: Ipv4Addr = Ipv4Addr::new(10, 7, 0, 254);
 
 pub fn address(host: HostNumber) -> Ipv4Addr {
     Ipv4Addr::new(10, 7, 0, host)
@@ -40,7 +40,7 @@ pub fn make(count: HostNumber) -> anyhow::Result<network::Network> {
     tool("mount", ["-t", "tmpfs", "tmpfs", "/run/netns"])?;
     run_line("ip link set lo up")?;
     run_line("ip link add name switch type bridge forward_delay 0")?;
-    run_line(&format!("ip addr add {SWITCH} dev switch"))?;
+    run_line(&format!("ip addr add {SWITCH}/24 dev switch"))?;
     run_line("ip link set switch up")?;
     for host in 1..=count {
         let name = name(host);

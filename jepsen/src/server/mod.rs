@@ -68,6 +68,7 @@ pub enum Format {
     Maildir,
     Mdbox,
     Sdbox,
+    Objects,
 }
 
 impl Format {
@@ -76,6 +77,7 @@ impl Format {
             Self::Maildir => "maildir",
             Self::Mdbox => "mdbox",
             Self::Sdbox => "sdbox",
+            Self::Objects => "objects",
         }
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn chown_to_server(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Writes the users, certificates and configuration, and creates the mail roots.
-pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options) -> anyhow::Result<()> {
+pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options, mail_keys: &str) -> anyhow::Result<()> {
     let users: String = (0..super::new_accounts::numbers(options).end)
         .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
         .collect();
@@ -53,20 +53,26 @@ pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options) -> anyhow::R
         chown_to_server(&mail(dir, site))?;
     }
     for node in nodes {
-        fs::write(node.config(), config(dir, node, nodes, options)?)?;
+        fs::write(node.config(), config(dir, node, nodes, options, mail_keys)?)?;
         chown_to_server(&node.config())?;
     }
     Ok(())
 }
 
-fn config(dir: &Path, node: &Node, nodes: &[&Node], options: &Options) -> anyhow::Result<String> {
+fn config(
+    dir: &Path,
+    node: &Node,
+    nodes: &[&Node],
+    options: &Options,
+    mail_keys: &str,
+) -> anyhow::Result<String> {
     let Options { lease, observe, sites, format, .. } = options;
     let run_as = if unprivileged()?.is_some() { "run_as = \"nobody\"\n" } else { "" };
     let (id, name, address) = (node.number, node.name(), node.address());
     let (site, here) = (letter(node.site), dir.display());
     Ok(format!(
         "[node]\nid = {id}\nname = \"{name}\"\nstate_dir = \"{state}\"\nadmin_socket = \"{socket}\"\n{run_as}\n\
-         [mail]\nroot = \"{mail}\"\nformat = \"{format}\"\nobserve = \"{observe}\"\n\n\
+         [mail]\nroot = \"{mail}\"\nformat = \"{format}\"\nobserve = \"{observe}\"\n{mail_keys}\n\
          [listen]\nimap = [\"{address}:{IMAP}\"]\nimaps = []\npop3 = [\"{address}:{POP3}\"]\n\
          lmtp = [\"{address}:{LMTP}\"]\nadmin_http = [\"{address}:{HTTP}\"]\npeer = \"{address}:{PEER}\"\n\n\
          [auth]\nplaintext_without_tls = \"always\"\n\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"{here}/users\"\n\n\

@@ -46,6 +46,7 @@ use crate::lab::{self, Lab};
 use crate::nemesis::Kind;
 use crate::rng::SeedRng;
 use crate::server::roost_binary;
+use crate::storage::RunStorage;
 use crate::wait;
 use clients::{NodeEndpoints, SiteClients};
 use node::Node;
@@ -120,8 +121,11 @@ pub struct Options {
     #[arg(long, default_value_t = 6)]
     pub accounts: usize,
     /// Set `mail.format`
-    #[arg(long, default_value = MAILDIR, value_parser = [MAILDIR, "mdbox", "sdbox"])]
+    #[arg(long, default_value = MAILDIR, value_parser = [MAILDIR, "mdbox", "sdbox", "objects"])]
     pub format: String,
+    /// Compress and encrypt the mail
+    #[arg(long)]
+    pub encrypt: bool,
     /// Make each partition of the sites two-way and this long, regardless of the seed; requires
     /// `--nemeses apart`
     #[arg(long, value_name = "SECONDS")]
@@ -161,6 +165,7 @@ impl Options {
             sites: 1,
             accounts,
             format: MAILDIR.to_owned(),
+            encrypt: false,
             apart: None,
             paged: false,
             keep: false,
@@ -192,6 +197,7 @@ struct ExitAllowance {
 
 /// One or two running sites.
 pub struct Site {
+    storage: RunStorage,
     pub(crate) network: Network,
     /// The number of nodes per site. The first site has the lowest node numbers.
     nodes_each: HostNumber,
@@ -258,7 +264,8 @@ impl Site {
             })
             .collect();
         let nodes = nodes?;
-        layout::write(dir.path(), &nodes.iter().collect::<Vec<_>>(), options)?;
+        let storage = RunStorage::start(&options.format, options.encrypt, hosts::SWITCH)?;
+        layout::write(dir.path(), &nodes.iter().collect::<Vec<_>>(), options, &storage.keys)?;
         let recorder = Recorder::writing_to(&dir.path().join(HISTORY))?;
         let arena =
             SiteClients::new(nodes.iter().map(NodeEndpoints::of).collect(), options.accounts, recorder);
@@ -268,8 +275,17 @@ impl Site {
             excuse: Mutex::default(),
         });
         let partition_seconds = options.apart;
-        let site =
-            Self { network, nodes_each, lab, seats: seats.collect(), partition_seconds, arena, mail, dir };
+        let site = Self {
+            network,
+            nodes_each,
+            lab,
+            seats: seats.collect(),
+            partition_seconds,
+            arena,
+            mail,
+            dir,
+            storage,
+        };
         for number in site.nodes() {
             let mut node = site.node(number)?;
             roost.map_or(Ok(()), |roost| node.install(roost))?;

@@ -101,7 +101,10 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         let created = scope.spawn(|| new_accounts::create(&site, options, &struck));
         std::thread::scope(|working| {
             site.arena.spawn(working, options.seed, &options.workloads);
-            std::thread::sleep(Duration::from_secs(options.seconds));
+            let half = Duration::from_secs(options.seconds) / 2;
+            std::thread::sleep(half);
+            site.storage.interrupt();
+            std::thread::sleep(half);
             struck.store(true, Ordering::Release);
             if let Ok((what, wrong)) = nemeses.join() {
                 done = what;
@@ -356,6 +359,9 @@ fn failure_report(site: &Site, options: &Options, report: &Report) -> String {
     let shown = all.get(..SHOWN_MAX).unwrap_or(all).join("\n  ");
     let names: Vec<String> = options.nemeses.iter().map(|kind| kind.name()).collect();
     let mut only = if names.is_empty() { String::new() } else { format!(" --nemeses {}", names.join(",")) };
+    if options.encrypt {
+        only.push_str(" --encrypt");
+    }
     if options.format != MAILDIR {
         only.push_str(&format!(" --format {}", options.format));
     }

@@ -29,3 +29,11 @@ fn two_sites_converge_after_a_partition_and_lose_nothing() -> anyhow::Result<()>
 fn a_paged_account_loses_nothing_when_its_owner_fails() -> anyhow::Result<()> {
     run_site(60, &["--paged", "--accounts", "3", "--nemeses", "kill,bounce,kill-all,stop,cut,move"])
 }
+
+#[test]
+#[ignore = "soak: it needs an S3 server"]
+fn a_site_with_encrypted_object_storage_loses_nothing() -> anyhow::Result<()> {
+    testkit::storage::minio_program().map_or(Ok(()), |_| {
+        run_site(40, &["--format", "objects", "--encrypt", "--nemeses", "kill,stop,cut,move"])
+    })
+}

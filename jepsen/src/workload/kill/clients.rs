@@ -301,7 +301,7 @@ impl Worker<'_> {
                 verdict.map(|reply| reply.fetched().iter().any(|one| one.uid() == Some(location.uid)));
             let outcome = match verdict {
                 // The message has left the mailbox. A move in the same commit carries the new flag with it.
-Ok(false) => Outcome::Info,
+                Ok(false) => Outcome::Info,
                 Ok(true) | Err(_) => outcome_of(&verdict),
             };
             self.record_outcome(started, outcome, Op::Flag { token, flag: flag.to_owned(), set });

@@ -17,12 +17,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-use crate::checker;
 use crate::history::{Entry, Op, Outcome, Recorder, to_edn, to_json};
 use crate::rng::SeedRng;
 use crate::server::{Format, Kind, Server, Setup};
-use crate::timeline;
-use crate::wait;
+use crate::storage::RunStorage;
+use crate::{checker, timeline, wait};
 use clients::KillClients;
 
 /// Accounts under load.
@@ -38,6 +37,7 @@ const CHECKED_EVERY: u32 = 10;
 pub struct Options {
     pub kind: Kind,
     pub format: Format,
+    pub encrypt: bool,
     pub rounds: u32,
     pub seed: u64,
     /// If true, clients finish and the server stops cleanly. Any violation is then independent of crashes.
@@ -61,14 +61,15 @@ pub fn run(options: Options) -> anyhow::Result<Report> {
         bail!("this test runs Dovecot only with Maildir: omit --format");
     }
     let mut setup = Setup::of(options.kind);
-    setup.mail = options.format.keys();
+    let storage = RunStorage::start(options.format.name(), options.encrypt, std::net::Ipv4Addr::LOCALHOST)?;
+    setup.mail = options.format.keys() + &storage.keys;
     setup.users = ACCOUNTS;
     let mut server = Server::start(setup)?;
     let recorder = Recorder::writing_to(&server.dir().join(HISTORY))?;
     let arena = KillClients::new(server.ports(), !options.gentle, recorder);
     let mut report = Report::default();
     for round in 0..options.rounds {
-        let outcome = one_round(&mut server, &arena, options, round, &mut report);
+        let outcome = one_round(&mut server, &arena, &storage, options, round, &mut report);
         let mut wrong: Vec<String> = arena.faults();
         let due = (round + 1).is_multiple_of(CHECKED_EVERY) || round + 1 == options.rounds;
         if !due && outcome.is_ok() && wrong.is_empty() {
@@ -94,6 +95,7 @@ pub fn run(options: Options) -> anyhow::Result<Report> {
 fn one_round(
     server: &mut Server,
     arena: &KillClients,
+    storage: &RunStorage,
     options: Options,
     round: u32,
     report: &mut Report,
@@ -105,6 +107,9 @@ fn one_round(
     std::thread::scope(|scope| -> anyhow::Result<()> {
         arena.spawn(scope, options.seed, round);
         let _enough = wait::until(ROUND_MAX, || (arena.acknowledged() >= told).then_some(()));
+        if round % 3 == 1 {
+            storage.interrupt();
+        }
         std::thread::sleep(after);
         let alive = server.alive();
         arena.stopping.store(true, Ordering::Release);
@@ -168,6 +173,6 @@ fn failure_report(
          --seed {seed}{server}{gentle} --format {}\nhistory, logs and mail are in {dir}\nthe server's log ends:\n{tail}",
         wrong.len(),
         options.rounds,
-        options.format.name(),
+        options.format.name().to_owned() + if options.encrypt { " --encrypt" } else { "" },
     ))
 }

@@ -18,6 +18,7 @@ mod profile;
 mod results;
 mod run;
 mod servers;
+mod storage;
 mod stores;
 mod subject;
 mod text_search;
@@ -88,6 +89,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
         println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
         println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
+        println!("{:<18} {}", storage::NAME, storage::ABOUT);
         for axis in &growth::AXES {
             println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
         }
@@ -101,6 +103,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         bail!(missing);
     }
     ensure!(arguments.rounds > 0, "--rounds must be at least 1");
+    if only == storage::NAME {
+        return storage::measure(Stores::open(&arguments.data)?.path());
+    }
     if only == text_search::NAME {
         return text_search::measure(Stores::open(&arguments.data)?.path(), arguments.messages);
     }

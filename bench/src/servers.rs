@@ -10,7 +10,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Maildir => "maildir",
             Self::Mdbox => "mdbox",

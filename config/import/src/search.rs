@@ -110,7 +110,7 @@ impl Importer {
             (format!("virtual mailbox {name}"), Vec::new(), vec![String::new()]);
         for line in text
             .trim_start_matches('\u{feff}')
-            .lines()
+            .split(['\r', '\n'])
             .filter(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'))
         {
             let search = searches.last_mut()?;

@@ -451,6 +451,14 @@ fn open_databases(
     Ok((auth, config.dict.iter().map(start).collect::<Result<_>>().map_err(Misconfigured::of)?))
 }
 
+fn start_spool(config: &Config, fs: &Arc<dyn Fs>, storage: &SiteStorage, run: u64) -> Result<Spool> {
+    let mut spool = Spool::open(Arc::clone(fs), &config.mail.root, config.node.id, run)
+        .with_encoding(storage.encoding.clone());
+    let remover = spool.remover();
+    std::thread::Builder::new().name("spool".to_owned()).spawn(move || remover.run())?;
+    Ok(spool)
+}
+
 fn assemble(
     config: Config,
     config_file: PathBuf,
@@ -466,22 +474,14 @@ fn assemble(
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let (auth, mut dicts) = open_databases(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
-    let encoding = storage_options::encoding(&config, &keys).map_err(Misconfigured::of)?;
-    if !encoding.can_read_back() {
-        tracing::error!("{}", storage_options::UNREADABLE);
-    }
-    let cache_fs = storage_options::cache_fs(&config.node.state_dir, &encoding)?;
-    let mut spool = Spool::open(Arc::clone(&fs), &config.mail.root, config.node.id, started_us)
-        .with_encoding(encoding.clone());
-    let remover = spool.remover();
-    std::thread::Builder::new().name("spool".to_owned()).spawn(move || remover.run())?;
+    let storage = storage_options::site_storage(&config, &keys)?;
+    let spool = start_spool(&config, &fs, &storage, started_us)?;
     let caches = config.node.state_dir.join("cache");
     fs.create_dir_all(&caches)?;
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
-    let events =
-        search_options::events(&config, &keys, &metrics, Arc::clone(&cache_fs)).map_err(Misconfigured::of)?;
+    let events = search_options::events(&config, &keys, &metrics, &storage).map_err(Misconfigured::of)?;
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -508,16 +508,9 @@ fn assemble(
         directory: Arc::clone(&directory),
         slots: FileLimit::current().account_slots(),
         virtuals: search_options::virtual_mailboxes(&config),
-        indexer: search_options::indexer(&config, &keys, Arc::clone(&cache_fs)).map_err(Misconfigured::of)?,
+        indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
         events: Arc::clone(&events),
-        storage: SiteStorage {
-            encoding,
-            cache_fs,
-            bucket: storage_options::bucket(&config, &keys).map_err(Misconfigured::of)?,
-            prefers_objects: config.mail.format == config::MailFormat::Objects,
-            retention: config.retention.0.clone(),
-            holds: store::paths::holds(&config.mail.root),
-        },
+        storage,
     };
     let (spool, names) = (Arc::new(spool), protocols::names(&config));
     let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());

@@ -15,6 +15,7 @@ use model::{ContentId, MailboxId, MailboxName, SpecialUse, UidValidity};
 use nfs_compat::{DiskFs, Fs};
 use session::imap::criteria::Criteria;
 
+use crate::accounts::storage::SiteStorage;
 use crate::accounts::text_index::TextIndexer;
 use crate::events::{EventQueue, Webhook, WebhookOptions};
 use crate::frontend::key_files::KeyFiles;
@@ -61,8 +62,12 @@ pub fn search_engine(
     })
 }
 
-pub(super) fn indexer(config: &Config, keys: &KeyFiles, fs: Arc<dyn Fs>) -> Result<Option<TextIndexer>> {
-    Ok(search_engine(config, keys, fs)?.map(TextIndexer::start).transpose()?)
+pub(super) fn indexer(
+    config: &Config,
+    keys: &KeyFiles,
+    storage: &SiteStorage,
+) -> Result<Option<TextIndexer>> {
+    Ok(search_engine(config, keys, Arc::clone(&storage.cache_fs))?.map(TextIndexer::start).transpose()?)
 }
 
 pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>> {
@@ -90,11 +95,11 @@ pub(super) fn events(
     config: &Config,
     keys: &KeyFiles,
     metrics: &Arc<Metrics>,
-    fs: Arc<dyn Fs>,
+    storage: &SiteStorage,
 ) -> Result<Arc<EventQueue>> {
     let hooks = webhooks(config, keys)?
         .into_iter()
-        .map(|options| Webhook::start(options, Arc::clone(&fs), Arc::clone(metrics)));
+        .map(|options| Webhook::start(options, Arc::clone(&storage.cache_fs), Arc::clone(metrics)));
     Ok(EventQueue::start(hooks.collect::<Result<_, _>>()?))
 }
 

@@ -10,13 +10,30 @@ use nfs_compat::{DiskFs, Fs};
 use objects::SiteBucket;
 use store::transform::{CompressionFormat, Encoding};
 
+use super::Misconfigured;
 use super::search_options::secret;
+use crate::accounts::storage::SiteStorage;
 use crate::frontend::key_files::KeyFiles;
 
 /// The file in `state_dir` with the key of the caches, wrapped like the key of a message.
 const CACHE_KEY: &str = "cache-key";
 pub const UNREADABLE: &str =
     "none of mail.encryption.private_keys matches public_key, so new mail is stored but cannot be read";
+
+pub(super) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStorage> {
+    let encoding = encoding(config, keys).map_err(Misconfigured::of)?;
+    if !encoding.can_read_back() {
+        tracing::error!("{UNREADABLE}");
+    }
+    Ok(SiteStorage {
+        cache_fs: cache_fs(&config.node.state_dir, &encoding)?,
+        encoding,
+        bucket: bucket(config, keys).map_err(Misconfigured::of)?,
+        prefers_objects: config.mail.format == config::MailFormat::Objects,
+        retention: config.retention.0.clone(),
+        holds: store::paths::holds(&config.mail.root),
+    })
+}
 
 pub fn encoding(config: &Config, keys: &KeyFiles) -> Result<Encoding> {
     fn read<Key>(keys: &KeyFiles, path: &Path, parse: fn(&[u8]) -> Result<Key, KeyError>) -> Result<Key> {
@@ -66,7 +83,7 @@ pub fn bucket(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<SiteBucket>
 
 /// The file system for those files in `state_dir` that hold text from messages. If their key has changed, the caches
 /// are removed, so that no clear text outlives the start of encryption.
-pub(super) fn cache_fs(state_dir: &Path, encoding: &Encoding) -> Result<Arc<dyn Fs>> {
+fn cache_fs(state_dir: &Path, encoding: &Encoding) -> Result<Arc<dyn Fs>> {
     let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
     let stored = match fs.read(&state_dir.join(CACHE_KEY), HEADER_BYTES_MAX as u64) {
         Err(error) if error.is_not_found() && encoding.public_key.is_none() => return Ok(fs),

@@ -4,11 +4,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use model::EntryId;
+use model::{EntryId, MailboxId};
 use nfs_compat::Result;
 use parking_lot::RwLock;
 use store::body::Body;
 use store::format::Format;
+
+use crate::snapshot::MessageView;
 
 pub(crate) struct BodySource {
     pub(crate) format: RwLock<Arc<dyn Format>>,
@@ -25,7 +27,7 @@ impl BodySource {
         Arc::clone(&self.format.read())
     }
 
-    pub(crate) fn open(&self, mailbox: model::MailboxId, message: &crate::MessageView) -> Result<Body> {
+    pub(crate) fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Body> {
         super::failures::open_checked(&*self.format(), mailbox, message).or_else(|error| {
             let base = self
                 .converted

@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-use model::utf7::encode_utf7;
 use model::{Epoch, Keyword, MailboxId, MailboxName, NameError};
 use nfs_compat::{ErrorKind, File, Fs, Result};
 use parking_lot::Mutex;
@@ -39,7 +38,7 @@ use super::{
 };
 use crate::body::Body;
 use crate::bucket::Bucket;
-use crate::dovecot::dbox::metadata::{self, DboxMetadata};
+use crate::dovecot::dbox::metadata;
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
 use crate::dovecot::{BodyExtent, DecodedMessage, LegacyStore, MaildirQuota};
 use crate::paths::Home;
@@ -48,9 +47,10 @@ use purge::PurgeTracker;
 use purge_adopted::LegacyRemovals;
 use rescan::RescanState;
 use tiers::StorageTiers;
-use writer::{AppendSource, Writer};
+use writer::Writer;
 
 pub mod altmove;
+mod append;
 mod commit_marker;
 mod convert;
 mod objects;
@@ -350,58 +350,6 @@ impl Dbox {
         // The temporary name is no longer needed, whether or not the link succeeded.
         let removed = self.fs.unlink(&temporary);
         linked.and(removed)
-    }
-
-    fn metadata(&self, mailbox: MailboxId, new: &NewBody, stored: u64, received: i64) -> Vec<u8> {
-        let name = self.names.lock().get(&mailbox).map(|name| {
-            let levels: Vec<String> = name.levels().map(encode_utf7).collect();
-            levels.join("/").into()
-        });
-        let metadata = DboxMetadata {
-            guid: Some(new.entry.to_string().into()),
-            received: Some(received),
-            wire_size: Some(new.wire_size),
-            plain_size: (stored != new.size).then_some(new.size),
-            mailbox: name,
-            mailbox_id: Some(mailbox),
-            ..DboxMetadata::default()
-        };
-        metadata.write()
-    }
-
-    /// Stages a new body in the current file, or as an object, and returns its base.
-    pub fn append(
-        &self,
-        mailbox: MailboxId,
-        new: NewBody,
-        source: Source<'_>,
-        as_object: bool,
-    ) -> Result<Arc<str>> {
-        let now_unix_s = u32::try_from(new.unix_us / 1_000_000).unwrap_or(u32::MAX);
-        let opened: Body;
-        let (octets, received) = match source {
-            Source::Spooled { message, date } => {
-                (message.stored_octets()?.map_or(AppendSource::Spooled(message), AppendSource::Held), date)
-            }
-            Source::Body { body, date } => (AppendSource::Stored(body), Some(date)),
-            Source::File(path) => {
-                opened = Body::new(self.fs.open(path)?, true);
-                (AppendSource::Stored(&opened), None)
-            }
-            Source::Message { mailbox, base } => {
-                opened = self.open(mailbox, base)?;
-                (AppendSource::Stored(&opened), Some(self.stored_date(mailbox, base)?))
-            }
-        };
-        let (octets, stored) = octets.encoded(&self.encoding, new.size)?;
-        let metadata = self.metadata(mailbox, &new, stored, received.unwrap_or(now_unix_s.into()));
-        let (file, offset) = if as_object {
-            self.upload(&new, (&octets, stored), &metadata, now_unix_s)?
-        } else {
-            let (number, offset) = self.writer.lock().append(&octets, stored, &metadata, now_unix_s)?;
-            (format!("{}{}{number}", self.storage, self.prefix), offset)
-        };
-        Ok(reference(file, (offset, stored), &new).base(new.entry))
     }
 
     /// Moves a standalone file back from the hold, if necessary.

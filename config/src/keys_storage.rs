@@ -26,7 +26,7 @@ section! {
     Objects requires [] {
         /// The site's bucket, as "s3://BUCKET" or "s3://BUCKET/PREFIX".
         url: Option<String> = None,
-        /// The server, as in "https://s3.example.org". The default is AWS.
+        /// The https:// or http:// address of the server. The default is AWS.
         endpoint: Option<String> = None,
         /// The region that requests are signed for.
         region: String = "us-east-1".to_owned(),

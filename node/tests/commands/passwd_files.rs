@@ -205,7 +205,7 @@ fn the_fields_user_home_and_mail_are_followed() {
     node.set_users(format!(
         "a:{{PLAIN}}short::::::user={ADA}\n{ADA}:{{PLAIN}}long::::::userdb_mail=maildir:~/Letters\n\
          {GRACE}:{{PLAIN}}x::::::userdb_home={}/%n\nnew@example.org:{{PLAIN}}x::::::userdb_mail=maildir:~/Post\n\
-         old@example.org:{{PLAIN}}x::::::userdb_mail=mbox:~/mail\n",
+         old@example.org:{{PLAIN}}x::::::userdb_mail=imapc:~/mail\n",
         node.path("mail/moved").display()
     ));
     assert!(admits(&node, "a", "short") && !admits(&node, "a", "long"));

@@ -59,6 +59,7 @@ impl Dbox {
                     publish(&*self.fs, &tier.directory, &name, b"")?;
                 }
             }
+            found(self.fs.sync_dir(&tier.directory))?;
         }
         Ok(())
     }

@@ -55,6 +55,8 @@ impl Maildir {
                         remaining += 1;
                     }
                 }
+                // A power cut must not bring files back into a directory that is no longer a mailbox.
+                found(self.fs.sync_dir(part))?;
             }
             if remaining == 0 && parts.iter().all(|part| found(self.fs.remove_dir(part)).is_ok()) {
                 crate::format::convert::remove_metadata(&*self.fs, &directory)?;

@@ -22,9 +22,9 @@ use crate::{Document, Documents, Engine, IndexError, VERSION};
 const KEY: Field = Field::from_field_id(0);
 const TERMS: Field = Field::from_field_id(1);
 const META: &str = "meta.json";
-const WRITER_BYTES: usize = 64 << 20;
-/// Also bounds the documents that wait for tantivy's thread, to 32 MiB.
-const BATCH_TERMS: usize = 4 << 20;
+const WRITER_BYTES: usize = 16 << 20;
+/// Also bounds the documents that wait for tantivy's thread, to 8 MiB.
+const BATCH_TERMS: usize = 1 << 20;
 /// Indexing stops at this much free space, because the Raft log is on the same disk.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 

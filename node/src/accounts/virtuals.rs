@@ -59,7 +59,11 @@ impl Account {
         self: &Arc<Self>,
         choose: impl Fn(&VirtualMailbox) -> Option<bool> + Send + 'static,
     ) -> Result<(), Refused> {
-        if self.virtuals.all.iter().all(|mailbox| choose(mailbox).is_none()) {
+        let is_current = |mailbox: &VirtualMailbox| {
+            self.may_serve()
+                && self.snapshot().is_some_and(|snapshot| mailbox.is_current(&snapshot, time::wall()))
+        };
+        if self.virtuals.all.iter().all(|mailbox| choose(mailbox).is_none() || is_current(mailbox)) {
             return Ok(());
         }
         let this = Arc::clone(self);

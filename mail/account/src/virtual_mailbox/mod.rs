@@ -145,6 +145,15 @@ impl VirtualMailbox {
         }
     }
 
+    /// Whether [`Self::refresh`] can be skipped. Does not block.
+    pub fn is_current(&self, snapshot: &Arc<Snapshot>, now: Now) -> bool {
+        let query = &self.definition.query;
+        self.loaded
+            .try_lock()
+            .is_some_and(|slot| slot.as_ref().is_some_and(|loaded| loaded.is_current(snapshot)))
+            && query(now.unix_s()) == query(0)
+    }
+
     /// Loads the mailbox if needed, and brings it up to date. Blocking.
     pub fn refresh(&self, context: &RefreshContext<'_>) -> Result<(), VirtualError> {
         let mut slot = self.loaded.lock();

@@ -2,7 +2,7 @@
 //! those that have changed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use model::{Clock, Epoch, ModSeq, Stamp, Uid};
 
@@ -10,6 +10,7 @@ use super::uid_map::{MapRow, MapSource, UidMap};
 use super::{RefreshContext, VirtualDefinition, VirtualError, VirtualMailbox};
 use crate::reader::ReadError;
 use crate::reader::query::Query;
+use crate::snapshot::Snapshot;
 use crate::snapshot::chunks::{Edits, is_unseen};
 use crate::snapshot::{MailboxKind, MailboxView, MessageView, Vanished};
 
@@ -21,6 +22,8 @@ const CLOCK_SLACK_S: i64 = 3600;
 pub(super) struct LoadedMailbox {
     pub(super) epoch: Epoch,
     lsn: u64,
+    /// The snapshot of the last refresh.
+    snapshot: Weak<Snapshot>,
     pub(super) map: UidMap,
     pub(super) view: Arc<MailboxView>,
     /// In the order of the map's sources.
@@ -61,11 +64,14 @@ impl LoadedMailbox {
             &bincode::serialize(&(context.site.slot(), mailboxes, search))?,
         );
         let map = UidMap::load(context, context.directory.join(mailbox.id.to_string()), identity)?;
-        let mut sources: Vec<LoadedSource> =
-            map.head.sources.iter().map(|_| LoadedSource::default()).collect();
+        let mut by_source = vec![Vec::new(); map.head.sources.len()];
         for (at, row) in map.rows.iter().enumerate() {
-            sources[row.source as usize].rows.insert(row.source_uid, at);
+            by_source[row.source as usize].push((row.source_uid, at));
         }
+        let sources = by_source
+            .into_iter()
+            .map(|rows| LoadedSource { view: None, rows: BTreeMap::from_iter(rows) })
+            .collect();
         // No message is ever `\Recent` here.
         let empty = MailboxView::empty(mailbox.id, map.head.uid_validity, u32::MAX);
         let view = Arc::new(MailboxView {
@@ -78,12 +84,18 @@ impl LoadedMailbox {
         Ok(Box::new(Self {
             epoch: context.snapshot.epoch,
             lsn: 0,
+            snapshot: Weak::new(),
             map,
             view,
             sources,
             unmatched: BTreeSet::new(),
             has_assigned: false,
         }))
+    }
+
+    /// Whether a refresh would change nothing, unless the search depends on the time.
+    pub(super) fn is_current(&self, snapshot: &Arc<Snapshot>) -> bool {
+        self.snapshot.as_ptr() == Arc::as_ptr(snapshot) && self.unmatched.is_empty()
     }
 
     pub(super) fn refresh(
@@ -96,7 +108,7 @@ impl LoadedMailbox {
         let mut plan = RefreshPlan::default();
         // A concurrent refresh may have used a later snapshot.
         if context.snapshot.lsn >= self.lsn {
-            self.lsn = context.snapshot.lsn;
+            (self.lsn, self.snapshot) = (context.snapshot.lsn, Arc::downgrade(&context.snapshot));
             for (source, view) in self.current_sources(definition, context).into_iter().enumerate() {
                 match &view {
                     Some(view) => self.examine(source, view, (&query, has_aged), context, &mut plan)?,

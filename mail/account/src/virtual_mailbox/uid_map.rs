@@ -7,7 +7,6 @@
 //! The map is not in the journal, because it is not replicated and a standby site needs one too. If it is lost
 //! or damaged, the mailbox starts again with another UIDVALIDITY.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bincode::Options as _;
@@ -85,7 +84,7 @@ impl UidMap {
             .filter_map(|entry| entry.name.to_string_lossy().parse().ok())
             .max()
             .unwrap_or(0);
-        let (mut newest, mut rows) = (None, BTreeMap::new());
+        let (mut newest, mut rows) = (None, Vec::new());
         for number in (1..=last_file).rev() {
             let Some(file) = read_file(context.fs, &directory.join(number.to_string()))? else {
                 tracing::warn!(directory = %directory.display(), "the UID map of a virtual mailbox is damaged; it gets a new UIDVALIDITY");
@@ -95,15 +94,13 @@ impl UidMap {
             if head.identity != identity {
                 break;
             }
-            file.rows.into_iter().for_each(|row| _ = rows.entry(row.uid).or_insert(row));
+            rows.extend(file.rows);
             if file.is_whole {
-                return Ok(Self {
-                    head: head.clone(),
-                    rows: rows.into_values().filter(|row| !row.is_removed).collect(),
-                    directory,
-                    last_file,
-                    last_whole: Some(number),
-                });
+                // The sort is stable, so the row from the newest file stays.
+                rows.sort_by_key(|row| row.uid);
+                rows.dedup_by_key(|row| row.uid);
+                rows.retain(|row| !row.is_removed);
+                return Ok(Self { head: head.clone(), rows, directory, last_file, last_whole: Some(number) });
             }
         }
         // The low bits name the site. The rest is the time in half seconds, within 31 bits for old clients.

@@ -22,6 +22,7 @@ pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     sieve(config, reader);
     acl(config, reader);
     crate::check_hooks::check(config, reader);
+    crate::check_operation::check(config, reader);
     listen(config, reader);
     tls(config, reader);
     auth(config, reader);
@@ -203,7 +204,7 @@ fn listen(config: &Config, reader: &mut Reader<'_>) {
         let advice = "this listener receives passwords in plain text; listen on 127.0.0.1 or a UNIX socket";
         reader.complain_at("listen.sasl", advice);
     }
-    if !admin_http.iter().all(loopback) && config.metrics.token.is_none() {
+    if !admin_http.iter().all(loopback) && config.metrics.token.is_none() && config.api.tokens.is_empty() {
         let advice = "a non-loopback address needs a token; set token = \"...\" in [metrics], or listen on \
              127.0.0.1";
         reader.complain_at("listen.admin_http", advice);
@@ -313,7 +314,9 @@ fn auth(config: &Config, reader: &mut Reader<'_>) {
         );
     }
     let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, .. } = &config.listen;
-    if passdb.is_empty() && ![imap, imaps, pop3, pop3s, lmtp, managesieve].iter().all(|list| list.is_empty())
+    if passdb.is_empty()
+        && !config.is_edge()
+        && ![imap, imaps, pop3, pop3s, lmtp, managesieve].iter().all(|list| list.is_empty())
     {
         let advice = "there is no user database; add [[auth.passdb]] with driver = \"passwd-file\" and \
              path = \"users\"";
@@ -337,7 +340,7 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
         _ => ["driver", "master", "username_format", "default_fields", "override_fields"].contains(&key),
     };
     let needed = match entry.driver {
-        Driver::PasswdFile => ["path", "default_scheme"].as_slice(),
+        Driver::PasswdFile | Driver::Lua => ["path", "default_scheme"].as_slice(),
         Driver::Static if is_userdb && entry.password.is_none() => &["allow_all_users"],
         Driver::Static => &["password", "users"],
         Driver::Pam => &["service"],
@@ -387,11 +390,8 @@ fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
             );
         }
     }
-    if entry.driver == Driver::PasswdFile
-        && entry.path.is_none()
-        && !reader.has_error(&format!("{path}.driver"))
-    {
-        reader.complain_at(&format!("{path}.path"), "passwd-file needs path = \"...\"");
+    if needed.contains(&"path") && entry.path.is_none() && !reader.has_error(&format!("{path}.driver")) {
+        reader.complain_at(&format!("{path}.path"), format!("{} needs path = \"...\"", entry.driver.name()));
     }
     if entry.default_scheme.as_ref().is_some_and(|name| Scheme::from_name(name).is_none()) {
         let known = Scheme::all().map(Scheme::name).collect::<Vec<_>>().join(", ");
@@ -455,7 +455,7 @@ fn cluster(config: &Config, reader: &mut Reader<'_>) {
             reader.complain_at(&format!("{path}.peer"), "write a host and port such as \"10.0.0.1:7001\"");
         }
     }
-    if !member.is_empty() && !ids.contains(&config.node.id) {
+    if !member.is_empty() && !config.is_edge() && !ids.contains(&config.node.id) {
         reader.complain_at(
             "cluster.member",
             format!("this node, id {}, is not among the members; add it", config.node.id),
@@ -470,7 +470,7 @@ fn cluster(config: &Config, reader: &mut Reader<'_>) {
     if tls.revoked.is_some() && tls.ca.is_none() {
         reader.complain_at("cluster.tls.revoked", "write the ca = \"...\" that signed them too");
     }
-    if member.len() > 1 {
+    if member.len() > 1 && !config.is_edge() {
         if tls.ca.is_none() {
             let advice = "cluster members check each other's certificates; create them with `roost cluster \
              pki` and set ca, certificate and key in [cluster.tls]";

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use auth::passdb::{Network, SecretText};
 
+use crate::keys_operation::{Api, Limits, Log, Lua, Metrics, Node};
 use crate::keys_search::{Events, Search, VirtualMailbox};
 use crate::keys_storage::{Alternative, Encryption, Objects, Retention};
 use crate::listener::Listener;
@@ -17,14 +18,14 @@ use crate::section::{Tables, section};
 use crate::user_path::UserPath;
 use crate::value::{
     Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, ImapCause,
-    ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Pop3Workaround, Purpose,
-    QuotaResource, ReplicationMode, ScoreType, Separator, Service, SiteRole, Size, TlsVersion,
+    ImapWorkaround, MailFormat, Mechanism, Plaintext, Pop3Workaround, Purpose, QuotaResource,
+    ReplicationMode, ScoreType, Separator, Service, SiteRole, Size, TlsVersion,
 };
 
-const SECOND: u64 = 1;
-const MINUTE: u64 = 60;
+pub(crate) const SECOND: u64 = 1;
+pub(crate) const MINUTE: u64 = 60;
 
-const fn seconds(count: u64) -> Duration {
+pub(crate) const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
@@ -68,31 +69,14 @@ section! {
         limits: Limits = Limits::default(),
         /// Logging to standard error.
         log: Log = Log::default(),
-        /// Access to /metrics and the status page.
+        /// Access to /metrics and the dashboard.
         metrics: Metrics = Metrics::default(),
+        /// The management API on listen.admin_http.
+        api: Api = Api::default(),
+        /// Hooks in Lua, and the limits of all Lua scripts.
+        lua: Lua = Lua::default(),
         /// Compatibility with behaviour of other servers that existing clients rely on.
         quirks: Quirks = Quirks::default(),
-    }
-}
-
-section! {
-    /// `[node]`
-    Node requires [] {
-        /// ID of this node, 1 to 255, unique within the site.
-        id: u8 = 1,
-        /// Name shown in logs and to other nodes. Defaults to the site name followed by the node ID.
-        name: Option<String> = None,
-        /// This node's relative share of the site's accounts, 1 to 1000. A node with weight 200 owns twice as
-        /// many as a node with weight 100.
-        weight: u16 = 100,
-        /// LOCAL disk directory for the Raft log, Raft state and caches. Never put it on the shared
-        /// filesystem.
-        state_dir: PathBuf = "/var/lib/roost".into(),
-        /// UNIX socket on which this node accepts `roost` commands.
-        admin_socket: PathBuf = "/run/roost/admin.sock".into(),
-        /// The "user" or "user:group" to switch to after binding the listeners, by name or number. Required
-        /// when started as root.
-        run_as: Option<String> = None,
     }
 }
 
@@ -194,8 +178,8 @@ section! {
         sasl: Vec<Listener> = Vec::new(),
         /// Postfix's policy protocol, to refuse mail for full accounts before it is accepted.
         quota_policy: Vec<Listener> = Vec::new(),
-        /// HTTP for /metrics, /healthz, /readyz and the status page at /. A non-loopback address requires
-        /// metrics.token.
+        /// HTTP for /metrics, /healthz, /readyz, the API and the dashboard at /. A non-loopback address
+        /// requires metrics.token or api.tokens.
         admin_http: Vec<Endpoint> = Vec::new(),
         /// Connections from other nodes and sites, with mutual TLS.
         peer: Option<Endpoint> = None,
@@ -281,9 +265,9 @@ section! {
 section! {
     /// `[[auth.passdb]]` and `[[auth.userdb]]`
     PassdbEntry requires ["driver"] {
-        /// "passwd-file", "static", "sql", "ldap", "pam", "passwd", "oauth2", "http" or "dict".
+        /// "passwd-file", "static", "sql", "ldap", "pam", "passwd", "oauth2", "http", "dict" or "lua".
         driver: Driver = Driver::PasswdFile,
-        /// passwd-file: the file, in Dovecot's syntax: user:{SCHEME}hash:uid:gid::home::extra
+        /// passwd-file: the file, in Dovecot's syntax: user:{SCHEME}hash:uid:gid::home::extra. lua: the script.
         path: Option<PathBuf> = None,
         /// The scheme of hashes without a {SCHEME} prefix. Defaults to CRYPT, which detects the
         /// algorithm from the hash.
@@ -679,69 +663,6 @@ section! {
         /// Accounts whose mailboxes are listed for every user with the right to see them. Mailboxes of other
         /// accounts are listed only for users named in their ACLs.
         public: Vec<String> = Vec::new(),
-    }
-}
-
-section! {
-    /// `[limits]`
-    Limits requires [] {
-        /// Maximum message size for LMTP and APPEND.
-        message_size: Size = Size::mebibytes(64),
-        /// Maximum length of an IMAP command, excluding literals.
-        imap_line: Size = Size(64 << 10),
-        /// Maximum size of an IMAP literal, other than the message in APPEND.
-        imap_literal: Size = Size(64 << 10),
-        /// Maximum connections across all protocols. It is reduced if the open file limit is too low. LMTP
-        /// may exceed it by a tenth.
-        connections: u32 = 10_000,
-        /// Maximum sessions per user and protocol.
-        connections_per_user: u32 = 50,
-        /// Maximum unauthenticated connections per address.
-        connections_unauthenticated: u32 = 100,
-        /// Maximum mailboxes per account.
-        mailboxes: u32 = 10_000,
-        /// Percentage of the mail volume to keep free. With less free space, deliveries, APPEND and COPY are
-        /// refused, but deletion still works.
-        volume_reserve_percent: u32 = 2,
-        /// Maximum recipients per LMTP transaction. The MTA is asked to send the rest in another transaction.
-        recipients: u32 = 1000,
-        /// How long a connection may stay open without logging in.
-        login_timeout: Duration = seconds(MINUTE),
-        /// Failed logins after which a connection is closed.
-        login_attempts: u32 = 5,
-        /// Inactivity timeout for IMAP. RFC 9051 §5.4 asks for at least 30 minutes.
-        imap_idle_timeout: Duration = seconds(30 * MINUTE),
-        /// Inactivity timeout for POP3. RFC 1939 §3 asks for at least 10 minutes.
-        pop3_idle_timeout: Duration = seconds(10 * MINUTE),
-        /// Inactivity timeout for ManageSieve. RFC 5804 §1.1 asks for at least 30 minutes.
-        managesieve_idle_timeout: Duration = seconds(30 * MINUTE),
-        /// Inactivity timeout for LMTP. RFC 5321 §4.5.3.2 asks for at least 5 minutes.
-        lmtp_idle_timeout: Duration = seconds(5 * MINUTE),
-        /// A client that reads none of its pending output for this long is disconnected.
-        output_stall: Duration = seconds(5 * MINUTE),
-        /// How long running commands may continue after SIGTERM.
-        drain_timeout: Duration = seconds(30 * SECOND),
-    }
-}
-
-section! {
-    /// `[log]`
-    Log requires [] {
-        /// "error", "warn", "info", "debug" or "trace".
-        level: LogLevel = LogLevel::Info,
-        /// "text" or "json".
-        format: LogFormat = LogFormat::Text,
-        /// The audit log, as JSON lines. The default is audit.jsonl in node.state_dir.
-        audit: Option<PathBuf> = None,
-    }
-}
-
-section! {
-    /// `[metrics]`
-    Metrics requires [] {
-        /// Token that clients of admin_http must send as `Authorization: Bearer ...`. Required unless
-        /// admin_http listens only on loopback.
-        token: Option<String> = None,
     }
 }
 

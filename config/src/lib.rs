@@ -11,8 +11,10 @@
 
 mod check;
 mod check_hooks;
+mod check_operation;
 mod file;
 mod keys;
+mod keys_operation;
 mod keys_search;
 mod keys_storage;
 mod listener;
@@ -27,10 +29,11 @@ mod value;
 
 pub use file::{ConfigError, load};
 pub use keys::{
-    Acl, Auth, Cluster, ClusterTls, Config, Dict, DictMap, ImapSieve, Limits, Listen, Lmtp, Log, Mail,
-    Mailbox, Member, Metrics, Node, PassdbEntry, Quirks, Quota, QuotaWarning, Replication, ReplicationSite,
-    ReplicationUsers, ScoreHeader, Sieve, Sni, Tls,
+    Acl, Auth, Cluster, ClusterTls, Config, Dict, DictMap, ImapSieve, Listen, Lmtp, Mail, Mailbox, Member,
+    PassdbEntry, Quirks, Quota, QuotaWarning, Replication, ReplicationSite, ReplicationUsers, ScoreHeader,
+    Sieve, Sni, Tls,
 };
+pub use keys_operation::{Api, ApiToken, Limits, Log, Lua, Metrics, Node};
 pub use keys_search::{Events, Search, VirtualMailbox, Webhook};
 pub use keys_storage::{Alternative, Encryption, Objects, Retention, RetentionPeriod};
 pub use listener::Listener;
@@ -41,8 +44,8 @@ pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
 pub use user_path::UserPath;
 pub use value::{
-    Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint, EventKind,
-    ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, Plaintext, Pop3Workaround,
-    Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator, Service, SiteRole, Size,
-    TlsVersion, VirtualPurpose,
+    ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint,
+    EventKind, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, NodeRole, Plaintext,
+    Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator, Service,
+    SiteRole, Size, TlsVersion, VirtualPurpose,
 };

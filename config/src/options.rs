@@ -29,6 +29,7 @@ impl Config {
                     .map(|url| &url.0),
             )
             .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret))
+            .chain(self.api.tokens.iter().flat_map(|token| &token.token))
             .chain(&self.mail.objects.access_key)
             .chain(&self.mail.objects.secret_key);
         let files = databases()
@@ -37,6 +38,8 @@ impl Config {
         secrets
             .filter_map(|secret| if let SecretText::File(path) = secret { Some(path) } else { None })
             .chain(files.flatten())
+            .chain(&self.lua.script)
+            .chain(databases().filter(|entry| entry.driver == Driver::Lua).flat_map(|entry| &entry.path))
             .chain(&self.mail.encryption.public_key)
             .chain(&self.mail.encryption.private_keys)
     }
@@ -132,6 +135,7 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
         Driver::Passwd => external(ExternalDriver::Passwd),
         Driver::Oauth2 => external(ExternalDriver::Oauth2),
         Driver::Http => external(ExternalDriver::Http),
+        Driver::Lua => external(ExternalDriver::Lua),
         Driver::Dict => external(ExternalDriver::Dict),
         Driver::Static if purposes == [LookupPurpose::User] && entry.password.is_none() => {
             Some(PassdbOptions::StaticUserdb { allow_all_users: entry.allow_all_users == Some(true) })
@@ -160,6 +164,7 @@ fn settings(entry: &PassdbEntry) -> Vec<(String, SecretText)> {
         ("user_query", entry.user_query.clone()),
         ("iterate_query", entry.iterate_query.clone()),
         ("base", entry.base.clone()),
+        ("file", entry.path.as_ref().map(|path| path.display().to_string())),
         ("dn", entry.dn.clone()),
         ("auth_bind_userdn", entry.auth_bind_userdn.clone()),
         ("pass_filter", entry.pass_filter.clone()),

@@ -51,6 +51,12 @@ impl UserPath {
             .filter(|_| !self.text.starts_with('~') && self.template.sources().next().is_none())
     }
 
+    /// The longest path that contains this one for every user. `None` for a path in the home.
+    pub fn common_prefix(&self) -> Option<PathBuf> {
+        let Some(TemplatePart::Text(start)) = self.template.0.first() else { return None };
+        self.fixed().or_else(|| Some(start.rsplit_once('/').filter(|_| !start.starts_with('~'))?.0.into()))
+    }
+
     pub(crate) fn text(&self) -> &str {
         &self.text
     }

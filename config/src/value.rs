@@ -445,6 +445,7 @@ choices! {
         Passwd = "passwd",
         Oauth2 = "oauth2",
         Http = "http",
+        Lua = "lua",
         Dict = "dict",
     }
 }
@@ -455,6 +456,14 @@ choices! {
 choices! {
     /// The ways to use an account, under Dovecot's names.
     Service { Imap = "imap", Pop3 = "pop3", Sieve = "sieve", Lmtp = "lmtp", Lda = "lda" }
+}
+choices! {
+    /// What a node does.
+    NodeRole { Full = "full", Edge = "edge" }
+}
+choices! {
+    /// What a token of the management API allows.
+    ApiScope { Read = "read", Admin = "admin" }
 }
 choices! {
     /// What a quota limits.

@@ -21,7 +21,7 @@ type Writes = BTreeMap<WriteKey, Vec<(String, String)>>;
 
 pub struct QueuedDict {
     name: String,
-    dict: Arc<dyn Dict>,
+    pub dict: Arc<dyn Dict>,
     queued: Mutex<Writes>,
     /// The failed writes, and the last one that failed a retry. The lock is held while writing.
     failed: Mutex<(Writes, WriteKey)>,

@@ -12,13 +12,16 @@ pub mod descriptors;
 pub mod dicts;
 pub mod events;
 pub mod frontend;
+pub mod hooks;
 pub mod pool;
 pub mod programs;
 pub mod rebalance;
+pub mod sandbox;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded_bugs;
 pub mod server;
 pub mod services;
+pub mod shares;
 pub mod telemetry;
 pub mod time;
 pub mod volume;

@@ -24,12 +24,21 @@ pub trait Job: Send + Sync {
     fn run(self: Arc<Self>);
 }
 
+/// The nice value of a pool's threads. Linux derives their I/O priority from it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    Normal = 0,
+    Search = 10,
+    Background = 15,
+}
+
 /// A job queue with worker threads that start on demand.
 pub struct Pool {
     shared: Arc<Shared>,
 }
 
 struct Shared {
+    priority: Priority,
     name: &'static str,
     threads_max: usize,
     queue: Mutex<Queue>,
@@ -51,7 +60,12 @@ impl Pool {
     /// Starts a pool with one thread that can grow to `threads_max`. The OS shows the first 15 characters of
     /// a thread's name.
     pub fn start(name: &'static str, threads_max: usize) -> io::Result<Self> {
-        let shared = Shared { name, threads_max, queue: Mutex::default(), filled: Condvar::new() };
+        Self::with_priority(name, threads_max, Priority::Normal)
+    }
+
+    /// Threads that a job starts inherit the priority, so a job must not queue work in a pool of higher priority.
+    pub fn with_priority(name: &'static str, threads_max: usize, priority: Priority) -> io::Result<Self> {
+        let shared = Shared { name, priority, threads_max, queue: Mutex::default(), filled: Condvar::new() };
         let shared = Arc::new(shared);
         shared.start_thread(&mut shared.queue.lock())?;
         Ok(Self { shared })
@@ -161,6 +175,10 @@ impl Queue {
 }
 
 fn work(shared: &Arc<Shared>) {
+    if cfg!(target_os = "linux") && shared.priority != Priority::Normal {
+        // This fails only if the whole node runs at a still lower priority.
+        let _ = rustix::process::setpriority_process(None, shared.priority as i32);
+    }
     loop {
         let mut queue = shared.queue.lock();
         let job = loop {

@@ -43,6 +43,7 @@ pub struct Services {
     pub directory: Arc<AccountDirectory>,
     pub sessions: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
+    pub shares: Arc<crate::shares::Shares>,
     /// Separates user and detail in a recipient address. Empty disables subaddressing.
     pub recipient_delimiter: String,
     pub filter: Filter,
@@ -170,6 +171,7 @@ impl VolumeIo for Services {
     async fn submit(&self, class: IoClass, job: Box<dyn FnOnce() + Send>) -> Result<(), NotRun> {
         match class {
             IoClass::Command => self.threads.run_command(job).await,
+            IoClass::Background => self.threads.run_background(job).await,
             IoClass::Replication => self.threads.run_for_site(job).await,
         }
     }

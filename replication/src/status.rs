@@ -103,6 +103,11 @@ pub struct AccountStatus {
 }
 
 impl Replicator {
+    /// Each peer's name, whether it is up, and its lag in seconds. This is cheaper than [`Self::status`].
+    pub fn links(&self) -> impl Iterator<Item = (&str, bool, f64)> {
+        self.peers.iter().map(|peer| (&*peer.name, *peer.up.borrow(), peer.peer_metrics.lag.get()))
+    }
+
     /// This node's view of each peer, for one user or for all accounts with a stream.
     pub fn status(&self, user: Option<&str>) -> Vec<SiteStatus> {
         let now_ms = time::unix_us() / 1000;

@@ -25,7 +25,24 @@ pub struct PeerIdentity {
 const URI_START: &str = "roost://site/";
 const URI_NODE: &str = "/node/";
 
+/// Follows the site in an edge's identity. No site can have such a name, so every service between nodes refuses an
+/// edge, and so does a release that has no edges.
+const EDGE_SUFFIX: &str = "/edge";
+
 impl PeerIdentity {
+    pub fn new(site: &str, node: u8, is_edge: bool) -> Self {
+        Self { site: format!("{site}{}", if is_edge { EDGE_SUFFIX } else { "" }), node }
+    }
+
+    pub fn is_edge(&self) -> bool {
+        self.site.ends_with(EDGE_SUFFIX)
+    }
+
+    /// The site whose CA signs this identity.
+    pub fn home_site(&self) -> &str {
+        self.site.strip_suffix(EDGE_SUFFIX).unwrap_or(&self.site)
+    }
+
     /// Returns the connection's authenticated identity, or a `PermissionDenied` status if it has none.
     pub(crate) fn require(found: Option<&Self>) -> Result<&Self, tonic::Status> {
         found.ok_or_else(|| {
@@ -50,7 +67,13 @@ impl PeerIdentity {
 
 impl fmt::Display for PeerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} of site {}", self.node, self.site)
+        write!(
+            f,
+            "{} {} of site {}",
+            if self.is_edge() { "edge" } else { "node" },
+            self.node,
+            self.home_site()
+        )
     }
 }
 

@@ -30,7 +30,7 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Server, Uri};
 
 use crate::revocation::RevocableStream;
-use crate::tls::{ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name};
+use crate::tls::{ALPN, EDGE_ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name};
 use crate::{PeerIdentity, tunnel};
 
 pub use tonic::service::Routes;
@@ -132,13 +132,19 @@ pub async fn accept(
     let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
     let (_, session) = stream.get_ref();
     let wants_passage = session.alpn_protocol() == Some(TUNNEL_ALPN);
-    if !wants_passage && session.alpn_protocol() != Some(ALPN) {
+    let speaks_edge = session.alpn_protocol() == Some(EDGE_ALPN);
+    if !speaks_edge && !wants_passage && session.alpn_protocol() != Some(ALPN) {
         return Err(PeerHandshakeError::Version);
     }
     let certificate =
         session.peer_certificates().and_then(<[_]>::first).ok_or(PeerHandshakeError::NoCertificate)?;
     let identity =
         identity_of(certificate).map_err(|error| PeerHandshakeError::Certificate(error.to_string()))?;
+    if identity.is_edge() != speaks_edge {
+        return Err(PeerHandshakeError::Certificate(format!(
+            "the certificate of {identity} does not allow this protocol"
+        )));
+    }
     let certificate = certificate.clone();
     let stream = RevocableStream::new(stream, &certificate, acceptor.watch.clone());
     Ok(PeerStream { stream, identity, wants_passage })
@@ -393,6 +399,28 @@ async fn dial_first(connector: &Arc<Handshaker<TlsConnector>>, addresses: &[Stri
     }
 }
 
+/// Opens an edge's connections to one node. It keeps the TLS sessions, so that most handshakes are resumed.
+pub struct EdgeDialer {
+    connector: Handshaker<TlsConnector>,
+    address: String,
+}
+
+impl EdgeDialer {
+    pub fn new(tls: &NodeTls, node: u8, address: String) -> Result<Self, crate::tls::TlsError> {
+        Ok(Self {
+            connector: tls
+                .connector_for(PeerIdentity::new(tls.identity().home_site(), node, false), EDGE_ALPN)?,
+            address,
+        })
+    }
+
+    pub async fn connect(&self) -> io::Result<Box<dyn PeerTransport>> {
+        let connect =
+            async { connect_tls(&self.connector, tunnel::dial(&self.address).await?, EDGE_ALPN).await };
+        Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await??))
+    }
+}
+
 /// The host name is a placeholder. The custom connector chooses the address.
 fn endpoint() -> Endpoint {
     Endpoint::from_static("http://peer.roost.internal")
@@ -404,7 +432,7 @@ fn endpoint() -> Endpoint {
 }
 
 /// A direct or tunnelled connection.
-trait PeerTransport: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait PeerTransport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerTransport for T {}
 

@@ -73,7 +73,7 @@ pub fn issue(
 }
 
 fn check(identity: &PeerIdentity) -> Result<(), PkiError> {
-    if !is_site_name(&identity.site) {
+    if !is_site_name(identity.home_site()) {
         return Err(PkiError::BadSite(identity.site.clone()));
     }
     if identity.node == 0 {
@@ -96,7 +96,7 @@ fn ca_params() -> Result<CertificateParams, PkiError> {
 }
 
 fn node_params(identity: &PeerIdentity, addresses: &[String]) -> Result<CertificateParams, PkiError> {
-    let mut params = params(&format!("node {} of site {}", identity.node, identity.site))?;
+    let mut params = params(&identity.to_string())?;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =

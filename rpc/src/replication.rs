@@ -519,6 +519,17 @@ impl BatchAck {
     }
 }
 
+/// Decodes the input as each kind of message, for the fuzz target.
+pub fn fuzz(data: &[u8]) {
+    use prost::Message as _;
+    drop((
+        wire::Greeting::decode(data).map(SiteHeartbeat::from_wire),
+        wire::Parcel::decode(data).map(ReplicationFrame::from_wire),
+        wire::Receipt::decode(data).map(Receipt::from_wire),
+        wire::Joined::decode(data).map(BatchAck::from_wire),
+    ));
+}
+
 fn entries_to_wire(entries: Vec<[u8; ENTRY_BYTES]>) -> Vec<Bytes> {
     entries.into_iter().map(|entry| entry.to_vec().into()).collect()
 }

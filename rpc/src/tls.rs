@@ -37,6 +37,8 @@ use crate::revocation::RevocationWatch;
 pub const ALPN: &[u8] = b"roost/1";
 /// The ALPN protocol for requesting a tunnel to another node ([`crate::tunnel`]).
 pub(crate) const TUNNEL_ALPN: &[u8] = b"roost-passage/1";
+/// The only ALPN protocol that an edge may use.
+pub(crate) const EDGE_ALPN: &[u8] = b"roost-edge/1";
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TlsError {
@@ -50,7 +52,7 @@ pub enum TlsError {
         "the certificate names no node: it has no URI roost://site/S/node/N; make one with `roost cluster pki issue`"
     )]
     NoIdentity,
-    #[error("the certificate is for {found}, not for {expected}: make one with `roost cluster pki issue`")]
+    #[error("the certificate is for {found}, not for {expected}: make one with `roost cluster pki issue{}`", if expected.is_edge() { " --edge" } else { "" })]
     WrongIdentity { found: PeerIdentity, expected: PeerIdentity },
     #[error("the certificate is for {0}, and no CA of that site is configured here")]
     UnknownSite(PeerIdentity),
@@ -103,7 +105,7 @@ impl NodeTls {
         let chain = certificates(pems.certificate, "node's certificate")?;
         let key =
             PrivateKeyDer::from_pem_slice(pems.key.as_bytes()).map_err(|_| TlsError::NotPem("node's key"))?;
-        let trust = Trust::default().with_ca(&identity.site, pems.ca)?;
+        let trust = Trust::default().with_ca(identity.home_site(), pems.ca)?;
         let found = trust.check(&chain[0], &chain[1..])?;
         if found != identity {
             return Err(TlsError::WrongIdentity { found, expected: identity });
@@ -162,6 +164,11 @@ impl NodeTls {
         Arc::clone(&self.current.lock())
     }
 
+    /// When this node's certificate expires, in UNIX seconds.
+    pub fn expiry(&self) -> Option<i64> {
+        expiry_of(self.current().chain.first()?)
+    }
+
     /// This node's identity.
     pub fn identity(&self) -> &PeerIdentity {
         &self.identity
@@ -214,7 +221,7 @@ impl NodeTlsState {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(TlsError::Key)?;
-        server.alpn_protocols = vec![ALPN.to_vec(), TUNNEL_ALPN.to_vec()];
+        server.alpn_protocols = vec![ALPN.to_vec(), TUNNEL_ALPN.to_vec(), EDGE_ALPN.to_vec()];
         Ok(Self { trust, chain, key, server: Arc::new(server), provider })
     }
 
@@ -303,7 +310,9 @@ impl Trust {
         now: UnixTime,
     ) -> Result<PeerIdentity, TlsError> {
         let identity = identity_of(certificate)?;
-        let Some(roots) = self.sites.get(&identity.site) else { return Err(TlsError::UnknownSite(identity)) };
+        let Some(roots) = self.sites.get(identity.home_site()) else {
+            return Err(TlsError::UnknownSite(identity));
+        };
         let not_signed = |error| TlsError::NotSigned(identity.clone(), error);
         let parsed = ParsedCertificate::try_from(certificate).map_err(not_signed)?;
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
@@ -421,6 +430,17 @@ fn refused(error: TlsError) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
 }
 
+/// A certificate's `notAfter`, in UNIX seconds. webpki reveals it only in the error for a later time.
+pub fn expiry_of(certificate: &CertificateDer<'_>) -> Option<i64> {
+    let (parsed, never) = (
+        webpki::EndEntityCert::try_from(certificate).ok()?,
+        UnixTime::since_unix_epoch(std::time::Duration::MAX),
+    );
+    let verified = parsed.verify_for_usage(&[], &[], &[], never, webpki::KeyUsage::server_auth(), None, None);
+    let Err(webpki::Error::CertExpired { not_after, .. }) = verified else { return None };
+    not_after.as_secs().try_into().ok()
+}
+
 /// A certificate's subject public key.
 fn key_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, TlsError> {
     let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|_| TlsError::NoIdentity)?;
@@ -432,7 +452,7 @@ pub(crate) fn identity_of(certificate: &CertificateDer<'_>) -> Result<PeerIdenti
     let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|_| TlsError::NoIdentity)?;
     let mut identities = parsed.valid_uri_names().filter_map(PeerIdentity::from_uri);
     match (identities.next(), identities.next()) {
-        (Some(identity), None) if is_site_name(&identity.site) => Ok(identity),
+        (Some(identity), None) if is_site_name(identity.home_site()) => Ok(identity),
         (Some(_) | None, _) => Err(TlsError::NoIdentity),
     }
 }
@@ -445,7 +465,7 @@ pub fn identity_in(pem: &str) -> Result<PeerIdentity, TlsError> {
 /// Verifies a newly issued certificate against the CA's certificate.
 pub(crate) fn check_issued(ca: &str, certificate: &str, identity: &PeerIdentity) -> Result<(), TlsError> {
     let chain = certificates(certificate, "node's certificate")?;
-    Trust::default().with_ca(&identity.site, ca)?.check(&chain[0], &chain[1..]).map(drop)
+    Trust::default().with_ca(identity.home_site(), ca)?.check(&chain[0], &chain[1..]).map(drop)
 }
 
 /// Parses the certificates in `pem`. Fails if there are none.

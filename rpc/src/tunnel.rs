@@ -66,7 +66,7 @@ pub(crate) async fn open_tunnel(
 }
 
 #[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
-async fn dial(address: &str) -> io::Result<TcpStream> {
+pub(crate) async fn dial(address: &str) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     stream.set_nodelay(true)?;
     Ok(stream)

@@ -11,7 +11,12 @@ use crate::dovecot::output;
 use crate::{bench, cargo, licences};
 
 /// Source, destination and mode.
-const FILES: [(&str, &str, u32); 9] = [
+const FILES: [(&str, &str, u32); 14] = [
+    ("packaging/roost-edge.service", "usr/lib/systemd/system/roost-edge.service", 0o644),
+    ("packaging/edge.toml", "etc/roost-edge/roost.toml", 0o644),
+    ("packaging/prometheus-alerts.yml", "usr/share/roost/prometheus-alerts.yml", 0o644),
+    ("packaging/grafana-dashboard.json", "usr/share/roost/grafana-dashboard.json", 0o644),
+    ("SECURITY.md", "usr/share/doc/roost/SECURITY.md", 0o644),
     ("packaging/roost.service", "usr/lib/systemd/system/roost.service", 0o644),
     ("packaging/roost.toml", "etc/roost/roost.toml", 0o644),
     ("packaging/pam", "etc/pam.d/roost", 0o644),

@@ -8,7 +8,7 @@ const LAYERS: [(&str, &str); 2] = [
     (
         "node/src/",
         "main lib cli server frontend rebalance account_admin services delivery accounts events cluster volume \
-         dicts programs descriptors pool telemetry time seeded_bugs",
+         shares hooks sandbox dicts programs descriptors pool telemetry time seeded_bugs",
     ),
     ("mail/account/src/", "lib inspect owner virtual_mailbox handle reader api snapshot"),
 ];

@@ -6,7 +6,9 @@ use std::process::Command;
 use crate::cargo::target_directory;
 
 /// The directory, the installer, and its arguments. The last argument takes the directory.
-const WANTED: [(&str, &str, &str); 4] = [
+const WANTED: [(&str, &str, &str); 6] = [
+    ("schemathesis", "python3", "-m pip install -q schemathesis==4.32.5 --target"),
+    ("javascript", "npm", "install --silent --ignore-scripts typescript@5 oxlint@1 --prefix"),
     ("imapclient", "python3", "-m pip install -q imapclient==4.1.0 --target"),
     ("imapflow", "npm", "install --silent --ignore-scripts imapflow@2.10.2 --prefix"),
     ("minio", "micromamba", "create -q -y -c conda-forge minio-server -p"),

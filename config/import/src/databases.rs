@@ -78,7 +78,8 @@ impl Importer {
                         .or(block.take_flag("static_allow_all_users")),
                 );
             }
-            "lua" | "checkpassword" => {
+            "lua" => self.lua_users(block, &args, &mut entry)?,
+            "checkpassword" => {
                 return Err("its users cannot log in; serve them with driver = \"http\"".to_owned());
             }
             _ => return Err("Roost has no such driver, so its users cannot log in".to_owned()),
@@ -109,6 +110,31 @@ impl Importer {
             .filter(|path| !path.contains('%'))
             .ok_or("Roost needs one path without variables: join the files into one")?;
         entry.put("path", self.absolute(&path));
+        Ok(())
+    }
+
+    fn lua_users(&self, block: &mut Block, args: &str, entry: &mut Table) -> Result<(), String> {
+        let mut settings =
+            Block { settings: [pairs(args), block.take_pairs("lua_settings")].concat(), ..Block::default() };
+        let path = self.absolute(
+            &settings.take("file").or(block.take_any(&["lua_file", "file"])).ok_or("it names no script")?,
+        );
+        #[expect(clippy::disallowed_methods, reason = "the script is part of the configuration")]
+        let script = String::from_utf8_lossy(
+            &std::fs::read(&path).map_err(|error| format!("cannot read its script: {error}"))?,
+        )
+        .into_owned();
+        let is_foreign = |line: &str| {
+            (line.contains("require") && !line.contains("json"))
+                || ["dovecot.http", "popen", "os.execute"].iter().any(|call| line.contains(call))
+        };
+        if script.lines().filter_map(|line| line.split("--").next()).any(is_foreign) {
+            return Err(
+                "its script uses modules or programs, so its users cannot log in; see lua.md".to_owned()
+            );
+        }
+        entry.put("path", path);
+        settings.settings.into_iter().for_each(|(key, value)| entry.put(&format!("settings.{key}"), value));
         Ok(())
     }
 

@@ -146,7 +146,7 @@ impl Importer {
         let _context = runtime.enter();
         config.auth.options([0; 32]).userdbs.into_iter().find_map(|(driver, _)| {
             let auth::PassdbOptions::External(options) = driver else { return None };
-            let source = userdb::open(&options, &read_file).ok()?;
+            let source = userdb::open(&options, &read_file, None).ok()?;
             let fetch = |listed: &Row| {
                 let user = auth::UserName::parse(
                     listed.get("user").or(listed.get("username"))?,

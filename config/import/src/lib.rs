@@ -158,7 +158,12 @@ impl Importer {
                 let databases = [passdbs, masters, userdbs].concat().into_iter().filter_map(|(driver, _)| {
                     let auth::PassdbOptions::External(options) = driver else { return None };
                     let name = options.dovecot_file.as_deref().unwrap_or("user database".as_ref()).display();
-                    Some(format!("{name}: {}", userdb::open(&options, &read_file).err()?))
+                    Some(format!(
+                        "{name}: {}",
+                        userdb::open(&options, &read_file, None)
+                            .err()
+                            .filter(|error| !matches!(error, userdb::SettingsError::ScriptNotRun))?
+                    ))
                 });
                 let dicts = config.dict.iter().filter_map(|dict| {
                     Some(format!("dict {}: {}", dict.name, userdb::dict::open(dict, &read_file).err()?))

@@ -10,6 +10,7 @@
 
 mod client;
 mod command;
+pub mod fuzz;
 mod refusal;
 mod response;
 #[cfg(test)]

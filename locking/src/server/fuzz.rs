@@ -65,3 +65,14 @@ fn disk_with(path: &str, data: &[u8]) -> Arc<dyn Fs> {
     put.and_then(|()| fs.create(path)?.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
     Arc::new(fs)
 }
+
+/// Decodes the input as the messages between voters.
+pub fn messages(data: &[u8]) {
+    use crate::peer::message::{Chunk, Frame, HelloReply, VoterReply, VoterRequest};
+    drop((
+        coding::decode::<Frame<VoterRequest>>(data),
+        coding::decode::<Frame<Chunk>>(data),
+        coding::decode::<VoterReply>(data),
+        coding::decode::<HelloReply>(data),
+    ));
+}

@@ -97,6 +97,14 @@ pub fn lmtp(data: &[u8]) {
     }
 }
 
+/// Checks that an MTA's request parses without a panic, and that no user name can add a line to the reply.
+pub fn mta_auth(data: &[u8]) {
+    for line in data.split(|byte| *byte == b'\n') {
+        (0..4).for_each(|minor| drop(crate::dovecot_auth::Request::parse(line, minor)));
+    }
+    assert_eq!(crate::dovecot_auth::ok(1, &String::from_utf8_lossy(data)).matches('\n').count(), 1);
+}
+
 /// Returns the complete lines of `data`, and asserts that feeding it byte by byte gives the same result.
 fn lines(data: &[u8], line_bytes_max: usize) -> Vec<BytesMut> {
     let read = |size: usize| {

@@ -42,6 +42,8 @@ impl dyn VolumeIo {
 pub enum IoClass {
     Command,
     Replication,
+    /// Catch-up, which gives way to the work of users.
+    Background,
 }
 
 /// The refusal reason while the volume is suspended.

@@ -36,6 +36,10 @@ pub enum SettingsError {
     Read(#[from] io::Error),
     #[error(transparent)]
     File(#[from] dovecot_conf::ConfError),
+    #[error(transparent)]
+    Script(#[from] lua::ScriptError),
+    #[error("only a node runs Lua scripts")]
+    ScriptNotRun,
     #[error("the setting {0} is missing")]
     Missing(&'static str),
     #[error("the setting {0} is unknown or not supported")]
@@ -51,7 +55,11 @@ impl SettingsError {
 }
 
 /// The result's methods must be called on the blocking threads of a Tokio runtime.
-pub fn open(options: &ExternalOptions, read: ReadFile<'_>) -> Result<Arc<dyn UserSource>, SettingsError> {
+pub fn open(
+    options: &ExternalOptions,
+    read: ReadFile<'_>,
+    scripts: Option<&lua::ScriptOptions>,
+) -> Result<Arc<dyn UserSource>, SettingsError> {
     let mut settings = settings::Settings::load(options.dovecot_file.as_deref(), &options.settings, read)?;
     let source: Arc<dyn UserSource> = match options.driver {
         ExternalDriver::Sql => Arc::new(sql::SqlUsers::new(&mut settings, options.purposes)?),
@@ -60,6 +68,16 @@ pub fn open(options: &ExternalOptions, read: ReadFile<'_>) -> Result<Arc<dyn Use
         ExternalDriver::Passwd => Arc::new(system::SystemUsers::new(&mut settings, false)?),
         ExternalDriver::Oauth2 => Arc::new(oauth2::TokenUsers::new(&mut settings, read)?),
         ExternalDriver::Http => Arc::new(http_users::HttpUsers::new(&mut settings, options.purposes, read)?),
+        ExternalDriver::Lua => {
+            let (file, scheme) =
+                (settings.take("file").ok_or(SettingsError::Missing("path"))?, settings.scheme("PLAIN")?);
+            let script = lua::Script::open(
+                file.into(),
+                settings.take_all(),
+                scripts.cloned().ok_or(SettingsError::ScriptNotRun)?,
+            )?;
+            Arc::new(lua::LuaUsers::new(script, scheme, options.purposes)?)
+        }
         ExternalDriver::Dict => Arc::new(dict_users::DictUsers::new(&mut settings)?),
     };
     settings.finish().map(|()| source)

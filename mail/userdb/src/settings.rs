@@ -58,6 +58,10 @@ impl Settings {
         self.values.remove(key).filter(|value| !value.is_empty())
     }
 
+    pub(crate) fn take_all(&mut self) -> BTreeMap<String, String> {
+        std::mem::take(&mut self.values)
+    }
+
     /// Takes a setting, which may be empty.
     pub(crate) fn take_or(&mut self, key: &str, default: &str) -> String {
         self.values.remove(key).unwrap_or_else(|| default.to_owned())

@@ -144,7 +144,11 @@ impl Account {
         opening: Vec<oneshot::Sender<Result<Arc<Snapshot>, AccountError>>>,
         closed: Option<&Arc<AccountError>>,
     ) {
+        if let Some(error) = closed.filter(|error| error.needs_operator()) {
+            *self.open_error.lock() = Some((error.to_string(), time::unix_s()));
+        }
         if let Some(reason) = closed.filter(|error| !error.is_logged()) {
+            let reason = crate::sandbox::explain(reason);
             tracing::error!(user = %self.user, account = %self.id, %reason, "account cannot be opened");
         }
         for sender in opening {

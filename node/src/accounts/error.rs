@@ -68,6 +68,19 @@ pub enum AccountError {
 }
 
 impl AccountError {
+    /// True for a problem with the account's own files or settings, as opposed to the state of the cluster.
+    pub(super) fn needs_operator(&self) -> bool {
+        matches!(
+            self,
+            Self::DataLost { .. }
+                | Self::Offline { .. }
+                | Self::Home(_)
+                | Self::Journal(_)
+                | Self::Fs(_)
+                | Self::Open(OpenError::Fs(_) | OpenError::NotStored(_))
+        )
+    }
+
     /// True for the states that `open_retry` logs once, instead of at each attempt.
     pub(super) fn is_logged(&self) -> bool {
         matches!(self, Self::StaleView | Self::DataLost { .. })

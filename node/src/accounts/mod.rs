@@ -202,6 +202,8 @@ pub struct Account {
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
     times: AccountTimers,
+    /// Why the last attempt to open the account failed, and when.
+    pub open_error: Mutex<Option<(String, i64)>>,
     opening: AccountOpener,
     /// The state of the rollback check against the peer sites.
     rollback_check: rollback_check::RollbackCheck,
@@ -351,6 +353,7 @@ impl Account {
             listed_hold: Mutex::default(),
             announcements: Default::default(),
             times: AccountTimers::default(),
+            open_error: Mutex::default(),
             opening: AccountOpener::default(),
             rollback_check: rollback_check::RollbackCheck::new(&registry.shared.replicator, user),
         })
@@ -563,6 +566,7 @@ impl Account {
         let shared = &self.shared;
         let now_us = time::unix_us();
         self.times.opened(now_us, began.elapsed());
+        *self.open_error.lock() = None;
         self.epoch.store(epoch.get(), Ordering::Relaxed);
         *self.reader.lock() = Some(owner.reader());
         self.publish(&owner);

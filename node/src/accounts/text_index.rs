@@ -14,14 +14,13 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::Account;
-use crate::pool::Pool;
+use crate::pool::{Pool, Priority};
 use crate::time;
 
 /// Scanning fewer messages than this costs less than indexing them.
 const BACKLOG_MIN: usize = 32;
 /// How long the search cluster is left alone after a failure, and an account after its indexing has failed.
 const PAUSE: Duration = Duration::from_secs(30);
-const NICE: i32 = 10;
 
 pub struct TextIndexer {
     engine: Box<dyn Engine>,
@@ -34,7 +33,7 @@ impl TextIndexer {
     pub fn start(engine: Box<dyn Engine>) -> std::io::Result<Self> {
         Ok(Self {
             engine,
-            thread: Pool::start("text-index", 1)?,
+            thread: Pool::with_priority("text-index", 1, Priority::Background)?,
             runtime: Handle::current(),
             paused_until: Mutex::default(),
         })
@@ -44,11 +43,6 @@ impl TextIndexer {
         &self,
         work: impl FnOnce() -> Result<T, IndexError> + Send + 'static,
     ) -> Result<T, IndexError> {
-        let work = || {
-            // On Linux, this applies to the calling thread and to the threads that it starts.
-            let _ = cfg!(target_os = "linux").then(|| rustix::process::setpriority_process(None, NICE));
-            work()
-        };
         self.thread.once(work).await.unwrap_or(Err(IndexError::Interrupted))
     }
 }

@@ -78,6 +78,9 @@ fn socket(globals: &Globals) -> Result<PathBuf, Failure> {
     }
     let file = globals.config_file();
     match load_config(&file) {
+        Ok(config) if config.is_edge() => {
+            Err(Failure::new(Exit::Config, "an edge takes no commands: name a full node with --config FILE"))
+        }
         Ok(config) => Ok(config.node.admin_socket),
         Err(errors) => Err(Failure::new(
             Exit::Config,

@@ -15,6 +15,9 @@ pub(crate) enum Exit {
     Ok,
     /// The command's check has found a problem.
     Refused,
+    /// The verdicts of `roost check` that are worse than a problem.
+    Failing,
+    Unknown,
     Usage,
     /// The data is damaged, or the request is impossible.
     Data,
@@ -34,6 +37,8 @@ impl Exit {
         match self {
             Self::Ok => 0,
             Self::Refused => 1,
+            Self::Failing => 2,
+            Self::Unknown => 3,
             Self::Usage => 64,
             Self::Data => 65,
             Self::NoUser => 67,
@@ -49,9 +54,10 @@ impl Exit {
 }
 
 impl Exit {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Ok,
         Self::Refused,
+        Self::Failing,
         Self::Usage,
         Self::Data,
         Self::NoUser,
@@ -203,7 +209,7 @@ mod tests {
     fn codes_are_those_of_sysexits() {
         // These codes are a released interface. The compatibility tests cannot provoke 1, 70 and 74, so they
         // are pinned here.
-        assert_eq!(Exit::ALL.map(Exit::code), [0, 1, 64, 65, 67, 68, 70, 73, 74, 75, 77, 78]);
+        assert_eq!(Exit::ALL.map(Exit::code), [0, 1, 2, 64, 65, 67, 68, 70, 73, 74, 75, 77, 78]);
         assert_eq!(Failure::no_user("x").exit.code(), 67);
         assert_eq!(Failure::from(Refused::Unknown).exit.code(), 75);
         assert_eq!(Failure::from(Refused::NoSpace("full".into())).exit.code(), 73);

@@ -10,7 +10,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::target::CommandTarget;
 use crate::cli::{self, Cli, Command, Context, Output};
 use crate::server::NodeContext;
-use crate::server::admin::CommandRunner;
+use crate::server::admin::{CommandOutput, CommandRunner};
 
 /// The commands of `roost`, as the server calls them.
 pub struct AdminCommands;
@@ -30,10 +30,11 @@ impl CommandRunner for AdminCommands {
         }
     }
 
-    async fn query(&self, node: &Arc<NodeContext>, words: &[&str]) -> Result<serde_json::Value, String> {
+    async fn execute(&self, node: &Arc<NodeContext>, words: &[&str]) -> CommandOutput {
         let words: Vec<String> = ["--json"].iter().chain(words).map(|word| (*word).to_owned()).collect();
-        let command = Cli::from_arguments(&words).map_err(|failure| failure.message)?.command;
-        let ((events, mut captured), mut text) = (rpc::admin::captured(), Vec::new());
+        let cli = Cli::from_arguments(&words);
+        let ((events, mut captured), mut stdout, mut stderr) =
+            (rpc::admin::captured(), Vec::new(), String::new());
         let context = Context {
             running: Arc::clone(node),
             out: Output::new(events),
@@ -44,16 +45,19 @@ impl CommandRunner for AdminCommands {
         };
         let collect = async {
             while let Some(event) = captured.next().await {
-                if let Event::Stdout(bytes) | Event::Stderr(bytes) = event {
-                    text.extend_from_slice(&bytes);
+                match event {
+                    Event::Stdout(bytes) => stdout.extend_from_slice(&bytes),
+                    Event::Stderr(bytes) => stderr += &String::from_utf8_lossy(&bytes),
+                    Event::Progress(_) | Event::Finished(_) => {}
                 }
             }
         };
-        match tokio::join!(cli::forward::run(context, command), collect).0 {
-            Ok(Exit::Ok) => serde_json::from_slice(&text).map_err(|error| error.to_string()),
-            Ok(_) => Err(String::from_utf8_lossy(&text).trim().to_owned()),
-            Err(failure) => Err(failure.message),
-        }
+        let run = async move { cli::forward::run(context, cli?.command).await };
+        let (exit, error) = match tokio::join!(run, collect).0 {
+            Ok(exit) => (exit, stderr.trim().trim_start_matches("roost: ").to_owned()),
+            Err(failure) => (failure.exit, failure.message),
+        };
+        CommandOutput { exit: exit.code(), value: serde_json::from_slice(&stdout).unwrap_or_default(), error }
     }
 
     async fn admit(&self, node: &Arc<NodeContext>, call: &Call) -> Result<(), Declined> {
@@ -84,7 +88,10 @@ async fn run(running: Arc<NodeContext>, call: Call, input: Input, events: Events
 /// Records a command's name and users. Its other arguments can hold passwords and search text.
 fn audit(command: &Command, arguments: &[String]) {
     // MTAs and monitoring run these all the time.
-    if matches!(command, Command::Deliver(_) | Command::Stats(_) | Command::Who(_) | Command::Lock(_)) {
+    if matches!(
+        command,
+        Command::Deliver(_) | Command::Check | Command::Stats(_) | Command::Who(_) | Command::Lock(_)
+    ) {
         return;
     }
     let matches = cli::definitions().no_binary_name(true).try_get_matches_from(arguments).unwrap_or_default();
@@ -107,7 +114,7 @@ async fn finish(events: &Events, outcome: Result<Exit, Failure>) -> u8 {
         Ok(exit) => exit.code(),
         Err(failure) => {
             // The client may have disconnected. The exit code is returned either way.
-            let _ = events.stderr(format!("roost: {failure}\n")).await;
+            let _ = events.stderr(format!("roost: {}\n", crate::sandbox::explain(&failure))).await;
             failure.exit.code()
         }
     }

@@ -174,6 +174,10 @@ pub(crate) enum Command {
     /// Rebuild derived files
     #[command(subcommand)]
     Index(commands::index::IndexCommand),
+    /// Print the health of the site in one line, for monitoring
+    ///
+    /// Exits as a Nagios plugin does: 0 well, 1 degraded, 2 failing, 3 unknown.
+    Check,
     /// Print the metrics of a node
     Stats(commands::stats::StatsArgs),
     /// Show an account's owner and files, or why a message is visible
@@ -203,6 +207,11 @@ pub fn main() -> ExitCode {
         let arguments: Vec<String> =
             words[2..].iter().map(|word| word.to_string_lossy().into_owned()).collect();
         return pam::run_helper(&arguments)
+            .map_or_else(|error| Failure::from(error).report(), |()| Exit::Ok)
+            .into();
+    }
+    if words.get(1).is_some_and(|word| word == crate::programs::helper::ARGUMENT) {
+        return crate::programs::helper::main()
             .map_or_else(|error| Failure::from(error).report(), |()| Exit::Ok)
             .into();
     }
@@ -247,6 +256,10 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         Command::Cluster(commands::cluster::ClusterCommand::Rebuild) => {
             commands::cluster::rebuild::run(&cli.globals, cli.globals.json)
         }
+        Command::Check => Ok(commands::check::for_monitoring(
+            client::run(&Command::Check, &cli.globals, words),
+            cli.globals.json,
+        )),
         command @ Command::Deliver(_) => client::run(&command, &cli.globals, words)
             .map(commands::deliver::exit_for_mta)
             .map_err(Failure::try_again),
@@ -324,6 +337,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         }
         Command::Account(command) => commands::account::run(context, &command).await,
         Command::Index(command) => commands::index::run(context, &command).await,
+        Command::Check => commands::check::run(context).await,
         Command::Stats(_) => commands::stats::run(context).await,
         Command::Explain(args) => commands::explain::run(context, &args).await,
         Command::Lock(commands::lock::LockCommand::Show(args)) => commands::lock::show(context, &args).await,

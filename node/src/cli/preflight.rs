@@ -16,7 +16,9 @@ use crate::delivery::run_scripts;
 use crate::descriptors::{self, FileLimit};
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
-use crate::server::{options, peer_listener, privileges, search_options, sockets, storage_options};
+use crate::server::{
+    databases, options, peer_listener, privileges, search_options, sockets, storage_options,
+};
 
 /// The longest path of a UNIX socket on Linux.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -48,6 +50,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     // they are empty.
     let mut directories = vec![("node.state_dir", &config.node.state_dir), ("mail.root", &config.mail.root)];
     directories.retain(|(_, path)| match fs.read_dir(path) {
+        _ if config.is_edge() => false,
         Ok(entries) => !entries.is_empty() || !privileges::is_root(),
         Err(error) => !error.is_not_found(),
     });
@@ -71,6 +74,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", run_scripts::options(config).map(drop));
     report.record_error("", options::quotas(config).map(drop));
+    report.record_error("", crate::server::http::access::Tokens::load(config, &keys).map(drop));
     report.record_error("", search_options::search_engine(config, &keys, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", search_options::webhooks(config, &keys).map(drop));
     let encoding = storage_options::encoding(config, &keys);
@@ -135,12 +139,14 @@ impl PreflightReport {
         }
     }
 
-    fn check_users(&mut self, config: &Config, fs: &dyn Fs, keys: &KeyFiles) {
+    fn check_users(&mut self, config: &Config, fs: &dyn Fs, keys: &Arc<KeyFiles>) {
+        let scripts = databases::script_options(config, keys, &Default::default());
+        self.record_error("", databases::hook_script(config, &scripts).map(drop));
         let mut weak = BTreeMap::<&str, usize>::new();
         let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
         for (database, _) in passdbs.iter().chain(&masters).chain(&userdbs) {
             if let PassdbOptions::External(source) = database {
-                self.record_error("", options::user_source(source, keys).map(drop));
+                self.record_error("", options::user_source(source, keys, &scripts).map(drop));
             }
         }
         for file in config.auth.userdb.iter().filter_map(|userdb| userdb.path.as_ref()) {

@@ -146,7 +146,10 @@ pub(super) async fn find_user_in(running: &NodeContext, user: &str) -> Result<Us
 /// Looks up a user who may have been removed from the user database.
 pub(crate) async fn find_even_if_removed(running: &NodeContext, user: &str) -> Result<UserRecord, Failure> {
     let found = running.services.auth.lookup_or_removed(user).await;
-    found.map_err(Failure::try_again)?.ok_or_else(|| Failure::no_user(user))
+    let record = found.map_err(Failure::try_again)?.ok_or_else(|| Failure::no_user(user))?;
+// A name without a home cannot have had an account.
+running.services.homes.home(&record).map_err(|error| Failure::new(Exit::NoUser, error.to_string()))?;
+Ok(record)
 }
 
 async fn matching(running: &NodeContext, pattern: &str) -> Result<Vec<UserRecord>, Failure> {

@@ -121,6 +121,7 @@ impl Command {
             | Self::Deliver(_)
             | Self::Who(_)
             | Self::Kick(_)
+            | Self::Check
             | Self::Stats(_)
             | Self::Lock(_)
             | Self::Cluster(_)
@@ -139,7 +140,7 @@ impl Command {
     /// Whether the receiving node fans this command out to the site's other nodes.
     pub(crate) fn fans_out(&self) -> bool {
         match self {
-            Self::Who(_) | Self::Kick(_) => true,
+            Self::Who(_) | Self::Check | Self::Kick(_) => true,
             Self::Replication(command) => {
                 use ReplicationCommand::{Conflicts, Home, Retry};
                 !matches!(command, Retry(_) | Conflicts(_) | Home(_))

@@ -1,6 +1,6 @@
 //! Finds the node that owns an account and routes sessions to it (L-CN1).
 //!
-//! A client or an MTA may connect to any node, which is then its edge. The account's owner does the work. A
+//! A client or an MTA may connect to any node, which is then its front end. The account's owner does the work. A
 //! locally owned account takes the same code path as on a single node.
 //!
 //! Invariants:

@@ -16,6 +16,7 @@
 pub(crate) mod edit_header;
 pub(crate) mod evaluate;
 pub(crate) mod global_scripts;
+mod hook;
 mod imap_events;
 pub(crate) mod log_limit;
 mod outgoing;
@@ -66,6 +67,7 @@ const IMAP_EVENTS_MAX: usize = 8;
 
 /// Node-wide Sieve settings and caches.
 pub struct Filter {
+    pub hooks: Option<Arc<crate::hooks::Hooks>>,
     config: config::Sieve,
     options: Arc<sieve::RunOptions>,
     dicts: Dicts,
@@ -194,6 +196,7 @@ impl Filter {
     ) -> Result<Self> {
         Ok(Self {
             sharing,
+            hooks: None,
             full_tempfail: config.quota.full_tempfail,
             spool,
             threads,
@@ -263,7 +266,10 @@ impl Filter {
             }
             Some(_) | None => MailboxName::inbox(),
         };
-        let append = Append { mailbox, ..append };
+        let Some(append) = self.apply_hook(account, Append { mailbox, ..append }, envelope).await? else {
+            report.action("discard");
+            return Ok(());
+        };
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
         let mut scripts = self.steps_of(&self.config.before, account).await?;
         match &script {
@@ -666,7 +672,7 @@ fn append(delivered: &Append, store: &Store) -> Append {
         messages: delivered
             .messages
             .iter()
-            .map(|message| NewMessage { flags: flags.clone(), ..message.clone() })
+            .map(|message| NewMessage { flags: [&message.flags[..], &flags].concat(), ..message.clone() })
             .collect(),
         delivery: delivered.delivery.map(key),
         ignores_quota: delivered.ignores_quota,

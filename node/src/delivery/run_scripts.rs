@@ -147,10 +147,14 @@ impl Filter {
             }
         };
         let (user, envelope) = (arrival.account.dict_user(), arrival.envelope);
-        let mut command = self.programs.command(&directory.join(&call.name), &user);
-        command.args(&call.arguments).env("SENDER", &*envelope.sender).env("HOST", &*self.host);
-        command.env("RECIPIENT", &*envelope.recipient).env("ORIG_RECIPIENT", &*envelope.recipient);
-        let output = self.programs.run(command, &user, &stdin).await;
+        let program = crate::programs::Program::Sieve {
+            path: directory.join(&call.name),
+            arguments: call.arguments.clone(),
+            sender: envelope.sender.to_string(),
+            recipient: envelope.recipient.to_string(),
+            host: self.host.to_string(),
+        };
+        let output = self.programs.run(program, &user, &stdin).await;
         Ok(output
             .map(|output| if call.kind == ProgramKind::Filter { wire::convert(&output) } else { output }))
     }

@@ -1,4 +1,4 @@
-//! Turns committed changes into JSON events for webhooks.
+//! Turns committed changes into JSON events for webhooks and Lua.
 //!
 //! Publishing only adds to a bounded queue, so it never delays mail. One task then reads the header fields of
 //! the messages, and passes the events to the queue of each webhook.
@@ -16,6 +16,7 @@ use model::MailboxName;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::hooks::Hooks;
 use crate::time;
 pub use webhook::{Webhook, WebhookOptions};
 
@@ -26,8 +27,23 @@ const FIELD_BYTES_MAX: usize = 2000;
 /// How long a stopping node waits for header fields.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
+pub struct Receivers {
+    pub hooks: Vec<Arc<Webhook>>,
+    pub script: Option<Arc<Hooks>>,
+}
+
+impl Receivers {
+    fn script(&self) -> Option<&Hooks> {
+        self.script.as_deref().filter(|script| script.wants_events())
+    }
+
+    fn want(&self, kind: EventKind) -> bool {
+        self.script().is_some() || self.hooks.iter().any(|hook| hook.wants(kind))
+    }
+}
+
 pub struct EventQueue {
-    hooks: Arc<[Arc<Webhook>]>,
+    receivers: Arc<Receivers>,
     sender: mpsc::Sender<QueuedChange>,
 }
 
@@ -58,32 +74,36 @@ impl EventOrigin {
     }
 
     /// Adds the fields that all events have, and queues the event for the webhooks that want it.
-    fn send(&self, hooks: &[Arc<Webhook>], kind: EventKind, mut event: Value) {
+    fn send(&self, receivers: &Receivers, kind: EventKind, mut event: Value) {
         let time = DateTime::from_timestamp_micros(self.unix_us as i64).unwrap_or_default();
         event["id"] = hex::encode(rand::random::<[u8; 16]>()).into();
         event["event"] = kind.name().into();
         event["time"] = time.to_rfc3339_opts(SecondsFormat::Millis, true).into();
         event["user"] = self.user.as_str().into();
         let body: Arc<str> = event.to_string().into();
-        hooks
+        receivers
+            .hooks
             .iter()
             .filter(|hook| hook.wants(kind))
             .for_each(|hook| hook.push(&self.user, Arc::clone(&body)));
+        if let Some(script) = receivers.script() {
+            script.on_event(event);
+        }
     }
 }
 
 impl EventQueue {
-    pub fn start(hooks: Arc<[Arc<Webhook>]>) -> Arc<Self> {
+    pub fn start(receivers: Arc<Receivers>) -> Arc<Self> {
         let (sender, mut receiver) = mpsc::channel(CHANGES_MAX);
-        let queue = Arc::new(Self { hooks: Arc::clone(&hooks), sender });
+        let queue = Arc::new(Self { receivers: Arc::clone(&receivers), sender });
         tokio::spawn(async move {
             while let Some(change) = receiver.recv().await {
                 match change {
-                    QueuedChange::Event(origin, kind, event) => origin.send(&hooks, kind, event),
+                    QueuedChange::Event(origin, kind, event) => origin.send(&receivers, kind, event),
                     QueuedChange::Messages(origin, messages) => {
-                        let hooks = Arc::clone(&hooks);
+                        let receivers = Arc::clone(&receivers);
                         if let Err(error) =
-                            tokio::task::spawn_blocking(move || messages.send(&origin, &hooks)).await
+                            tokio::task::spawn_blocking(move || messages.send(&origin, &receivers)).await
                         {
                             tracing::warn!(%error, "cannot prepare webhook events");
                         }
@@ -96,11 +116,11 @@ impl EventQueue {
     }
 
     pub fn is_active(&self) -> bool {
-        !self.hooks.is_empty()
+        !self.receivers.hooks.is_empty() || self.receivers.script().is_some()
     }
 
     pub fn wants(&self, kind: EventKind) -> bool {
-        self.hooks.iter().any(|hook| hook.wants(kind))
+        self.receivers.want(kind)
     }
 
     pub fn publish(&self, kind: EventKind, user: &str, fields: impl FnOnce() -> Value) {
@@ -119,7 +139,8 @@ impl EventQueue {
     fn enqueue(&self, change: QueuedChange, counts: &[(EventKind, usize)]) {
         if self.sender.try_send(change).is_err() {
             for (kind, count) in counts {
-                self.hooks
+                self.receivers
+                    .hooks
                     .iter()
                     .filter(|hook| hook.wants(*kind))
                     .for_each(|hook| hook.count("dropped", *count));
@@ -134,7 +155,7 @@ impl EventQueue {
             (self.sender.send(QueuedChange::Flush(done)).await.is_ok(), flushed.await)
         })
         .await;
-        futures::future::join_all(self.hooks.iter().map(Webhook::stop)).await;
+        futures::future::join_all(self.receivers.hooks.iter().map(Webhook::stop)).await;
     }
 }
 
@@ -148,10 +169,8 @@ impl MessageChanges {
         ]
     }
 
-    fn send(&self, origin: &EventOrigin, hooks: &[Arc<Webhook>]) {
-        for (kind, view, uids) in
-            self.by_kind().into_iter().filter(|(kind, ..)| hooks.iter().any(|hook| hook.wants(*kind)))
-        {
+    fn send(&self, origin: &EventOrigin, receivers: &Receivers) {
+        for (kind, view, uids) in self.by_kind().into_iter().filter(|(kind, ..)| receivers.want(*kind)) {
             for uids in uids.chunks(BATCH) {
                 let messages: Vec<MessageView> = uids.iter().copied().filter_map(view.finder()).collect();
                 let headers = self.reader.headers(
@@ -162,7 +181,7 @@ impl MessageChanges {
                 );
                 // An unreadable message is announced without its header fields.
                 for (message, header) in messages.iter().zip(headers) {
-                    origin.send(hooks, kind, self.event(message, &header.unwrap_or_default()));
+                    origin.send(receivers, kind, self.event(message, &header.unwrap_or_default()));
                 }
             }
         }

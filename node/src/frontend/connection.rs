@@ -111,15 +111,18 @@ enum OutputRound {
 impl ClientConnection {
     /// Serves the connection and returns why it closed. Short-lived futures are boxed, so that they do not
     /// enlarge every idle session.
-    pub async fn run(mut self) -> CloseReason {
+    /// `upstream` is set if another node has the session already.
+    pub async fn run(mut self: Box<Self>, mut upstream: Option<Box<ProxyUpstream>>) -> CloseReason {
         loop {
-            let upstream = match self.serve_locally().await {
-                SessionExit::Closed(closing) => return closing,
-                SessionExit::Replaced => continue,
-                SessionExit::Proxied(upstream) => upstream,
-            };
-            if let Some(closing) = Box::pin(self.proxy(*upstream)).await {
+            if let Some(upstream) = upstream.take()
+                && let Some(closing) = Box::pin(self.proxy(*upstream)).await
+            {
                 return closing;
+            }
+            match self.serve_locally().await {
+                SessionExit::Closed(closing) => return closing,
+                SessionExit::Replaced => {}
+                SessionExit::Proxied(next) => upstream = Some(next),
             }
         }
     }
@@ -153,6 +156,9 @@ impl ClientConnection {
                 }
             }
             self.report(last_input);
+            if working.is_empty() {
+                self.backend.release_share();
+            }
             if changes.is_none() {
                 changes = self.backend.joined.as_ref().map(|joined| joined.account.watch());
                 if changes.is_some() && !taking_part {
@@ -527,7 +533,10 @@ impl ClientConnection {
 }
 
 /// Reads from the socket and passes the bytes to the session.
-async fn read_into(stream: &mut Stream, session: &mut dyn Session) -> io::Result<(usize, Instant)> {
+pub(crate) async fn read_into(
+    stream: &mut Stream,
+    session: &mut dyn Session,
+) -> io::Result<(usize, Instant)> {
     poll_fn(|cx| {
         READ_BUFFER.with(|buffer| {
             let mut buffer = buffer.borrow_mut();
@@ -553,20 +562,20 @@ async fn changed<T>(changes: Option<&mut watch::Receiver<T>>) {
     }
 }
 
-async fn sleep_until(deadline: Option<Instant>) {
+pub(crate) async fn sleep_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }
 
-async fn stopped(stopping: &mut watch::Receiver<bool>) {
+pub(crate) async fn stopped(stopping: &mut watch::Receiver<bool>) {
     if stopping.wait_for(|stopping| *stopping).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-pub(super) fn broken(error: &io::Error) -> CloseReason {
+pub(crate) fn broken(error: &io::Error) -> CloseReason {
     if error.kind() == io::ErrorKind::TimedOut {
         return CloseReason::TimedOut("the client stopped reading");
     }

@@ -10,21 +10,18 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use auth::LoginContext;
 use nfs_compat::{DiskFs, Fs};
-use session::{CloseReason, Connection, Session, SessionActivity};
+use session::{CloseReason, Connection, Session};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tracing::Instrument;
 
-use crate::cluster::sessions::SessionRegistration;
-use crate::frontend::backend::Backend;
-use crate::frontend::connection::ClientConnection;
-use crate::frontend::lease_loss::ConnectionLease;
-use crate::frontend::protocols::SessionAdmitter;
+use crate::cluster::sessions::{SessionRegistration, SessionTable};
+
 use crate::frontend::proxy_protocol;
-use crate::frontend::resume::ResumeContext;
+
 use crate::frontend::stream::Stream;
-use crate::services::Services;
+
 use crate::telemetry::metrics::{ByProtocol, Metrics};
 
 /// Timeout for a TLS handshake.
@@ -48,9 +45,9 @@ pub struct Protocol {
 }
 
 /// State shared by all listeners.
-pub struct Frontend {
-    pub services: Arc<Services>,
-    pub admit: Arc<SessionAdmitter>,
+pub struct ListenerContext {
+    pub auth: Arc<auth::Authenticator>,
+    pub sessions: Arc<SessionTable>,
     pub acceptor: Option<TlsAcceptor>,
     pub offers_starttls: bool,
     pub offers_unauthenticate: bool,
@@ -67,11 +64,44 @@ pub struct Frontend {
     pub run: u32,
 }
 
-impl Frontend {
-    /// The context for resuming this connection's session if its account moves to this node.
-    pub fn resume_context(&self, connection: Connection, id: String) -> ResumeContext {
-        let (services, admit) = (Arc::clone(&self.services), Arc::clone(&self.admit));
-        ResumeContext { services, admit, connection, id }
+/// Serves the clients that the listeners admit. Full nodes and edges implement it.
+pub trait ClientHandler: Send + Sync + 'static {
+    fn listeners(&self) -> &ListenerContext;
+
+    fn serve(
+        &self,
+        stream: Stream,
+        client: LoginContext,
+        registration: SessionRegistration,
+        protocol: &Protocol,
+    ) -> impl Future<Output = CloseReason> + Send;
+}
+
+impl ListenerContext {
+    pub fn new(
+        config: &config::Config,
+        host: &str,
+        auth: Arc<auth::Authenticator>,
+        acceptor: TlsAcceptor,
+        metrics: Arc<Metrics>,
+        stopping: watch::Receiver<bool>,
+    ) -> Self {
+        Self {
+            auth,
+            sessions: Arc::default(),
+            acceptor: Some(acceptor),
+            offers_starttls: config.tls.starttls,
+            offers_unauthenticate: config.auth.unauthenticate,
+            host: host.into(),
+            connections_max: crate::descriptors::FileLimit::current().connections(config.limits.connections),
+            unauthenticated_max: config.limits.connections_unauthenticated as usize,
+            open: AtomicUsize::new(0),
+            login_timeout: config.limits.login_timeout,
+            output_stall: config.limits.output_stall,
+            stopping,
+            metrics,
+            run: crate::time::unix_s() as u32,
+        }
     }
 }
 
@@ -147,8 +177,13 @@ impl BoundListener {
 }
 
 /// Accepts connections until the node stops.
-pub async fn serve(bound: BoundListener, protocol: Protocol, has_proxy_header: bool, front: Arc<Frontend>) {
-    let mut stopping = front.stopping.clone();
+pub async fn serve(
+    bound: BoundListener,
+    protocol: Protocol,
+    has_proxy_header: bool,
+    front: Arc<impl ClientHandler>,
+) {
+    let mut stopping = front.listeners().stopping.clone();
     loop {
         let accepted = tokio::select! {
             accepted = bound.accept() => accepted,
@@ -210,9 +245,9 @@ async fn admit_from_balancer(
     mut stream: Stream,
     mut client: LoginContext,
     protocol: Protocol,
-    front: Arc<Frontend>,
+    front: Arc<impl ClientHandler>,
 ) {
-    let header = if front.services.auth.is_trusted(client.peer) {
+    let header = if front.listeners().auth.is_trusted(client.peer) {
         tokio::time::timeout(PROXY_HEADER, proxy_protocol::read(&mut stream))
             .await
             .unwrap_or_else(|_| Err(std::io::Error::other("it sent no PROXY header")))
@@ -233,18 +268,22 @@ async fn admit_from_balancer(
     }
 }
 
-fn admit_connection(stream: Stream, client: LoginContext, protocol: &Protocol, front: &Arc<Frontend>) {
-    let remote = client.remote;
+fn admit_connection(
+    stream: Stream,
+    client: LoginContext,
+    protocol: &Protocol,
+    handler: &Arc<impl ClientHandler>,
+) {
+    let (remote, front) = (client.remote, handler.listeners());
     let label = ByProtocol { protocol: protocol.name };
     // An MTA never logs in and opens many connections. It gets extra capacity, so that clients cannot lock it
     // out.
     let is_mta = protocol.name == "lmtp";
     let limit = front.connections_max + if is_mta { front.connections_max.div_ceil(10) } else { 0 };
-    let is_exempt = is_mta || front.services.auth.is_trusted(remote);
+    let is_exempt = is_mta || front.auth.is_trusted(remote);
     let refusal = if front.open.fetch_add(1, Ordering::AcqRel) >= limit {
         Some("too many connections")
-    } else if !is_exempt && front.services.sessions.unauthenticated_count(remote) >= front.unauthenticated_max
-    {
+    } else if !is_exempt && front.sessions.unauthenticated_count(remote) >= front.unauthenticated_max {
         Some("too many connections without a login")
     } else {
         None
@@ -258,10 +297,11 @@ fn admit_connection(stream: Stream, client: LoginContext, protocol: &Protocol, f
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
     // Register now, so that the per-address limit also covers the TLS handshake.
-    let registration = front.services.sessions.register(front.run, protocol.name, remote, client.tls);
-    let (protocol, front) = (protocol.clone(), Arc::clone(front));
+    let registration = front.sessions.register(front.run, protocol.name, remote, client.tls);
+    let (protocol, handler) = (protocol.clone(), Arc::clone(handler));
     tokio::spawn(async move {
-        serve_connection(stream, client, registration, &protocol, &front).await;
+        serve_connection(stream, client, registration, &protocol, &*handler).await;
+        let front = handler.listeners();
         front.metrics.connections.get_or_create(&label).dec();
         front.open.fetch_sub(1, Ordering::AcqRel);
     });
@@ -280,9 +320,12 @@ fn refuse(stream: &Stream, protocol: &Protocol, why: &str) {
     let _ = match stream {
         Stream::Tcp(socket) => nix::unistd::write(socket, line.as_bytes()),
         Stream::Unix(socket) => nix::unistd::write(socket, line.as_bytes()),
-        Stream::Gone | Stream::Deflate(_) | Stream::Tls(_) | Stream::Proxied(_) | Stream::InProcess(_) => {
-            Ok(0)
-        }
+        Stream::Gone
+        | Stream::Edge(_)
+        | Stream::Deflate(_)
+        | Stream::Tls(_)
+        | Stream::Proxied(_)
+        | Stream::InProcess(_) => Ok(0),
     };
 }
 
@@ -291,9 +334,9 @@ async fn serve_connection(
     client: LoginContext,
     registration: SessionRegistration,
     protocol: &Protocol,
-    front: &Arc<Frontend>,
+    handler: &impl ClientHandler,
 ) {
-    let LoginContext { remote, tls, .. } = client;
+    let (remote, front) = (client.remote, handler.listeners());
     if protocol.implicit_tls {
         let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
         let encrypted = tokio::select! {
@@ -306,30 +349,12 @@ async fn serve_connection(
         }
     }
     let span = tracing::info_span!("session", id = registration.id(), protocol = protocol.name);
-    let resuming = front.resume_context(connection(front, remote, tls), registration.id());
-    let conversation = ClientConnection {
-        session: (protocol.begin)(connection(front, remote, tls)),
-        backend: Backend::new(Arc::clone(&front.services), client, registration.id()),
-        stream,
-        registration,
-        acceptor: front.acceptor.clone(),
-        stopping: front.stopping.clone(),
-        output_stall: front.output_stall,
-        protocol: protocol.name,
-        metrics: Arc::clone(&front.metrics),
-        published: SessionActivity::default(),
-        moved: false,
-        resuming,
-        edge_moves: false,
-        handover: None,
-        lease: ConnectionLease::new(&front.services.router),
-    };
-    let closing = conversation.run().instrument(span.clone()).await;
+    let closing = handler.serve(stream, client, registration, protocol).instrument(span.clone()).await;
     span.in_scope(|| log_end(&closing, remote));
 }
 
-fn connection(front: &Frontend, remote: IpAddr, tls: bool) -> Connection {
-    let auth = &front.services.auth;
+pub(crate) fn connection(front: &ListenerContext, remote: IpAddr, tls: bool) -> Connection {
+    let auth = &front.auth;
     let loopback = auth.is_local(remote);
     let mechanisms = |tls| auth.mechanisms(tls, loopback).into_iter().map(str::to_owned).collect();
     Connection {

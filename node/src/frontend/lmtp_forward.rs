@@ -200,6 +200,7 @@ impl Services {
         if self.router.owner(id) != OwnerNode::Local {
             return Err(Refused::NotOwner.into());
         }
+        self.shares.note_activity(id);
         let opened = self.open(record).await;
         let account = opened.map_err(|why| match self.is_moving_or_remote(id) {
             true => Refused::NotOwner,

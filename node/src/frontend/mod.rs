@@ -3,8 +3,12 @@
 //! The protocol state machines in `session` do no I/O. This layer gives them sockets, clocks and accounts.
 
 pub mod backend;
+pub mod clients;
 pub mod connection;
 pub mod deflate;
+mod edge_login;
+pub mod edge_protocol;
+pub mod fuzz;
 pub mod key_files;
 pub mod lease_loss;
 pub mod listener;

@@ -107,14 +107,14 @@ impl ProxyFlows {
 
 /// One direction of the relay.
 #[derive(Default)]
-struct ProxyFlow {
+pub(crate) struct ProxyFlow {
     /// Bytes that were read but not yet written.
-    pending: Bytes,
-    ended: bool,
-    done: bool,
+    pub(crate) pending: Bytes,
+    pub(crate) ended: bool,
+    pub(crate) done: bool,
 }
 
-enum BrokenSide {
+pub(crate) enum BrokenSide {
     Source,
     Sink,
 }
@@ -362,7 +362,7 @@ fn poll_relay(
 
 impl ProxyFlow {
     /// Copies until a read or write would block. Ready once the source has ended and everything is written.
-    fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    pub(crate) fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
         source: &mut R,

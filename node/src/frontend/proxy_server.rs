@@ -1,11 +1,11 @@
-//! Serves the sessions and deliveries that other nodes proxy to this one. The node that holds the client's
-//! connection is called the edge.
+//! Serves the sessions and deliveries that other nodes proxy to this one. Here, "edge" means the full node that
+//! holds the client's connection. A process with the edge role cannot use this service.
 //!
 //! Invariants:
-//! - No work starts for an account that this node does not own. The edge gets NOT_OWNER and retries
+//! - No work starts for an account that this node does not own. The front end gets NOT_OWNER and retries
 //!   elsewhere.
 //! - A proxied session runs the same code as a direct one, starting after the login.
-//! - The edge is trusted for the user's identity. The user's home and limits are looked up here.
+//! - The front end is trusted for the user's identity. The user's home and limits are looked up here.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,7 +24,7 @@ use rpc::relay::{
     Serve,
 };
 use session::export::SessionExport;
-use session::{Connection, LoggedIn, LoginFailed, PendingLogin, SessionActivity, refused};
+use session::{Connection, LoggedIn, LoginFailed, PendingLogin, refused};
 use store::spool::Spooled;
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument;
@@ -34,8 +34,9 @@ use crate::cluster::sessions::{ProxyLink, SessionSignal};
 use crate::delivery::DeliveryError;
 use crate::frontend::backend::Backend;
 use crate::frontend::connection::ClientConnection;
-use crate::frontend::lease_loss::ConnectionLease;
-use crate::frontend::listener::{Frontend, log_end};
+
+use crate::frontend::clients::Frontend;
+use crate::frontend::listener::log_end;
 use crate::frontend::resume::{ResumeContext, ResumedSession, protocol_name};
 use crate::frontend::stream::Stream;
 use crate::services::LocalSharedSession;
@@ -103,7 +104,7 @@ impl ProxyServer {
         let (protocol, beginning) = session_start(&open.login)?;
         let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
         // Check ownership before shutdown. A stopping node that has handed the account over knows the new
-        // owner, and the edge may not.
+        // owner, and the front end may not.
         if let Some(version) = self.not_owner(&record, open.known).await {
             return Err(Declined::NotOwner(version));
         }
@@ -128,7 +129,7 @@ impl ProxyServer {
         Ok(Box::new(move |pipe| {
             Box::pin(async move {
                 let by = ByDirection { protocol, direction: "from" };
-                let metrics = &self.front.metrics;
+                let metrics = &self.front.services.metrics;
                 metrics.forwarded_sessions.get_or_create(&by).inc();
                 metrics.forwarded_sessions_total.get_or_create(&by).inc();
                 let wishes = pipe.end_requests();
@@ -157,7 +158,7 @@ impl ProxyServer {
         }
     }
 
-    /// Looks up a user whom the edge has authenticated. The user must exist in this node's database too.
+    /// Looks up a user whom the front end has authenticated. The user must exist in this node's database too.
     async fn lookup_user(&self, user: &str) -> Result<UserRecord, String> {
         let found = self.front.services.auth.lookup(user).await.map_err(|error| error.to_string())?;
         found.ok_or_else(|| format!("there is no user {user} here: the user databases of the nodes differ"))
@@ -222,7 +223,7 @@ impl ProxyServer {
     }
 
     /// Returns the local ownership version if this node does not own the account, even after catching up to
-    /// the edge's version `known`.
+    /// the front end's version `known`.
     async fn not_owner(&self, record: &UserRecord, known: u64) -> Option<u64> {
         let (services, id) = (&self.front.services, account_id(&record.account));
         services.wait_for_handover(id).await;
@@ -239,35 +240,24 @@ impl ProxyServer {
         stream: Stream,
         wishes: watch::Receiver<Option<RelayEndRequest>>,
     ) {
-        let Admitted { edge, open, protocol, admitted: ResumedSession { session, backend } } = admitted;
+        let Admitted { edge, open, protocol, admitted } = admitted;
         let front = &self.front;
         let (remote, tls) = (open.remote, open.tls);
         let via = ProxyLink::From { node: edge, session: open.session.clone() };
-        let registration = front.services.sessions.register_via(front.run, protocol, remote, tls, Some(via));
+        let registration =
+            front.services.sessions.register_via(front.listeners.run, protocol, remote, tls, Some(via));
         let span =
             tracing::info_span!("session", id = registration.id(), protocol, edge, at_edge = open.session);
         let (stop, stopping) = watch::channel(false);
         let ender = registration.signal_sender();
-        let conversation = ClientConnection {
-            session,
-            backend,
-            stream,
-            registration,
-            acceptor: None,
+        let conversation = Box::new(ClientConnection {
             stopping,
-            output_stall: front.output_stall,
-            protocol,
-            metrics: Arc::clone(&front.metrics),
-            published: SessionActivity::default(),
-            moved: false,
-            resuming: front.resume_context(connection(front, &open), String::new()),
             edge_moves: open.moves,
-            handover: None,
-            lease: ConnectionLease::new(&front.services.router),
-        };
+            ..front.connect(stream, protocol, admitted, registration, connection(front, &open))
+        });
         async {
             tokio::select! {
-                closing = conversation.run() => log_end(&closing, remote),
+                closing = conversation.run(None) => log_end(&closing, remote),
                 () = forward_signals(wishes, self.closing.clone(), stop, ender) => {}
             }
         }
@@ -276,7 +266,7 @@ impl ProxyServer {
     }
 
     async fn deliver(&self, edge: &PeerIdentity, envelope: Envelope) -> Result<Vec<Outcome>, String> {
-        // The edge retries a failed call until the next owner is known. It gives up much sooner on `NotOwner`.
+        // The front end retries a failed call until the next owner is known. It gives up much sooner on `NotOwner`.
         if self.front.services.registry.is_stopping() {
             return Err("this node is stopping".into());
         }
@@ -295,7 +285,7 @@ impl ProxyServer {
         let message_id: Arc<str> = envelope.message_id.into();
         let stored = stream::iter(recipients).map(|(recipient, found)| {
             let (spooled, message_id) = (Arc::clone(&spooled), Arc::clone(&message_id));
-            // An edge on the previous release does not send the envelope sender.
+            // A front end on the previous release does not send the envelope sender.
             let envelope = sender.clone().map(|sender| session::Envelope {
                 sender,
                 recipient: recipient.address.as_str().into(),
@@ -320,7 +310,7 @@ impl ProxyServer {
         }
     }
 
-    /// Returns a handle to the message in the edge's spool.
+    /// Returns a handle to the message in the front end's spool.
     fn message(&self, edge: &PeerIdentity, message: &Message) -> Result<Spooled, String> {
         let Message { name, size, wire_size, content, prefix_size, received } = message;
         if size.saturating_sub(*prefix_size) > self.message_bytes_max {
@@ -435,7 +425,7 @@ fn connection(front: &Frontend, open: &RelayOpen) -> Connection {
     Connection {
         remote,
         tls,
-        // The client's TLS ends at the edge.
+        // The client's TLS ends at the front end.
         tls_available: false,
         plaintext_without_tls: false,
         may_forward: false,
@@ -443,11 +433,11 @@ fn connection(front: &Frontend, open: &RelayOpen) -> Connection {
         may_unauthenticate,
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
-        host: Arc::clone(&front.host),
+        host: Arc::clone(&front.listeners.host),
     }
 }
 
-/// Forwards the edge's end requests and this node's shutdown to the session. Never returns.
+/// Forwards the front end's end requests and this node's shutdown to the session. Never returns.
 async fn forward_signals(
     mut wishes: watch::Receiver<Option<RelayEndRequest>>,
     mut node: watch::Receiver<bool>,

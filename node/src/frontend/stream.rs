@@ -23,6 +23,8 @@ pub enum Stream {
     Deflate(Box<Deflate<Stream>>),
     /// Proxied between two nodes.
     Proxied(Box<Pipe>),
+    /// Relayed by an edge.
+    Edge(Box<rpc::peer::PeerStream>),
     /// An in-process pipe for a shared-mailbox session (`shared_mailbox`).
     InProcess(DuplexStream),
 }
@@ -61,6 +63,7 @@ macro_rules! delegate {
             Stream::Tls(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
             Stream::Deflate(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
             Stream::Proxied(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
+            Stream::Edge(stream) => Pin::new(stream.as_mut()).$method($($argument),*),
             Stream::InProcess(stream) => Pin::new(stream).$method($($argument),*),
             Stream::Gone => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }

@@ -25,7 +25,7 @@ impl ClientConnection {
         mut reply: Vec<Bytes>,
     ) -> Option<SessionExit> {
         let compress = switch == Switch::Compress;
-        // The edge must write this reply itself. Otherwise it could inflate the plain input that follows.
+        // The front end must write this reply itself. Otherwise it could inflate the plain input that follows.
         let is_for_edge = !compress && matches!(self.stream, Stream::Proxied(_));
         if !is_for_edge && let Err(error) = self.write(&mut reply).await {
             return Some(SessionExit::Closed(super::connection::broken(&error)));

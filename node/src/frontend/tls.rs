@@ -35,20 +35,26 @@ pub struct CertificateFiles {
 }
 
 /// Builds the acceptor for all listeners. Reads every file once, so that errors appear at startup.
-pub fn acceptor(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<TlsAcceptor> {
-    let resolver = Resolver::new(options, fs, keys)?;
+pub fn acceptor(
+    options: &Options,
+    fs: Arc<dyn Fs>,
+    keys: Arc<KeyFiles>,
+) -> Result<(TlsAcceptor, Arc<Resolver>)> {
+    let resolver = Arc::new(Resolver::new(options, fs, keys)?);
     let versions: &[&rustls::SupportedProtocolVersion] =
         if options.tls_1_2 { &[&version::TLS13, &version::TLS12] } else { &[&version::TLS13] };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(resolver));
-    Ok(TlsAcceptor::from(Arc::new(config)))
+        .with_cert_resolver(resolver.clone());
+    // Tickets let any number of clients resume, while the default cache holds 256 sessions.
+    config.ticketer = rustls::crypto::ring::Ticketer::new()?;
+    Ok((TlsAcceptor::from(Arc::new(config)), resolver))
 }
 
 /// Selects a certificate by server name and reloads it if its files have changed.
-struct Resolver {
+pub struct Resolver {
     fs: Arc<dyn Fs>,
     keys: Arc<KeyFiles>,
     default: WatchedCertificate,
@@ -75,6 +81,21 @@ struct LoadedCertificate {
 }
 
 impl Resolver {
+    /// The name and the expiry, in UNIX seconds, of each configured certificate that is in use.
+    pub fn expiries(&self) -> Vec<(String, i64)> {
+        let all = [("default", &self.default)]
+            .into_iter()
+            .chain(self.named.iter().map(|(name, one)| (&**name, one)));
+        all.filter(|(_, one)| one.files.is_some())
+            .filter_map(|(name, one)| {
+                Some((
+                    name.to_owned(),
+                    rpc::tls::expiry_of(one.current(&*self.fs, &self.keys).cert.first()?)?,
+                ))
+            })
+            .collect()
+    }
+
     fn new(options: &Options, fs: Arc<dyn Fs>, keys: Arc<KeyFiles>) -> Result<Self> {
         let default = match &options.default {
             Some(files) => WatchedCertificate::read(&*fs, &keys, files)?,

@@ -19,6 +19,14 @@ const START_WAIT: Duration = Duration::from_secs(5);
 /// Only the socket's owner and root may connect.
 const SOCKET_MODE: u32 = 0o600;
 
+pub struct CommandOutput {
+    pub exit: u8,
+    /// Null if the command printed no JSON.
+    pub value: serde_json::Value,
+    /// The error or the warnings.
+    pub error: String,
+}
+
 /// Parses and runs admin commands.
 #[async_trait::async_trait]
 pub trait CommandRunner: Sync {
@@ -31,8 +39,14 @@ pub trait CommandRunner: Sync {
         events: Events,
     ) -> u8;
 
-    /// Runs a command for the node itself, on the owner of its account, and returns its JSON output.
-    async fn query(&self, node: &Arc<NodeContext>, words: &[&str]) -> Result<serde_json::Value, String>;
+    /// Runs a command for the node itself, on the owner of its account.
+    async fn execute(&self, node: &Arc<NodeContext>, words: &[&str]) -> CommandOutput;
+
+    /// Like [`Self::execute`], and fails unless the command succeeds.
+    async fn query(&self, node: &Arc<NodeContext>, words: &[&str]) -> Result<serde_json::Value, String> {
+        let CommandOutput { exit, value, error } = self.execute(node, words).await;
+        if exit == 0 { Ok(value) } else { Err(error) }
+    }
 
     /// Checks that this node can run a command that another node has forwarded.
     async fn admit(&self, node: &Arc<NodeContext>, call: &Call) -> Result<(), Declined>;

@@ -29,6 +29,11 @@ impl NodeContext {
         if let Some(why) = self.services.standby.reason() {
             return Err(NotReady::Standby(why));
         }
+        self.can_commit()
+    }
+
+    /// Like [`Self::ready`], but a standby counts as working.
+    pub fn can_commit(&self) -> Result<(), NotReady> {
         let status = self.locking.status();
         if let Some(why) = status.group.failure {
             return Err(NotReady::VoterStopped { why });
@@ -67,6 +72,15 @@ impl NodeContext {
         metrics.penalised_addresses.set(wide(self.services.auth.counters().penalised_addresses));
         let lease_state = self.locking.lease_state();
         metrics.site.update(&status, self.locking.may_change(), lease_state, self.ready().is_ok());
+        metrics.set_certificates(self.certificates());
+        for volume in self.volumes() {
+            let label = [("volume", volume.name)];
+            metrics.volume_available.get_or_create(&label).set(wide(volume.available_bytes));
+            metrics.volume_size.get_or_create(&label).set(wide(volume.total_bytes));
+        }
+        for (site, is_up, _) in self.replicator.links() {
+            metrics.site_up.get_or_create(&[("site", site.to_owned())]).set(is_up.into());
+        }
         metrics.text()
     }
 

@@ -9,35 +9,41 @@
 
 pub mod admin;
 pub mod cluster_log;
+pub mod databases;
+mod edge;
+pub mod edge_service;
 pub mod health;
 pub mod http;
 pub mod journal_scan;
 pub mod options;
 pub mod peer_listener;
 pub mod privileges;
+pub mod process;
 mod quota_policy;
 pub mod rebuild_cluster;
 pub mod reload;
 mod replication_host;
+pub mod report;
 pub mod search_options;
 pub mod share_volume;
 pub mod sockets;
 pub mod startup;
 pub mod storage_options;
+pub mod verdict;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+
 use std::time::Duration;
 
 use account::api::fencing::Volume;
 use anyhow::{Context, Result};
-use auth::Authenticator;
+
 use config::Config;
 use locking::Locking;
 use model::SiteId;
-use nfs_compat::lock::DirectoryLock;
+
 use nfs_compat::{DiskFs, Fs};
 use replication::receive::ChangeReceiver;
 use replication::replicator::Replicator;
@@ -61,10 +67,11 @@ use crate::cluster::ownership::BucketOwners;
 use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
-use crate::descriptors::{self, FileLimit};
-use crate::dicts::{Dicts, QueuedDict};
+use crate::descriptors::FileLimit;
+use crate::dicts::QueuedDict;
+use crate::frontend::clients::Frontend;
 use crate::frontend::key_files::KeyFiles;
-use crate::frontend::listener::{self, Frontend};
+use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::proxy_server::ProxyServer;
 use crate::frontend::{protocols, sasl_service, tls};
 use crate::pool::Pool;
@@ -82,6 +89,7 @@ use crate::volume::monitor::{self, VolumeMonitor, VolumeProber};
 use crate::volume::nosync_fs::NoSyncFs;
 use crate::volume::{self, startup_check};
 use admin::CommandRunner;
+use report::Monitoring;
 
 /// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
@@ -117,7 +125,7 @@ pub struct NodeContext {
     /// True in a multi-node site whose ownership is managed by the coordination service.
     pub balances: bool,
     pub started_unix_s: i64,
-    pub run: u32,
+    pub monitoring: Monitoring,
 }
 
 /// The configuration names a user or a file that cannot be used.
@@ -129,43 +137,6 @@ impl Misconfigured {
     fn of(error: anyhow::Error) -> Self {
         Self(format!("{error:#}"))
     }
-}
-
-/// Runs a node until it is signalled to stop. Returns `Ok` after an orderly shutdown.
-pub fn run(config: Config, config_file: PathBuf, runner: &'static dyn CommandRunner) -> Result<()> {
-    #[cfg(feature = "seeded-bugs")]
-    crate::seeded_bugs::plant()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    // Without a handler, SIGHUP would kill a node that is still starting.
-    let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
-    descriptors::raise_limit();
-    let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
-    let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
-    sockets::prepare_directories(&config, run_as)?;
-    let sockets = Sockets::bind(&config, run_as)?;
-    let pam_services = config.auth.pam_services();
-    if !pam_services.is_empty() {
-        pam::start(&pam_services).context("cannot start the PAM helper")?;
-    }
-    if let Some(run_as) = run_as {
-        run_as.drop_privileges()?;
-    }
-    sockets.keys.log_unreadable(&DiskFs::new());
-    if let Some((what, change)) = FileLimit::current().shortage(config.limits.connections) {
-        tracing::warn!("{what}: {change}");
-    }
-    let _lock = DirectoryLock::acquire(&config.node.state_dir).context(
-        "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
-    )?;
-    startup_check::examine_at_start(&config, silent)?;
-    crate::telemetry::audit::start(
-        config.log.audit.clone().unwrap_or_else(|| config.node.state_dir.join("audit.jsonl")),
-    )
-    .map_err(Misconfigured::of)?;
-    let outcome = runtime.block_on(serve(config, config_file, sockets, hangup, runner));
-    // Reads from a hung file server must not block the exit. Everything committed is already on disk.
-    runtime.shutdown_timeout(Duration::from_secs(5));
-    outcome
 }
 
 async fn serve(
@@ -274,10 +245,16 @@ impl Node {
         let keys = Arc::new(keys);
         let node_tls = peer_listener::tls(&config, &*disk, &keys)?;
         let certificates = options::tls(&config, &options::node_name(&config));
-        let acceptor =
+        let (acceptor, certificates) =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
-        let startup::EarlyListeners { started, http_addresses, commands } =
-            startup::listen(&config, admin, runner, http, &ended)?;
+        let tokens = Arc::new(http::access::Tokens::load(&config, &keys).map_err(Misconfigured::of)?);
+        let startup::EarlyListeners { started, http_addresses, commands } = startup::listen(
+            &config,
+            admin.context("an edge cannot start as a full node")?,
+            runner,
+            (http, &acceptor, &tokens),
+            &ended,
+        )?;
         // The peer listener must be up before the coordination service starts, because that needs an
         // election.
         let replicator = Replicator::new(&config, &disk, &node_tls, &metrics.sites)?;
@@ -296,7 +273,7 @@ impl Node {
             metrics,
             fs,
             (locking, node_tls, keys, replicator),
-            (router, balances, runner),
+            (router, balances, runner, Monitoring::new(tokens, certificates)),
             &pool,
         )?);
         crate::server::share_volume::prepare(&running).await?;
@@ -434,23 +411,6 @@ async fn write_superblock(fs: &dyn Fs, config: &Config, block: &volume::Superblo
     }
 }
 
-fn open_databases(
-    config: &Config,
-    fs: &Arc<dyn Fs>,
-    keys: &KeyFiles,
-    directory: &Arc<AccountDirectory>,
-) -> Result<(Authenticator, Dicts)> {
-    let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;
-    let open = |source: &_| options::user_source(source, keys).map_err(Into::into);
-    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(fs), directory.clone(), &open);
-    let auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
-    directory.set_recording(!auth.can_list());
-    let start = |dict: &config::Dict| {
-        Ok((dict.name.clone(), QueuedDict::start(&dict.name, options::dict(dict, keys)?)))
-    };
-    Ok((auth, config.dict.iter().map(start).collect::<Result<_>>().map_err(Misconfigured::of)?))
-}
-
 fn start_spool(config: &Config, fs: &Arc<dyn Fs>, storage: &SiteStorage, run: u64) -> Result<Spool> {
     let mut spool = Spool::open(Arc::clone(fs), &config.mail.root, config.node.id, run)
         .with_encoding(storage.encoding.clone());
@@ -465,23 +425,22 @@ fn assemble(
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
     (locking, node_tls, keys, replicator): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
-    (router, balances, runner): (Router, bool, &'static dyn CommandRunner),
+    (router, balances, runner, monitoring): (Router, bool, &'static dyn CommandRunner, Monitoring),
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
-    let started_us = time::unix_us();
     let watch = Arc::<VolumeMonitor>::default();
 
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
-    let (auth, mut dicts) = open_databases(&config, &fs, &keys, &directory)?;
+    let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = storage_options::site_storage(&config, &keys)?;
-    let spool = start_spool(&config, &fs, &storage, started_us)?;
+    let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
     let caches = config.node.state_dir.join("cache");
-    fs.create_dir_all(&caches)?;
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
-    let events = search_options::events(&config, &keys, &metrics, &storage).map_err(Misconfigured::of)?;
+    let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone())
+        .map_err(Misconfigured::of)?;
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -499,7 +458,7 @@ fn assemble(
         personal_scripts: config.sieve.personal.clone(),
         usage_reports: UsageReports::new(&config.quota, &mut dicts, &fs, programs(WARNING_TIMEOUT)),
         claims: config.mail.root.join(".roost/stores"),
-        caches,
+        caches: fs.create_dir_all(&caches).map(|()| caches)?,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),
         takeovers: TakeOvers::default(),
@@ -512,12 +471,12 @@ fn assemble(
         events: Arc::clone(&events),
         storage,
     };
-    let (spool, names) = (Arc::new(spool), protocols::names(&config));
+    let (name, names) = (options::node_name(&config), protocols::names(&config));
     let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
-    let host = options::node_name(&config);
-    let (volume, programs) =
-        ((fs.clone(), spool.clone(), threads.clone()), programs(config.sieve.program_timeout));
-    let filter = Filter::new(&config, &host, names, sharing.clone(), volume, dicts.clone(), programs)?;
+    let volume = (fs.clone(), spool.clone(), threads.clone());
+    let programs = programs(config.sieve.program_timeout);
+    let mut filter = Filter::new(&config, &name, names, sharing.clone(), volume, dicts.clone(), programs)?;
+    filter.hooks = hooks;
     let services = Services {
         auth: Arc::new(auth),
         registry: Registry::new(shared, Arc::clone(pool)),
@@ -526,6 +485,7 @@ fn assemble(
         homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
         directory,
         sessions: Arc::new(SessionTable::default()),
+        shares: crate::shares::Shares::new(&config.limits, metrics.budget_waits.clone()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
         quotas: options::quotas(&config).map_err(Misconfigured::of)?,
@@ -542,7 +502,7 @@ fn assemble(
         names,
     };
     Ok(NodeContext {
-        name: options::node_name(&config),
+        name,
         config,
         config_file,
         metrics,
@@ -556,7 +516,7 @@ fn assemble(
         replicator,
         balances,
         started_unix_s: time::unix_s(),
-        run: (started_us / 1_000_000) as u32,
+        monitoring,
     })
 }
 
@@ -576,21 +536,18 @@ fn listen(
 ) -> Result<Vec<(String, SocketAddr)>> {
     let config = &running.config;
     let ShutdownPhases { stopping, closing, ended } = phases;
+    let listeners = ListenerContext::new(
+        config,
+        &running.name,
+        Arc::clone(&running.services.auth),
+        sockets.acceptor,
+        Arc::clone(&running.metrics),
+        stopping.clone(),
+    );
     let front = Arc::new(Frontend {
         services: Arc::clone(&running.services),
         admit: Arc::new(protocols::admit(config, &running.services.standby)),
-        acceptor: Some(sockets.acceptor),
-        offers_starttls: config.tls.starttls,
-        offers_unauthenticate: config.auth.unauthenticate,
-        host: running.name.as_str().into(),
-        connections_max: FileLimit::current().connections(config.limits.connections),
-        unauthenticated_max: config.limits.connections_unauthenticated as usize,
-        open: AtomicUsize::new(0),
-        login_timeout: config.limits.login_timeout,
-        output_stall: config.limits.output_stall,
-        stopping: stopping.clone(),
-        metrics: Arc::clone(&running.metrics),
-        run: running.run,
+        listeners: ListenerContext { sessions: Arc::clone(&running.services.sessions), ..listeners },
     });
     admin::connect_app_passwords(running);
     let mut addresses = Vec::new();
@@ -617,6 +574,7 @@ fn listen(
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
     tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));
     handlers.relay.open(receiving);
+    handlers.edges.get_or_init(|| edge_service::EdgeService { node: Arc::clone(running), front });
     handlers.admin.open(Arc::clone(running));
     handlers
         .replication
@@ -630,6 +588,7 @@ fn listen(
     let caches = running.config.node.state_dir.join("cache");
     tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
     tokio::spawn(time::watch_for_steps(ended.clone()));
+    tokio::spawn(report::sample(Arc::clone(running), ended.clone()));
     if running.balances {
         let Services { directory, threads, .. } = &*running.services;
         tokio::spawn(directory::poll_renames(Arc::clone(directory), Arc::clone(threads), ended.clone()));

@@ -108,13 +108,19 @@ pub fn tls(config: &Config, host: &str) -> tls::Options {
 
 /// The node's name in greetings and logs, and as shown to other nodes.
 pub fn node_name(config: &Config) -> String {
-    config.node.name.clone().unwrap_or_else(|| format!("{}{}", config.cluster.site, config.node.id))
+    config.node.name.clone().unwrap_or_else(|| {
+        format!("{}{}{}", config.cluster.site, if config.is_edge() { "-edge" } else { "" }, config.node.id)
+    })
 }
 
 /// Opens the client of an SQL or LDAP database. It connects when it is first used.
-pub fn user_source(options: &ExternalOptions, keys: &KeyFiles) -> Result<Arc<dyn UserSource>> {
+pub fn user_source(
+    options: &ExternalOptions,
+    keys: &KeyFiles,
+    scripts: &lua::ScriptOptions,
+) -> Result<Arc<dyn UserSource>> {
     let read = |path: &Path| keys.read(&DiskFs::new(), path).map_err(std::io::Error::other);
-    userdb::open(options, &read).map_err(|error| match &options.dovecot_file {
+    userdb::open(options, &read, Some(scripts)).map_err(|error| match &options.dovecot_file {
         Some(file) => anyhow::anyhow!("user database {}: {error}", file.display()),
         None => anyhow::anyhow!("user database: {error}"),
     })

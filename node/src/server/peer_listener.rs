@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -27,6 +27,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::admin::{CommandRunner, ForwardedCommandHandler};
+use super::edge_service::EdgeService;
 use crate::cluster::router::unknown_node;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::proxy_server::ProxyHandler;
@@ -45,7 +46,7 @@ const WAITING_MAX: usize = 16;
 
 /// The identity that this node presents to its peers.
 pub fn identity(config: &Config) -> PeerIdentity {
-    PeerIdentity { site: config.cluster.site.clone(), node: config.node.id }
+    PeerIdentity::new(&config.cluster.site, config.node.id, config.is_edge())
 }
 
 /// Loads this node's certificate, from `[cluster.tls]` or generated locally, with the trusted CAs and
@@ -101,6 +102,7 @@ pub fn channels(tls: NodeTls, config: &Config) -> Channels {
 /// The RPC handlers at `listen.peer`. They accept calls during startup and reply that the node is not ready.
 pub struct PeerHandlers {
     pub relay: Arc<ProxyHandler>,
+    pub edges: Arc<OnceLock<EdgeService>>,
     pub admin: Arc<ForwardedCommandHandler>,
     pub coordination: Arc<locking::PeerHandler>,
     pub replication: Arc<replication::receive::ReplicationHandler>,
@@ -109,7 +111,13 @@ pub struct PeerHandlers {
 impl PeerHandlers {
     pub fn new(runner: &'static dyn CommandRunner) -> Self {
         let admin = Arc::new(ForwardedCommandHandler::new(runner));
-        Self { relay: Arc::default(), admin, coordination: Arc::default(), replication: Arc::default() }
+        Self {
+            relay: Arc::default(),
+            edges: Arc::default(),
+            admin,
+            coordination: Arc::default(),
+            replication: Arc::default(),
+        }
     }
 
     /// Serves peers until `ended`, including tunnels to the nodes in `channels`. Returns the listening
@@ -136,6 +144,7 @@ impl PeerHandlers {
             tls: tls.clone(),
             channels: channels.clone(),
             metrics: Arc::clone(metrics),
+            edges: Arc::clone(&self.edges),
             refused: Arc::default(),
         };
         let ended = ended.clone();
@@ -252,6 +261,11 @@ async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc
                     let shaken = handshakes.handshake(stream).await;
                     drop(permit);
                     match shaken {
+                        Some(stream) if stream.identity().is_edge() => {
+                            if let Some(edges) = handshakes.edges.get() {
+                                tokio::spawn(edges.clone().serve(stream));
+                            }
+                        }
                         Some(stream) if stream.wants_tunnel() => handshakes.serve_tunnel(stream).await,
                         // Sending fails only if the node has stopped.
                         Some(stream) => _ = sender.send(stream).await,
@@ -270,6 +284,7 @@ async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc
 /// Authenticates incoming peer connections.
 #[derive(Clone)]
 struct PeerAcceptor {
+    edges: Arc<OnceLock<EdgeService>>,
     tls: NodeTls,
     channels: Channels,
     metrics: Arc<Metrics>,

@@ -48,7 +48,10 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let new = load_config(&running.config_file)?;
     let renewed = peer_listener::renewed(&new, &*running.fs, &running.keys, &running.node_tls);
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
+    let tokens =
+        super::http::access::Tokens::load(&new, &running.keys).map_err(|error| vec![format!("{error:#}")])?;
     let mut reloaded = Reloaded::default();
+    reloaded.applied.extend(running.monitoring.tokens.replace(tokens).then(|| "api.tokens".to_owned()));
     let mut level = LEVEL.lock();
     if new.log.level != level.unwrap_or(running.config.log.level) && logging::set_level(new.log.level) {
         *level = Some(new.log.level);
@@ -67,7 +70,8 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let is_of_tls = |key: &str| {
         key.starts_with("cluster.tls.") || (key.starts_with("replication.site[") && key.ends_with("].ca"))
     };
-    let is_applied = |key: &String| key == "log.level" || (has_files && is_of_tls(key));
+    let is_applied =
+        |key: &String| key == "log.level" || key.starts_with("api.tokens") || (has_files && is_of_tls(key));
     reloaded.needs_restart.retain(|key| !is_applied(key));
     Ok(reloaded)
 }

@@ -96,11 +96,15 @@ pub(super) fn events(
     keys: &KeyFiles,
     metrics: &Arc<Metrics>,
     storage: &SiteStorage,
+    script: Option<Arc<crate::hooks::Hooks>>,
 ) -> Result<Arc<EventQueue>> {
     let hooks = webhooks(config, keys)?
         .into_iter()
         .map(|options| Webhook::start(options, Arc::clone(&storage.cache_fs), Arc::clone(metrics)));
-    Ok(EventQueue::start(hooks.collect::<Result<_, _>>()?))
+    Ok(EventQueue::start(Arc::new(crate::events::Receivers {
+        hooks: hooks.collect::<Result<_, _>>()?,
+        script,
+    })))
 }
 
 pub(super) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> {

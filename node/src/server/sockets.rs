@@ -24,7 +24,8 @@ pub struct Sockets {
 
     pub http: Vec<TcpListener>,
     pub peer: Option<TcpListener>,
-    pub admin: UnixListener,
+    /// An edge has none.
+    pub admin: Option<UnixListener>,
     pub mount_stats: Option<MountStats>,
     pub keys: KeyFiles,
 }
@@ -65,7 +66,10 @@ impl Sockets {
             Some(Endpoint::Tcp(address)) => Some(bind_tcp(*address).context("listen.peer")?),
             Some(Endpoint::Unix(_)) => anyhow::bail!("listen.peer takes addr:port only"),
         };
-        let admin = unix(&config.node.admin_socket, run_as).context("node.admin_socket")?;
+        let admin = (!config.is_edge())
+            .then(|| unix(&config.node.admin_socket, run_as))
+            .transpose()
+            .context("node.admin_socket")?;
         let keys = if run_as.is_some() { KeyFiles::copy(config) } else { KeyFiles::default() };
         Ok(Self { protocols, http, peer, admin, mount_stats: MountStats::open(), keys })
     }

@@ -43,17 +43,17 @@ pub fn listen(
     config: &Config,
     admin: UnixListener,
     runner: &'static dyn CommandRunner,
-    http: Vec<TcpListener>,
+    (http, acceptor, tokens): (Vec<TcpListener>, &tokio_rustls::TlsAcceptor, &Arc<http::access::Tokens>),
     ended: &watch::Receiver<bool>,
 ) -> std::io::Result<EarlyListeners> {
     let (started, running) = watch::channel(None);
     let startup = Startup { running, waiting_for: waiting_for(config).into() };
-    let mut http_addresses = Vec::new();
-    for listener in http {
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        http_addresses.push(listener.local_addr()?);
-        tokio::spawn(http::serve(listener, startup.clone(), config.metrics.token.clone(), ended.clone()));
-    }
+    let http_addresses = http::listen(
+        http,
+        &http::routes(startup.clone(), tokens),
+        config.api.tls.then_some(acceptor),
+        ended,
+    )?;
     let commands = tokio::spawn(admin::serve(admin, startup, runner, ended.clone()));
     Ok(EarlyListeners { started, http_addresses, commands })
 }

@@ -83,6 +83,11 @@ pub struct Metrics {
     pub balancer_buckets: Family<ByKind, Counter>,
     pub balancer_pending: Gauge,
     pub takeovers: Counter,
+    pub budget_waits: Counter,
+    pub volume_available: Family<[(&'static str, String); 1], Gauge>,
+    pub volume_size: Family<[(&'static str, String); 1], Gauge>,
+    pub site_up: Family<[(&'static str, String); 1], Gauge>,
+    certificate_expiry: Family<[(&'static str, String); 1], Gauge>,
     pub indexed_searches: Counter,
     pub indexed_messages: Counter,
     pub index_errors: Counter,
@@ -137,6 +142,11 @@ impl Default for Metrics {
             balancer_buckets: Family::default(),
             balancer_pending: Gauge::default(),
             takeovers: Counter::default(),
+            budget_waits: Counter::default(),
+            volume_available: Family::default(),
+            volume_size: Family::default(),
+            site_up: Family::default(),
+            certificate_expiry: Family::default(),
             indexed_searches: Counter::default(),
             indexed_messages: Counter::default(),
             index_errors: Counter::default(),
@@ -166,9 +176,23 @@ impl Default for Metrics {
 
 impl Metrics {
     pub fn new() -> Arc<Self> {
+        Self::with(Self::register)
+    }
+
+    pub fn for_edge() -> Arc<Self> {
+        Self::with(Self::register_listeners)
+    }
+
+    pub fn set_certificates(&self, expiries: Vec<(String, i64)>) {
+        for (name, expiry) in expiries {
+            self.certificate_expiry.get_or_create(&[("certificate", name)]).set(expiry);
+        }
+    }
+
+    fn with(register: fn(&Self, &mut Registry)) -> Arc<Self> {
         let mut metrics = Self::default();
         let mut registry = Registry::with_prefix("roost");
-        metrics.register(&mut registry);
+        register(&metrics, &mut registry);
         metrics.registry = registry;
         Arc::new(metrics)
     }
@@ -197,7 +221,7 @@ impl Metrics {
         registry.register("webhook_queue", "Events that wait for a webhook", self.webhook_queue.clone());
     }
 
-    pub(crate) fn register(&self, registry: &mut impl MetricSink) {
+    fn register_listeners(&self, registry: &mut impl MetricSink) {
         registry.register("sessions_connections", "Open connections", self.connections.clone());
         registry.register("sessions_accepted", "Connections accepted", self.connections_total.clone());
         registry.register(
@@ -205,6 +229,19 @@ impl Metrics {
             "Connections refused by a limit",
             self.connections_refused.clone(),
         );
+        let help = "When a certificate expires: default, a name from tls.sni, or cluster";
+        registry.register("certificate_expiry_timestamp_seconds", help, self.certificate_expiry.clone());
+    }
+
+    pub(crate) fn register(&self, registry: &mut impl MetricSink) {
+        self.register_listeners(registry);
+        registry.register(
+            "budget_waits",
+            "Reads that waited for their user's budget",
+            self.budget_waits.clone(),
+        );
+        registry.register("volume_available_bytes", "Free space by volume", self.volume_available.clone());
+        registry.register("volume_size_bytes", "Total space by volume", self.volume_size.clone());
         registry.register("commands", "Commands by name and result", self.commands.clone());
         let help = "From the client's last input until the reply to a command is written";
         registry.register("commands_latency_seconds", help, self.command_seconds.clone());
@@ -288,6 +325,7 @@ impl Metrics {
         registry.register("peers_refused", "Connections refused at listen.peer", self.peers_refused.clone());
         self.register_search_and_events(registry);
         self.sites.register(registry);
+        registry.register("replication_site_up", "1 while the peer site answers", self.site_up.clone());
         let help = "Concurrent changes at this site and a peer site, by row of the conflict table";
         registry.register("replication_conflicts", help, self.replication_conflicts.clone());
         let help = "Replicated messages that got new UIDs because clients had already seen higher ones";

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use store::volume_io::NotRun;
 
-use crate::pool::Pool;
+use crate::pool::{Pool, Priority};
 use crate::volume::monitor::VolumeMonitor;
 
 /// Maximum concurrent volume operations for sessions. They mostly wait for the disk or file server.
@@ -26,6 +26,8 @@ pub struct IoPool {
     sessions: Pool,
     commands: Pool,
     sites: Pool,
+    searches: Pool,
+    background: Pool,
     monitor: Arc<VolumeMonitor>,
 }
 
@@ -35,6 +37,8 @@ impl IoPool {
             sessions: Pool::start("volume", SESSION_THREADS)?,
             commands: Pool::start("command", COMMAND_THREADS)?,
             sites: Pool::start("site", SITE_THREADS)?,
+            searches: Pool::with_priority("search", SESSION_THREADS, Priority::Search)?,
+            background: Pool::with_priority("background", SITE_THREADS, Priority::Background)?,
             monitor,
         })
     }
@@ -46,6 +50,22 @@ impl IoPool {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NotRun> {
         self.unless_suspended(&self.sessions, work).await
+    }
+
+    /// Like [`Self::run`], at a lower priority.
+    pub async fn run_search<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        self.unless_suspended(&self.searches, work).await
+    }
+
+    /// Like [`Self::run`], at the lowest priority.
+    pub async fn run_background<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NotRun> {
+        self.unless_suspended(&self.background, work).await
     }
 
     /// Runs a job for an admin command. Fails if the volume is or becomes suspended.

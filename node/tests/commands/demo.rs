@@ -13,7 +13,7 @@ use super::node::{ROOST, TIMEOUT, eventually, run};
 
 pub(super) struct Demo {
     child: Child,
-    value: Value,
+    pub(super) value: Value,
 }
 
 impl Demo {

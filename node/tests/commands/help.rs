@@ -16,6 +16,7 @@ const COMMANDS: &[&[&str]] = &[
     &["password", "revoke"],
     &["auth", "test"],
     &["who"],
+    &["check"],
     &["kick"],
     &["mailbox", "list"],
     &["mailbox", "status"],

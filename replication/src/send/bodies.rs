@@ -85,7 +85,7 @@ impl StreamSender {
                 body.size().ok()? == size && first.len() as u64 == (size - offset).min(READ_BYTES as u64);
             is_whole.then(|| OutgoingBody { body, size, offset, first: first.into() })
         };
-        self.on_volume(move || held.iter().map(read).collect()).await
+        self.on_volume(held.len() >= READ_AT_ONCE, move || held.iter().map(read).collect()).await
     }
 
     pub(super) async fn send_body(
@@ -101,7 +101,7 @@ impl StreamSender {
         send_pieces(call, (flow, class), first).await?;
         while sent < size {
             let (back, next) = self
-                .on_volume(move || {
+                .on_volume(class != TrafficClass::Fresh, move || {
                     let next = body.read_stored(sent, READ_BYTES);
                     (body, next)
                 })
@@ -119,11 +119,13 @@ impl StreamSender {
 
     async fn on_volume<T: Send + 'static>(
         &self,
+        is_bulk: bool,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StreamEnd> {
         let Some(host) = self.replicator.host.get() else {
             return Err(StreamEnd::Broken("not started".into()));
         };
-        host.volume().run(IoClass::Replication, work).await.map_err(|why| StreamEnd::Broken(why.to_string()))
+        let class = if is_bulk { IoClass::Background } else { IoClass::Replication };
+        host.volume().run(class, work).await.map_err(|why| StreamEnd::Broken(why.to_string()))
     }
 }

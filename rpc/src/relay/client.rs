@@ -1,4 +1,4 @@
-//! Client side of the relay, used by the edge node to open a session on the owner or to forward a delivery.
+//! Client side of the relay, used by the front end node to open a session on the owner or to forward a delivery.
 
 use std::time::Duration;
 

@@ -1,16 +1,16 @@
 //! Proxies sessions and deliveries to the node that owns the account (L-CN1, L-CN2).
 //!
-//! The edge is the node that the client connected to. It authenticates the client, and the owner trusts it if
+//! The front end is the node that the client connected to. It authenticates the client, and the owner trusts it if
 //! its certificate belongs to the same site.
 //!
 //! Invariants:
-//! - A refused request was not started, so the edge may try another node.
+//! - A refused request was not started, so the front end may try another node.
 //! - Each direction of a session has at most [`WINDOW`] unconsumed bytes. Incoming frames are read
 //!   immediately, so a slow session never blocks another.
-//! - When an account moves, its sessions neither lose nor repeat a byte. The edge pauses and confirms that it
-//!   has. Data sent before the pause moves with the session, and the edge keeps later data for the new owner.
+//! - When an account moves, its sessions neither lose nor repeat a byte. The front end pauses and confirms that it
+//!   has. Data sent before the pause moves with the session, and the front end keeps later data for the new owner.
 //! - A clean end is signalled explicitly. A stream that just stops has failed.
-//! - Message bodies are not sent. The edge syncs the message to its spool on the site's shared volume and
+//! - Message bodies are not sent. The front end syncs the message to its spool on the site's shared volume and
 //!   sends the file name.
 //! - A failed delivery is reported either as not stored or as possibly stored.
 
@@ -61,16 +61,16 @@ pub struct RelayOpen {
     pub user: String,
     pub remote: IpAddr,
     pub tls: bool,
-    /// The session's id at the edge.
+    /// The session's id at the front end.
     pub session: String,
     pub login: Login,
     pub unread: Bytes,
-    /// True if the edge can transfer the session to a new owner when the account moves.
+    /// True if the front end can transfer the session to a new owner when the account moves.
     pub moves: bool,
-    /// True if the edge offers COMPRESS, and UNAUTHENTICATE.
+    /// True if the front end offers COMPRESS, and UNAUTHENTICATE.
     pub may_compress: bool,
     pub may_unauthenticate: bool,
-    /// The edge's ownership version.
+    /// The front end's ownership version.
     pub known: u64,
 }
 
@@ -93,7 +93,7 @@ pub enum Login {
     Visitor(SharedLogin),
 }
 
-/// A user who accesses another user's mailboxes (RFC 4314). The edge has authenticated this user.
+/// A user who accesses another user's mailboxes (RFC 4314). The front end has authenticated this user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SharedLogin {
     pub user: String,
@@ -117,7 +117,7 @@ pub enum Declined {
     Unavailable(String),
 }
 
-/// The edge's request to end a session.
+/// The front end's request to end a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RelayEndRequest {
     /// End at the next command boundary.
@@ -132,15 +132,15 @@ pub struct Envelope {
     pub session: String,
     pub recipients: Vec<Recipient>,
     pub message: Message,
-    /// The edge's ownership version.
+    /// The front end's ownership version.
     pub known: u64,
-    /// The `MAIL FROM` address, empty for the null sender. `None` if the edge does not send this field.
+    /// The `MAIL FROM` address, empty for the null sender. `None` if the front end does not send this field.
     pub sender: Option<String>,
     /// The `Message-ID` field, for the log.
     pub message_id: String,
 }
 
-/// A reference to a message in the edge's spool.
+/// A reference to a message in the front end's spool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The spool file's name, without a directory.
@@ -161,7 +161,7 @@ pub struct Recipient {
     pub user: String,
     pub mailbox: String,
     pub delivery: Option<u64>,
-    /// The `RCPT TO` address. Empty if the edge does not send this field.
+    /// The `RCPT TO` address. Empty if the front end does not send this field.
     pub address: String,
     pub ignores_quota: bool,
 }
@@ -386,6 +386,16 @@ impl Reply {
         let is_code = is_code && enhanced.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         (is_code && text.len() <= TEXT_BYTES_MAX).then_some(Self { code, enhanced, text })
     }
+}
+
+/// Decodes the input as each kind of message, for the fuzz target.
+pub fn fuzz(data: &[u8]) {
+    use prost::Message as _;
+    drop((
+        wire::Open::decode(data).map(RelayOpen::from_wire),
+        wire::Envelope::decode(data).map(Envelope::from_wire),
+        wire::Outcome::decode(data).map(Outcome::from_wire),
+    ));
 }
 
 /// Code generated from `proto/relay.proto`.

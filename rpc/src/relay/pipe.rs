@@ -44,7 +44,7 @@ pub struct MovedSession {
     pub export: Bytes,
     /// Client data that the session has not consumed.
     pub unread: Bytes,
-    /// True if the edge must first start compression.
+    /// True if the front end must first start compression.
     pub compress: bool,
     /// True if the user has logged out instead, and `export` is the reply for the client.
     pub unauthenticate: bool,
@@ -194,7 +194,7 @@ impl Pipe {
         inbox.into_iter().flatten().collect()
     }
 
-    /// Sends the exported session to the edge, which resumes it on the new owner. Later writes fail.
+    /// Sends the exported session to the front end, which resumes it on the new owner. Later writes fail.
     pub fn send_moved(&mut self, moved: MovedSession) {
         self.ended = true;
         let MovedSession { export, unread, compress, unauthenticate } = moved;

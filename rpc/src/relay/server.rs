@@ -1,4 +1,4 @@
-//! Server side of the relay, on the owner: validates sessions and deliveries from edge nodes and passes them
+//! Server side of the relay, on the owner: validates sessions and deliveries from front end nodes and passes them
 //! to a handler.
 
 use std::future::Future;
@@ -15,13 +15,13 @@ use super::wire::{self, admission, frame, relay_server};
 use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Outcome, Pipe, RelayOpen, version_refused};
 use crate::PeerIdentity;
 
-/// Timeout for the first frame of a call, which the edge sends immediately.
+/// Timeout for the first frame of a call, which the front end sends immediately.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a session that was admitted.
 pub type Serve = Box<dyn FnOnce(Pipe) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
-/// Handles sessions and deliveries from edge nodes.
+/// Handles sessions and deliveries from front end nodes.
 pub trait Handler: Send + Sync + 'static {
     /// Returns a closure that serves the session, or the reason for declining it.
     fn admit(

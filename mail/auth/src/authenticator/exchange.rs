@@ -116,6 +116,7 @@ impl Authenticator {
                     }
                     None => LoginOutcome::BadCredentials,
                 };
+                let outcome = self.apply_hook(outcome, &exchange.facts).await;
                 self.finish(exchange, outcome, now)
             }
             SaslStep::Failed(failure) => {

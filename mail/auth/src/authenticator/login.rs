@@ -47,6 +47,7 @@ impl Authenticator {
             .check(names, mechanism, password, facts)
             .await
             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why));
+        let outcome = self.apply_hook(outcome, facts).await;
         if let (Some(_), LoginOutcome::Ok(record)) = (names.acting_as, &outcome) {
             let (user, LoginContext { service, remote, .. }) = (record.user.as_str(), facts);
             tracing::info!(target: "audit", user, master = names.user, service, %remote, "master login");

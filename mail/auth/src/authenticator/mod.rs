@@ -16,6 +16,7 @@ mod users;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -216,7 +217,15 @@ pub enum StartError {
     Decoy(#[source] SchemeError),
 }
 
+/// Decides whether a user with valid credentials may log in.
+pub type LoginHook = Box<
+    dyn Fn(&UserRecord, &LoginContext) -> Pin<Box<dyn Future<Output = Result<bool, Unavailable>> + Send>>
+        + Send
+        + Sync,
+>;
+
 pub struct Authenticator {
+    pub login_hook: Option<LoginHook>,
     users: Arc<UserResolver>,
     app_passwords: OnceLock<FetchPasswords>,
     lookups: Arc<Semaphore>,
@@ -252,6 +261,7 @@ impl Authenticator {
         Ok(Self {
             users,
             app_passwords: OnceLock::new(),
+            login_hook: None,
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             master_separator: options.master_separator,
             username_format: options.username_format,
@@ -402,6 +412,15 @@ impl Authenticator {
             result
         })
         .await
+    }
+
+    async fn apply_hook(&self, outcome: LoginOutcome, facts: &LoginContext) -> LoginOutcome {
+        let (Some(hook), LoginOutcome::Ok(record)) = (&self.login_hook, &outcome) else { return outcome };
+        match hook(record, facts).await {
+            Ok(true) => outcome,
+            Ok(false) => LoginOutcome::Disabled,
+            Err(Unavailable(why)) => LoginOutcome::TemporaryFailure(why),
+        }
     }
 
     /// Counts and logs an outcome, and computes the delay before the reply.

@@ -93,6 +93,7 @@ pub enum ExternalDriver {
     Oauth2,
     Http,
     Dict,
+    Lua,
 }
 
 /// A setting that can be kept out of the configuration file. Its `Debug` output hides it.

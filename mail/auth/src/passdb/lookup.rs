@@ -15,6 +15,8 @@ pub struct Lookup {
     /// `TLS`, `secured` or empty, as in Dovecot's `%c`.
     pub secured: &'static str,
     pub remote: Option<IpAddr>,
+    /// The other end of the socket, which may be a load balancer.
+    pub peer: Option<IpAddr>,
     /// If `user` is a master user, the user whose account it requests.
     pub login_user: Option<UserName>,
     /// The mechanism of a login. IMAP LOGIN and POP3 PASS count as PLAIN.
@@ -52,6 +54,7 @@ impl Lookup {
             user,
             purpose,
             service,
+            peer: Some(context.peer),
             secured,
             remote,
             login_user: None,
@@ -73,6 +76,7 @@ impl Lookup {
             service,
             secured: "",
             remote: None,
+            peer: None,
             login_user: None,
             mechanism: Mechanism::Plain,
             password: None,
@@ -81,7 +85,12 @@ impl Lookup {
 
     /// The lookup of `user`'s settings on the same connection.
     pub(crate) fn settings_of(&self, user: UserName) -> Self {
-        Self { secured: self.secured, remote: self.remote, ..Self::by_service(user, self.service) }
+        Self {
+            secured: self.secured,
+            remote: self.remote,
+            peer: self.peer,
+            ..Self::by_service(user, self.service)
+        }
     }
 
     /// The lookup of the user's login restrictions, which checks no password.

@@ -130,7 +130,7 @@ async fn move_files(
     let Some(mut moving) = threads.run_command(plan).await?.map_err(failed)? else { return Ok(None) };
     let total = moving.remaining();
     while moving.remaining() > 0 {
-        moving = threads.run_command(move || move_batch(moving)).await?.map_err(failed)?;
+        moving = threads.run_background(move || move_batch(moving)).await?.map_err(failed)?;
         if !many {
             context.out.progress(total - moving.remaining(), total, "files", "altmove").await?;
         }

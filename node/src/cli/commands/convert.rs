@@ -93,12 +93,17 @@ pub(super) async fn convert(
         .map_err(|_| Failure::try_again("another conversion or import of this account is running"))?;
     let _session = one.account.activity.join();
     loop {
+        let started = crate::time::now();
         let Reply::Converted(progress) = one.account.request(Request::Convert(wanted)).await?.reply else {
             return Err(unexpected_reply());
         };
         context.out.progress(progress.checked, progress.total, "messages", one.name()).await?;
         if progress.is_finished {
             return Ok(progress);
+        }
+        // A batch runs on the account's own thread, whose priority must stay high.
+        if context.running.services.shares.is_contended(one.account.id) {
+            tokio::time::sleep(started.elapsed()).await;
         }
     }
 }

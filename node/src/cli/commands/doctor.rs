@@ -45,7 +45,8 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
     let name = format!("{:016x}", rand::rng().random::<u64>());
     let mut report = startup_check::run_probe(&fs, &args.path, &name, true);
     descriptors::raise_limit();
-    let limits = crate::server::load_config(&globals.config_file()).unwrap_or_default().limits;
+    let config = crate::server::load_config(&globals.config_file()).unwrap_or_default();
+    let (limits, sandbox) = (&config.limits, crate::sandbox::Confinement::of(&config));
     if let Some((what, change)) = descriptors::FileLimit::current().shortage(limits.connections) {
         report.add(nfs_compat::probe::Finding::new(
             nfs_compat::probe::Severity::Warn,
@@ -63,9 +64,12 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
     }
     let is_fit = report.refused().next().is_none();
     if as_json {
-        print_line(format_args!("{:#}", value(&args.path, is_fit, &report, late.as_ref())));
+        let mut value = value(&args.path, is_fit, &report, late.as_ref());
+        value["sandbox"] = json!({ "level": sandbox, "enforced": sandbox.description() });
+        print_line(format_args!("{value:#}"));
     } else {
         print_line(text(&args.path, &report, late.as_ref()).trim_end());
+        print_line(format_args!("sandbox: {}", sandbox.description()));
     }
     Ok(if is_fit { Exit::Ok } else { Exit::Refused })
 }

@@ -26,10 +26,8 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> 
     let file = globals.config_file();
     let config = load_config(&file).map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
     logging::start(config.log.level, config.log.format);
-    if args.until_stdin_ends {
-        std::thread::Builder::new().name("parent".into()).spawn(stop_with_parent)?;
-    }
-    match crate::server::run(config, file, &crate::cli::handler::AdminCommands) {
+    let watcher = args.until_stdin_ends.then_some(stop_with_parent as fn());
+    match crate::server::process::run(config, file, watcher, &crate::cli::handler::AdminCommands) {
         Ok(()) => Ok(Exit::Ok),
         Err(error) => {
             tracing::error!("{error:#}");

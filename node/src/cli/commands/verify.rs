@@ -200,7 +200,7 @@ async fn scan(
             (check, more)
         };
         let more;
-        (check, more) = context.running.services.threads.run_command(read).await?;
+        (check, more) = context.running.services.threads.run_background(read).await?;
         if more && time::now() >= noted + SAVE_INTERVAL {
             noted = time::now();
             write_state(context, home, Home::verify_progress, Some(check.progress().to_string())).await?;

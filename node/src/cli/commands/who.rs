@@ -74,7 +74,7 @@ fn local_sessions(context: &Context, args: &WhoArgs) -> Vec<Value> {
 
 /// Drops the client-facing end of a proxied session if the owner's end is also listed.
 fn dedup_proxied(sessions: Vec<Value>) -> Vec<Value> {
-    let served: Vec<(Value, Value)> = sessions
+    let served: std::collections::HashSet<(Value, Value)> = sessions
         .iter()
         .map(|session| (session["via"]["from"]["node"].clone(), session["via"]["from"]["session"].clone()))
         .collect();

@@ -29,12 +29,15 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 pub(super) struct Site {
     pub(super) name: &'static str,
     slot: u8,
+    edges: u8,
     nodes: u8,
     ports: u16,
 }
 
-pub(super) const SITES: [Site; 2] =
-    [Site { name: "a", slot: 0, nodes: 3, ports: 0 }, Site { name: "b", slot: 1, nodes: 1, ports: 1000 }];
+pub(super) const SITES: [Site; 2] = [
+    Site { name: "a", slot: 0, nodes: 3, edges: 1, ports: 0 },
+    Site { name: "b", slot: 1, nodes: 1, edges: 0, ports: 1000 },
+];
 
 /// The demo's accounts, nodes and reserved ports.
 pub(super) struct Layout {
@@ -52,9 +55,10 @@ pub(super) struct NodeLayout {
     pub(super) imap: SocketAddr,
     pub(super) imaps: SocketAddr,
     pub(super) pop3: SocketAddr,
-    pub(super) lmtp: SocketAddr,
+    /// An edge has neither this nor `peer`.
+    pub(super) lmtp: Option<SocketAddr>,
     pub(super) admin_http: SocketAddr,
-    pub(super) peer: SocketAddr,
+    pub(super) peer: Option<SocketAddr>,
 }
 
 impl Layout {
@@ -68,11 +72,12 @@ impl Layout {
         let accounts = USERS.map(|user| Account { user: user.to_owned(), password: password() }).to_vec();
         let users = users(&accounts)?;
         publish::publish(&fs, directory, "users", users.as_bytes()).map_err(cannot_create)?;
-        write_certificates(&fs, directory)?;
-        let ids = SITES.iter().flat_map(|site| (1..=site.nodes).map(move |id| (site, id)));
+
+        let ids = SITES.iter().flat_map(|site| (1..=site.nodes + site.edges).map(move |id| (site, id)));
         let nodes: Result<Vec<_>, _> =
             ids.map(|(site, id)| NodeLayout::prepare(&fs, directory, (site, id), &mut ports)).collect();
         let nodes = nodes?;
+        write_certificates(&fs, directory, &nodes)?;
         for node in &nodes {
             let text = node.config_text(directory, &nodes, run_as.is_some());
             publish::publish(&fs, &node.directory(directory), "roost.toml", text.as_bytes())
@@ -97,8 +102,9 @@ impl NodeLayout {
         (site, id): (&Site, u8),
         ports: &mut Ports,
     ) -> Result<Self, Failure> {
-        let node = directory.join(format!("{}{id}", site.name));
-        fs.create_dir_all(&node.join("state")).map_err(cannot_create)?;
+        let is_edge = id > site.nodes;
+        let node = directory.join(name_of(site.name, id, is_edge));
+        fs.create_dir_all(&node).map_err(cannot_create)?;
         let socket = node.join(SOCKET);
         if socket.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
             let message = format!("{} is too long for a socket: name a shorter --dir", socket.display());
@@ -113,9 +119,9 @@ impl NodeLayout {
             imap: take(11143, 100)?,
             imaps: take(11993, 100)?,
             pop3: take(11110, 100)?,
-            lmtp: take(11024, 100)?,
+            lmtp: (!is_edge).then(|| take(11024, 100)).transpose()?,
             admin_http: take(11080, 100)?,
-            peer: take(17001, 1)?,
+            peer: (!is_edge).then(|| take(17001, 1)).transpose()?,
         })
     }
 
@@ -124,24 +130,30 @@ impl NodeLayout {
     }
 
     pub(super) fn name(&self) -> String {
-        format!("{}{}", self.site, self.id)
+        name_of(self.site, self.id, self.peer.is_none())
+    }
+
+    /// The directory of the certificate. An edge must not be able to read the keys of the other nodes.
+    fn pki(&self, demo: &Path) -> PathBuf {
+        if self.peer.is_some() { demo.join(PKI) } else { self.directory(demo) }
     }
 
     fn config_text(&self, demo: &Path, members: &[Self], as_root: bool) -> String {
         let quoted = |path: PathBuf| toml::Value::String(path.to_string_lossy().into_owned()).to_string();
         let run_as = if as_root { format!("run_as = \"{RUN_AS}\"\n") } else { String::new() };
         let node = self.directory(demo);
-        let pki = demo.join(PKI);
-        let member =
-            |member: &Self| format!("[[cluster.member]]\nid = {}\npeer = \"{}\"\n", member.id, member.peer);
+        let pki = self.pki(demo);
+        let member = |member: &Self| {
+            Some(format!("[[cluster.member]]\nid = {}\npeer = \"{}\"\n", member.id, member.peer?))
+        };
         let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.site == self.site);
-        let own: String = own.into_iter().map(member).collect();
+        let own: String = own.into_iter().filter_map(member).collect();
         let slot = SITES.iter().find(|site| site.name == self.site).map_or(0, |site| site.slot);
         let other = |site: &Site| {
             let peers: Vec<_> = others
                 .iter()
                 .filter(|peer| peer.site == site.name)
-                .map(|peer| peer.peer.to_string())
+                .filter_map(|peer| Some(peer.peer?.to_string()))
                 .collect();
             format!(
                 "[[replication.site]]\nname = \"{}\"\nslot = {}\npeers = {peers:?}\n",
@@ -149,26 +161,36 @@ impl NodeLayout {
             )
         };
         let others: String = SITES.iter().filter(|site| site.name != self.site).map(other).collect();
+        let (role, full) = match self.lmtp.zip(self.peer) {
+            None => ("role = \"edge\"".to_owned(), String::new()),
+            Some((lmtp, peer)) => (
+                format!(
+                    "state_dir = {}\nadmin_socket = {}",
+                    quoted(node.join("state")),
+                    quoted(node.join(SOCKET))
+                ),
+                format!(
+                    "lmtp = [\"{lmtp}\"]\npeer = \"{peer}\"\n\n[mail]\nroot = {root}\nformat = \"maildir\"\n\n\
+                     [auth]\nmechanisms = [\"PLAIN\", \"LOGIN\", \"SCRAM-SHA-256\"]\n\n[[auth.passdb]]\n\
+                     driver = \"passwd-file\"\npath = {users}\n\n[replication]\nslot = {slot}\n\n{others}",
+                    root = quoted(demo.join(self.site).join("mail")),
+                    users = quoted(demo.join("users"))
+                ),
+            ),
+        };
         format!(
-            "# Written by roost demo.\n\n[node]\nid = {id}\nname = \"{name}\"\nstate_dir = {state}\nadmin_socket = \
-             {socket}\n{run_as}\n[mail]\nroot = {root}\nformat = \"maildir\"\n\n[listen]\nimap = [\"{imap}\"]\n\
-             imaps = [\"{imaps}\"]\npop3 = [\"{pop3}\"]\nlmtp = [\"{lmtp}\"]\nadmin_http = [\"{http}\"]\npeer = \
-             \"{peer}\"\n\n[auth]\nmechanisms = [\"PLAIN\", \"LOGIN\", \"SCRAM-SHA-256\"]\n\n[[auth.passdb]]\n\
-             driver = \"passwd-file\"\npath = {users}\n\n[cluster]\nsite = \"{site}\"\nlease = \"{LEASE_S}s\"\n\n\
-             [cluster.tls]\nca = {ca}\ncertificate = {certificate}\nkey = {key}\n\n{own}\n[replication]\nslot = {slot}\n\n{others}",
+            "# Written by roost demo.\n\n[node]\nid = {id}\nname = \"{name}\"\n{role}\n{run_as}\n\
+             [cluster]\nsite = \"{site}\"\nlease = \"{LEASE_S}s\"\n\n\
+             [cluster.tls]\nca = {ca}\ncertificate = {certificate}\nkey = {key}\n\n{own}\n\
+             [listen]\nimap = [\"{imap}\"]\nimaps = [\"{imaps}\"]\npop3 = [\"{pop3}\"]\n\
+             admin_http = [\"{http}\"]\n{full}",
             id = self.id,
             name = self.name(),
             site = self.site,
-            state = quoted(node.join("state")),
-            socket = quoted(node.join(SOCKET)),
-            root = quoted(demo.join(self.site).join("mail")),
             imap = self.imap,
             imaps = self.imaps,
             pop3 = self.pop3,
-            lmtp = self.lmtp,
             http = self.admin_http,
-            peer = self.peer,
-            users = quoted(demo.join("users")),
             ca = quoted(pki.join("ca.pem")),
             certificate = quoted(pki.join(format!("{}-{}.pem", self.site, self.id))),
             key = quoted(pki.join(format!("{}-{}.key", self.site, self.id))),
@@ -176,18 +198,21 @@ impl NodeLayout {
     }
 }
 
+fn name_of(site: &str, id: u8, is_edge: bool) -> String {
+    if is_edge { format!("{site}-edge") } else { format!("{site}{id}") }
+}
+
 /// Creates a new CA and a certificate for each node, on every run.
-fn write_certificates(fs: &dyn Fs, demo: &Path) -> Result<(), Failure> {
-    let directory = demo.join(PKI);
-    fs.create_dir_all(&directory).map_err(cannot_create)?;
+fn write_certificates(fs: &dyn Fs, demo: &Path, nodes: &[NodeLayout]) -> Result<(), Failure> {
+    fs.create_dir_all(&demo.join(PKI)).map_err(cannot_create)?;
     let failed = |error: pki::PkiError| Failure::new(Exit::Software, error.to_string());
-    let write = |name: String, text: &str| {
-        publish::publish(fs, &directory, &name, text.as_bytes()).map(drop).map_err(cannot_create)
-    };
     let ca = pki::make_ca().map_err(failed)?;
-    write("ca.pem".to_owned(), &ca.certificate)?;
-    for (site, id) in SITES.iter().flat_map(|site| (1..=site.nodes).map(move |id| (site.name, id))) {
-        let identity = PeerIdentity { site: site.to_owned(), node: id };
+    for node @ NodeLayout { site, id, .. } in nodes {
+        let write = |name: String, text: &str| {
+            publish::publish(fs, &node.pki(demo), &name, text.as_bytes()).map(drop).map_err(cannot_create)
+        };
+        write("ca.pem".to_owned(), &ca.certificate)?;
+        let identity = PeerIdentity::new(site, *id, node.peer.is_none());
         let pair = pki::issue(&ca, &identity, &["127.0.0.1".to_owned()]).map_err(failed)?;
         write(format!("{site}-{id}.key"), &pair.key)?;
         write(format!("{site}-{id}.pem"), &pair.certificate)?;

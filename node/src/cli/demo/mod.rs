@@ -57,6 +57,7 @@ struct Demo {
 struct Site {
     name: &'static str,
     nodes: Vec<node::Addresses>,
+    edges: Vec<node::Addresses>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -77,7 +78,7 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen()?;
     if !json {
         print_line(
-            "Starting site a, three nodes over one mail tree, and site b, one node with a tree of its own.",
+            "Starting site a, an edge and three nodes over one mail tree, and site b, one node with a tree of its own.",
         );
     }
     let (layout, mut nodes) = tokio::select! {
@@ -152,10 +153,12 @@ async fn watch_nodes(nodes: &mut [Node]) -> Failure {
 
 /// Delivers and reads back the sample mail, writes demo.json and prints the connection details.
 async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool) -> Result<(), Failure> {
-    let addresses: Vec<_> = nodes.iter().map(|node| node.addresses.clone()).collect();
+    let (edges, addresses): (Vec<_>, Vec<_>) =
+        nodes.iter().map(|node| node.addresses.clone()).partition(|node| node.peer.is_empty());
     let lines = mail::show(&addresses, &layout.accounts).await?;
     let of = |site: &layout::Site| Site {
         name: site.name,
+        edges: edges.iter().filter(|edge| edge.site == site.name).cloned().collect(),
         nodes: addresses.iter().filter(|node| node.site == site.name).cloned().collect(),
     };
     let demo = Demo { sites: layout::SITES.iter().map(of).collect(), accounts: layout.accounts.clone() };
@@ -178,10 +181,14 @@ fn connection_details(demo: &Demo, directory: &Directory) -> String {
         let node::Addresses { id, pid, imap, imaps, pop3, lmtp, admin_http, config, .. } = node;
         text.push_str(&format!(
             "\nSite {}, node {id}, process {pid}\n  IMAP   {imap} (STARTTLS), {imaps} (TLS)\n  POP3   {pop3} (STLS)\n  \
-             LMTP   {lmtp}\n  HTTP   http://{admin_http}/ (status, /metrics)\n  commands such as: roost --config \
+             LMTP   {lmtp}\n  HTTP   http://{admin_http}/ (dashboard, /metrics)\n  commands such as: roost --config \
              {config} who\n",
             site.name
         ));
+    }
+    for node::Addresses { site, pid, imap, imaps, pop3, .. } in demo.sites.iter().flat_map(|site| &site.edges)
+    {
+        text.push_str(&format!("\nSite {site}, edge, process {pid}\n  IMAP   {imap} (STARTTLS), {imaps} (TLS)\n  POP3   {pop3} (STLS)\n"));
     }
     text.push_str("\nUsers\n");
     for Account { user, password } in &demo.accounts {

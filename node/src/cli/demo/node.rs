@@ -34,8 +34,11 @@ pub(super) struct Addresses {
     pub(super) imap: String,
     pub(super) imaps: String,
     pub(super) pop3: String,
+    /// Empty for an edge, as is `peer`.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) lmtp: String,
     pub(super) admin_http: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) peer: String,
 }
 
@@ -67,9 +70,9 @@ impl Node {
             imap: layout.imap.to_string(),
             imaps: layout.imaps.to_string(),
             pop3: layout.pop3.to_string(),
-            lmtp: layout.lmtp.to_string(),
+            lmtp: layout.lmtp.iter().map(ToString::to_string).collect(),
             admin_http: layout.admin_http.to_string(),
-            peer: layout.peer.to_string(),
+            peer: layout.peer.iter().map(ToString::to_string).collect(),
         };
         Ok(Self { _lifeline: child.stdin.take(), child, log: layout.log.clone(), addresses })
     }

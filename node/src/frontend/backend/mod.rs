@@ -104,6 +104,7 @@ pub struct Backend {
     incoming: Option<Incoming>,
     recipients: Vec<UserRecord>,
     maildrop: Option<MaildropGuard>,
+    share: Option<Arc<crate::shares::SessionShare>>,
     open_body: Option<OpenBody>,
     /// Recipients of the current message whose accounts are on other nodes.
     gathering: Option<Arc<RecipientBatch>>,
@@ -185,6 +186,7 @@ impl Backend {
             recipients: Vec::new(),
             maildrop: None,
             open_body: None,
+            share: None,
             gathering: None,
             session,
             cut: false,
@@ -198,7 +200,7 @@ impl Backend {
     /// Releases the local account because the session is moving to the new owner.
     pub fn detach(&mut self) {
         self.maildrop.take().into_iter().for_each(MaildropGuard::release_for_move);
-        (self.joined, self.open_body) = (None, None);
+        (self.joined, self.open_body, self.share) = (None, None, None);
         self.shared_sessions = SharedSessionLinks::default();
     }
 
@@ -257,6 +259,9 @@ impl Backend {
     /// Starts a backend request. If it needs a reply, returns a future whose result must be passed to
     /// [`complete`](Self::complete).
     pub async fn submit(&mut self, ticket: Ticket, backend_request: BackendRequest) -> Option<BackendFuture> {
+        if !matches!(backend_request, BackendRequest::Read(_)) {
+            self.release_share();
+        }
         match backend_request {
             BackendRequest::SaslStart { mechanism, initial } => {
                 Some(self.sasl_start(ticket, mechanism, initial))
@@ -468,6 +473,7 @@ impl Backend {
         }
         let (account, services) =
             (Arc::clone(&joined.account), self.is_owner_on_imap().then(|| Arc::clone(&self.services)));
+        self.services.shares.note_activity(account.id);
         let virtual_use = self.virtual_use_for(&request);
         Box::pin(async move {
             let send = |request| send_request(Arc::clone(&account), services.clone(), request);

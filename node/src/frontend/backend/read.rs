@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use account::MessageView;
+use account::reader::query::Query;
 use account::reader::{ReadError, Reader};
 use bytes::Bytes;
 use model::MailboxId;
@@ -13,11 +14,52 @@ use store::body::Body;
 use store::volume_io::NotRun;
 
 use super::{Backend, BackendFuture, BackendStep, OpenBody, SessionAccount, ready};
+use crate::shares::ReadCost;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 
+/// The estimated memory for one message's cached fields or sort values.
+const FIELDS_BYTES: u64 = 2 << 10;
+/// The read buffers of all threads of one search.
+const SEARCH_BYTES_MAX: u64 = 8 << 20;
+
+fn cost_of(read: &Read) -> ReadCost {
+    let size = |messages: &[MessageView]| messages.iter().map(|message| message.wire_size).sum::<u64>();
+    let (is_search, memory_bytes, volume_bytes) = match read {
+        Read::Octets { length, .. } => (false, (*length).into(), (*length).into()),
+        Read::Whole { messages, .. } => (false, size(messages), size(messages)),
+        Read::Layout { message, .. } => (false, FIELDS_BYTES, message.wire_size),
+        Read::Describe { messages, .. } => (false, messages.len() as u64 * FIELDS_BYTES, 0),
+        Read::Search { messages, query, .. }
+            if query.has_key(|key| matches!(key, Query::Body(_) | Query::Text(_))) =>
+        {
+            (true, size(messages).min(SEARCH_BYTES_MAX), size(messages))
+        }
+        Read::Search { messages, .. } | Read::Place { messages, .. } => {
+            (true, messages.len() as u64 * FIELDS_BYTES, 0)
+        }
+        Read::Sort { values, .. } => (true, size_of_val(&values[..]) as u64, 0),
+        Read::Narrow { .. } => (true, 0, 0),
+    };
+    ReadCost { is_search, memory_bytes, volume_bytes }
+}
+
 impl Backend {
+    /// Runs a read within the user's budget.
     pub(super) fn read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
+        let Some(joined) = &self.joined else { return ready(ticket, read_without_account(&read)) };
+        let user = self.guest.as_ref().map_or(&joined.user, |guest| &guest.user);
+        let share =
+            Arc::clone(self.share.get_or_insert_with(|| self.services.shares.join(user, joined.account.id)));
+        let (cost, work) = (cost_of(&read), self.prepare_read(ticket, read));
+        Box::pin(async move { share.run(cost, work).await })
+    }
+
+    pub(crate) fn release_share(&self) {
+        self.share.iter().for_each(|share| share.release());
+    }
+
+    fn prepare_read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
         let known = |joined: &SessionAccount| joined.account.reader().or_else(|| joined.known.reader.clone());
         let reader = self.joined.as_ref().and_then(known);
         let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
@@ -29,7 +71,8 @@ impl Backend {
                 let account = self.joined.as_ref().map(|joined| Arc::clone(&joined.account));
                 Box::pin(async move {
                     let original = Arc::clone(&query);
-                    let narrowed = threads.run(move || account?.narrow(&view, &query)).await.ok().flatten();
+                    let narrowed =
+                        threads.run_search(move || account?.narrow(&view, &query)).await.ok().flatten();
                     (ticket, BackendStep::Answer(BackendReply::Narrowed(narrowed.map_or(original, Arc::new))))
                 })
             }
@@ -46,7 +89,7 @@ impl Backend {
                 (
                     ticket,
                     BackendStep::Answer(BackendReply::Described(
-                        read_each(&threads, messages, describe).await,
+                        read_each(&threads, false, messages, describe).await,
                     )),
                 )
             }),
@@ -54,7 +97,9 @@ impl Backend {
                 let search = move |now, messages: &[_]| reader.search(now, mailbox, messages, &query);
                 (
                     ticket,
-                    BackendStep::Answer(BackendReply::Found(read_each(&threads, messages, search).await)),
+                    BackendStep::Answer(BackendReply::Found(
+                        read_each(&threads, true, messages, search).await,
+                    )),
                 )
             }),
             Read::Place { mailbox, messages, sort_spec } => Box::pin(async move {
@@ -65,7 +110,9 @@ impl Backend {
                 let place = move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
                 (
                     ticket,
-                    BackendStep::Answer(BackendReply::Placed(read_each(&threads, messages, place).await)),
+                    BackendStep::Answer(BackendReply::Placed(
+                        read_each(&threads, true, messages, place).await,
+                    )),
                 )
             }),
             Read::Sort { values, sort_spec } => Box::pin(async move {
@@ -103,11 +150,14 @@ impl Backend {
 /// Runs `read` on a volume I/O thread and returns one result per message.
 async fn read_each<T: Clone + Send + 'static>(
     threads: &IoPool,
+    is_search: bool,
     messages: Vec<MessageView>,
     read: impl FnOnce(account::Now, &[MessageView]) -> Vec<Result<T, ReadError>> + Send + 'static,
 ) -> Vec<Result<T, ReadFailed>> {
     let count = messages.len();
-    match threads.run(move || read(time::wall(), &messages)).await {
+    let work = move || read(time::wall(), &messages);
+    let done = if is_search { threads.run_search(work).await } else { threads.run(work).await };
+    match done {
         Ok(read) => read.into_iter().map(|read| read.map_err(failed)).collect(),
         Err(why) => vec![Err(not_read(why)); count],
     }

@@ -1,4 +1,4 @@
-//! Runs the fuzz targets that parse files on their seed corpora and on random mutations of the seeds.
+//! Runs the fuzz targets  on their seed corpora and on random mutations of the seeds.
 
 use std::path::{Path, PathBuf};
 
@@ -32,6 +32,11 @@ fn mutated_roost_state_files_cause_no_panic() {
     let frees = |seed: &Vec<u8>| store::fuzz::notes::expunged(seed).unwrap() > 0;
     assert!(seeds("notes").iter().any(frees), "one is a list by which something is purged");
     ["journal", "state", "pages", "cache", "notes", "volume", "voter"].into_iter().for_each(run);
+}
+
+#[test]
+fn mutated_network_input_causes_no_panic() {
+    ["mta_auth", "sasl", "imap_client", "connection"].into_iter().for_each(run);
 }
 
 #[test]

@@ -28,6 +28,10 @@ targets! {
     users "../../../../mail/codec/fuzz/fuzz_targets/users.rs"
     volume "../../../../mail/codec/fuzz/fuzz_targets/volume.rs"
     voter "../../../../mail/codec/fuzz/fuzz_targets/voter.rs"
+    connection "../../../../mail/codec/fuzz/fuzz_targets/connection.rs"
+    imap_client "../../../../mail/codec/fuzz/fuzz_targets/imap_client.rs"
+    sasl "../../../../mail/codec/fuzz/fuzz_targets/sasl.rs"
+    mta_auth "../../../../mail/codec/fuzz/fuzz_targets/mta_auth.rs"
 }
 
 /// Replaces libFuzzer's macro of the same name.

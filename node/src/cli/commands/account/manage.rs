@@ -35,12 +35,35 @@ pub(crate) struct RenameArgs {
     new_name: String,
 }
 
-pub(super) async fn list(context: &Context) -> Result<Exit, Failure> {
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Show only this user
+    user: Option<String>,
+    /// Start after this name
+    #[arg(long, value_name = "USER")]
+    after: Option<String>,
+    /// Show at most this many accounts
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
+}
+
+pub(super) async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
     let (running, services) = (&context.running, &context.running.services);
     let unavailable = |error: auth::Unavailable| Failure::try_again(error);
     let (mut rows, mut values) = (Vec::new(), Vec::new());
-    for listed in services.auth.users().await.map_err(unavailable)? {
-        let Some(record) = services.auth.lookup(listed.user.as_str()).await.map_err(unavailable)? else {
+    let mut names: Vec<UserName> = match &args.user {
+        Some(user) => vec![crate::cli::select_users::find_user(context, user).await?.user],
+        None => {
+            services.auth.users().await.map_err(unavailable)?.into_iter().map(|listed| listed.user).collect()
+        }
+    };
+    names.retain(|name| Some(name.as_str()) > args.after.as_deref());
+    names.sort_by(|one, other| one.as_str().cmp(other.as_str()));
+    for name in names {
+        if Some(rows.len()) == args.limit {
+            break;
+        }
+        let Some(record) = services.auth.lookup(name.as_str()).await.map_err(unavailable)? else {
             continue;
         };
         let (user, id) = (record.user.as_str(), account_id(&record.account));

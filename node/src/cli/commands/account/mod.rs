@@ -28,7 +28,7 @@ use crate::cli::target::{CommandTarget, OutputShape};
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
     /// List the accounts of all users, without opening them
-    List,
+    List(manage::ListArgs),
     /// Delete an account with all its mail, at all sites
     ///
     /// Removes the mail, the Sieve scripts and the journal. Other files in the home directory remain. An
@@ -87,7 +87,7 @@ pub(crate) struct AcceptArgs {
 impl AccountCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         match self {
-            Self::List => CommandTarget::NoAccount,
+            Self::List(_) => CommandTarget::NoAccount,
             Self::Delete(args) => CommandTarget::FormerUser(&args.user),
             Self::Rename(args) => CommandTarget::FormerUser(&args.user),
             Self::AcceptLoss(args) => CommandTarget::User(&args.user),
@@ -103,7 +103,7 @@ impl AccountCommand {
 
 pub(crate) async fn run(context: &Context, command: &AccountCommand) -> Result<Exit, Failure> {
     match command {
-        AccountCommand::List => manage::list(context).await,
+        AccountCommand::List(args) => manage::list(context, args).await,
         AccountCommand::Delete(args) => manage::delete(context, args).await,
         AccountCommand::Rename(args) => manage::rename(context, args).await,
         AccountCommand::AcceptLoss(args) => accept_loss(context, args).await,

@@ -45,6 +45,9 @@ pub(crate) struct IssueArgs {
     /// Host name or IP address at which other nodes reach it; may be repeated
     #[arg(long = "address", value_name = "HOST")]
     addresses: Vec<String>,
+    /// Issue it for an edge, as S-edge-N.pem; such a certificate opens no account
+    #[arg(long)]
+    edge: bool,
     /// Where to put the files [default: DIR]
     #[arg(long, value_name = "DIR2")]
     out: Option<PathBuf>,
@@ -81,11 +84,11 @@ fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, Failure> {
         certificate: read(fs, &args.directory.join(CA))?,
         key: read(fs, &args.directory.join(CA_KEY))?,
     };
-    let identity = PeerIdentity { site: args.site.clone(), node: args.node };
+    let identity = PeerIdentity::new(&args.site, args.node, args.edge);
     let pair = pki::issue(&ca, &identity, &args.addresses).map_err(|error| failure(&error))?;
     let out = args.out.as_ref().unwrap_or(&args.directory);
     fs.create_dir_all(out).map_err(|error| cannot_create(&error))?;
-    let name = |kind: &str| format!("{}-{}.{kind}", identity.site, identity.node);
+    let name = |kind: &str| format!("{}-{}.{kind}", identity.site.replace('/', "-"), identity.node);
     write(fs, out, &name("pem"), &name("key"), &pair)?;
     let (certificate, key) = (out.join(name("pem")), out.join(name("key")));
     if json {

@@ -1,0 +1,85 @@
+//! Builds a full node's client connections, whether they come from a listener, an edge or another node.
+
+use std::sync::Arc;
+
+use auth::LoginContext;
+use session::{CloseReason, Connection, SessionActivity};
+
+use super::backend::Backend;
+use super::connection::ClientConnection;
+use super::lease_loss::ConnectionLease;
+use super::listener::{ClientHandler, ListenerContext, Protocol, connection};
+use super::protocols::SessionAdmitter;
+use super::resume::{ResumeContext, ResumedSession};
+use super::stream::Stream;
+use crate::cluster::sessions::SessionRegistration;
+use crate::services::Services;
+
+pub struct Frontend {
+    pub services: Arc<Services>,
+    pub admit: Arc<SessionAdmitter>,
+    pub listeners: ListenerContext,
+}
+
+impl Frontend {
+    pub(super) fn connect(
+        &self,
+        stream: Stream,
+        protocol: &'static str,
+        ResumedSession { session, backend }: ResumedSession,
+        registration: SessionRegistration,
+        connection: Connection,
+    ) -> ClientConnection {
+        let Self { services, admit, listeners } = self;
+        ClientConnection {
+            resuming: ResumeContext {
+                services: Arc::clone(services),
+                admit: Arc::clone(admit),
+                connection,
+                id: registration.id(),
+            },
+            session,
+            backend,
+            stream,
+            registration,
+            acceptor: listeners.acceptor.clone(),
+            stopping: listeners.stopping.clone(),
+            output_stall: listeners.output_stall,
+            protocol,
+            metrics: Arc::clone(&listeners.metrics),
+            published: SessionActivity::default(),
+            moved: false,
+            edge_moves: false,
+            handover: None,
+            lease: ConnectionLease::new(&services.router),
+        }
+    }
+}
+
+impl ClientHandler for Frontend {
+    fn listeners(&self) -> &ListenerContext {
+        &self.listeners
+    }
+
+    fn serve(
+        &self,
+        stream: Stream,
+        client: LoginContext,
+        registration: SessionRegistration,
+        protocol: &Protocol,
+    ) -> impl Future<Output = CloseReason> + Send {
+        let connection = connection(&self.listeners, client.remote, client.tls);
+        let (session, backend) = (
+            (protocol.begin)(connection.clone()),
+            Backend::new(Arc::clone(&self.services), client, registration.id()),
+        );
+        Box::new(self.connect(
+            stream,
+            protocol.name,
+            ResumedSession { session, backend },
+            registration,
+            connection,
+        ))
+        .run(None)
+    }
+}

@@ -1,0 +1,159 @@
+//! Checks the credentials that an edge has collected, and then serves the session like a direct one.
+//!
+//! Invariant: no protocol parser on this node sees a client's bytes before its login has succeeded.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use auth::LoginContext;
+use codec::imap::Tag;
+use session::{
+    BackendReply, BackendRequest, Connection, HandOver, LoggedIn, LoginFailed, Password, PendingLogin,
+    RemoteLogin, Session, Ticket,
+};
+use tracing::Instrument;
+
+use super::backend::{Backend, BackendOutcome, ProxyUpstream};
+use super::clients::Frontend;
+use super::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply, receive, send};
+use super::listener::{connection, log_end};
+use super::resume::ResumedSession;
+use super::stream::Stream;
+
+/// The session, and its owner if that is another node.
+type OpenedSession = (Box<dyn Session>, Option<Box<ProxyUpstream>>);
+
+impl Frontend {
+    pub async fn serve_edge_client(
+        &self,
+        mut stream: Stream,
+        client: EdgeClient,
+        credentials: Credentials,
+    ) -> io::Result<()> {
+        let (EdgeClient { protocol, remote, peer, forwarder, tls }, listeners) = (client, &self.listeners);
+        let service = ["imap", "pop3", "managesieve"]
+            .into_iter()
+            .find(|name| *name == protocol)
+            .ok_or(io::ErrorKind::InvalidData)?;
+        // The edge tries another node when this one closes the connection.
+        if *listeners.stopping.borrow() || listeners.open.load(Ordering::Acquire) >= listeners.connections_max
+        {
+            return Ok(());
+        }
+        let registration = listeners.sessions.register(listeners.run, service, remote, tls);
+        let span = tracing::info_span!("session", id = registration.id(), protocol = service);
+        let mut backend = Backend::new(
+            Arc::clone(&self.services),
+            LoginContext { service, remote, peer, forwarder, tls },
+            registration.id(),
+        );
+        let connection = Connection {
+            may_unauthenticate: false,
+            may_forward: false,
+            tls_available: false,
+            ..connection(listeners, remote, tls)
+        };
+        let login = Box::pin(self.log_in(&mut stream, &mut backend, service, &connection, credentials));
+        let (session, upstream) =
+            match tokio::time::timeout(listeners.login_timeout, login).instrument(span.clone()).await?? {
+                Ok(opened) => send(&mut stream, &LoginReply::Opened).await.map(|()| opened)?,
+                Err(failed) => return send(&mut stream, &LoginReply::Failed(failed)).await,
+            };
+        listeners.open.fetch_add(1, Ordering::AcqRel);
+        let conversation = Box::new(self.connect(
+            stream,
+            service,
+            ResumedSession { session, backend },
+            registration,
+            connection,
+        ));
+        async { log_end(&conversation.run(upstream).await, remote) }.instrument(span).await;
+        listeners.open.fetch_sub(1, Ordering::AcqRel);
+        Ok(())
+    }
+
+    async fn log_in(
+        &self,
+        stream: &mut Stream,
+        backend: &mut Backend,
+        service: &str,
+        connection: &Connection,
+        credentials: Credentials,
+    ) -> io::Result<Result<OpenedSession, LoginFailed>> {
+        let out_of_order = || io::Error::other("a message is out of order");
+        let mut outcome = backend
+            .finish(match credentials {
+                Credentials::Password { user, password } => {
+                    BackendRequest::Login { user, password: Password(password) }
+                }
+                Credentials::Sasl { mechanism, initial } => {
+                    BackendRequest::SaslStart { mechanism, initial: Some(initial) }
+                }
+            })
+            .await?;
+        while let BackendOutcome::Answer(BackendReply::Sasl(challenge)) = outcome {
+            send(stream, &LoginReply::Challenge(challenge)).await?;
+            let EdgeRequest::SaslResponse(response) = receive(stream).await? else {
+                return Err(out_of_order());
+            };
+            outcome = backend.finish(BackendRequest::SaslResponse(response)).await?;
+        }
+        let BackendOutcome::Answer(
+            BackendReply::LoggedIn(LoggedIn { user, .. }) | BackendReply::Remote(RemoteLogin { user, .. }),
+        ) = &outcome
+        else {
+            return Ok(Err(failure_of(outcome)));
+        };
+        let user = user.clone();
+        send(stream, &LoginReply::Accepted { user: user.clone() }).await?;
+        let EdgeRequest::Open { tag } = receive(stream).await? else { return Err(out_of_order()) };
+        let login = match service {
+            "imap" => PendingLogin::Imap {
+                tag: tag.and_then(|tag| Tag::new(tag.as_bytes())).ok_or_else(out_of_order)?,
+            },
+            "pop3" => PendingLogin::Pop3,
+            _ => PendingLogin::ManageSieve { final_data: None },
+        };
+        if backend.joined.is_none() {
+            outcome = backend
+                .finish(BackendRequest::HandOver(HandOver {
+                    user,
+                    login: login.clone(),
+                    unread: Default::default(),
+                }))
+                .await?;
+        }
+        Ok(match outcome {
+            // This session is only a placeholder: it is replaced if the account moves here.
+            BackendOutcome::Proxied(upstream) => {
+                Ok((self.admit.unauthenticated(connection.clone()), Some(upstream)))
+            }
+            BackendOutcome::Answer(BackendReply::LoggedIn(logged_in)) => {
+                Ok((self.admit.begin(connection.clone(), logged_in, &login), None))
+            }
+            BackendOutcome::Answer(_) => Err(failure_of(outcome)),
+        })
+    }
+}
+
+fn failure_of(outcome: BackendOutcome) -> LoginFailed {
+    let BackendOutcome::Answer(BackendReply::LoginFailed(failed)) = outcome else {
+        return LoginFailed::Unavailable("unexpected backend result".to_owned());
+    };
+    failed
+}
+
+impl Backend {
+    /// Runs all steps of a request.
+    async fn finish(&mut self, request: BackendRequest) -> io::Result<BackendOutcome> {
+        let mut work = self.submit(Ticket(0), request).await.ok_or(io::ErrorKind::InvalidInput)?;
+        loop {
+            let (ticket, step) = work.await;
+            match self.complete(ticket, step) {
+                Ok(outcome) => return Ok(outcome),
+                Err(more) => work = more,
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The messages between an edge and a full node: JSON, each after its length in four bytes.
+//!
+//! A connection carries either status polls or one login attempt. After `Opened`, it carries the client's own bytes.
+//! No message names an account: the node derives the user from the credentials.
+
+use std::io;
+use std::net::IpAddr;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use session::LoginFailed;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+const MESSAGE_BYTES_MAX: u32 = 512 << 10;
+
+#[derive(Serialize, Deserialize)]
+pub enum EdgeRequest {
+    /// The reply is a [`NodeOffer`]. The replies to the other requests are [`LoginReply`].
+    Status {
+        edge: EdgeStatus,
+        wants_owners: bool,
+    },
+    Login(EdgeClient, Credentials),
+    SaslResponse(Vec<u8>),
+    /// Starts the session of an accepted login. IMAP needs the tag of the login command.
+    Open {
+        tag: Option<String>,
+    },
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct EdgeStatus {
+    pub name: String,
+    pub sessions: usize,
+    pub certificates: Vec<(String, i64)>,
+}
+
+/// The fields of a [`auth::LoginContext`].
+#[derive(Serialize, Deserialize)]
+pub struct EdgeClient {
+    pub protocol: String,
+    pub remote: IpAddr,
+    pub peer: IpAddr,
+    pub forwarder: Option<IpAddr>,
+    pub tls: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Credentials {
+    Password { user: Vec<u8>, password: Vec<u8> },
+    Sasl { mechanism: String, initial: Vec<u8> },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct NodeOffer {
+    pub is_ready: bool,
+    pub mechanisms: Vec<String>,
+    pub default_realm: Option<String>,
+    /// The version of the ownership map.
+    pub version: u64,
+    /// The owner of each bucket in hexadecimal, or 0 for none. Empty unless it was requested.
+    pub owners: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum LoginReply {
+    Challenge(Vec<u8>),
+    Failed(#[serde(with = "WireFailure")] LoginFailed),
+    Accepted { user: String },
+    Opened,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "LoginFailed")]
+enum WireFailure {
+    Credentials,
+    MechanismUnavailable,
+    PlaintextForbidden,
+    Unavailable(String),
+    TooManySessions,
+}
+
+pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
+    let text = serde_json::to_vec(message)?;
+    stream.write_all(&[&(text.len() as u32).to_be_bytes()[..], &text].concat()).await?;
+    stream.flush().await
+}
+
+pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+    let length = Some(stream.read_u32().await?)
+        .filter(|length| *length <= MESSAGE_BYTES_MAX)
+        .ok_or(io::ErrorKind::InvalidData)?;
+    let mut text = vec![0; length as usize];
+    stream.read_exact(&mut text).await?;
+    // The parser's error could quote a password.
+    serde_json::from_slice(&text).map_err(|_| io::ErrorKind::InvalidData.into())
+}

@@ -1,0 +1,149 @@
+//! The process that starts programs for a sandboxed node, which cannot execute files.
+//!
+//! The programs run outside the sandbox, because they use files of their own and may call a setgid `sendmail`.
+//!
+//! Invariants:
+//! - The helper serves only the node that started it, and only the configured programs.
+//! - It runs as the node's user, and exits when the node does.
+
+use std::io::{self, BufRead};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::os::unix::process::{CommandExt, parent_id};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context, Result, bail, ensure};
+use config::Config;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+
+use super::{Program, ProgramRun};
+
+/// If this is the program's first argument, it must call [`main`].
+pub const ARGUMENT: &str = "program-helper";
+
+/// The node keeps the socket open, so that no other process can take its address.
+static HELPER: OnceLock<(UnixListener, Child)> = OnceLock::new();
+
+#[derive(Serialize, Deserialize)]
+struct AllowedPrograms {
+    commands: Vec<Vec<String>>,
+    directories: Vec<PathBuf>,
+}
+
+impl AllowedPrograms {
+    fn contains(&self, program: &Program) -> bool {
+        match program {
+            Program::Configured(words) => self.commands.contains(words),
+            Program::Sieve { path, .. } => {
+                self.directories.iter().any(|directory| path.parent() == Some(directory))
+            }
+        }
+    }
+}
+
+/// Starts the helper if any program is configured. Call it after dropping root and before the sandbox.
+pub fn start(Config { sieve, quota, .. }: &Config) -> Result<()> {
+    let commands = quota
+        .warning
+        .iter()
+        .map(|warning| &warning.command)
+        .chain(sieve.imap.iter().map(|entry| &entry.command));
+    let allowed = AllowedPrograms {
+        commands: commands.filter(|words| !words.is_empty()).cloned().collect(),
+        directories: [&sieve.pipe_dir, &sieve.filter_dir, &sieve.execute_dir]
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect(),
+    };
+    if allowed.commands.is_empty() && allowed.directories.is_empty() {
+        return Ok(());
+    }
+    let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(format!(
+        "roost-programs-{:x}",
+        rand::random::<u128>()
+    ))?)?;
+    let mut child = Command::new("/proc/self/exe")
+        .arg0("roost")
+        .arg(ARGUMENT)
+        .stdin(Stdio::piped())
+        .stdout(OwnedFd::from(listener.try_clone()?))
+        .process_group(0)
+        .spawn()?;
+    io::Write::write_all(child.stdin.as_mut().context("it has no pipe")?, &json_line(&allowed)?)?;
+    HELPER.set((listener, child)).ok().context("it is already running")
+}
+
+fn json_line(value: &impl Serialize) -> Result<Vec<u8>> {
+    Ok((serde_json::to_string(value)? + "\n").into_bytes())
+}
+
+/// Runs a program through the helper, or directly if there is none.
+pub(super) async fn run(run: &ProgramRun, input: &[u8]) -> Result<Vec<u8>> {
+    let Some((listener, _)) = HELPER.get() else { return run.execute(input).await };
+    let exchange = async {
+        let address = listener.local_addr()?;
+        let stream = tokio::task::spawn_blocking(move || UnixStream::connect_addr(&address)).await??;
+        stream.set_nonblocking(true)?;
+        let mut stream = BufReader::new(tokio::net::UnixStream::from_std(stream)?);
+        send(&mut stream, run, input).await?;
+        match receive::<Option<String>>(&mut stream).await? {
+            (None, output) => Ok(output),
+            (Some(error), _) => bail!(error),
+        }
+    };
+    tokio::time::timeout(run.timeout * 2, exchange)
+        .await
+        .context("the program helper does not answer: restart the node")?
+}
+
+type Channel = BufReader<tokio::net::UnixStream>;
+
+async fn send(stream: &mut Channel, head: &impl Serialize, body: &[u8]) -> Result<()> {
+    stream.write_all(&json_line(&(head, body.len()))?).await?;
+    Ok(stream.write_all(body).await?)
+}
+
+async fn receive<T: serde::de::DeserializeOwned>(stream: &mut Channel) -> Result<(T, Vec<u8>)> {
+    let mut line = String::new();
+    stream.read_line(&mut line).await?;
+    let (head, length) = serde_json::from_str(&line)?;
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body).await?;
+    Ok((head, body))
+}
+
+/// Standard output is the listening socket. Standard input has the allowed programs, and closes when the node exits.
+#[tokio::main(flavor = "current_thread")]
+pub async fn main() -> io::Result<()> {
+    let allowed: Arc<AllowedPrograms> =
+        serde_json::from_str(&io::stdin().lock().lines().next().transpose()?.unwrap_or_default())?;
+    let listener = UnixListener::from(io::stdout().as_fd().try_clone_to_owned()?);
+    listener.set_nonblocking(true)?;
+    let listener = tokio::net::UnixListener::from_std(listener)?;
+    tokio::spawn(async move {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tokio::spawn(serve(BufReader::new(stream), Arc::clone(&allowed)))),
+                Err(_) => tokio::time::sleep(std::time::Duration::from_secs(1)).await,
+            }
+        }
+    });
+    tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await.map(drop)
+}
+
+async fn serve(mut stream: Channel, allowed: Arc<AllowedPrograms>) -> Result<()> {
+    ensure!(
+        stream.get_ref().peer_cred()?.pid() == Some(parent_id().cast_signed()),
+        "the client is not the node"
+    );
+    let (run, input) = receive::<ProgramRun>(&mut stream).await?;
+    ensure!(allowed.contains(&run.program), "the program is not configured");
+    let result = run.execute(&input).await;
+    let error = result.as_ref().err().map(|error| format!("{error:#}"));
+    send(&mut stream, &error, &result.unwrap_or_default()).await
+}

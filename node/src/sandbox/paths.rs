@@ -1,0 +1,130 @@
+//! Derives the paths that a sandboxed node may use from its configuration.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use config::{Config, DictDriver, ScriptSource, UserPath};
+use nfs_compat::{DiskFs, Fs};
+
+/// Name resolution, system users, time zones, CAs and mount tables.
+const SYSTEM: [&str; 8] = ["/etc", "/usr", "/lib", "/lib64", "/proc", "/sys", "/dev/urandom", "/dev/null"];
+const SQLITE_MAGIC: &[u8; 15] = b"SQLite format 3";
+
+pub(super) struct AllowedPaths {
+    pub(super) readable: Vec<PathBuf>,
+    pub(super) writable: Vec<PathBuf>,
+}
+
+/// A rule names an inode, and editors and certbot replace files. So a file needs its directory, and that of its
+/// link's target. A directory that all users share is not worth that.
+fn around(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let is_own = |parent: &&Path| parent.components().count() > 2;
+    [std::path::absolute(file), file.canonicalize()]
+        .into_iter()
+        .flatten()
+        .map(move |path| path.parent().filter(is_own).filter(|_| !path.is_dir()).unwrap_or(&path).to_owned())
+}
+
+impl AllowedPaths {
+    pub(super) fn of(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> String) -> Result<Self> {
+        let (tls, peers) = (&config.tls, &config.cluster.tls);
+        for path in &config.node.sandbox_paths {
+            ensure!(path.exists(), "node.sandbox_paths: {} does not exist", path.display());
+        }
+        let mut paths =
+            Self { readable: SYSTEM.map(Into::into).into(), writable: config.node.sandbox_paths.clone() };
+        let files = [
+            &tls.certificate,
+            &tls.key,
+            &peers.ca,
+            &peers.certificate,
+            &peers.key,
+            &peers.revoked,
+            &config.search.ca,
+            &config.mail.objects.ca,
+            &config.sieve.global,
+        ]
+        .into_iter()
+        .chain(config.replication.site.iter().map(|site| &site.ca))
+        .chain(config.events.webhook.iter().map(|hook| &hook.ca))
+        .chain(
+            config
+                .auth
+                .passdb
+                .iter()
+                .chain(&*config.auth.userdb)
+                .flat_map(|entry| [&entry.path, &entry.tls_ca_cert_file]),
+        )
+        .flatten()
+        .chain(tls.sni.iter().flat_map(|sni| [&sni.certificate, &sni.key]))
+        .chain(config.secret_files());
+        paths.readable.extend(
+            files.map(PathBuf::as_path).chain([config_file, "/etc/resolv.conf".as_ref()]).flat_map(around),
+        );
+        paths.readable.extend(
+            ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().filter_map(std::env::var_os).map(PathBuf::from),
+        );
+        if !config.is_edge() {
+            paths.add_mail(config);
+            paths.add_databases(config, read);
+        }
+        Ok(paths)
+    }
+
+    fn add_mail(&mut self, Config { node, mail, sieve, dict, log, .. }: &Config) {
+        self.writable
+            .extend([&node.state_dir, &mail.root].into_iter().chain(mail.alternative_volume()).cloned());
+        self.writable.extend(log.audit.iter().chain([&node.admin_socket]).flat_map(|file| around(file)));
+        let stores = mail
+            .location
+            .iter()
+            .flat_map(|at| [&at.root].into_iter().chain(&at.alternative).chain(&at.mbox_inbox));
+        let dicts = dict.iter().filter(|dict| dict.driver == DictDriver::File).flat_map(|dict| &dict.path);
+        self.writable
+            .extend(stores.chain(dicts).filter_map(UserPath::common_prefix).flat_map(|path| around(&path)));
+        let on_imap = sieve.imap.iter().flat_map(|entry| [&entry.before, &entry.after]).flatten();
+        let scripts =
+            sieve.before.iter().chain(&sieve.after).chain(&sieve.default).chain(on_imap).filter_map(
+                |source| match source {
+                    ScriptSource::Required(path) => Some(path.clone()),
+                    ScriptSource::Optional(path) => path.common_prefix(),
+                    ScriptSource::Dict { .. } => None,
+                },
+            );
+        let personal = sieve
+            .personal
+            .iter()
+            .flat_map(|own| [&own.directory, &own.active])
+            .filter_map(UserPath::common_prefix);
+        self.readable.extend(scripts.chain(personal).flat_map(|path| around(&path)));
+    }
+
+    /// Adds the files that URLs and Dovecot's files name, such as CAs and SQLite databases.
+    fn add_databases(&mut self, config: &Config, read: &dyn Fn(&Path) -> String) {
+        let users = config
+            .auth
+            .passdb
+            .iter()
+            .chain(&*config.auth.userdb)
+            .map(|entry| (&entry.url, &entry.dovecot_file));
+        for (urls, file) in users.chain(config.dict.iter().map(|dict| (&dict.url, &dict.dovecot_file))) {
+            let urls = urls
+                .iter()
+                .flatten()
+                .filter_map(|url| userdb::read_secret("url", &url.0, &|path| Ok(read(path).into())).ok());
+            for text in urls.chain(file.as_deref().map(read)) {
+                let words = text
+                    .lines()
+                    .filter(|line| !line.trim_start().starts_with('#'))
+                    .flat_map(|line| line.split([' ', '\t', '=', ':', '?', '&', '"']));
+                for path in words.map(Path::new).filter(|path| path.is_file()) {
+                    let mut start = [0; SQLITE_MAGIC.len()];
+                    let is_sqlite =
+                        DiskFs::new().open(path).and_then(|file| file.read_at(&mut start, 0)).is_ok()
+                            && start == *SQLITE_MAGIC;
+                    if is_sqlite { &mut self.writable } else { &mut self.readable }.extend(around(path));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Opens the user databases, the dictionaries and the Lua hooks, which depend on each other.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Result;
+use auth::{Authenticator, Unavailable, UserName};
+use config::Config;
+use lua::{Script, ScriptHost, ScriptOptions};
+use nfs_compat::{DiskFs, Fs};
+use userdb::dict::{Dict, DictUser};
+
+use super::{Misconfigured, options};
+use crate::accounts::directory::AccountDirectory;
+use crate::accounts::homes::Homes;
+use crate::dicts::{Dicts, QueuedDict};
+use crate::frontend::key_files::KeyFiles;
+use crate::hooks::Hooks;
+
+pub(super) fn open(
+    config: &Config,
+    fs: &Arc<dyn Fs>,
+    keys: &Arc<KeyFiles>,
+    directory: &Arc<AccountDirectory>,
+) -> Result<(Authenticator, Dicts, Option<Arc<Hooks>>)> {
+    let start = |dict: &config::Dict| {
+        Ok((dict.name.clone(), QueuedDict::start(&dict.name, options::dict(dict, keys)?)))
+    };
+    let dicts: Dicts = config.dict.iter().map(start).collect::<Result<_>>().map_err(Misconfigured::of)?;
+    let scripts = script_options(config, keys, &dicts);
+    let hooks = hook_script(config, &scripts)
+        .map_err(Misconfigured::of)?
+        .map(|script| Hooks::start(script, config.lua.timeout))
+        .transpose()?;
+    let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;
+    let open = |source: &_| options::user_source(source, keys, &scripts).map_err(Into::into);
+    let auth = Authenticator::new(config.auth.options(secret), Arc::clone(fs), directory.clone(), &open);
+    let mut auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
+    auth.login_hook = hooks.clone().map(Hooks::login_hook);
+    directory.set_recording(!auth.can_list());
+    Ok((auth, dicts, hooks))
+}
+
+pub fn script_options(config: &Config, keys: &Arc<KeyFiles>, dicts: &Dicts) -> ScriptOptions {
+    let dicts = dicts.iter().map(|(name, queued)| (name.clone(), Arc::clone(&queued.dict))).collect();
+    let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
+    ScriptOptions {
+        timeout: config.lua.timeout,
+        memory_bytes: config.lua.memory.0 as usize,
+        host: Arc::new(NodeScriptHost { keys: Arc::clone(keys), dicts, homes }),
+    }
+}
+
+pub fn hook_script(config: &Config, options: &ScriptOptions) -> Result<Option<Script>> {
+    Ok(config
+        .lua
+        .script
+        .clone()
+        .map(|path| Script::open(path, Default::default(), options.clone()))
+        .transpose()?)
+}
+
+struct NodeScriptHost {
+    keys: Arc<KeyFiles>,
+    dicts: HashMap<String, Arc<dyn Dict>>,
+    homes: Homes,
+}
+
+impl NodeScriptHost {
+    fn find(&self, dict: &str, key: &str, user: &str) -> Result<(&dyn Dict, DictUser), Unavailable> {
+        if !key.starts_with("shared/") && (!key.starts_with("priv/") || user.is_empty()) {
+            return Err(Unavailable(
+                "a key starts with shared/, or with priv/ if a user is given".to_owned(),
+            ));
+        }
+        let dict =
+            self.dicts.get(dict).ok_or_else(|| Unavailable(format!("there is no dictionary {dict}")))?;
+        let home =
+            UserName::parse(user, None).ok().and_then(|user| self.homes.home_of(&user, &user, None).ok());
+        Ok((
+            &**dict,
+            DictUser { name: user.to_owned(), home: home.unwrap_or_else(|| self.homes.root().into()) },
+        ))
+    }
+}
+
+impl ScriptHost for NodeScriptHost {
+    fn read(&self, path: &Path) -> std::io::Result<Vec<u8>> {
+        self.keys.read(&DiskFs::new(), path).map_err(std::io::Error::other)
+    }
+
+    fn dict_get(&self, dict: &str, key: &str, user: &str) -> Result<Option<String>, Unavailable> {
+        self.find(dict, key, user).and_then(|(dict, user)| dict.get(&user, key))
+    }
+
+    fn dict_set(&self, dict: &str, key: &str, value: &str, user: &str) -> Result<(), Unavailable> {
+        self.find(dict, key, user)
+            .and_then(|(dict, user)| dict.set(&user, &[(key.to_owned(), value.to_owned())]))
+    }
+}

@@ -1,0 +1,153 @@
+//! A process with `node.role = "edge"`. It terminates TLS, runs the protocols up to the login, and relays the rest.
+//!
+//! An edge has no mail volume, user database, vote or state. Its certificate only lets it submit credentials.
+
+mod nodes;
+mod relay;
+mod session;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use anyhow::{Result, anyhow};
+use auth::Authenticator;
+use axum::http::{HeaderMap, StatusCode};
+use axum::routing::get;
+use config::Config;
+use nfs_compat::{DiskFs, Fs};
+pub(super) use nodes::NODE_LOST_AFTER;
+use replication::standby::Standby;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+
+use super::sockets::Sockets;
+use super::{DRAIN_POLL_INTERVAL, Misconfigured, http, load_config, options, peer_listener};
+use crate::frontend::edge_protocol::EdgeStatus;
+use crate::frontend::key_files::KeyFiles;
+use crate::frontend::listener::{self, ListenerContext};
+use crate::frontend::{protocols, tls};
+use crate::telemetry::metrics::Metrics;
+
+struct Edge {
+    listeners: ListenerContext,
+    nodes: nodes::FullNodes,
+    certificates: Arc<tls::Resolver>,
+    /// `auth.mechanisms`, if the operator has changed it. It further restricts what the full nodes offer.
+    mechanisms: Option<Vec<&'static str>>,
+}
+
+pub(super) async fn serve(
+    config: Config,
+    config_file: PathBuf,
+    sockets: Sockets,
+    mut hangup: Signal,
+) -> Result<()> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let (fs, keys, name): (Arc<dyn Fs>, _, _) =
+        (Arc::new(DiskFs::new()), Arc::new(sockets.keys), options::node_name(&config));
+    let (acceptor, certificates) =
+        tls::acceptor(&options::tls(&config, &name), Arc::clone(&fs), Arc::clone(&keys))
+            .map_err(Misconfigured::of)?;
+    // Without databases, it only knows the trusted networks and the plaintext policy.
+    let auth = Authenticator::new(
+        config.auth.options([0; 32]),
+        Arc::clone(&fs),
+        Arc::new(auth::passdb::NoStorage),
+        &|_| Err("an edge has no user database".into()),
+    )?;
+    let (stop, stopping) = watch::channel(false);
+    let edge = Arc::new(Edge {
+        mechanisms: (config.auth.mechanisms != config::Auth::default().mechanisms)
+            .then(|| auth.mechanisms(true, false)),
+        listeners: ListenerContext::new(
+            &config,
+            &name,
+            Arc::new(auth),
+            acceptor.clone(),
+            Metrics::for_edge(),
+            stopping.clone(),
+        ),
+        nodes: nodes::FullNodes::default(),
+        certificates,
+    });
+    edge.follow_nodes(&config, &keys).map_err(Misconfigured::of)?;
+    let routes = http::access::guard(edge.routes(), Arc::new(http::access::Tokens::load(&config, &keys)?));
+    for address in http::listen(sockets.http, &routes, config.api.tls.then_some(&acceptor), &stopping)? {
+        tracing::info!(protocol = %"admin_http", %address, "listening");
+    }
+    let standby = Arc::new(Standby::new(&config, &fs));
+    for (protocol, bound, has_proxy_header) in sockets.protocols {
+        let bound = bound.into_async()?;
+        bound.address().inspect(|address| tracing::info!(%protocol, %address, "listening"));
+        tokio::spawn(listener::serve(
+            bound,
+            protocols::protocol(protocol, &config, &standby),
+            has_proxy_header,
+            Arc::clone(&edge),
+        ));
+    }
+    let mut is_announced = false;
+    loop {
+        tokio::select! {
+            () = edge.nodes.connected.notified(), if !is_announced => {
+                is_announced = true;
+                tracing::info!(node = %name, site = %config.cluster.site, role = "edge", "ready");
+                let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+            }
+            _ = hangup.recv() => edge.reload(&config_file, &keys),
+            _ = terminate.recv() => break,
+            _ = interrupt.recv() => break,
+        }
+    }
+    stop.send_replace(true);
+    let until = crate::time::now() + config.limits.drain_timeout;
+    while edge.listeners.open.load(Ordering::Acquire) > 0 && crate::time::now() < until {
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+    }
+    tracing::info!("stopped");
+    Ok(())
+}
+
+impl Edge {
+    fn follow_nodes(self: &Arc<Self>, config: &Config, keys: &KeyFiles) -> Result<()> {
+        nodes::follow(self, &peer_listener::tls(config, &DiskFs::new(), keys)?, &config.cluster.member)
+    }
+
+    fn reload(self: &Arc<Self>, config_file: &Path, keys: &KeyFiles) {
+        let config = load_config(config_file).map_err(|errors| anyhow!(errors.join("; ")));
+        match config.and_then(|config| self.follow_nodes(&config, keys)) {
+            Ok(()) => tracing::info!(
+                "configuration reloaded: cluster.member and cluster.tls apply, and other keys need a restart"
+            ),
+            Err(error) => tracing::error!("configuration not reloaded: {error:#}"),
+        }
+    }
+
+    fn status(&self) -> EdgeStatus {
+        EdgeStatus {
+            name: self.listeners.host.to_string(),
+            sessions: self.listeners.open.load(Ordering::Relaxed),
+            certificates: self.certificates.expiries(),
+        }
+    }
+
+    fn routes(self: &Arc<Self>) -> axum::Router {
+        type Shared = axum::extract::State<Arc<Edge>>;
+        let ready = async |edge: Shared| {
+            edge.nodes
+                .is_any_ready()
+                .then_some("ready\n")
+                .ok_or((StatusCode::SERVICE_UNAVAILABLE, "no full node is ready\n"))
+        };
+        let metrics = async |edge: Shared, headers: HeaderMap| {
+            edge.listeners.metrics.set_certificates(edge.certificates.expiries());
+            http::metrics_reply(&headers, edge.listeners.metrics.text())
+        };
+        axum::Router::new()
+            .route("/healthz", get("ok\n"))
+            .route("/readyz", get(ready))
+            .route("/metrics", get(metrics))
+            .with_state(Arc::clone(self))
+    }
+}

@@ -1,0 +1,263 @@
+//! Runs a client's session on the edge until a full node has accepted its credentials.
+
+use std::io;
+use std::sync::Arc;
+
+use auth::mechanism::{SaslMachine, SaslStep};
+use auth::{LoginContext, Mechanism};
+use bytes::Bytes;
+use rpc::peer::PeerTransport;
+use session::{
+    BackendReply, BackendRequest, CloseReason, Connection, Input, LoginFailed, Output, PendingLogin,
+    RemoteLogin, Session,
+};
+use tokio::io::AsyncWriteExt;
+
+use super::nodes::FullNode;
+use super::{Edge, relay};
+use crate::cluster::sessions::SessionRegistration;
+use crate::frontend::connection::{broken, read_into, sleep_until, stopped};
+use crate::frontend::edge_protocol::{Credentials, EdgeClient, EdgeRequest, LoginReply, receive, send};
+use crate::frontend::listener::{ClientHandler, ListenerContext, Protocol, connection};
+use crate::frontend::stream::Stream;
+use crate::time;
+
+pub(super) struct NodeLink {
+    pub(super) node: Arc<FullNode>,
+    pub(super) stream: Box<dyn PeerTransport>,
+}
+
+impl NodeLink {
+    async fn request(&mut self, request: &EdgeRequest) -> io::Result<LoginReply> {
+        send(&mut self.stream, request).await?;
+        tokio::select! {
+            reply = receive(&mut self.stream) => reply,
+            () = self.node.lost.notified() => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+}
+
+struct EdgeLogin<'a> {
+    edge: &'a Edge,
+    client: LoginContext,
+    registration: &'a SessionRegistration,
+    link: Option<NodeLink>,
+    /// Set while the client owes its first SASL message, whose user name selects the node.
+    mechanism: Option<Mechanism>,
+    /// The input after the login command.
+    unread: Bytes,
+}
+
+impl ClientHandler for Edge {
+    fn listeners(&self) -> &ListenerContext {
+        &self.listeners
+    }
+
+    async fn serve(
+        &self,
+        mut stream: Stream,
+        client: LoginContext,
+        registration: SessionRegistration,
+        protocol: &Protocol,
+    ) -> CloseReason {
+        let mut login = EdgeLogin {
+            edge: self,
+            client,
+            registration: &registration,
+            link: None,
+            mechanism: None,
+            unread: Bytes::new(),
+        };
+        let exchange = Box::pin(login.run(&mut stream, (protocol.begin)(self.connection(client))));
+        // The session enforces the login timeout. This one covers a client that does not read.
+        match tokio::time::timeout(self.listeners.login_timeout * 2, exchange)
+            .await
+            .map_err(io::Error::from)
+            .flatten()
+        {
+            Ok(Ok(link)) => relay::run(&mut stream, link, login.unread, &self.listeners).await,
+            Ok(Err(closing)) => closing,
+            Err(error) => broken(&error),
+        }
+    }
+}
+
+impl Edge {
+    fn connection(&self, client: LoginContext) -> Connection {
+        let (own, offer) = (connection(&self.listeners, client.remote, client.tls), self.nodes.offer.read());
+        let offered = |with_plaintext: bool| {
+            let is_allowed = |one: &Mechanism| {
+                (with_plaintext || !one.is_plaintext())
+                    && self.mechanisms.as_ref().is_none_or(|names| names.contains(&one.name()))
+            };
+            offer
+                .mechanisms
+                .iter()
+                .filter_map(|name| Mechanism::from_name(name))
+                .filter(is_allowed)
+                .map(|one| one.name().to_owned())
+                .collect()
+        };
+        Connection {
+            mechanisms_plain: offered(own.plaintext_without_tls),
+            mechanisms_tls: offered(true),
+            ..own
+        }
+    }
+}
+
+impl EdgeLogin<'_> {
+    async fn run(
+        &mut self,
+        stream: &mut Stream,
+        mut session: Box<dyn Session>,
+    ) -> io::Result<Result<NodeLink, CloseReason>> {
+        let (listeners, mut has_sent, mut is_stopping) = (&self.edge.listeners, false, false);
+        let mut stopping = listeners.stopping.clone();
+        loop {
+            let input = match session.poll() {
+                Some(Output::Send(bytes)) => {
+                    stream.write_all(&bytes).await?;
+                    stream.flush().await?;
+                    has_sent = true;
+                    continue;
+                }
+                Some(Output::StartTls) => {
+                    stream
+                        .encrypt(
+                            listeners.acceptor.as_ref().ok_or(io::ErrorKind::Unsupported)?,
+                            listeners.login_timeout,
+                        )
+                        .await?;
+                    self.client.tls = true;
+                    Input::TlsStarted
+                }
+                Some(Output::Request(_, BackendRequest::SetClientAddress(remote))) => {
+                    (self.client.forwarder, self.client.remote) = (Some(self.client.sender()), remote);
+                    self.registration.set_remote(remote);
+                    continue;
+                }
+                Some(Output::Request(ticket, request)) => Input::Answered(
+                    ticket,
+                    match self.forward(request).await {
+                        Ok(LoginReply::Opened) => {
+                            return Ok(self.link.take().ok_or(CloseReason::UnknownFate));
+                        }
+                        Ok(LoginReply::Challenge(challenge)) => BackendReply::Sasl(challenge),
+                        Ok(LoginReply::Accepted { user }) => {
+                            BackendReply::Remote(RemoteLogin { user, final_data: None })
+                        }
+                        Ok(LoginReply::Failed(failed)) => self.fail(failed),
+                        Err(error) => {
+                            tracing::warn!(%error, "no full node checked a login");
+                            self.fail(LoginFailed::Unavailable(error.to_string()))
+                        }
+                    },
+                ),
+                Some(Output::Close(closing)) => return stream.shutdown().await.map(|()| Err(closing)),
+                Some(Output::Switch(..)) => return Err(io::ErrorKind::Unsupported.into()),
+                None if std::mem::take(&mut has_sent) => Input::Drained,
+                None => {
+                    let (deadline, wants_input) = (session.deadline(), session.wants_input());
+                    tokio::select! {
+                        read = read_into(stream, &mut *session), if wants_input => {
+                            read?;
+                            continue;
+                        }
+                        () = sleep_until(deadline) => Input::Expired,
+                        () = stopped(&mut stopping), if !is_stopping => Input::Stopping,
+                    }
+                }
+            };
+            is_stopping |= matches!(input, Input::Stopping);
+            session.handle(time::now(), input);
+        }
+    }
+
+    fn fail(&mut self, failed: LoginFailed) -> BackendReply {
+        (self.link, self.mechanism) = (None, None);
+        self.registration.unbind();
+        BackendReply::LoginFailed(failed)
+    }
+
+    async fn forward(&mut self, request: BackendRequest) -> io::Result<LoginReply> {
+        match (request, self.mechanism.take(), &mut self.link) {
+            (BackendRequest::Login { user, password }, ..) => {
+                self.submit(
+                    &String::from_utf8_lossy(&user),
+                    Credentials::Password { user: user.clone(), password: password.0 },
+                )
+                .await
+            }
+            (BackendRequest::SaslStart { mechanism, initial }, ..) => {
+                self.start_sasl(Mechanism::from_name(&mechanism).ok_or(io::ErrorKind::Unsupported)?, initial)
+                    .await
+            }
+            (BackendRequest::SaslResponse(first), Some(mechanism), _) => {
+                self.start_sasl(mechanism, Some(first)).await
+            }
+            (BackendRequest::SaslResponse(response), None, Some(link)) => {
+                link.request(&EdgeRequest::SaslResponse(response)).await
+            }
+            (BackendRequest::HandOver(session), _, Some(link)) => {
+                let tag = if let PendingLogin::Imap { tag } = session.login {
+                    Some(tag.as_str().to_owned())
+                } else {
+                    None
+                };
+                self.registration.mark_proxied(session.user, link.node.id);
+                self.unread = session.unread;
+                link.request(&EdgeRequest::Open { tag }).await
+            }
+            _ => Ok(LoginReply::Failed(LoginFailed::Credentials)),
+        }
+    }
+
+    async fn start_sasl(&mut self, mechanism: Mechanism, initial: Option<Vec<u8>>) -> io::Result<LoginReply> {
+        let user = match (SaslMachine::start(mechanism, initial.as_deref()).1, &initial) {
+            (SaslStep::Challenge(challenge), None) => {
+                self.mechanism = Some(mechanism);
+                return Ok(LoginReply::Challenge(challenge));
+            }
+            (SaslStep::Challenge(_), Some(user)) => String::from_utf8_lossy(user).into_owned(),
+            (
+                SaslStep::Verify { user, .. }
+                | SaslStep::VerifyMaster { user, .. }
+                | SaslStep::NeedKeys { user, .. },
+                _,
+            ) => user,
+            (SaslStep::Done { .. } | SaslStep::Failed(_), _) => String::new(),
+        };
+        self.submit(
+            &user,
+            Credentials::Sasl {
+                mechanism: mechanism.name().to_owned(),
+                initial: initial.unwrap_or_default(),
+            },
+        )
+        .await
+    }
+
+    /// Sends the credentials to the first node that answers.
+    async fn submit(&mut self, user: &str, credentials: Credentials) -> io::Result<LoginReply> {
+        let LoginContext { service, remote, peer, forwarder, tls } = self.client;
+        let request = EdgeRequest::Login(
+            EdgeClient { protocol: service.to_owned(), remote, peer, forwarder, tls },
+            credentials,
+        );
+        let mut reply = Err(io::ErrorKind::NotConnected.into());
+        for node in self.edge.nodes.candidates(user) {
+            reply = async {
+                self.link
+                    .insert(NodeLink { stream: node.dialer.connect().await?, node })
+                    .request(&request)
+                    .await
+            }
+            .await;
+            if reply.is_ok() {
+                break;
+            }
+        }
+        reply
+    }
+}

@@ -1,0 +1,64 @@
+//! Serves the connections of this site's edges on a full node.
+
+use std::io;
+use std::sync::Arc;
+
+use model::ownership::OwnerNode;
+use rpc::peer::PeerStream;
+
+use super::NodeContext;
+use crate::cluster::departures::any_account;
+use crate::frontend::clients::Frontend;
+use crate::frontend::edge_protocol::{EdgeRequest, NodeOffer, receive, send};
+use crate::frontend::stream::Stream;
+
+#[derive(Clone)]
+pub struct EdgeService {
+    pub node: Arc<NodeContext>,
+    pub front: Arc<Frontend>,
+}
+
+impl EdgeService {
+    pub async fn serve(self, stream: PeerStream) {
+        let edge = stream.identity().clone();
+        if edge.home_site() != self.node.config.cluster.site {
+            return tracing::warn!(%edge, "refused an edge of another site");
+        }
+        if let Err(error) = self.answer(edge.node, Stream::Edge(Box::new(stream))).await {
+            tracing::debug!(%edge, %error, "an edge's connection ended");
+        }
+    }
+
+    async fn answer(&self, id: u8, mut stream: Stream) -> io::Result<()> {
+        loop {
+            match tokio::time::timeout(super::edge::NODE_LOST_AFTER, receive(&mut stream)).await?? {
+                EdgeRequest::Status { edge, wants_owners } => {
+                    self.node.monitoring.edges.lock().insert(id, (edge, crate::time::unix_s()));
+                    send(&mut stream, &self.offer(wants_owners)).await?;
+                }
+                EdgeRequest::Login(client, credentials) => {
+                    return self.front.serve_edge_client(stream, client, credentials).await;
+                }
+                EdgeRequest::SaslResponse(_) | EdgeRequest::Open { .. } => {
+                    return Err(io::Error::other("it did not start with credentials"));
+                }
+            }
+        }
+    }
+
+    fn offer(&self, wants_owners: bool) -> NodeOffer {
+        let NodeContext { services, config, .. } = &*self.node;
+        let owner = |bucket| match services.router.owner(any_account(bucket)) {
+            OwnerNode::Local => config.node.id,
+            OwnerNode::Node(node) => node,
+            OwnerNode::Unowned => 0,
+        };
+        NodeOffer {
+            is_ready: self.node.ready().is_ok() && !*self.front.listeners.stopping.borrow(),
+            mechanisms: services.auth.mechanisms(true, false).into_iter().map(str::to_owned).collect(),
+            default_realm: config.auth.default_realm.clone(),
+            version: services.router.current_version(),
+            owners: hex::encode((0..=u16::MAX).take_while(|_| wants_owners).map(owner).collect::<Vec<_>>()),
+        }
+    }
+}

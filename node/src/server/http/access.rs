@@ -1,0 +1,108 @@
+//! Decides who may use `listen.admin_http`.
+//!
+//! The API always needs one of `api.tokens`. The other routes accept those and `metrics.token`, and need none on
+//! loopback unless `metrics.token` is set.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use axum::Router;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use config::{ApiScope, Config};
+use parking_lot::RwLock;
+use subtle::ConstantTimeEq;
+
+use crate::frontend::key_files::KeyFiles;
+use crate::server::search_options::secret;
+
+const TOKEN_BYTES_MIN: usize = 8;
+
+pub struct Tokens {
+    metrics: Option<String>,
+    api: RwLock<Vec<(String, ApiClient)>>,
+}
+
+#[derive(Clone, PartialEq)]
+pub(super) struct ApiClient {
+    pub(super) name: String,
+    pub(super) scope: ApiScope,
+}
+
+impl Tokens {
+    pub fn load(config: &Config, keys: &KeyFiles) -> Result<Self> {
+        let mut api = Vec::<(String, ApiClient)>::new();
+        for config::ApiToken { name, token, scope } in config.api.tokens.iter() {
+            let token = token
+                .as_ref()
+                .map(|token| secret("api.tokens", token, keys))
+                .transpose()?
+                .unwrap_or_default();
+            ensure!(
+                token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
+                "api.tokens: the token of {name:?} needs {TOKEN_BYTES_MIN} or more printable characters, without spaces"
+            );
+            ensure!(
+                !api.iter().map(|(other, _)| other).chain(&config.metrics.token).any(|other| *other == token),
+                "api.tokens: the token of {name:?} is used twice"
+            );
+            api.push((token, ApiClient { name: name.clone(), scope: *scope }));
+        }
+        Ok(Self { metrics: config.metrics.token.clone(), api: api.into() })
+    }
+
+    /// Takes over the API tokens. Returns whether they have changed.
+    pub fn replace(&self, new: Self) -> bool {
+        let new = new.api.into_inner();
+        std::mem::replace(&mut *self.api.write(), new.clone()) != new
+    }
+
+    pub(super) fn client(&self, given: &str) -> Option<ApiClient> {
+        self.api.read().iter().find(|(token, _)| is_same(token, given)).map(|(_, client)| client.clone())
+    }
+}
+
+fn is_same(token: &str, given: &str) -> bool {
+    token.as_bytes().ct_eq(given.as_bytes()).into()
+}
+
+pub(super) fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
+    let (name, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    name.eq_ignore_ascii_case(scheme).then_some(value.trim())
+}
+
+/// Protects routes other than the API.
+pub(in crate::server) fn guard(routes: Router, tokens: Arc<Tokens>) -> Router {
+    routes.layer(middleware::from_fn_with_state(tokens, authorize))
+}
+
+async fn authorize(
+    State(tokens): State<Arc<Tokens>>,
+    ConnectInfo(remote): ConnectInfo<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // A browser can send a token only as a password.
+    let login = credentials(request.headers(), "Basic")
+        .and_then(|text| String::from_utf8(BASE64_STANDARD.decode(text).ok()?).ok());
+    let given = credentials(request.headers(), "Bearer")
+        .or_else(|| Some(login.as_ref()?.split_once(':')?.1))
+        .unwrap_or_default();
+    let is_allowed = tokens
+        .metrics
+        .as_ref()
+        .map_or(remote.ip().to_canonical().is_loopback(), |token| is_same(token, given));
+    if is_allowed || tokens.client(given).is_some() {
+        return next.run(request).await;
+    }
+    (
+        StatusCode::UNAUTHORIZED,
+        [(header::WWW_AUTHENTICATE, "Basic realm=\"Roost\"")],
+        "send metrics.token as Authorization: Bearer\n",
+    )
+        .into_response()
+}

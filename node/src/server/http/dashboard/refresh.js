@@ -1,0 +1,30 @@
+// Replaces the dashboard's content every few seconds, and marks it as stale while the node does not answer.
+"use strict";
+
+const INTERVAL_MS = 2500;
+const TIMEOUT_MS = 8000;
+
+/** @returns {Promise<void>} */
+async function refresh() {
+  try {
+    if (document.hidden) return;
+    const reply = await fetch(location.origin + location.pathname, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const page = new DOMParser().parseFromString(await reply.text(), "text/html");
+    document.body.classList.toggle("stale", !reply.ok);
+    document.title = page.title || document.title;
+    // Replacing the content would drop text that the operator is copying.
+    if (getSelection()?.type === "Range" && page.title === title) return;
+    title = page.title;
+    for (const selector of ["main", "details table"]) {
+      const part = page.querySelector(selector);
+      if (part) document.querySelector(selector)?.replaceWith(part);
+    }
+  } catch {
+    document.body.classList.add("stale");
+  } finally {
+    setTimeout(refresh, INTERVAL_MS);
+  }
+}
+
+let title = document.title;
+setTimeout(refresh, INTERVAL_MS);

@@ -1,0 +1,76 @@
+//! The HTTP server on `listen.admin_http`: metrics, health checks, the dashboard and the management API.
+
+pub mod access;
+mod api;
+mod dashboard;
+mod listener;
+mod openapi;
+mod operations;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+pub(super) use listener::listen;
+
+use super::NodeContext;
+use super::startup::Startup;
+
+/// How long `/readyz` waits for the user databases. Reading a large file takes a second or two.
+const USERS_WAIT: Duration = Duration::from_secs(5);
+
+/// Status 503, with the reason.
+type Unavailable = (StatusCode, String);
+
+fn unavailable(why: impl std::fmt::Display) -> Unavailable {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
+}
+
+async fn running(startup: &Startup) -> Result<Arc<NodeContext>, Unavailable> {
+    startup.running(Duration::ZERO).await.map_err(unavailable)
+}
+
+pub(super) fn routes(startup: Startup, tokens: &Arc<access::Tokens>) -> Router {
+    let pages = Router::new()
+        .route("/", get(dashboard::page))
+        .route("/metrics", get(metrics))
+        .route("/healthz", get("ok\n"))
+        .route("/readyz", get(ready));
+    access::guard(pages.with_state(startup.clone()), Arc::clone(tokens))
+        .nest(api::PREFIX, api::routes(startup, Arc::clone(tokens)))
+}
+
+async fn metrics(State(startup): State<Startup>, headers: HeaderMap) -> Result<Response, Unavailable> {
+    Ok(metrics_reply(&headers, running(&startup).await?.metrics_text()))
+}
+
+/// Replies with OpenMetrics, or with Prometheus's older format for a client that asks for only that.
+pub(super) fn metrics_reply(headers: &HeaderMap, mut text: String) -> Response {
+    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if !accepted.starts_with("text/plain") || accepted.contains("openmetrics") {
+        return (
+            [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")],
+            text,
+        )
+            .into_response();
+    }
+    // There, the suffix is part of a counter's name.
+    for name in text.clone().lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
+    {
+        text = text.replace(&format!(" {name} "), &format!(" {name}_total "));
+    }
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+}
+
+/// 200 when this node can look users up and acknowledge a change.
+async fn ready(State(startup): State<Startup>) -> Result<&'static str, Unavailable> {
+    let running = running(&startup).await?;
+    running.ready().map_err(unavailable)?;
+    let users = tokio::time::timeout(USERS_WAIT, running.services.auth.check_readable()).await;
+    users.map_err(|_| unavailable("the user database does not answer"))?.map_err(unavailable)?;
+    Ok("ready\n")
+}

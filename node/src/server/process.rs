@@ -1,0 +1,87 @@
+//! Prepares the process of a node or an edge: binds the sockets, drops root and enters the sandbox.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use config::Config;
+use nfs_compat::DiskFs;
+use nfs_compat::lock::DirectoryLock;
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::admin::CommandRunner;
+use super::privileges::{self, RunAs};
+use super::sockets::{self, Sockets};
+use super::{Misconfigured, edge};
+use crate::descriptors::{self, FileLimit};
+use crate::frontend::key_files::KeyFiles;
+use crate::volume::startup_check;
+
+/// Runs a node until it is signalled to stop. `watcher` runs on a thread of its own, inside the sandbox.
+pub fn run(
+    config: Config,
+    config_file: PathBuf,
+    watcher: Option<fn()>,
+    runner: &'static dyn CommandRunner,
+) -> Result<()> {
+    #[cfg(feature = "seeded-bugs")]
+    crate::seeded_bugs::plant()?;
+    // Without a handler, SIGHUP would kill a node that is still starting. The handler outlives this runtime.
+    drop(hangup_signal(&Builder::new_current_thread().enable_all().build()?)?);
+    descriptors::raise_limit();
+    let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
+    if config.is_edge() {
+        let sockets = Sockets::bind(&config, run_as)?;
+        let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
+        return runtime.block_on(edge::serve(config, config_file, sockets, hangup_signal(&runtime)?));
+    }
+    let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
+    sockets::prepare_directories(&config, run_as)?;
+    let sockets = Sockets::bind(&config, run_as)?;
+    let pam_services = config.auth.pam_services();
+    if !pam_services.is_empty() {
+        pam::start(&pam_services).context("cannot start the PAM helper")?;
+    }
+    let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
+    let hangup = hangup_signal(&runtime)?;
+    let _lock = DirectoryLock::acquire(&config.node.state_dir).context(
+        "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
+    )?;
+    startup_check::examine_at_start(&config, silent)?;
+    crate::telemetry::audit::start(
+        config.log.audit.clone().unwrap_or_else(|| config.node.state_dir.join("audit.jsonl")),
+    )
+    .map_err(Misconfigured::of)?;
+    let outcome = runtime.block_on(super::serve(config, config_file, sockets, hangup, runner));
+    // Reads from a hung file server must not block the exit. Everything committed is already on disk.
+    runtime.shutdown_timeout(Duration::from_secs(5));
+    outcome
+}
+
+fn hangup_signal(runtime: &Runtime) -> std::io::Result<Signal> {
+    runtime.block_on(async { signal(SignalKind::hangup()) })
+}
+
+fn confined_runtime(
+    config: &Config,
+    config_file: &Path,
+    keys: &KeyFiles,
+    run_as: Option<RunAs>,
+    watcher: Option<fn()>,
+) -> Result<Runtime> {
+    run_as.map(RunAs::drop_privileges).transpose()?;
+    if config.node.sandbox != Some(false) {
+        crate::programs::helper::start(config).context("cannot start the program helper")?;
+    }
+    let read = |path: &Path| auth::passdb::decode_text(&keys.read(&DiskFs::new(), path).unwrap_or_default());
+    crate::sandbox::confine(config, config_file, &read)
+        .context("cannot enter the sandbox")
+        .map_err(Misconfigured::of)?;
+    keys.log_unreadable(&DiskFs::new());
+    if let Some((what, change)) = FileLimit::current().shortage(config.limits.connections) {
+        tracing::warn!("{what}: {change}");
+    }
+    watcher.map(|watcher| std::thread::Builder::new().name("watcher".into()).spawn(watcher)).transpose()?;
+    Ok(Builder::new_multi_thread().enable_all().build()?)
+}

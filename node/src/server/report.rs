@@ -1,0 +1,242 @@
+//! What one node knows about its own health and that of its peers, for `roost check` and the dashboard.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use account::api::fencing::WatchedVolume;
+use locking::Role;
+use nfs_compat::{DiskFs, Fs};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::NodeContext;
+use super::http::access::Tokens;
+use crate::frontend::edge_protocol::EdgeStatus;
+use crate::frontend::tls::Resolver;
+use crate::telemetry::metrics::ByResult;
+use crate::time;
+
+pub(super) const SAMPLE_S: u64 = 5;
+pub(super) const SAMPLES: usize = 120;
+/// Replication is late when it is this far behind.
+pub(super) const LAG_S_MAX: f64 = 60.0;
+const ACCOUNTS_MAX: usize = 20;
+/// A silent edge and an account that failed to open are reported for this long.
+const REMEMBER_S: i64 = 900;
+/// Shorter than the time that another node waits for this report.
+const USERS_WAIT: Duration = Duration::from_secs(2);
+
+pub struct Monitoring {
+    pub(super) tokens: Arc<Tokens>,
+    certificates: Arc<Resolver>,
+    /// Each edge's last poll, and its time.
+    pub(super) edges: Mutex<BTreeMap<u8, (EdgeStatus, i64)>>,
+    history: Mutex<VecDeque<HealthSample>>,
+    /// Since when each node or site has been down, as far as this process knows.
+    down_since: Mutex<BTreeMap<String, i64>>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct HealthSample {
+    pub deliveries_per_minute: f64,
+    pub lag_seconds: f64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    pub id: u8,
+    pub name: String,
+    pub role: String,
+    /// Why the node cannot serve.
+    pub failure: Option<String>,
+    /// Set if the node did not answer. The fields below are empty then.
+    pub down_since: Option<i64>,
+    pub sessions: usize,
+    pub is_full: bool,
+    pub volumes: Vec<VolumeReport>,
+    pub certificates: Vec<(String, i64)>,
+    pub sites: Vec<LinkReport>,
+    /// Each edge, and the seconds since its last poll.
+    pub edges: Vec<(EdgeStatus, i64)>,
+    /// Users whose accounts need attention, with the reasons.
+    pub accounts: Vec<(String, String)>,
+    /// The latest sample comes first.
+    pub history: VecDeque<HealthSample>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct VolumeReport {
+    pub name: String,
+    pub available_bytes: u64,
+    pub total_bytes: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct LinkReport {
+    pub site: String,
+    pub failure: Option<String>,
+    pub down_since: Option<i64>,
+    pub lag_seconds: f64,
+}
+
+impl Monitoring {
+    pub(super) fn new(tokens: Arc<Tokens>, certificates: Arc<Resolver>) -> Self {
+        Self {
+            tokens,
+            certificates,
+            edges: Mutex::default(),
+            history: Mutex::default(),
+            down_since: Mutex::default(),
+        }
+    }
+
+    /// Records whether a node or site is up. Returns since when it has been down.
+    fn observe(&self, name: String, is_up: bool) -> Option<i64> {
+        let mut all = self.down_since.lock();
+        if is_up { all.remove(&name).and(None) } else { Some(*all.entry(name).or_insert_with(time::unix_s)) }
+    }
+}
+
+impl NodeContext {
+    pub(super) fn certificates(&self) -> Vec<(String, i64)> {
+        let cluster = self.node_tls.expiry().filter(|_| self.config.cluster.tls.certificate.is_some());
+        self.monitoring
+            .certificates
+            .expiries()
+            .into_iter()
+            .chain(cluster.map(|expiry| ("cluster".to_owned(), expiry)))
+            .collect()
+    }
+
+    pub(super) fn volumes(&self) -> Vec<VolumeReport> {
+        let both =
+            [("mail", self.volume.space()), ("state", DiskFs::new().space(&self.config.node.state_dir).ok())];
+        both.into_iter()
+            .filter_map(|(name, space)| {
+                Some(VolumeReport {
+                    name: name.to_owned(),
+                    available_bytes: space?.available_bytes,
+                    total_bytes: space?.total_bytes,
+                })
+            })
+            .collect()
+    }
+
+    pub async fn report(&self) -> NodeReport {
+        let users = tokio::time::timeout(USERS_WAIT, self.services.auth.check_readable()).await;
+        let users = users
+            .map_or(Some("the user database does not answer".to_owned()), |read| read.err().map(|why| why.0));
+        let (now, mut accounts, mut sites) = (time::unix_s(), Vec::new(), Vec::new());
+        for account in self
+            .services
+            .registry
+            .accounts()
+            .iter()
+            .filter(|account| !self.services.is_moving_or_remote(account.id))
+        {
+            let error = account
+                .open_error
+                .lock()
+                .clone()
+                .filter(|(_, at)| now - at < REMEMBER_S || self.metrics.durability_offline.get() > 0);
+            let is_missing = account
+                .pending_bodies_since_us()
+                .is_some_and(|since| now - (since / 1_000_000) as i64 > LAG_S_MAX as i64);
+            let why = error
+                .map(|(why, _)| why)
+                .or_else(|| is_missing.then(|| "message files are missing".to_owned()));
+            accounts.extend(why.map(|why| (account.user.clone(), why)));
+        }
+        for link in self.replicator.status(None) {
+            let stuck = link
+                .behind
+                .into_iter()
+                .filter(|one| one.parked || (link.up && one.why.is_some() && one.lag_seconds > LAG_S_MAX));
+            accounts.extend(stuck.map(|one| {
+                (one.user, format!("not replicated to site {}: {}", link.site, one.why.unwrap_or_default()))
+            }));
+            sites.push(LinkReport {
+                down_since: self.monitoring.observe(format!("site {}", link.site), link.up),
+                site: link.site,
+                failure: link.trouble,
+                lag_seconds: link.lag_seconds,
+            });
+        }
+        accounts.truncate(ACCOUNTS_MAX);
+        let edges = self
+            .monitoring
+            .edges
+            .lock()
+            .values()
+            .map(|(edge, at)| (edge.clone(), now - at))
+            .filter(|(_, silence)| *silence < REMEMBER_S)
+            .collect();
+        let history = self.monitoring.history.lock().clone();
+        NodeReport {
+            name: self.name.clone(),
+            failure: self.can_commit().err().map(|why| why.to_string()).or(users),
+            sessions: self.services.sessions.list().len(),
+            is_full: self.services.registry.is_full(),
+            volumes: self.volumes(),
+            certificates: self.certificates(),
+            sites,
+            edges,
+            accounts,
+            history,
+            ..NodeReport::default()
+        }
+    }
+
+    /// Returns a report for each member of the site, including those that did not reply.
+    pub fn site_reports(&self, mut replies: BTreeMap<u8, Result<NodeReport, String>>) -> Vec<NodeReport> {
+        let complete = |node: locking::NodeStatus| {
+            let (id, reply) = (node.id.0, replies.remove(&node.id.0)?);
+            let role = match node.role {
+                Role::Outside if id != self.config.node.id => return None,
+                _ if node.draining => "drained",
+                Role::Leader => "leader",
+                Role::Voter => "voter",
+                Role::Learner | Role::Outside => "learner",
+            };
+            let down_since = self.monitoring.observe(format!("node {id}"), reply.is_ok());
+            let report = reply.unwrap_or_else(|why| NodeReport {
+                name: format!("{}{id}", self.config.cluster.site),
+                failure: Some(why),
+                ..NodeReport::default()
+            });
+            Some(NodeReport { id, role: role.to_owned(), down_since, ..report })
+        };
+        self.locking.nodes().into_iter().filter_map(complete).collect()
+    }
+}
+
+/// Records the values for the dashboard's charts, and notes when a node or site goes down.
+pub(super) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
+    let mut before = 0;
+    while tokio::time::timeout(Duration::from_secs(SAMPLE_S), ended.wait_for(|ended| *ended)).await.is_err() {
+        let count = |result| {
+            node.metrics
+                .deliveries
+                .get(&ByResult { protocol: "lmtp", result })
+                .map_or(0, |counter| counter.get())
+        };
+        let (total, mut lag_seconds) = (count("stored") + count("forwarded"), 0.0);
+        for (site, is_up, lag) in node.replicator.links() {
+            node.monitoring.observe(format!("site {site}"), is_up);
+            lag_seconds = lag.max(lag_seconds);
+        }
+        for other in node.locking.nodes() {
+            node.monitoring.observe(format!("node {}", other.id.0), other.session.is_some());
+        }
+        let mut history = node.monitoring.history.lock();
+        history.push_front(HealthSample {
+            deliveries_per_minute: ((total - before) * 60 / SAMPLE_S) as f64,
+            lag_seconds,
+        });
+        history.truncate(SAMPLES);
+        before = total;
+    }
+}

@@ -1,0 +1,188 @@
+//! Derives one verdict for a site from the reports of its nodes.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::report::{LAG_S_MAX, LinkReport, NodeReport};
+use crate::frontend::edge_protocol::EdgeStatus;
+use crate::time::format;
+
+pub(super) const DAY_S: i64 = 86_400;
+pub(super) const CERTIFICATE_DAYS_MIN: i64 = 14;
+pub(super) const FREE_PERCENT_MIN: u64 = 5;
+pub(super) const EDGE_SILENCE_S_MAX: i64 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HealthLevel {
+    Failing,
+    Degraded,
+    Well,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct HealthFinding {
+    pub status: HealthLevel,
+    pub reason: String,
+    pub next_step: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct SiteHealth {
+    /// The first problem, if there is one.
+    #[serde(flatten)]
+    pub verdict: HealthFinding,
+    /// The worst comes first.
+    pub problems: Vec<HealthFinding>,
+    pub nodes: Vec<NodeReport>,
+}
+
+impl SiteHealth {
+    pub fn of(nodes: Vec<NodeReport>, now_s: i64) -> Self {
+        let mut reason = format!("{0} of {0} nodes ready", nodes.len());
+        links(&nodes)
+            .for_each(|link| reason += &format!(", site {} is {:.0} s behind", link.site, link.lag_seconds));
+        let mut problems = Vec::new();
+        let mut add = |status, reason, next_step: &str| {
+            problems.push(HealthFinding { status, reason, next_step: next_step.to_owned() })
+        };
+        find_outages(&nodes, now_s, &mut add);
+        find_risks(&nodes, now_s, &mut add);
+        problems.sort_by_key(|problem| problem.status);
+        problems.dedup_by(|one, other| one.reason == other.reason);
+        let verdict = problems.first().cloned().unwrap_or(HealthFinding {
+            status: HealthLevel::Well,
+            reason,
+            next_step: "Nothing to do.".to_owned(),
+        });
+        Self { verdict, problems, nodes }
+    }
+}
+
+/// The worst report about each peer site.
+pub(super) fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
+    let mut all: Vec<_> = nodes.iter().flat_map(|node| &node.sites).collect();
+    all.sort_by_key(|link| (link.failure.is_some(), link.lag_seconds as u64));
+    all.into_iter().map(|link| (&link.site, link)).collect::<BTreeMap<_, _>>().into_values()
+}
+
+/// The latest poll of each edge.
+pub(super) fn edges(nodes: &[NodeReport]) -> impl Iterator<Item = &(EdgeStatus, i64)> {
+    let mut all: Vec<_> = nodes.iter().flat_map(|node| &node.edges).collect();
+    all.sort_by_key(|(_, silence)| -silence);
+    all.into_iter().map(|edge| (&edge.0.name, edge)).collect::<BTreeMap<_, _>>().into_values()
+}
+
+/// For each certificate name, the earliest expiry and the node or edge that has it.
+pub(super) fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> {
+    let hosts = nodes
+        .iter()
+        .map(|node| (&node.name, &node.certificates))
+        .chain(edges(nodes).map(|(edge, _)| (&edge.name, &edge.certificates)));
+    let mut all: Vec<_> = hosts
+        .flat_map(|(host, all)| all.iter().map(|(name, expiry)| (&**name, (*expiry, &**host))))
+        .collect();
+    all.sort_by(|one, other| other.cmp(one));
+    all.into_iter().collect()
+}
+
+pub(super) fn since(unix_s: i64) -> String {
+    format!("since {} UTC", format::text(unix_s))
+}
+
+fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel, String, &str)) {
+    let voters = || nodes.iter().filter(|node| node.role != "learner");
+    let (all, up) = (voters().count(), voters().filter(|node| node.down_since.is_none()).count());
+    if up * 2 <= all {
+        add(
+            HealthLevel::Failing,
+            format!("only {up} of {all} nodes can be reached from here, so no mail is accepted"),
+            "Start the other nodes, or repair the network between them.",
+        );
+    }
+    let level = if nodes.iter().all(|node| node.failure.is_some()) {
+        HealthLevel::Failing
+    } else {
+        HealthLevel::Degraded
+    };
+    for NodeReport { name, failure, down_since, .. } in nodes {
+        match (down_since, failure) {
+            (Some(time), _) => add(
+                HealthLevel::Degraded,
+                format!("node {name} is down {}", since(*time)),
+                "Start it, or check its network. The other nodes take over its accounts.",
+            ),
+            (None, Some(why)) => {
+                add(level, format!("node {name} is not ready: {why}"), "Read that node's log.")
+            }
+            (None, None) => {}
+        }
+    }
+    for LinkReport { site, down_since, lag_seconds, .. } in links(nodes) {
+        if let Some(time) = down_since {
+            add(
+                HealthLevel::Degraded,
+                format!("site {site} is cut off {}", since(*time)),
+                "Run `roost replication status` for the cause. Changes are sent when the site is back.",
+            );
+        } else if *lag_seconds > LAG_S_MAX {
+            add(
+                HealthLevel::Degraded,
+                format!("site {site} is {lag_seconds:.0} s behind"),
+                "Run `roost replication status` to see which accounts are behind.",
+            );
+        }
+    }
+    for (edge, silence) in edges(nodes).filter(|(_, silence)| *silence > EDGE_SILENCE_S_MAX) {
+        add(
+            HealthLevel::Degraded,
+            format!("edge {} is down {}", edge.name, since(now_s - silence)),
+            "Start it, or take it out of the load balancer.",
+        );
+    }
+}
+
+fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel, String, &str)) {
+    for node in nodes {
+        if node.is_full {
+            add(
+                HealthLevel::Failing,
+                "the mail volume is full, so new mail is deferred".to_owned(),
+                "Free or add space.",
+            );
+        }
+        for volume in node
+            .volumes
+            .iter()
+            .filter(|volume| volume.available_bytes < volume.total_bytes / 100 * FREE_PERCENT_MIN)
+        {
+            add(
+                HealthLevel::Degraded,
+                format!(
+                    "the {} volume of {} has less than {FREE_PERCENT_MIN} % free",
+                    volume.name, node.name
+                ),
+                "Free or add space.",
+            );
+        }
+    }
+    for (name, (expiry, host)) in certificates(nodes) {
+        if expiry <= now_s {
+            add(HealthLevel::Failing, format!("the {name} certificate of {host} has expired"), "Renew it.");
+        } else if expiry - now_s < CERTIFICATE_DAYS_MIN * DAY_S {
+            add(
+                HealthLevel::Degraded,
+                format!("the {name} certificate of {host} expires in {} days", (expiry - now_s) / DAY_S),
+                "Renew it.",
+            );
+        }
+    }
+    if let Some((user, why)) = nodes.iter().find_map(|node| node.accounts.first()) {
+        add(
+            HealthLevel::Degraded,
+            format!("account {user} needs attention: {why}"),
+            "Run `roost verify` and `roost replication status` for that user.",
+        );
+    }
+}

@@ -70,8 +70,12 @@ const THAWED: &str = "Read-only no more";
 
 impl Imap {
     pub fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
-        let mut imap =
-            Self { wire: Wire::connect(address, timeout)?, tag: 0, frozen: false, early: Vec::new() };
+        Self::over(Wire::connect(address, timeout)?)
+    }
+
+    /// Reads the greeting.
+    pub fn over(wire: Wire) -> Result<Self> {
+        let mut imap = Self { wire, tag: 0, frozen: false, early: Vec::new() };
         let line = imap.logical_line()?;
         match line.strip_prefix(b"* ").and_then(status).map(|status| status.kind) {
             Some(Kind::Ok | Kind::Preauth) => Ok(imap),

@@ -14,6 +14,7 @@ const LINE_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub struct Wire {
     stream: TcpStream,
+    tls: Option<Box<rustls::ClientConnection>>,
     buffer: Vec<u8>,
     consumed: usize,
 }
@@ -24,7 +25,12 @@ impl Wire {
         stream.set_read_timeout(Some(timeout)).map_err(lost)?;
         stream.set_write_timeout(Some(timeout)).map_err(lost)?;
         stream.set_nodelay(true).map_err(lost)?;
-        Ok(Self { stream, buffer: Vec::new(), consumed: 0 })
+        Ok(Self { stream, tls: None, buffer: Vec::new(), consumed: 0 })
+    }
+
+    /// Encrypts the lines and bytes that follow.
+    pub fn with_tls(self, tls: rustls::ClientConnection) -> Self {
+        Self { tls: Some(Box::new(tls)), ..self }
     }
 
     pub fn set_read_timeout(&self, timeout: Duration) -> Result<()> {
@@ -65,7 +71,11 @@ impl Wire {
     }
 
     pub fn send(&mut self, bytes: &[u8]) -> Result<()> {
-        self.stream.write_all(bytes).map_err(lost)
+        match &mut self.tls {
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.stream).write_all(bytes),
+            None => self.stream.write_all(bytes),
+        }
+        .map_err(lost)
     }
 
     /// Writes until done or until a write fails, and returns the bytes sent. Use it for invalid input, to
@@ -151,7 +161,10 @@ impl Wire {
 
     fn read_once(&mut self) -> std::io::Result<usize> {
         let mut chunk = [0; 16 << 10];
-        let count = self.stream.read(&mut chunk)?;
+        let count = match &mut self.tls {
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.stream).read(&mut chunk)?,
+            None => self.stream.read(&mut chunk)?,
+        };
         self.buffer.extend_from_slice(chunk.get(..count).unwrap_or_default());
         Ok(count)
     }

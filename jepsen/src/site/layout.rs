@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use super::Options;
 use super::node::Node;
 use crate::hosts::{HostNumber, tool};
+use crate::server::edge::Edge;
 use crate::server::{TOKEN, password, roost_binary, unprivileged, user};
 
 pub(super) const IMAP: u16 = 143;
@@ -87,6 +88,16 @@ fn config(
         members = members(node.site, nodes),
         others = replication_config(dir, node.site, nodes, *sites),
     ))
+}
+
+/// Starts an edge that has this node's number and serves its whole site.
+pub(super) fn start_edge(dir: &Path, node: &Node, nodes: &[Node]) -> anyhow::Result<Edge> {
+    Edge::start(
+        dir,
+        &letter(node.site).to_string(),
+        node.number,
+        &members(node.site, &nodes.iter().collect::<Vec<_>>()),
+    )
 }
 
 fn members(site: HostNumber, nodes: &[&Node]) -> String {

@@ -45,6 +45,7 @@ use crate::hosts::{self, HostNumber};
 use crate::lab::{self, Lab};
 use crate::nemesis::Kind;
 use crate::rng::SeedRng;
+use crate::server::edge::Edge;
 use crate::server::roost_binary;
 use crate::storage::RunStorage;
 use crate::wait;
@@ -126,6 +127,9 @@ pub struct Options {
     /// Compress and encrypt the mail
     #[arg(long)]
     pub encrypt: bool,
+    /// Connect the IMAP and POP3 clients through edges
+    #[arg(long)]
+    pub edges: bool,
     /// Make each partition of the sites two-way and this long, regardless of the seed; requires
     /// `--nemeses apart`
     #[arg(long, value_name = "SECONDS")]
@@ -166,6 +170,7 @@ impl Options {
             accounts,
             format: MAILDIR.to_owned(),
             encrypt: false,
+            edges: false,
             apart: None,
             paged: false,
             keep: false,
@@ -197,6 +202,7 @@ struct ExitAllowance {
 
 /// One or two running sites.
 pub struct Site {
+    edges: Vec<Edge>,
     storage: RunStorage,
     pub(crate) network: Network,
     /// The number of nodes per site. The first site has the lowest node numbers.
@@ -267,8 +273,16 @@ impl Site {
         let storage = RunStorage::start(&options.format, options.encrypt, hosts::SWITCH)?;
         layout::write(dir.path(), &nodes.iter().collect::<Vec<_>>(), options, &storage.keys)?;
         let recorder = Recorder::writing_to(&dir.path().join(HISTORY))?;
-        let arena =
-            SiteClients::new(nodes.iter().map(NodeEndpoints::of).collect(), options.accounts, recorder);
+        let edges = nodes
+            .iter()
+            .filter(|_| options.edges)
+            .map(|node| layout::start_edge(dir.path(), node, &nodes))
+            .collect::<anyhow::Result<Vec<_>>>()?;
+        let arena = SiteClients::new(
+            nodes.iter().enumerate().map(|(at, node)| NodeEndpoints::of(node, edges.get(at))).collect(),
+            options.accounts,
+            recorder,
+        );
         let seats = nodes.into_iter().map(|node| SupervisedNode {
             node: Mutex::new(node),
             down: AtomicBool::new(false),
@@ -277,6 +291,7 @@ impl Site {
         let partition_seconds = options.apart;
         let site = Self {
             network,
+            edges,
             nodes_each,
             lab,
             seats: seats.collect(),
@@ -294,6 +309,7 @@ impl Site {
         if let Err(error) = site.wait_bootstrapped() {
             return Err(error.context(format!("the site did not start\n{}", site.log_tails())));
         }
+        site.edges.iter().try_for_each(Edge::wait_ready)?;
         Ok(site)
     }
 

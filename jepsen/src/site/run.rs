@@ -359,6 +359,9 @@ fn failure_report(site: &Site, options: &Options, report: &Report) -> String {
     let shown = all.get(..SHOWN_MAX).unwrap_or(all).join("\n  ");
     let names: Vec<String> = options.nemeses.iter().map(|kind| kind.name()).collect();
     let mut only = if names.is_empty() { String::new() } else { format!(" --nemeses {}", names.join(",")) };
+    if options.edges {
+        only.push_str(" --edges");
+    }
     if options.encrypt {
         only.push_str(" --encrypt");
     }

@@ -20,6 +20,12 @@ fn a_site_whose_hosts_fail_loses_nothing() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: it repeats the run above"]
+fn a_site_behind_edges_loses_nothing() -> anyhow::Result<()> {
+    run_site(60, &["--edges", "--nemeses", NEMESES])
+}
+
+#[test]
 fn two_sites_converge_after_a_partition_and_lose_nothing() -> anyhow::Result<()> {
     run_site(45, &["--sites", "2", "--nemeses", TWO_SITE_NEMESES])
 }

@@ -54,8 +54,9 @@ pub(super) struct NodeEndpoints {
 }
 
 impl NodeEndpoints {
-    pub(super) fn of(node: &Node) -> Self {
-        Self { site: node.site, imap: node.imap(), pop3: node.pop3(), lmtp: node.lmtp() }
+    pub(super) fn of(node: &Node, edge: Option<&crate::server::edge::Edge>) -> Self {
+        let (imap, pop3) = edge.map_or((node.imap(), node.pop3()), |edge| (edge.imap, edge.pop3));
+        Self { site: node.site, imap, pop3, lmtp: node.lmtp() }
     }
 
     /// Returns the number that identifies this client in the history at the node's site.

@@ -53,6 +53,12 @@ pub(crate) fn message(number: u64) -> Vec<u8> {
     text.into_bytes()
 }
 
+/// Like [`message`], filled up to about this size.
+pub(crate) fn message_of_size(number: u64, bytes: usize) -> Vec<u8> {
+    let (text, line) = (message(number), WORDS[..10].join(" ") + "\r\n");
+    [&text, line.repeat(bytes.saturating_sub(text.len()) / line.len()).as_bytes()].concat()
+}
+
 /// Formats an RFC 5322 §3.3 date in UTC.
 fn date(seconds: u64) -> String {
     chrono::DateTime::from_timestamp(seconds.cast_signed(), 0).unwrap_or_default().to_rfc2822()

@@ -10,11 +10,13 @@ mod bounds;
 mod chart;
 mod database_logins;
 mod growth;
+mod isolation;
 mod loads;
 mod machine;
 mod mail;
 mod markdown;
 mod profile;
+mod provider;
 mod results;
 mod run;
 mod servers;
@@ -22,6 +24,7 @@ mod storage;
 mod stores;
 mod subject;
 mod text_search;
+mod tls;
 mod trace;
 
 use std::fs;
@@ -51,11 +54,12 @@ struct Arguments {
     #[arg(long)]
     only: Option<String>,
     /// Measure each step this many times on each server; slow steps run fewer rounds
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, default_value_if("quick", "true", "2"))]
     rounds: usize,
     /// Limit mailboxes to this many messages for a quick run; results are saved only with --out
-    #[arg(long)]
-    messages: Option<u64>,
+    #[arg(long, default_value_if("quick", "true", "10000"))] messages: Option<u64>,
+/// Run two rounds with at most 10,000 messages, and skip the growth loads
+#[arg(long)] quick: bool,
     /// Store mail in this directory, on the disk to be measured; large mailboxes are kept for the next run
     #[arg(long, default_value = "/var/tmp/roost-bench")]
     data: PathBuf,
@@ -90,7 +94,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
         println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
         println!("{:<18} {}", storage::NAME, storage::ABOUT);
-        for axis in &growth::AXES {
+        println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
+        println!("{:<18} {}", provider::NAME, provider::ABOUT);
+for axis in &growth::AXES {
             println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
         }
         return Ok(());
@@ -103,7 +109,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         bail!(missing);
     }
     ensure!(arguments.rounds > 0, "--rounds must be at least 1");
-    if only == storage::NAME {
+    if only == isolation::NAME {
+        return isolation::measure(Stores::open(&arguments.data)?.path());
+    }
+    if only.starts_with(provider::NAME) { return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages); }
+if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());
     }
     if only == text_search::NAME {
@@ -141,7 +151,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         }
     }
     print!("{}", markdown::page(&results)?);
-    if only.is_empty() { measure_growth(arguments, only, &stores) } else { Ok(()) }
+    if only.is_empty() && !arguments.quick { measure_growth(arguments, only, &stores) } else { Ok(()) }
 }
 
 fn measure_growth(arguments: &Arguments, only: &str, stores: &Stores) -> anyhow::Result<()> {

@@ -45,6 +45,7 @@ const TUNED: &str = "mail_fsync = always\nmaildir_very_dirty_syncs = yes\ndefaul
     \x20 unix_listener imap-master {\n    mode = 0600\n  }\n}\n\
     service imap-hibernate {\n  unix_listener imap-hibernate {\n    mode = 0600\n  }\n}\n\
     service imap-login {\n  process_min_avail = 2\n}\n\
+    service pop3 {\n  service_count = 256\n  process_min_avail = 2\n}\nservice pop3-login {\n  service_count = 0\n}\n\
     service lmtp {\n  process_min_avail = 2\n}\n";
 
 /// The setup for measurements. Both servers acknowledge a change only once it is durable.

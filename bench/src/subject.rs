@@ -40,7 +40,7 @@ pub(crate) struct RoundResult {
 }
 
 pub(crate) struct BenchServer {
-    server: Server,
+    pub server: Server,
     pub scale: Scale,
     pub is_sampled: bool,
     trace: Option<Trace>,

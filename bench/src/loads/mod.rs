@@ -5,6 +5,7 @@
 //! - A step does its preparation outside `measure`.
 
 mod adoption;
+mod cold;
 mod delivery;
 mod idle;
 mod mailbox;
@@ -82,7 +83,9 @@ impl Scale {
     }
 }
 
-pub(crate) const ALL: [Load; 9] = [
+pub(crate) const ALL: [Load; 11] = [
+    cold::MAILDIR,
+    cold::MDBOX,
     delivery::MAILDIR,
     delivery::MDBOX,
     mixed::MAILDIR,

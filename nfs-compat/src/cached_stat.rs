@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
-use nix::sys::statfs::{NFS_SUPER_MAGIC, fstatfs};
+use nix::sys::statfs::{NFS_SUPER_MAGIC, fstatfs, statfs};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, open, statx};
 
@@ -41,6 +41,10 @@ impl NfsVolumes {
     /// directory operations under NFS are synchronous", Linux `fs/nfs/dir.c`). Opening the directory to sync
     /// it would still cost a request.
     pub(crate) fn is_on_nfs(&self, directory: &Path) -> io::Result<bool> {
+        let has_no_nfs = self.0.lock().is_empty();
+        if has_no_nfs && statfs(directory)?.filesystem_type() != NFS_SUPER_MAGIC {
+            return Ok(false);
+        }
         let at = device(&statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?);
         let mut known = self.0.lock();
         if known.iter().any(|(volume, _)| *volume == at) {

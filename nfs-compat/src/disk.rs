@@ -49,6 +49,13 @@ struct GroupCommitScope {
     together: GroupCommit,
 }
 
+impl GroupCommitScope {
+    /// Checks the device too, because another filesystem can be mounted or symlinked under the root.
+    fn covers(&self, path: &Path, file: &fs::File) -> bool {
+        path.starts_with(&self.below) && file.metadata().is_ok_and(|found| found.dev() == self.device)
+    }
+}
+
 impl DiskFs {
     pub fn new() -> Self {
         Self::default()
@@ -181,7 +188,11 @@ impl Fs for DiskFs {
         }
         let directory = with_retries(|| OpenOptions::new().read(true).open(path))
             .map_err(|error| Error::new("open directory", path, error))?;
-        directory.sync_all().map_err(|error| Error::new("sync directory", path, error))
+        let synced = match self.grouped.as_deref().filter(|scope| scope.covers(path, &directory)) {
+            Some(scope) => scope.together.sync(|| directory.sync_all()),
+            None => directory.sync_all(),
+        };
+        synced.map_err(|error| Error::new("sync directory", path, error))
     }
 
     fn sync_new(&self, file: &dyn File) -> Result<()> {
@@ -265,13 +276,10 @@ impl DiskFile {
         Ok(())
     }
 
-    /// The group commit that covers this file, if any. Checks the device too, because another filesystem can
-    /// be mounted or symlinked under the root.
+    /// The group commit that covers this file, if any.
     fn group_commit(&self) -> Option<&GroupCommit> {
-        let GroupCommitScope { below, device, together } = self.grouped.as_deref()?;
-        let is_there =
-            || self.path.starts_with(below) && self.file.metadata().is_ok_and(|found| found.dev() == *device);
-        self.is_grouped.get_or_init(is_there).then_some(together)
+        let scope = self.grouped.as_deref()?;
+        self.is_grouped.get_or_init(|| scope.covers(&self.path, &self.file)).then_some(&scope.together)
     }
 
     fn error(&self, operation: &'static str) -> impl FnOnce(io::Error) -> Error {

@@ -18,6 +18,10 @@ use crate::peer::message::LEVEL_GIVE_AWAY;
 use crate::raft::machine::AffectedBuckets;
 use crate::server::{NoAnswer, PROPOSE_MAX, Voter};
 
+/// After this many requests, a node without peers takes all buckets. It has no balancer to assign them, and each grant
+/// costs a sync.
+const SINGLE_GRANTS_MAX: u64 = 16;
+
 /// This node's client for one Raft group that stores buckets.
 pub(super) struct GroupClient {
     pub(super) voter: Arc<Voter>,
@@ -109,7 +113,9 @@ impl Locking {
         if wanted.binary_search(&bucket).is_err() {
             wanted.push(bucket);
         }
-        self.request_grant(shard, &mut requests, GrantScope::These(wanted)).await?;
+        let is_busy_alone = self.0.lease_tracker.is_none() && requests.seq >= SINGLE_GRANTS_MAX;
+        let scope = if is_busy_alone { GrantScope::AllFree } else { GrantScope::These(wanted) };
+        self.request_grant(shard, &mut requests, scope).await?;
         self.held(bucket).ok_or_else(|| self.grant_error(bucket))
     }
 

@@ -6,7 +6,7 @@
 //! - A read returns the whole chain since the checkpoint, with each segment verified by length and hash.
 //!   There is no partial success, and an error says where the fault is.
 //! - [`read_exact`] opens files by name only, so a stale directory listing cannot affect it (L-FN2).
-//! - [`read_tail`] rewrites and syncs the last segment before returning. An owner killed between write and
+//! - [`read_tail`] rewrites and syncs the last segment, unless it ends at the expected mark. An owner killed between write and
 //!   sync leaves bytes only in the page cache, and after a failed sync no later sync writes them.
 
 use std::path::Path;
@@ -196,8 +196,11 @@ pub fn read_tail(
             None => Ok(tail),
         };
     };
-    last.make_durable(fs, directory)?;
-    fs.sync_dir(directory)?;
+    // A mark exists only for synced bytes. Its hash is checked below.
+    if expected.is_none_or(|mark| (mark.name(), mark.length) != (last.name(), last.length())) {
+        last.make_durable(fs, directory)?;
+        fs.sync_dir(directory)?;
+    }
     let scan = last.scan(last.length()).without_unfinished();
     // The expected mark may be in a segment that lost only its header. Its records are then reported as
     // following the damage.

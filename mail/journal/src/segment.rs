@@ -220,7 +220,10 @@ impl Writer {
     /// Creates the file (O_EXCL). Nothing of it is durable before the first [`sync`](Self::sync).
     pub fn create(fs: Arc<dyn Fs>, directory: &Path, header: Header) -> Result<Self, WriteError> {
         let buffer = header.encode().map_err(EncodeError::Encoding)?;
-        fs.create_dir_all(directory)?;
+        // The writer of the first segment has made the directory durable.
+        if header.previous.is_none() || !fs.exists(directory)? {
+            fs.create_dir_all(directory)?;
+        }
         let file = fs.create(&directory.join(header.name.to_string()))?;
         let lsn = header.first_lsn.saturating_sub(1);
         Ok(Self {
@@ -299,7 +302,7 @@ impl Writer {
         Ok(Position { lsn })
     }
 
-    /// Flushes the buffer with one write and one sync. The first call also syncs the directory. A reader
+    /// Flushes the buffer with one write and one sync. The first call also makes the name durable. A reader
     /// finds all records of one sync, or none.
     pub fn sync(&mut self) -> Result<Mark, WriteError> {
         if self.dead {
@@ -317,11 +320,9 @@ impl Writer {
         // The flag is cleared only if every step succeeds (L-FS2).
         self.dead = true;
         self.file.write_at(&self.buffer, u64::from(self.synced))?;
-        self.file.sync()?;
-        if self.mark.is_none()
-            && let Some(directory) = self.file.path().parent()
-        {
-            self.fs.sync_dir(directory)?;
+        match self.mark {
+            None => self.fs.sync_new(&*self.file)?,
+            Some(_) => self.file.sync()?,
         }
         self.hasher.update(&self.buffer);
         self.synced = u32::try_from(self.len()).map_err(|_| WriteError::Full(self.header.name))?;

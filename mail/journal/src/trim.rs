@@ -89,7 +89,7 @@ pub fn plan(
 }
 
 /// Removes the planned files, ignoring those already gone. The oldest go first, so that the rest always form
-/// a chain.
+/// a chain. Nothing is synced: a later plan has the files that a power failure brings back.
 pub fn remove(fs: &dyn Fs, journal: &Path, checkpoints: &Path, plan: &Plan) -> nfs_compat::Result<()> {
     let segments = plan.segments.iter().map(|name| journal.join(name.to_string()));
     let old = plan.checkpoints.iter().map(|name| checkpoints.join(name.to_string()));
@@ -99,12 +99,7 @@ pub fn remove(fs: &dyn Fs, journal: &Path, checkpoints: &Path, plan: &Plan) -> n
             Ok(()) | Err(_) => {}
         }
     }
-    if !plan.segments.is_empty() {
-        fs.sync_dir(journal)?;
-    }
-    if !plan.checkpoints.is_empty() {
-        fs.sync_dir(checkpoints)?;
-    }
+
     Ok(())
 }
 

@@ -45,3 +45,26 @@ fn a_delivery_takes_two_syncs_per_recipient_whatever_its_size() {
         node.roost(&["verify", "-A"]).ok();
     }
 }
+
+#[test]
+fn opening_a_maildir_adds_no_sync_to_a_delivery() {
+    if !is_possible() {
+        return;
+    }
+    let mut node = Node::start();
+    let users: Vec<_> = (0..30).map(|number| format!("u{number}@example.org")).collect();
+    let deliver_each =
+        |node: &Node, users: &[String]| users.iter().for_each(|user| deliver(node, &[user], 1));
+    node.set_users(users.iter().map(|user| format!("{user}:{{PLAIN}}pw\n")).collect::<String>());
+    deliver_each(&node, &users);
+    node.stop();
+    node.start_again();
+    // The first buckets are granted one by one.
+    deliver_each(&node, &users[..20]);
+    let traced = Traced::attach(&node, None);
+    deliver_each(&node, &users[20..]);
+    let trace = traced.finish(false);
+    let (of_mail, of_log) = (trace.syncs_below("/mail/"), trace.syncs_below("/raft/log/"));
+    assert_eq!(of_mail.len(), 2 * 10, "{of_mail:#?}");
+    assert!(of_log.len() <= 1, "{of_log:#?}");
+}

@@ -78,7 +78,7 @@ pub struct Chain {
     pub twinned: Vec<PathBuf>,
 }
 
-/// Writes a checkpoint, durably. The name must be free.
+/// Writes a checkpoint, durably. The name must be free, and an existing directory must be durable.
 pub fn write(
     fs: &dyn Fs,
     directory: &Path,
@@ -86,16 +86,18 @@ pub fn write(
     lsn: u64,
     new: NewCheckpoint<'_>,
 ) -> Result<CheckpointRef> {
-    fs.create_dir_all(directory)?;
+    if !fs.exists(directory)? {
+        fs.create_dir_all(directory)?;
+    }
     let (name, bytes) = (name(epoch, lsn), encode(new));
     let paths = [Some(directory.join(&name)), new.bears.then(|| mirror_path(directory, &name))];
     let mut made = Vec::new();
     let written = paths.iter().flatten().try_for_each(|path| {
         let file = fs.create_unique(path)?;
         made.push(path);
-        file.write_at(&bytes, 0).and_then(|()| file.sync())
+        file.write_at(&bytes, 0).and_then(|()| fs.sync_new(&*file))
     });
-    if let Err(error) = written.and_then(|()| fs.sync_dir(directory)) {
+    if let Err(error) = written {
         // A partial checkpoint is useless, and the volume may be full.
         if let Err(error) = made.into_iter().rev().try_for_each(|path| fs.unlink(path)) {
             tracing::debug!(%error, "cannot remove a partial checkpoint");

@@ -435,7 +435,10 @@ impl CommitLog {
     ) -> Result<Option<CheckpointRef>, CheckpointFailure> {
         let Some(mark) = self.mark else { return Ok(None) };
         let epoch = self.fencing.epoch;
-        let written = checkpoint::write(&*self.fs, &self.checkpoints, epoch, mark.lsn, new);
+        // The writer of the first checkpoint makes the directory durable.
+        let made = if self.checkpoint.is_none() { self.fs.create_dir_all(&self.checkpoints) } else { Ok(()) };
+        let written =
+            made.and_then(|()| checkpoint::write(&*self.fs, &self.checkpoints, epoch, mark.lsn, new));
         let written = written.map_err(|error| CheckpointFailure::PreviousKept(error.to_string()))?;
         let name = CheckpointName { epoch, lsn: mark.lsn };
         self.named = Some(name);

@@ -79,7 +79,10 @@ impl Maildir {
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
-        self.fs.create_dir_all(&self.root)?;
+        // Creating a mailbox makes an existing root durable.
+        if !self.fs.exists(&self.root)? {
+            self.fs.create_dir_all(&self.root)?;
+        }
         let mut all = self.directories_with_ids()?;
         if self.merge_duplicates(&all, wanted, now_unix_s)? {
             all = self.directories_with_ids()?;

@@ -297,10 +297,16 @@ impl MailboxDirectories for Maildir {
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
-        *self.found.lock() = None;
+        let listing = self.found.lock().take();
         *self.reconciled.lock() = None;
         let made = self.reconcile_all(wanted, is_gone, now_unix_s)?;
-        *self.reconciled.lock() = Some(wanted.iter().cloned().collect());
+        let wanted: HashMap<_, _> = wanted.iter().cloned().collect();
+        // A listing that already shows the result stays valid.
+        let is_wanted = |found: &FoundMailbox| found.id.and_then(|id| wanted.get(&id)) == Some(&found.name);
+        *self.found.lock() = listing.filter(|RootListing { mailboxes, .. }| {
+            made.is_empty() && mailboxes.len() == wanted.len() && mailboxes.iter().all(is_wanted)
+        });
+        *self.reconciled.lock() = Some(wanted);
         Ok(made)
     }
 

@@ -168,7 +168,9 @@ impl Authenticator {
             Some(Secret::Never) | None => None,
         };
         let stored = own.cloned().unwrap_or_else(|| self.decoy.lock().clone());
-        let matches = self.run_hash(move || stored.verify(&password.0)).await?.unwrap_or_else(|error| {
+        let (is_instant, verify) = (stored.scheme().is_instant(), move || stored.verify(&password.0));
+        let verified = if is_instant { verify() } else { self.run_hash(verify).await? };
+        let matches = verified.unwrap_or_else(|error| {
             let user = entry.map(|entry| entry.user.as_str());
             tracing::warn!(user, %error, "login failed: the stored password hash is unusable");
             false

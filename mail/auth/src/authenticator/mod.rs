@@ -257,7 +257,7 @@ impl Authenticator {
         let users = Arc::new(UserResolver::open(&options, &fs, storage, open_source)?);
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
         let permits = if options.verifications_max == 0 { processors } else { options.verifications_max };
-        let decoy = scheme::hash(Scheme::Argon2id, "nobody's").map_err(StartError::Decoy)?;
+        let decoy = scheme::argon::decoy();
         Ok(Self {
             users,
             app_passwords: OnceLock::new(),
@@ -273,7 +273,7 @@ impl Authenticator {
             waiting: AtomicUsize::new(0),
             waiting_max: options.verifications_waiting_max,
             decoy_secret: options.decoy_secret,
-            decoy: Mutex::new(StoredPassword::parse(&decoy, Scheme::Crypt).map_err(StartError::Decoy)?),
+            decoy: Mutex::new(StoredPassword::parse(&decoy, Scheme::Argon2id).map_err(StartError::Decoy)?),
             default_realm: options.default_realm,
             counts: AtomicLoginCounters::default(),
         })

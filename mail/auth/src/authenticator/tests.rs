@@ -103,6 +103,7 @@ async fn a_wrong_password_and_a_wrong_user_are_answered_alike() {
 #[tokio::test]
 async fn the_decoy_has_the_cost_of_a_real_hash_and_admits_nobody() {
     let site = fixture();
+    assert!(!site.auth.decoy.lock().verify("secret").unwrap());
     assert!(user_of(login(&site, "ada", "secret").await).is_some());
     let hash = StoredPassword::parse(USERS.split(':').nth(1).unwrap(), Scheme::Crypt).unwrap();
     assert!(*site.auth.decoy.lock() == hash);

@@ -60,8 +60,17 @@ pub(super) fn make(scheme: Scheme, password: &[u8]) -> Result<String, SchemeErro
     Argon2::new(algorithm, Version::V0x13, params)
         .hash_password_into(password, &salt, &mut output)
         .map_err(|_| SchemeError::Password)?;
+    Ok(encode(name, &salt, &output))
+}
+
+/// A hash with the cost of a new one and no known password. Computing a real one would take time and memory at startup.
+pub(crate) fn decoy() -> String {
+    encode("argon2id", &[0; 16], &[0; 32])
+}
+
+fn encode(name: &str, salt: &[u8], output: &[u8]) -> String {
     let (salt, output) = (STANDARD_NO_PAD.encode(salt), STANDARD_NO_PAD.encode(output));
-    Ok(format!("${name}$v=19$m={MEMORY_KIB},t={PASSES},p={LANES}${salt}${output}"))
+    format!("${name}$v=19$m={MEMORY_KIB},t={PASSES},p={LANES}${salt}${output}")
 }
 
 fn parse(text: &str) -> Option<ArgonHash> {

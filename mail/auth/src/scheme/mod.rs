@@ -5,7 +5,7 @@
 //! - Each scheme has a cost limit. A stored hash that exceeds it is rejected before any work begins.
 //! - Passwords and hashes never appear in errors.
 
-mod argon;
+pub(crate) mod argon;
 mod crypt;
 mod digest;
 mod pbkdf2_hex;
@@ -99,7 +99,12 @@ impl Scheme {
 
     /// Whether a stolen hash of this scheme is cheap to crack, or is the password itself.
     pub fn is_weak(self) -> bool {
-        matches!(self, Self::Md5Crypt | Self::DesCrypt | Self::Plain) || digest::is_digest(self)
+        matches!(self, Self::Md5Crypt | Self::DesCrypt) || self.is_instant()
+    }
+
+    /// Whether checking a password costs less than passing the check to another thread.
+    pub(crate) fn is_instant(self) -> bool {
+        self == Self::Plain || digest::is_digest(self)
     }
 
     /// Returns each scheme once.

@@ -340,8 +340,7 @@ impl StreamSender {
                     if records.is_empty() {
                         if in_flight.batches.is_empty() {
                             self.wait_for_origin(relaying.wait()).await;
-                            self.end_batch(&call, self.shown(), false).await?;
-                            there = self.receipt(&mut call).await?;
+                            there = self.query_peer(&mut call).await?;
                             continue;
                         }
                         self.await_ack(&mut call, &mut there, &mut in_flight).await?;
@@ -366,6 +365,10 @@ impl StreamSender {
                         continue;
                     }
                 }
+                PeerBacklog::Records(_) if (1..BATCHES_MAX).contains(&in_flight.batches.len()) => {
+                    self.await_ack_or_change(&mut call, &mut there, &mut in_flight).await?;
+                    continue;
+                }
                 PeerBacklog::Records(_) | PeerBacklog::State(_) | PeerBacklog::Unsure
                     if !in_flight.batches.is_empty() => {}
                 PeerBacklog::Records(_) => {
@@ -384,16 +387,17 @@ impl StreamSender {
                         there = self.scrub(&mut call).await?;
                         continue;
                     }
+                    if self.stream.take_body_check() {
+                        there = self.query_peer(&mut call).await?;
+                        continue;
+                    }
                     tokio::select! {
                         () = self.stream.changed.notified() => {}
                         () = tokio::time::sleep(IDLE) => return Ok(StreamEnd::Idle),
                         // No batch is in flight, so this detects the end of the stream.
                         heard = self.receipt(&mut call) => there = heard?,
                     }
-                    if self.stream.take_body_check() {
-                        self.end_batch(&call, self.shown(), false).await?;
-                        there = self.receipt(&mut call).await?;
-                    }
+
                     continue;
                 }
                 PeerBacklog::State(state) => {
@@ -406,8 +410,7 @@ impl StreamSender {
                 }
                 PeerBacklog::Unsure => {
                     had = Some(self.local_version().await?);
-                    self.end_batch(&call, self.shown(), false).await?;
-                    there = self.receipt(&mut call).await?;
+                    there = self.query_peer(&mut call).await?;
                     continue;
                 }
             }
@@ -500,7 +503,32 @@ impl StreamSender {
         there: &mut PeerReceipt,
         in_flight: &mut InFlightBatches,
     ) -> Result<(), StreamEnd> {
-        let before = std::mem::replace(there, self.receipt(call).await?);
+        let receipt = self.receipt(call).await?;
+        self.apply_ack(receipt, call, there, in_flight).await
+    }
+
+    /// Like [`Self::await_ack`], but returns early so that a new change does not wait for a round trip.
+    async fn await_ack_or_change(
+        &self,
+        call: &mut line_protocol::ReplicationCall,
+        there: &mut PeerReceipt,
+        in_flight: &mut InFlightBatches,
+    ) -> Result<(), StreamEnd> {
+        tokio::select! {
+            biased;
+            receipt = self.receipt(call) => self.apply_ack(receipt?, call, there, in_flight).await,
+            () = self.stream.changed.notified() => Ok(()),
+        }
+    }
+
+    async fn apply_ack(
+        &self,
+        receipt: PeerReceipt,
+        call: &mut line_protocol::ReplicationCall,
+        there: &mut PeerReceipt,
+        in_flight: &mut InFlightBatches,
+    ) -> Result<(), StreamEnd> {
+        let before = std::mem::replace(there, receipt);
         let is_in = in_flight.batches.pop_front().map(|batch| batch.sent.is_covered_by(&there.acked.seen));
         if is_in == Some(false) {
             // Later batches do not follow on from what the peer applied, so they are sent again.
@@ -575,6 +603,11 @@ impl StreamSender {
         );
         let _comparing = self.peer.scheduler.acquire_compare().await;
         self.report(compare::send(call, &self.peer.scheduler, *state, &there.acked.seen).await?);
+        self.query_peer(call).await
+    }
+
+    /// Ends the current batch, which may be empty, and returns the peer's state. No other batch may be in flight.
+    async fn query_peer(&self, call: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
         self.end_batch(call, self.shown(), false).await?;
         self.receipt(call).await
     }

@@ -107,6 +107,7 @@ impl Account {
         }
         owner = self.drop_if_fenced(owner);
         let idle = batch.tick && self.is_idle(time::unix_us());
+        self.queue.lock().was_idle = idle && owner.is_some();
         if idle || batch.close.is_some() {
             self.close_owner(owner.take());
         }

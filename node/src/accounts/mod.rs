@@ -17,6 +17,7 @@ mod batch;
 pub mod caches;
 mod descriptors;
 pub mod directory;
+mod dormant;
 pub mod error;
 pub mod files;
 mod handle;
@@ -222,6 +223,8 @@ struct Queue {
     close: Option<oneshot::Sender<()>>,
     /// A request to pause for a handover. Signalled once the work in progress has finished.
     hold: Option<oneshot::Sender<()>>,
+    /// True if the last batch closed the account because it was idle.
+    was_idle: bool,
     /// True while the account is paused.
     held: bool,
     /// True while the account is in the pool's queue or running.
@@ -296,6 +299,8 @@ impl Registry {
         for account in self.accounts() {
             if account.is_due(now_us) {
                 account.schedule(|queue| queue.tick = true);
+            } else if account.is_dormant() {
+                self.forget(account);
             }
         }
     }

@@ -4,7 +4,7 @@
 //! - A user over budget waits, and holds no thread meanwhile.
 //! - A session takes a search slot before memory, and frees its memory before it waits. Sessions therefore
 //!   cannot block each other for ever.
-//! - The read rate applies only while another user is active, so an otherwise idle node runs at full speed.
+//! - The limits on rate and processors apply only while another user is active, so an otherwise idle node runs at full speed.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -28,6 +28,7 @@ pub struct Shares {
     searches: usize,
     memory_kib: u32,
     bytes_per_second: u64,
+    processors: usize,
     waits: Counter,
     users: Mutex<HashMap<String, Weak<UserBudget>>>,
     /// The last two distinct accounts that were active, the later one first.
@@ -38,6 +39,8 @@ struct UserBudget {
     searches: Arc<Semaphore>,
     memory_kib: Arc<Semaphore>,
     reads: Arc<Semaphore>,
+    /// While another user is active, body searches take turns, one batch at a time.
+    scan: Arc<Semaphore>,
     /// The time at which the bytes read so far are within the rate.
     paid_until: Mutex<Instant>,
 }
@@ -65,6 +68,7 @@ impl Shares {
             searches: limits.user_searches as usize,
             memory_kib: (limits.user_memory.0 >> 10) as u32,
             bytes_per_second: limits.user_read_rate.0,
+            processors: std::thread::available_parallelism().map_or(1, usize::from),
             waits,
             users: Mutex::default(),
             active: Mutex::default(),
@@ -80,10 +84,15 @@ impl Shares {
                 let live = users.len();
                 users.reserve(live);
             }
-            let [searches, memory_kib, reads] = [self.searches, self.memory_kib as usize, READS_MAX]
+            let [searches, memory_kib, reads, scan] = [self.searches, self.memory_kib as usize, READS_MAX, 1]
                 .map(|count| Arc::new(Semaphore::new(count)));
-            let budget =
-                Arc::new(UserBudget { searches, memory_kib, reads, paid_until: Mutex::new(time::now()) });
+            let budget = Arc::new(UserBudget {
+                searches,
+                memory_kib,
+                reads,
+                scan,
+                paid_until: Mutex::new(time::now()),
+            });
             users.insert(user.to_owned(), Arc::downgrade(&budget));
             budget
         });
@@ -141,9 +150,17 @@ impl SessionShare {
             .take(&budget.memory_kib, cost.memory_bytes.div_ceil(1024).min(shares.memory_kib.into()) as u32)
             .await;
         let _thread = shares.take(&budget.reads, (!cost.is_search).into()).await;
+        let takes_turns = cost.is_search && cost.volume_bytes > 0 && shares.is_contended(self.account);
+        let _turn = shares.take(&budget.scan, takes_turns.into()).await;
         let result = read.await;
         (*self.search.lock(), *self.memory.lock()) = (search, memory);
         result
+    }
+
+    /// Leaves half of the processors to other users. A low priority is not enough, because the kernel lets a
+    /// thread finish its time slice.
+    pub fn search_threads(&self) -> usize {
+        if self.shares.is_contended(self.account) { self.shares.processors.div_ceil(2) } else { usize::MAX }
     }
 
     /// Returns what the session holds, once its command no longer reads.

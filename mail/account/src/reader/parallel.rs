@@ -40,8 +40,19 @@ pub(crate) fn map<File: Sync, Done: Send>(
     octets: u64,
     work: impl Fn(&File) -> Done + Sync,
 ) -> Vec<Done> {
+    map_within(usize::MAX, files, octets, work)
+}
+
+/// Like [`map`], on at most this many threads.
+pub(crate) fn map_within<File: Sync, Done: Send>(
+    threads_max: usize,
+    files: &[File],
+    octets: u64,
+    work: impl Fn(&File) -> Done + Sync,
+) -> Vec<Done> {
     let for_octets = usize::try_from(octets / BYTES_PER_THREAD).unwrap_or(usize::MAX);
-    let threads = (files.len() / FILES_PER_THREAD).min(THREADS_MAX).max(for_octets).min(files.len());
+    let threads =
+        (files.len() / FILES_PER_THREAD).min(THREADS_MAX).max(for_octets).min(files.len()).min(threads_max);
     if threads <= 1 {
         return files.iter().map(work).collect();
     }

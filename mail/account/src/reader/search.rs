@@ -44,6 +44,18 @@ impl Reader {
         messages: &[MessageView],
         query: &Query,
     ) -> Vec<Result<bool, ReadError>> {
+        self.search_within(usize::MAX, now, mailbox, messages, query)
+    }
+
+    /// Like [`Self::search`], but matches bodies on at most this many threads.
+    pub fn search_within(
+        &self,
+        threads_max: usize,
+        now: Now,
+        mailbox: MailboxId,
+        messages: &[MessageView],
+        query: &Query,
+    ) -> Vec<Result<bool, ReadError>> {
         let prepared = PreparedQuery::of(query);
         let headers = self.headers(now, mailbox, messages, prepared.fields());
         let each: Vec<_> = messages.iter().zip(headers).collect();
@@ -54,7 +66,12 @@ impl Reader {
         if prepared.cost() < WHOLE_MESSAGE {
             return each.iter().map(holds).collect();
         }
-        parallel::map(&each, messages.iter().map(|message| message.wire_size).sum(), holds)
+        parallel::map_within(
+            threads_max,
+            &each,
+            messages.iter().map(|message| message.wire_size).sum(),
+            holds,
+        )
     }
 }
 

@@ -65,7 +65,7 @@ impl Backend {
         let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
         let reader =
             self.virtual_account().into_iter().fold(reader, |reader, account| account.virtual_reader(reader));
-        let threads = Arc::clone(&self.services.threads);
+        let (threads, share) = (Arc::clone(&self.services.threads), self.share.clone());
         match read {
             Read::Narrow { view, query } => {
                 let account = self.joined.as_ref().map(|joined| Arc::clone(&joined.account));
@@ -94,7 +94,9 @@ impl Backend {
                 )
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
-                let search = move |now, messages: &[_]| reader.search(now, mailbox, messages, &query);
+                let most = share.map_or(1, |share| share.search_threads());
+                let search =
+                    move |now, messages: &[_]| reader.search_within(most, now, mailbox, messages, &query);
                 (
                     ticket,
                     BackendStep::Answer(BackendReply::Found(

@@ -37,7 +37,7 @@ pub(crate) fn evaluate(results: &Results) -> Vec<Verdict> {
     let any = |_: &str| true;
     let asked = |step: &str| ["FETCH", "SEARCH", "SORT", "THREAD"].iter().any(|word| step.starts_with(word));
     let warm = |step: &str| asked(step) && step.ends_with("warm");
-    let from_nothing = |step: &str| step.ends_with("cold") ;
+    let from_nothing = |step: &str| step.ends_with("cold");
     let share = |of: fn(&Cost) -> f64| move |row: &Row| Some(of(&row.roost) / of(&row.dovecot).max(1e-6));
     let (processor, wall) = (share(|cost| cost.processor_ms.told), share(|cost| cost.wall_ms.told));
     let held = |row: &Row| Some(row.roost.held_kib?.told / row.dovecot.held_kib?.told.max(0.1));
@@ -47,11 +47,35 @@ pub(crate) fn evaluate(results: &Results) -> Vec<Verdict> {
     let rounded = |row: &Row| Some((row.roost.syncs? * 100.0).round() / 100.0);
     let alone = |step: &str| step.starts_with("1 ");
     vec![
-        worst("Delivery to a closed account: share of Dovecot's processor time", 0.33, &COLD, &|step| step == "delivery", &processor),
-worst("Short IMAP session over TLS: share of Dovecot's processor time", 0.33, &COLD, &|step| step.starts_with("TLS"), &processor),
-worst("Short POP3 session: share of Dovecot's processor time", 0.33, &COLD, &|step| step.starts_with("POP3"), &processor),
-worst("Download over TLS: share of Dovecot's processor time", 0.25, &COLD, &|step| step.starts_with("download"), &processor),
-worst("LMTP delivery: share of Dovecot's processor time", 0.2, &DELIVERIES, &any, &processor),
+        worst(
+            "Delivery to a closed account: share of Dovecot's processor time",
+            0.33,
+            &COLD,
+            &|step| step == "delivery",
+            &processor,
+        ),
+        worst(
+            "Short IMAP session over TLS: share of Dovecot's processor time",
+            0.33,
+            &COLD,
+            &|step| step.starts_with("TLS"),
+            &processor,
+        ),
+        worst(
+            "Short POP3 session: share of Dovecot's processor time",
+            0.33,
+            &COLD,
+            &|step| step.starts_with("POP3"),
+            &processor,
+        ),
+        worst(
+            "Download over TLS: share of Dovecot's processor time",
+            0.25,
+            &COLD,
+            &|step| step.starts_with("download"),
+            &processor,
+        ),
+        worst("LMTP delivery: share of Dovecot's processor time", 0.2, &DELIVERIES, &any, &processor),
         worst("LMTP delivery: share of Dovecot's time", 0.5, &DELIVERIES, &any, &wall),
         worst("Mixed IMAP load: share of Dovecot's processor time", 0.2, &MIXED, &any, &processor),
         worst("Mixed IMAP load: share of Dovecot's time", 0.5, &MIXED, &any, &wall),
@@ -63,9 +87,22 @@ worst("LMTP delivery: share of Dovecot's processor time", 0.2, &DELIVERIES, &any
             &warm,
             &processor,
         ),
-        worst("FETCH of 1000 bodies: share of Dovecot's processor time", 0.4, &MAILBOXES, &|step| step.contains("bodies"), &processor),
-worst("First open of a foreign Maildir: share of Dovecot's time", 0.5, &MAILBOXES, &|step| step.starts_with("first"), &wall),
-worst("FETCH, SEARCH, SORT, THREAD without cache: share of Dovecot's time",
+        worst(
+            "FETCH of 1000 bodies: share of Dovecot's processor time",
+            0.4,
+            &MAILBOXES,
+            &|step| step.contains("bodies"),
+            &processor,
+        ),
+        worst(
+            "First open of a foreign Maildir: share of Dovecot's time",
+            0.5,
+            &MAILBOXES,
+            &|step| step.starts_with("first"),
+            &wall,
+        ),
+        worst(
+            "FETCH, SEARCH, SORT, THREAD without cache: share of Dovecot's time",
             0.3,
             &MAILBOXES,
             &from_nothing,

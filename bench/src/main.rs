@@ -57,9 +57,11 @@ struct Arguments {
     #[arg(long, default_value_t = 5, default_value_if("quick", "true", "2"))]
     rounds: usize,
     /// Limit mailboxes to this many messages for a quick run; results are saved only with --out
-    #[arg(long, default_value_if("quick", "true", "10000"))] messages: Option<u64>,
-/// Run two rounds with at most 10,000 messages, and skip the growth loads
-#[arg(long)] quick: bool,
+    #[arg(long, default_value_if("quick", "true", "10000"))]
+    messages: Option<u64>,
+    /// Run two rounds with at most 10,000 messages, and skip the growth loads
+    #[arg(long)]
+    quick: bool,
     /// Store mail in this directory, on the disk to be measured; large mailboxes are kept for the next run
     #[arg(long, default_value = "/var/tmp/roost-bench")]
     data: PathBuf,
@@ -96,7 +98,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         println!("{:<18} {}", storage::NAME, storage::ABOUT);
         println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
         println!("{:<18} {}", provider::NAME, provider::ABOUT);
-for axis in &growth::AXES {
+        for axis in &growth::AXES {
             println!("{:<18} {} {}, and ten times as many", axis.name, axis.usual, axis.unit);
         }
         return Ok(());
@@ -112,8 +114,10 @@ for axis in &growth::AXES {
     if only == isolation::NAME {
         return isolation::measure(Stores::open(&arguments.data)?.path());
     }
-    if only.starts_with(provider::NAME) { return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages); }
-if only == storage::NAME {
+    if only.starts_with(provider::NAME) {
+        return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
+    }
+    if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());
     }
     if only == text_search::NAME {

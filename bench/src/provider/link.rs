@@ -16,7 +16,8 @@ pub(super) const BYTES_PER_SECOND: f64 = 100e6 / 8.0;
 /// Returns an address that leads to `target` for the rest of the process's life.
 pub(super) fn towards(target: SocketAddr) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let (address, [out, back]) = (listener.local_addr()?, [(); 2].map(|()| Arc::new(Mutex::new(Instant::now()))));
+    let (address, [out, back]) =
+        (listener.local_addr()?, [(); 2].map(|()| Arc::new(Mutex::new(Instant::now()))));
     let connect = move |near: TcpStream| {
         let far = TcpStream::connect(target)?;
         carry(near.try_clone()?, far.try_clone()?, Arc::clone(&out))?;
@@ -36,7 +37,8 @@ fn carry(mut from: TcpStream, mut to: TcpStream, busy_until: Arc<Mutex<Instant>>
         while let Ok(count @ 1..) = from.read(&mut buffer) {
             let sent = {
                 let mut until = busy_until.lock();
-                *until = Instant::now().max(*until) + Duration::from_secs_f64(count as f64 / BYTES_PER_SECOND);
+                *until =
+                    Instant::now().max(*until) + Duration::from_secs_f64(count as f64 / BYTES_PER_SECOND);
                 *until
             };
             if sender.send((sent + DELAY, buffer[..count].to_vec())).is_err() {

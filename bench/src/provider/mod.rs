@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use jepsen::client::in_parallel;
 use jepsen::server::{raise_file_limit, user};
 use jepsen::wait;
-use jepsen::client::in_parallel;
 
 use self::nodes::{Deployment, DeploymentKind};
 use crate::isolation::p99_ms;
@@ -20,7 +20,8 @@ use crate::mail::message_of_size;
 use crate::subject::run_command;
 
 pub(crate) const NAME: &str = "provider";
-pub(crate) const ABOUT: &str = "a provider's day on one node, three nodes and two sites; provider-1, -3 or -sites runs one";
+pub(crate) const ABOUT: &str =
+    "a provider's day on one node, three nodes and two sites; provider-1, -3 or -sites runs one";
 const ACCOUNTS: usize = 100_000;
 const CLIENTS: usize = 4;
 const MESSAGE_BYTES: usize = 6000;
@@ -35,7 +36,9 @@ pub(crate) fn measure(place: &Path, only: &str, accounts: Option<u64>) -> Result
         ("provider-3", DeploymentKind::ThreeNodes),
         ("provider-sites", DeploymentKind::TwoSites),
     ];
-    println!("| Deployment | Accounts | Used | Delivery: CPU, ms | p99, ms | Poll: CPU, ms | p99, ms | Memory, MiB | Stop, s |");
+    println!(
+        "| Deployment | Accounts | Used | Delivery: CPU, ms | p99, ms | Poll: CPU, ms | p99, ms | Memory, MiB | Stop, s |"
+    );
     println!("|---|--:|--:|--:|--:|--:|--:|--:|--:|");
     for (name, kind) in kinds.into_iter().filter(|(name, _)| name.starts_with(only)) {
         for accounts in [most / 10, most] {
@@ -57,9 +60,11 @@ fn skewed(operation: usize, accounts: usize) -> usize {
 
 fn deliver(deployment: &Deployment, accounts: &[usize], first_message: usize) -> Result<Vec<Duration>> {
     by_clients(|client| {
-        let mut connections = deployment.site().iter().map(|node| node.lmtp()).collect::<Result<Vec<_>, _>>()?;
+        let mut connections =
+            deployment.site().iter().map(|node| node.lmtp()).collect::<Result<Vec<_>, _>>()?;
         let each = |number: usize| {
-            let (text, start) = (message_of_size((first_message + number) as u64, MESSAGE_BYTES), Instant::now());
+            let (text, start) =
+                (message_of_size((first_message + number) as u64, MESSAGE_BYTES), Instant::now());
             let lmtp = &mut connections[number % deployment.site().len()];
             lmtp.deliver("list@example.net", &[&user(accounts[number])], &text)?.pop().transpose()?;
             Ok(start.elapsed())
@@ -80,19 +85,28 @@ fn poll(deployment: &Deployment, accounts: &[usize]) -> Result<Vec<Duration>> {
 }
 
 fn by_clients(work: impl Fn(usize) -> Result<Vec<Duration>> + Sync) -> Result<Vec<Duration>> {
-    Ok(in_parallel(CLIENTS, work).into_iter().collect::<Result<Vec<_>>>()?.concat())
+    Ok(in_parallel(CLIENTS, |client| Ok(work(client)))
+        .into_iter()
+        .map(|times| times?)
+        .collect::<Result<Vec<_>>>()?
+        .concat())
 }
 
 /// Runs `count` idle sessions, deliveries and polls. Returns the cells of a table row.
 fn day(deployment: &mut Deployment, accounts: usize, count: usize) -> Result<String> {
     const IDLE_PER_USER: usize = 10;
     let chosen: Vec<usize> = (0..2 * count).map(|operation| skewed(operation, accounts)).collect();
-    let idle: Vec<usize> = (0..count).map(|number| number / IDLE_PER_USER * (accounts / count) * IDLE_PER_USER).collect();
+    let idle: Vec<usize> =
+        (0..count).map(|number| number / IDLE_PER_USER * (accounts / count) * IDLE_PER_USER).collect();
     // Only the accounts that the day uses are created. The others are just in the user database.
     let mut used = [&chosen[..], &idle].concat();
     used.sort_unstable();
     used.dedup();
-    deliver(deployment, &used, 0)?;
+    // A new account waits for the other site, so many are created at a time.
+    let parts: Vec<_> = used.chunks(used.len().div_ceil(16)).collect();
+    in_parallel(parts.len(), |part| Ok(deliver(deployment, parts[part], 0)))
+        .into_iter()
+        .try_for_each(|done| done?.map(drop))?;
     deployment.wait_for_replicas(&used, 1)?;
     deployment.stop()?;
     deployment.restart()?;
@@ -127,7 +141,9 @@ fn replication(deployment: &Deployment, count: usize) -> Result<()> {
     imap.select("INBOX")?;
     imap.idle()?;
     for number in 1..=count.div_ceil(4) as u64 {
-        lmtp.deliver("list@example.net", &[&user(0)], &message_of_size(number, MESSAGE_BYTES))?.pop().transpose()?;
+        lmtp.deliver("list@example.net", &[&user(0)], &message_of_size(number, MESSAGE_BYTES))?
+            .pop()
+            .transpose()?;
         let start = Instant::now();
         while !imap.wire().line()?.trim_ascii_end().ends_with(b"EXISTS") {}
         delays.push(start.elapsed().saturating_sub(link::DELAY));
@@ -148,7 +164,9 @@ impl Deployment {
     /// Waits until the other site, if there is one, has this many message files for each account.
     fn wait_for_replicas(&self, accounts: &[usize], messages: usize) -> Result<()> {
         let Some(remote) = self.remote() else { return Ok(()) };
-        let files = |account: usize, part: &str| std::fs::read_dir(remote.account_dir(account).join(part)).map_or(0, Iterator::count);
+        let files = |account: usize, part: &str| {
+            std::fs::read_dir(remote.account_dir(account).join(part)).map_or(0, Iterator::count)
+        };
         accounts.iter().try_for_each(|&account| {
             let has_all = || files(account, "Maildir/new") + files(account, "Maildir/cur") >= messages;
             wait::until(TIME_LIMIT, || has_all().then_some(())).context("the other site did not get the mail")

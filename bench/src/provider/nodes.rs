@@ -89,7 +89,8 @@ impl Deployment {
 
     pub(super) fn run_remote(&self, words: &str) -> Result<()> {
         let config = self.remote().context("no second site")?.config_path();
-        let output = Command::new(roost_binary()?).arg("--config").arg(config).args(words.split(' ')).output()?;
+        let output =
+            Command::new(roost_binary()?).arg("--config").arg(config).args(words.split(' ')).output()?;
         ensure!(output.status.success(), "{output:?}");
         Ok(())
     }

@@ -202,12 +202,12 @@ pub struct Server {
 impl Server {
     /// Writes the configuration, starts the server and waits until it serves.
     pub fn start(setup: Setup) -> anyhow::Result<Self> {
-let mut server = Self::prepare(setup)?;
-server.restart().map(|()| server)
-}
+        let mut server = Self::prepare(setup)?;
+        server.restart().map(|()| server)
+    }
 
-/// Writes the configuration without starting the server.
-pub fn prepare(setup: Setup) -> anyhow::Result<Self> {
+    /// Writes the configuration without starting the server.
+    pub fn prepare(setup: Setup) -> anyhow::Result<Self> {
         let place = setup.place.clone().unwrap_or_else(std::env::temp_dir);
         let dir = tempfile::Builder::new().prefix("jepsen-").tempdir_in(place)?;
         let ports = Ports {
@@ -219,7 +219,8 @@ pub fn prepare(setup: Setup) -> anyhow::Result<Self> {
             admin_http: reserve_port(),
             peer: reserve_port(),
         };
-        let server = Self { setup, dir, ports, child: None }; server.configure()?;
+        let server = Self { setup, dir, ports, child: None };
+        server.configure()?;
         Ok(server)
     }
 

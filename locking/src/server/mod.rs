@@ -506,7 +506,7 @@ impl Voter {
     }
 
     /// Whether this node believes that it is the leader.
-    pub(crate) fn is_leader(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.core.leader_term().is_some()
     }
 

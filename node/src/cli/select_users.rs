@@ -147,9 +147,9 @@ pub(super) async fn find_user_in(running: &NodeContext, user: &str) -> Result<Us
 pub(crate) async fn find_even_if_removed(running: &NodeContext, user: &str) -> Result<UserRecord, Failure> {
     let found = running.services.auth.lookup_or_removed(user).await;
     let record = found.map_err(Failure::try_again)?.ok_or_else(|| Failure::no_user(user))?;
-// A name without a home cannot have had an account.
-running.services.homes.home(&record).map_err(|error| Failure::new(Exit::NoUser, error.to_string()))?;
-Ok(record)
+    // A name without a home cannot have had an account.
+    running.services.homes.home(&record).map_err(|error| Failure::new(Exit::NoUser, error.to_string()))?;
+    Ok(record)
 }
 
 async fn matching(running: &NodeContext, pattern: &str) -> Result<Vec<UserRecord>, Failure> {

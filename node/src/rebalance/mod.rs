@@ -65,8 +65,7 @@ async fn run_rounds(locking: &Locking, metrics: &Metrics) {
 }
 
 fn leads(locking: &Locking) -> bool {
-    let status = locking.status();
-    status.group.leader == Some(u64::from(status.node_id)) && locking.may_change()
+    locking.voter().is_leader() && locking.may_change()
 }
 
 /// Plans one round and applies it. Returns whether there were any actions.

@@ -55,7 +55,7 @@ pub async fn run(locking: Locking, mut ended: watch::Receiver<bool>) {
 }
 
 fn observe(locking: &Locking, before: &ClusterObservation, led_for: Duration) -> ClusterObservation {
-    let group = locking.status().group;
+    let group = locking.voter().status();
     let now_s = time::unix_s();
     let silence = |follower: &locking::Follower| {
         let silent = follower.since_reply.unwrap_or(led_for);

@@ -40,7 +40,7 @@ const BATCH_BYTES: u64 = 4 << 20;
 /// The most that one message contributes to `BATCH_BYTES`. Size beyond this is content, not structure.
 const MESSAGE_BYTES: u64 = 128 << 10;
 /// Bytes per read.
-const CHUNK: u32 = 64 * 1024;
+const CHUNK: u32 = 128 * 1024;
 
 pub(super) struct Fetch {
     uid: bool,

@@ -46,35 +46,14 @@ pub(crate) fn evaluate(results: &Results) -> Vec<Verdict> {
     // delivery.
     let rounded = |row: &Row| Some((row.roost.syncs? * 100.0).round() / 100.0);
     let alone = |step: &str| step.starts_with("1 ");
+    let cold = |bound, at_most, start: &str| {
+        worst(bound, at_most, &COLD, &|step| step.starts_with(start), &processor)
+    };
     vec![
-        worst(
-            "Delivery to a closed account: share of Dovecot's processor time",
-            0.33,
-            &COLD,
-            &|step| step == "delivery",
-            &processor,
-        ),
-        worst(
-            "Short IMAP session over TLS: share of Dovecot's processor time",
-            0.33,
-            &COLD,
-            &|step| step.starts_with("TLS"),
-            &processor,
-        ),
-        worst(
-            "Short POP3 session: share of Dovecot's processor time",
-            0.33,
-            &COLD,
-            &|step| step.starts_with("POP3"),
-            &processor,
-        ),
-        worst(
-            "Download over TLS: share of Dovecot's processor time",
-            0.25,
-            &COLD,
-            &|step| step.starts_with("download"),
-            &processor,
-        ),
+        cold("Delivery to a closed account: share of Dovecot's processor time", 0.33, "delivery"),
+        cold("Short IMAP session over TLS: share of Dovecot's processor time", 0.33, "TLS"),
+        cold("Short POP3 session: share of Dovecot's processor time", 0.33, "POP3"),
+        cold("Download over TLS: share of Dovecot's processor time", 0.25, "download"),
         worst("LMTP delivery: share of Dovecot's processor time", 0.2, &DELIVERIES, &any, &processor),
         worst("LMTP delivery: share of Dovecot's time", 0.5, &DELIVERIES, &any, &wall),
         worst("Mixed IMAP load: share of Dovecot's processor time", 0.2, &MIXED, &any, &processor),

@@ -380,9 +380,7 @@ impl StreamSender {
                     if there.acked.pending_bodies.is_empty() {
                         self.peer.acked.record(self.stream.account.id(), lsn);
                     }
-                    if !std::mem::take(&mut has_checked)
-                        && self.peer.scrub.begin_attempt(self.stream.account.id(), time::unix_us() / 1000)
-                    {
+                    if !std::mem::take(&mut has_checked) && self.begin_scrub() {
                         has_checked = true;
                         there = self.scrub(&mut call).await?;
                         continue;
@@ -403,9 +401,8 @@ impl StreamSender {
                 PeerBacklog::State(state) => {
                     self.stream.set_catch_up(Some(CatchUp::Compare));
                     _comparing = self.peer.scheduler.acquire_compare().await;
-                    self.report(
-                        compare::send(&mut call, &self.peer.scheduler, *state, &there.acked.seen).await?,
-                    );
+                    let sent = compare::send(&mut call, &self.peer.scheduler, *state, &there.acked.seen);
+                    self.report(sent.await?);
                     self.end_batch(&call, self.shown(), false).await?;
                 }
                 PeerBacklog::Unsure => {
@@ -571,6 +568,10 @@ impl StreamSender {
                 BodySendOutcome::Gone => {}
             }
         }
+    }
+
+    fn begin_scrub(&self) -> bool {
+        self.peer.scrub.begin_attempt(self.stream.account.id(), time::unix_us() / 1000)
     }
 
     /// Compares digests with a peer that has caught up. If they differ, the two states are merged.

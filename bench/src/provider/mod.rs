@@ -21,7 +21,7 @@ use crate::subject::run_command;
 
 pub(crate) const NAME: &str = "provider";
 pub(crate) const ABOUT: &str =
-    "a provider's day on one node, three nodes and two sites; provider-1, -3 or -sites runs one";
+    "a provider's day on one node, three nodes and two sites; provider-1, -3, -sites or -link runs a part";
 const ACCOUNTS: usize = 100_000;
 const CLIENTS: usize = 4;
 const MESSAGE_BYTES: usize = 6000;
@@ -45,9 +45,9 @@ pub(crate) fn measure(place: &Path, only: &str, accounts: Option<u64>) -> Result
             let mut deployment = Deployment::start(place, kind, accounts)?;
             println!("| {name} | {accounts} | {} |", day(&mut deployment, accounts, most / 10)?);
         }
-        if kind == DeploymentKind::TwoSites {
-            replication(&Deployment::start(place, kind, 2)?, most / 100)?;
-        }
+    }
+    if "provider-link".starts_with(only) {
+        replication(&Deployment::start(place, DeploymentKind::TwoSites, 2)?, most / 100)?;
     }
     Ok(())
 }
@@ -148,7 +148,12 @@ fn replication(deployment: &Deployment, count: usize) -> Result<()> {
         while !imap.wire().line()?.trim_ascii_end().ends_with(b"EXISTS") {}
         delays.push(start.elapsed().saturating_sub(link::DELAY));
     }
-    println!("\nReplication adds {:.1} ms to the link's delay at p99.", p99_ms(delays));
+    delays.sort();
+    let median = delays[delays.len() / 2].as_secs_f64() * 1000.0;
+    println!(
+        "\nReplication adds {median:.1} ms to the link's delay at the median, and {:.1} ms at p99.",
+        p99_ms(delays)
+    );
 
     deployment.run_remote("replication pause a")?;
     (0..count as u64).try_for_each(|number| here.deliver(1, &message_of_size(number, COPIED_BYTES)))?;

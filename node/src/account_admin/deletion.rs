@@ -72,16 +72,20 @@ pub async fn delete(
     let work = services.threads.run_to_completion(move || {
         let uid_validity = closed.greatest_uid_validity()?;
         // List first, so that an outage stops the deletion before it has changed anything.
-let StorageOptions { bucket, mbox, .. } = closed.storage_options()?;
-let objects: Vec<String> = bucket.as_ref().map(|bucket| bucket.list()).transpose()?.into_iter().flatten().map(|(name, _)| name).collect();
-let mboxes = mbox.map(|store| store.mailbox_paths(&*fs)).transpose()?.unwrap_or_default();
-let (aside, roots) = set_aside(&*fs, &closed, (alternative, mboxes), at_us)?;
-if let Some(bucket) = bucket {
-if let Some(directory) = aside.directories.first().filter(|_| late == LateMail::Some) {
-objects.iter().try_for_each(|name| nfs_compat::publish(&*fs, directory, name, &Body::new(bucket.open(name, false)?, true).read_all(usize::MAX)?))?;
-}
-bucket.delete(&objects)?;
-}
+        let StorageOptions { bucket, mbox, .. } = closed.storage_options()?;
+        let listed = bucket.as_ref().map(|bucket| bucket.list()).transpose()?;
+        let objects: Vec<String> = listed.into_iter().flatten().map(|(name, _)| name).collect();
+        let mboxes = mbox.map(|store| store.mailbox_paths(&*fs)).transpose()?.unwrap_or_default();
+        let (aside, roots) = set_aside(&*fs, &closed, (alternative, mboxes), at_us)?;
+        if let Some(bucket) = bucket {
+            if let Some(directory) = aside.directories.first().filter(|_| late == LateMail::Some) {
+                for name in &objects {
+                    let stored = Body::new(bucket.open(name, false)?, true).read_all(usize::MAX)?;
+                    nfs_compat::publish(&*fs, directory, name, &stored)?;
+                }
+            }
+            bucket.delete(&objects)?;
+        }
         record_deletion(&*fs, notes, &of, &deletion, uid_validity)?;
         shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
         if late == LateMail::Some {

@@ -129,12 +129,19 @@ impl Account {
             let index = Arc::new(AccountIndex::new(indexer.engine.open(self.id)?)?);
             Ok(Arc::clone(self.text.index.lock().get_or_insert(index)))
         };
-        known.map_or_else(open, Ok).and_then(|index| work(&index)).inspect_err(|error| {
-tracing::warn!(user = self.user, %error, "cannot use the text index; searches read the messages instead");
-self.shared.metrics.index_errors.inc();
-*self.text.index.lock() = None;
-match error { IndexError::Damaged(_) => self.remove_text_index(), IndexError::Cluster(_) => *indexer.paused_until.lock() = Some(time::now() + PAUSE),
-IndexError::Incomplete | IndexError::Full | IndexError::File(_) | IndexError::Interrupted => {} } })
+        let outcome = known.map_or_else(open, Ok).and_then(|index| work(&index));
+        outcome.inspect_err(|error| self.drop_failed_index(indexer, error))
+    }
+
+    fn drop_failed_index(&self, indexer: &TextIndexer, error: &IndexError) {
+        tracing::warn!(user = self.user, %error, "cannot use the text index; searches read the messages instead");
+        self.shared.metrics.index_errors.inc();
+        *self.text.index.lock() = None;
+        match error {
+            IndexError::Damaged(_) => self.remove_text_index(),
+            IndexError::Cluster(_) => *indexer.paused_until.lock() = Some(time::now() + PAUSE),
+            IndexError::Incomplete | IndexError::Full | IndexError::File(_) | IndexError::Interrupted => {}
+        }
     }
 
     pub(super) fn remove_text_index(&self) {

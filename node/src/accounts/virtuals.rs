@@ -92,8 +92,9 @@ impl Account {
             drops_unmatched,
         };
         // The second attempt reloads the UID map, to which the previous owner may have added.
-        mailbox.refresh(&context).or_else(|error| if self.may_serve() { mailbox.refresh(&context) } else { Err(error) }).map_err(|error| {
-tracing::warn!(user = self.user, mailbox = %mailbox.definition.name, %error, "cannot update a virtual mailbox");
-Refused::Unavailable("the virtual mailbox cannot be updated".into()) })
+        let retry = |error| if self.may_serve() { mailbox.refresh(&context) } else { Err(error) };
+        let Err(error) = mailbox.refresh(&context).or_else(retry) else { return Ok(()) };
+        tracing::warn!(user = self.user, mailbox = %mailbox.definition.name, %error, "cannot update a virtual mailbox");
+        Err(Refused::Unavailable("the virtual mailbox cannot be updated".into()))
     }
 }

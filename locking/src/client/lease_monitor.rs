@@ -9,8 +9,10 @@ use super::{Inner, Locking};
 use crate::clock::boottime;
 use crate::lease_state::{LeaseState, ROUND_EVERY, ROUND_MAX};
 
-/// Interval between checks of the lease.
+/// Interval between checks of a lease that has ended or is about to.
 const POLL_EVERY: Duration = Duration::from_millis(50);
+/// The longest wait for a valid lease to end. A timer does not count the time for which the machine is suspended.
+const WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl Locking {
     /// The current lease state, which determines what this node may serve.
@@ -67,11 +69,12 @@ impl Inner {
 pub(super) async fn run(inner: Weak<Inner>) {
     loop {
         let Some(strong): Option<Arc<Inner>> = inner.upgrade() else { return };
-        let mut pause = POLL_EVERY;
-        if strong.refresh_lease_state().keeps_sessions() {
+        let pause = if strong.refresh_lease_state().keeps_sessions() {
             strong.probe_round().await;
-            pause = ROUND_EVERY;
-        }
+            ROUND_EVERY
+        } else {
+            strong.session_lease.lock().lease.remaining(boottime()).clamp(POLL_EVERY, WAIT_MAX)
+        };
         drop(strong);
         tokio::time::sleep(pause).await;
     }

@@ -8,11 +8,15 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
 
 use model::{MailboxId, MailboxName};
-use nfs_compat::Result;
+use nfs_compat::{DirEntry, Result};
 
+use super::mailbox::MtimeWatch;
 use super::{Maildir, layout};
+use crate::format::FoundMailbox;
 
 /// Name prefix of a directory that was temporarily moved aside. The mailbox id follows.
 const ASIDE: &str = "..roost-moving-";
@@ -20,7 +24,85 @@ const ASIDE: &str = "..roost-moving-";
 /// Mailbox name and directory by stored id. The name is `None` if the directory was moved aside.
 type DirectoriesById = HashMap<MailboxId, (Option<MailboxName>, PathBuf)>;
 
+/// A mailbox listing, valid while the root's mtime is unchanged.
+pub(super) struct RootListing {
+    watch: MtimeWatch,
+    mailboxes: Arc<[FoundMailbox]>,
+    /// Whether each directory has its mailbox's regular name, and none was moved aside.
+    is_regular: bool,
+}
+
+fn is_aside(entry: &DirEntry) -> bool {
+    entry.name.to_str().is_some_and(|name| name.starts_with(ASIDE))
+}
+
 impl Maildir {
+    /// Lists the mailboxes, or returns the last listing if the root is unchanged.
+    pub(super) fn list_root(&self, now: SystemTime) -> Result<Arc<[FoundMailbox]>> {
+        let modified = match self.fs.fresh_dir_metadata(&self.root) {
+            Err(error) if error.is_not_found() => return Ok(Arc::from([])),
+            directory => directory?.modified,
+        };
+        if let Some(found) =
+            self.found.lock().as_ref().filter(|found| found.watch.is_as_listed(modified, now))
+        {
+            return Ok(Arc::clone(&found.mailboxes));
+        }
+        let entries = self.root_entries()?;
+        let (mut mailboxes, mut is_regular) = (Vec::new(), !entries.iter().any(is_aside));
+        for (name, directory) in layout::mailboxes_among(&*self.fs, &self.root, &entries)? {
+            let id = layout::read_id(&*self.fs, &directory)?;
+            is_regular &= directory == layout::path(&self.root, &name);
+            // A substitute directory without an id is Roost's own interrupted creation, which will be
+            // resumed.
+            if id.is_some() || !layout::is_substitute(&name) {
+                mailboxes.push(FoundMailbox { name, id });
+            }
+        }
+        // Cache only if all ids are present, because writing an id does not change the root's mtime.
+        let is_whole = mailboxes.iter().all(|found| found.id.is_some());
+        let (mailboxes, watch) = (Arc::from(mailboxes), MtimeWatch::listed(modified, now));
+        *self.found.lock() =
+            is_whole.then(|| RootListing { watch, mailboxes: Arc::clone(&mailboxes), is_regular });
+        Ok(mailboxes)
+    }
+
+    fn root_entries(&self) -> Result<Vec<DirEntry>> {
+        match self.fs.read_dir(&self.root) {
+            Err(error) if error.is_not_found() => Ok(Vec::new()),
+            entries => entries,
+        }
+    }
+
+    /// Gives each wanted mailbox its directory. Returns the mailboxes that had none.
+    pub(super) fn reconcile(
+        &self,
+        wanted: &[(MailboxId, MailboxName)],
+        is_gone: &dyn Fn(MailboxId) -> bool,
+        now_unix_s: i64,
+    ) -> Result<Vec<MailboxId>> {
+        let by_id: HashMap<_, _> = wanted.iter().cloned().collect();
+        let is_wanted = |found: &FoundMailbox| found.id.and_then(|id| by_id.get(&id)) == Some(&found.name);
+        // A listing that already shows the result stays valid.
+        let listing = self.found.lock().take().filter(|RootListing { mailboxes, .. }| {
+            mailboxes.len() == by_id.len() && mailboxes.iter().all(is_wanted)
+        });
+        *self.reconciled.lock() = None;
+        // An owner lists the root just before this first call. Later calls follow errors, and must not trust it.
+        let is_first = self.mailboxes.lock().is_empty();
+        let made = if is_first && listing.as_ref().is_some_and(|listing| listing.is_regular) {
+            for (id, name) in wanted {
+                self.remember(*id, name.clone(), layout::path(&self.root, name));
+            }
+            Vec::new()
+        } else {
+            self.reconcile_all(wanted, is_gone, now_unix_s)?
+        };
+        *self.found.lock() = listing.filter(|_| made.is_empty());
+        *self.reconciled.lock() = Some(by_id);
+        Ok(made)
+    }
+
     /// Returns false if all directories must be checked.
     pub(super) fn reconcile_moved(
         &self,
@@ -73,7 +155,7 @@ impl Maildir {
         Ok(is_there.then_some((Some(name), directory)))
     }
 
-    pub(super) fn reconcile_all(
+    fn reconcile_all(
         &self,
         wanted: &[(MailboxId, MailboxName)],
         is_gone: &dyn Fn(MailboxId) -> bool,
@@ -212,20 +294,14 @@ impl Maildir {
     /// Lists all directories that contain an id, including those moved aside.
     fn directories_with_ids(&self) -> Result<Vec<(MailboxId, Option<MailboxName>, PathBuf)>> {
         let mut carried = Vec::new();
-        let aside = match self.fs.read_dir(&self.root) {
-            Ok(entries) => entries,
-            Err(error) if error.is_not_found() => Vec::new(),
-            Err(error) => return Err(error),
-        };
-        for entry in aside {
-            if entry.name.to_str().is_some_and(|name| name.starts_with(ASIDE)) {
-                let directory = self.root.join(&entry.name);
-                if let Some(id) = layout::read_id(&*self.fs, &directory)? {
-                    carried.push((id, None, directory));
-                }
+        let entries = self.root_entries()?;
+        for entry in entries.iter().filter(|entry| is_aside(entry)) {
+            let directory = self.root.join(&entry.name);
+            if let Some(id) = layout::read_id(&*self.fs, &directory)? {
+                carried.push((id, None, directory));
             }
         }
-        for (name, directory) in layout::scan(&*self.fs, &self.root)? {
+        for (name, directory) in layout::mailboxes_among(&*self.fs, &self.root, &entries)? {
             if let Some(id) = layout::read_id(&*self.fs, &directory)? {
                 carried.push((id, Some(name), directory));
             }

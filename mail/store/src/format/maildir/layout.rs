@@ -112,10 +112,19 @@ pub(crate) fn scan(fs: &dyn Fs, root: &Path) -> Result<Vec<(MailboxName, PathBuf
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
+    mailboxes_among(fs, root, &entries)
+}
+
+/// Like [`scan`], for a listing of the root.
+pub(super) fn mailboxes_among(
+    fs: &dyn Fs,
+    root: &Path,
+    entries: &[DirEntry],
+) -> Result<Vec<(MailboxName, PathBuf)>> {
     let mut found = Vec::new();
     let all: HashSet<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
     let is_there = |name: &str| all.contains(name);
-    for entry in &entries {
+    for entry in entries {
         let Some(text) = entry.name.to_str() else { continue };
         if text == "cur" {
             found.push((MailboxName::inbox(), root.to_owned()));

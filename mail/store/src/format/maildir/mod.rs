@@ -30,7 +30,8 @@ use crate::dovecot::{self, LegacyAcl};
 use crate::paths::Home;
 use crate::spool::Spooled;
 use crate::transform::Encoding;
-use mailbox::{Mailbox, MaildirEntry, MtimeWatch};
+use directories::RootListing;
+use mailbox::{Mailbox, MaildirEntry};
 
 mod convert;
 mod directories;
@@ -71,12 +72,6 @@ pub struct Maildir {
     linked: Mutex<HashSet<MailboxId>>,
     /// Keywords in the journal's order ([`ExternalChanges::set_keyword_order`]).
     keywords: Mutex<Arc<[Keyword]>>,
-}
-
-/// A mailbox listing, valid while the root's mtime is unchanged.
-struct RootListing {
-    watch: MtimeWatch,
-    mailboxes: Arc<[FoundMailbox]>,
 }
 
 impl Maildir {
@@ -255,32 +250,7 @@ impl Maildir {
 
 impl MailboxDirectories for Maildir {
     fn mailboxes(&self, now_unix_us: u64) -> Result<Arc<[FoundMailbox]>> {
-        let modified = match self.fs.fresh_dir_metadata(&self.root) {
-            Err(error) if error.is_not_found() => return Ok(Arc::from([])),
-            directory => directory?.modified,
-        };
-        let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
-        if let Some(found) =
-            self.found.lock().as_ref().filter(|found| found.watch.is_as_listed(modified, now))
-        {
-            return Ok(Arc::clone(&found.mailboxes));
-        }
-        let mut mailboxes = Vec::new();
-        for (name, directory) in layout::scan(&*self.fs, &self.root)? {
-            let id = layout::read_id(&*self.fs, &directory)?;
-            // A substitute directory without an id is Roost's own interrupted creation, which will be
-            // resumed.
-            if id.is_some() || !layout::is_substitute(&name) {
-                mailboxes.push(FoundMailbox { name, id });
-            }
-        }
-        // Cache only if all ids are present, because writing an id does not change the root's mtime.
-        let is_whole = mailboxes.iter().all(|found| found.id.is_some());
-        let mailboxes = Arc::from(mailboxes);
-        let found =
-            RootListing { watch: MtimeWatch::listed(modified, now), mailboxes: Arc::clone(&mailboxes) };
-        *self.found.lock() = is_whole.then_some(found);
-        Ok(mailboxes)
+        self.list_root(SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us))
     }
 
     fn unmapped_directories(&self) -> Result<Vec<PathBuf>> {
@@ -297,17 +267,7 @@ impl MailboxDirectories for Maildir {
         is_gone: &dyn Fn(MailboxId) -> bool,
         now_unix_s: i64,
     ) -> Result<Vec<MailboxId>> {
-        let listing = self.found.lock().take();
-        *self.reconciled.lock() = None;
-        let made = self.reconcile_all(wanted, is_gone, now_unix_s)?;
-        let wanted: HashMap<_, _> = wanted.iter().cloned().collect();
-        // A listing that already shows the result stays valid.
-        let is_wanted = |found: &FoundMailbox| found.id.and_then(|id| wanted.get(&id)) == Some(&found.name);
-        *self.found.lock() = listing.filter(|RootListing { mailboxes, .. }| {
-            made.is_empty() && mailboxes.len() == wanted.len() && mailboxes.iter().all(is_wanted)
-        });
-        *self.reconciled.lock() = Some(wanted);
-        Ok(made)
+        self.reconcile(wanted, is_gone, now_unix_s)
     }
 
     fn reconcile_changed(

@@ -199,11 +199,6 @@ impl Account {
             || self.epoch_is_over())
     }
 
-    pub(super) fn rescan_is_due(&self, now_us: u64) -> bool {
-        let since_us = now_us.saturating_sub(self.times.last_scan_us.load(Ordering::Relaxed));
-        self.shared.observe_us > 0 && since_us >= self.shared.observe_us && self.activity.is_any_selected()
-    }
-
     fn is_idle(&self, now_us: u64) -> bool {
         self.activity.sessions() == 0 && (self.times.is_idle(now_us) || self.is_surplus(now_us))
     }

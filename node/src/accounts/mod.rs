@@ -32,6 +32,7 @@ mod quorum_wait;
 pub mod quota;
 mod replication_events;
 mod request_kind;
+mod rescans;
 pub mod rollback_check;
 pub(crate) mod sieve_lock;
 mod spool_sync;
@@ -84,7 +85,7 @@ use crate::time;
 use crate::volume::io_pool::IoPool;
 use crate::volume::monitor::VolumeMonitor;
 use request_kind::is_user_change;
-use suspended::is_rescan;
+use rescans::is_rescan;
 use timers::AccountTimers;
 
 /// Maximum requests per commit. They share one sync.
@@ -187,6 +188,8 @@ pub struct Account {
     reader: Mutex<Option<Reader>>,
     /// Whether the store hard-links new messages from the spool.
     links: AtomicBool,
+    /// Whether the owner has to see rescan requests ([`rescans`]).
+    needs_rescans: AtomicBool,
     /// POP3's exclusive lock (RFC 1939 §3).
     pub maildrop: Arc<maildrop::Maildrop>,
     /// Held during an import from another server.
@@ -347,6 +350,7 @@ impl Account {
             snapshot: watch::Sender::new(None),
             reader: Mutex::default(),
             links: AtomicBool::new(true),
+            needs_rescans: AtomicBool::new(true),
             messages: Arc::default(),
             maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
@@ -421,6 +425,9 @@ impl Account {
             return answer;
         }
         self.wait_for_rollback_check(&request).await;
+        if let Some(response) = self.skip_rescan(&request) {
+            return Ok(response);
+        }
         self.make_stable(&request).await;
         // The volume may have been suspended during those waits.
         if watch.is_suspended() {
@@ -510,6 +517,8 @@ impl Account {
             && let (Some(pool), Some(this)) = (self.pool.upgrade(), self.this.upgrade())
         {
             queue.scheduled = true;
+            // The worker's first step takes this lock.
+            drop(queue);
             pool.queue(this);
         }
         true
@@ -592,6 +601,7 @@ impl Account {
     }
 
     fn publish(&self, owner: &Owner) {
+        self.needs_rescans.store(owner.needs_rescans(), Ordering::Release);
         let is_new = self.snapshot.send_if_modified(|held| {
             let new = owner.snapshot();
             let changed = held.as_ref().is_none_or(|held| !Arc::ptr_eq(held, &new));
@@ -624,17 +634,7 @@ impl Account {
     /// Runs background work, and rescans selected mailboxes for external changes. Other mailboxes are
     /// rescanned on request.
     fn tick(&self, owner: &mut Owner) {
-        if self.rescan_is_due(time::unix_us()) {
-            self.times.last_scan_us.store(time::unix_us(), Ordering::Relaxed);
-            let snapshot = owner.snapshot();
-            let selected = self.activity.selected();
-            let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));
-            let looks = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
-            let looked = self.commit_announced(owner, looks);
-            for refused in looked.into_iter().filter_map(Result::err) {
-                tracing::warn!(user = %self.user, %refused, "cannot rescan a mailbox for external changes");
-            }
-        }
+        self.rescan_selected(owner);
         self.assign_fallback_uids(owner);
         let before = owner.snapshot();
         owner.tick(now());

@@ -12,7 +12,7 @@ use account::{Refused, Reply, Request};
 use locking::QuorumStatus;
 
 use super::Account;
-use super::suspended::is_rescan;
+use super::rescans::is_rescan;
 use crate::time;
 
 /// Maximum wait for a change, regardless of `cluster.lease`. An election takes up to two seconds, and a lease

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use account::Refused;
 use account::api::fencing::WatchedVolume;
 use account::api::{AccountResponse, Reply};
-use account::{Refused, Request};
 use store::volume_io::SUSPENDED;
 
+use super::rescans::is_rescan;
 use super::{Account, Registry};
 use crate::volume::monitor::VolumeMonitor;
 
@@ -44,11 +45,6 @@ impl Account {
             let _ = sender.send(self.reply_while_suspended(is_rescan(&request)));
         }
     }
-}
-
-/// Whether the request only scans for external changes.
-pub(super) fn is_rescan(request: &Request) -> bool {
-    matches!(request, Request::Discover | Request::Observe { .. })
 }
 
 /// Refuses the accounts' queued requests whenever the volume is suspended. Never returns.

@@ -126,6 +126,8 @@ struct RescanState {
     vanished: VanishedFiles,
     /// True if the current scan found that another program removed or moved messages.
     removed_externally: bool,
+    /// True if every mailbox in the store was known or adopted when the account was opened.
+    has_all_mailboxes: bool,
     /// True if a scan found message files that could not be read.
     has_unreadable: bool,
     /// The error of a file that could not be adopted, because its key is missing.

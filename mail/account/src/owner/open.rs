@@ -164,6 +164,7 @@ impl Owner {
         match discovered {
             None => {}
             Some(Ok(true)) => {
+                self.scan.has_all_mailboxes = true;
                 self.finish_recovery_scan(now)?;
                 self.create_configured(now).map_err(refused)?;
             }

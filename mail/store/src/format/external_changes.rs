@@ -30,6 +30,11 @@ pub trait ExternalChanges {
     /// last scan. `thorough` scans even if Roost's own changes explain the directory mtimes.
     fn observe(&self, mailbox: MailboxId, now_unix_us: u64, thorough: bool) -> Result<Option<Observed>>;
 
+    /// Whether a scan can find anything. It cannot in a store that no other program writes to.
+    fn can_change(&self) -> bool {
+        true
+    }
+
     /// Forces the next scan to report the mailbox, because the last result could not be applied.
     fn observe_again(&self, _mailbox: MailboxId) {}
 

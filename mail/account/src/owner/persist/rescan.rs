@@ -29,6 +29,7 @@ use crate::owner::Owner;
 use crate::owner::ops::append::{new_message_id, refused_by_disk};
 use crate::owner::persist::commit::CommitFailure;
 use crate::owner::persist::stale_renames::STALE_WRITE_US;
+use crate::owner::replica::first_use::CreationTiming;
 use crate::owner::state::writeback_queue::{FileInMailbox, FlagState, PendingPlacement};
 use crate::reader::parallel;
 use crate::snapshot::{MailboxView, MessageView};
@@ -78,6 +79,20 @@ struct ExternalUidList {
 }
 
 impl Owner {
+    /// Whether a [`Discover`](crate::Request::Discover) or [`Observe`](crate::Request::Observe) request can change
+    /// anything. If it cannot, the current snapshot is its reply.
+    pub fn needs_rescans(&self) -> bool {
+        self.setup.format.can_change()
+            || self.setup.home.storage.mbox.is_some()
+            || !self.scan.has_all_mailboxes
+            || !self.scan.missed.is_empty()
+            || self.adoption.subscriptions_unreadable
+            || self.conversion.is_some()
+            || self.replication.creation == (CreationTiming::Deferred { is_pending: true })
+            || self.snapshot.pending_uids > 0
+            || !self.is_healthy()
+    }
+
     pub(crate) fn rescan(&mut self, now: Now, mailbox: Option<MailboxId>) -> Result<Reply, Refused> {
         match mailbox {
             Some(id) if self.image.view_builder.name_of(&self.image.state, id).is_none() => {

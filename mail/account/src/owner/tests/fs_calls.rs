@@ -138,3 +138,37 @@ fn an_expunge_costs_one_write_and_one_rename() {
     traced.rescan();
     assert_eq!(traced.expunge(2), [Write, Sync, Metadata, Metadata, Rename, Metadata]);
 }
+
+#[test]
+fn opening_an_account_lists_the_maildir_once_and_reads_each_mailbox_id_once() {
+    let mut world = World::new(Volume::Private);
+    let mut owner = world.open();
+    for mailbox in ["Sent", "Trash"] {
+        world.run(&mut owner, Request::Create { name: name(mailbox), special_use: None });
+    }
+    owner.close(world.now);
+    let calls = Arc::<Mutex<Vec<(Operation, std::path::PathBuf)>>>::default();
+    let log = Arc::clone(&calls);
+    world.sim.fail_when(ErrorKind::Failed, move |call| {
+        log.lock().push((call.operation, call.path.to_owned()));
+        false
+    });
+    drop(world.open());
+    let count = |wanted, file| {
+        calls.lock().iter().filter(|(operation, path)| *operation == wanted && path.ends_with(file)).count()
+    };
+    assert_eq!((count(ReadDir, "Maildir"), count(Operation::Open, "roost-mailbox")), (1, 3));
+}
+
+#[test]
+fn only_a_store_that_other_programs_write_to_needs_rescans() {
+    for (kind, is_needed) in
+        [(StoreKind::Maildir, true), (StoreKind::Mdbox, false), (StoreKind::Sdbox, false)]
+    {
+        let mut world = World { kind, ..World::new(Volume::Shared) };
+        let mut owner = world.open();
+        let request = world.append("INBOX", &["mail"]);
+        world.run(&mut owner, request);
+        assert_eq!([owner.needs_rescans(), world.open().needs_rescans()], [is_needed; 2], "{kind:?}");
+    }
+}

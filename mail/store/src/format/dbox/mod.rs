@@ -643,6 +643,10 @@ impl ExternalChanges for Dbox {
         Ok(self.rescan_state.lock().observed(mailbox))
     }
 
+    fn can_change(&self) -> bool {
+        self.rescan_state.lock().has_results()
+    }
+
     fn list(&self, _mailbox: MailboxId) -> Result<Vec<Arc<str>>> {
         Ok(Vec::new())
     }

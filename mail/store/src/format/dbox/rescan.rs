@@ -49,6 +49,11 @@ impl RescanState {
         self.shown.entry(mailbox).or_default().insert(base);
     }
 
+    /// Whether a scan may still report a mailbox or a message.
+    pub(super) fn has_results(&self) -> bool {
+        self.left.as_ref().is_some_and(|left| !left.is_empty()) || !self.shown.is_empty()
+    }
+
     pub(super) fn forget(&mut self) {
         self.left = None;
     }

@@ -1,0 +1,55 @@
+//! Decides when an account's store is scanned for changes by other programs.
+//!
+//! Clients ask for a scan with most read-only commands, and selected mailboxes are also scanned on a timer. No other
+//! program writes to a dbox store, so its account answers from the snapshot without waking the owner's thread.
+
+use std::sync::atomic::Ordering;
+
+use account::api::{AccountResponse, Reply};
+use account::{Owner, Request};
+
+use super::Account;
+use crate::time;
+
+/// Whether the request only scans for external changes.
+pub(super) fn is_rescan(request: &Request) -> bool {
+    matches!(request, Request::Discover | Request::Observe { .. })
+}
+
+impl Account {
+    /// The reply to a rescan that can find nothing. Returns `None` if the owner has to see the request.
+    pub(super) fn skip_rescan(&self, request: &Request) -> Option<AccountResponse> {
+        if !is_rescan(request) || self.needs_rescans.load(Ordering::Acquire) || self.has_moved() {
+            return None;
+        }
+        let snapshot = self.snapshot().filter(|_| self.may_serve())?;
+        // The owner refuses a mailbox that is gone.
+        if let Request::Observe { mailbox: Some(id) } = request {
+            snapshot.by_id(*id)?;
+        }
+        self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
+        Some(AccountResponse { reply: Reply::Done, snapshot })
+    }
+
+    pub(super) fn rescan_is_due(&self, now_us: u64) -> bool {
+        let since_us = now_us.saturating_sub(self.times.last_scan_us.load(Ordering::Relaxed));
+        self.shared.observe_us > 0
+            && since_us >= self.shared.observe_us
+            && self.needs_rescans.load(Ordering::Acquire)
+            && self.activity.is_any_selected()
+    }
+
+    /// Scans the selected mailboxes, if that is due.
+    pub(super) fn rescan_selected(&self, owner: &mut Owner) {
+        if !self.rescan_is_due(time::unix_us()) {
+            return;
+        }
+        self.times.last_scan_us.store(time::unix_us(), Ordering::Relaxed);
+        let (snapshot, selected) = (owner.snapshot(), self.activity.selected());
+        let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));
+        let rescans = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
+        for refused in self.commit_announced(owner, rescans).into_iter().filter_map(Result::err) {
+            tracing::warn!(user = %self.user, %refused, "cannot rescan a mailbox for external changes");
+        }
+    }
+}

@@ -66,7 +66,7 @@ fn key_of(message: &MessageView) -> u64 {
 impl MailboxKeys {
     fn of(view: &Arc<MailboxView>, known: &HashSet<u64>) -> Self {
         let (indexed, missing): (Vec<_>, Vec<_>) = view
-            .iter()
+            .scan()
             .map(|message| (key_of(&message), message.uid))
             .partition(|(key, _)| known.contains(key));
         Self {
@@ -152,7 +152,7 @@ impl AccountIndex {
         let mut stale = self.state.lock().indexed.clone();
         let (mut missing, mut live) = (Vec::new(), HashSet::new());
         for (_, view) in snapshot.mailboxes.views() {
-            for message in view.iter() {
+            for message in view.scan() {
                 let key = key_of(&message);
                 if live.insert(key) && !stale.remove(&key) {
                     missing.push((Arc::clone(view), message.uid));

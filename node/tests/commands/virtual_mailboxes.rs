@@ -117,3 +117,36 @@ fn another_site_another_definition_and_a_damaged_map_each_have_their_own_uidvali
     seen.insert(validity(&a));
     assert_eq!(seen.len(), 4);
 }
+
+#[test]
+fn all_mail_is_the_same_after_a_restart_and_follows_changes_made_while_it_was_not_loaded() {
+    let mut node = Node::start();
+    node.restart_adding("[[mail.virtual]]\nname = \"All\"");
+    let mut client = session(&node);
+    client.request("CREATE Work");
+    (0..150).for_each(|subject| append(&mut client, ["INBOX", "Work"][subject as usize % 2], subject));
+    let read = |node: &Node, mailbox: &str| {
+        let mut client = session(node);
+        let status = client.request(&format!("STATUS {mailbox} (MESSAGES UNSEEN SIZE)"));
+        let totals = ["MESSAGES ", "UNSEEN ", "SIZE "].map(|item| number_after(&status, item));
+        let has_keyword = client.request(&format!("EXAMINE {mailbox}")).contains("$Work");
+        (totals, has_keyword, fetch(&mut client, ""))
+    };
+    let mut known = read(&node, "All").2;
+    for change in
+        ["NOOP", "STORE 1:9 FLAGS (\\Seen $Work)", "NOOP", "MOVE 70 INBOX", "STORE 2 FLAGS (\\Deleted)"]
+    {
+        node.stop();
+        node.start_again();
+        let mut client = session(&node);
+        ["SELECT Work", change, "CLOSE"].iter().for_each(|command| drop(client.request(command)));
+        let [all, inbox, work] = ["All", "INBOX", "Work"].map(|mailbox| read(&node, mailbox));
+        assert_eq!((all.0, all.1), ([0, 1, 2].map(|at| inbox.0[at] + work.0[at]), work.1), "{change}");
+        let expected: BTreeMap<_, _> = inbox.2.into_values().chain(work.2.into_values()).collect();
+        assert_eq!(all.2.values().cloned().collect::<BTreeMap<_, _>>(), expected, "{change}");
+        let is_new =
+            |(uid, (subject, _)): &(&u32, &(u32, String))| known.get(uid).map(|old| old.0) != Some(*subject);
+        assert_eq!(all.2.iter().filter(is_new).count(), usize::from(change.starts_with("MOVE")), "{change}");
+        known = all.2;
+    }
+}

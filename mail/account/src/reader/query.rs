@@ -65,6 +65,11 @@ impl Query {
         if let Self::Not(part) = self { part.has_key(is_wanted) } else { is_wanted(self) }
     }
 
+    /// Whether the query consists only of ALL keys.
+    pub(crate) fn is_all(&self) -> bool {
+        if let Self::And(parts) = self { parts.iter().all(Self::is_all) } else { *self == Self::All }
+    }
+
     /// Whether this key looks for a text, so that a text index can help.
     pub fn is_text_key(&self) -> bool {
         matches!(self, Self::Body(_) | Self::Text(_) | Self::Header { .. })

@@ -16,7 +16,7 @@ use model::spill::{EvictionSweep, Extent, PageRows, Pageable, Spill};
 use model::{ModSeq, SystemFlag, Uid};
 use serde::{Deserialize, Serialize};
 
-use crate::snapshot::columns::{self, Columns, LoadedColumns};
+use crate::snapshot::columns::{self, Columns, DerivedPages, LoadedColumns};
 use crate::snapshot::{MessageFlags, MessageView, Vanished};
 
 pub(crate) const CHUNK_MESSAGES_MAX: usize = columns::ROWS_MAX;
@@ -158,6 +158,15 @@ impl MessageList {
         all
     }
 
+    /// Builds the list from flags in ascending UID order. The rest of each message comes from `pages`.
+    pub(crate) fn derived(flags: &[MessageFlags], pages: &DerivedPages) -> Self {
+        let positions = (0..).step_by(CHUNK_MESSAGES_MAX);
+        let chunk = |(flags, position)| Chunk::from_columns(Columns::derived(flags, pages, position));
+        let mut all = Self::default();
+        all.push(flags.chunks(CHUNK_MESSAGES_MAX).zip(positions).filter_map(chunk).collect());
+        all
+    }
+
     pub(crate) fn len(&self) -> u32 {
         self.count
     }
@@ -172,6 +181,10 @@ impl MessageList {
 
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = MessageView> {
         self.chunks().flat_map(Chunk::messages)
+    }
+
+    pub(crate) fn scan(&self) -> impl Iterator<Item = MessageView> {
+        self.chunks().flat_map(|chunk| chunk.columns.scan())
     }
 
     /// Messages from this rank on.
@@ -521,6 +534,28 @@ mod tests {
                 chunks(&all).into_iter().map(|columns| size_of::<Chunk>() + columns.weight()).sum();
             assert!(octets / 6400 < limit, "{}", octets / 6400);
         }
+    }
+
+    #[test]
+    fn a_derived_list_loads_only_the_chunks_whose_messages_are_read() {
+        let whole =
+            |uid| MessageView { size: u64::from(uid) * 3, base: format!("m{uid}").into(), ..message(uid, 1) };
+        let (all, loads) =
+            ((1..=1000).map(whole).collect::<Vec<_>>(), Arc::new(parking_lot::Mutex::new(Vec::new())));
+        let (source, log) = (all.clone(), Arc::clone(&loads));
+        let pages = DerivedPages::new(move |range| {
+            log.lock().push(range.clone());
+            source[range].to_vec()
+        });
+        let list = MessageList::derived(&all.iter().map(MessageView::flag_state).collect::<Vec<_>>(), &pages);
+        assert!(list.marks_from(0).eq(all.iter().map(MessageView::flag_state)));
+        assert_eq!([list.get(70), list.get(71)].map(|message| message.unwrap().size), [213, 216]);
+        assert_eq!(*loads.lock(), vec![64..128; 1]);
+        assert!(list.scan().eq(all.iter().cloned()));
+        // The scan has not kept its pages.
+        loads.lock().clear();
+        assert_eq!((list.get(999).unwrap().size, loads.lock().len()), (3000, 1));
+        assert!(list.iter().eq(all));
     }
 
     #[test]

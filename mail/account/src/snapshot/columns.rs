@@ -9,7 +9,7 @@
 //! - A base name is expanded, and a checksum is loaded, only when it is accessed.
 
 use std::fmt;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::sync::{Arc, OnceLock};
 
 use model::packing::{FileNameFields, PackedReader, PackedWriter};
@@ -61,6 +61,37 @@ struct PackedRows {
 
 struct ChecksumColumn(Box<[ContentId]>);
 
+/// Builds the immutable pages of a list on first use, from messages that are stored in other lists.
+pub(crate) struct DerivedPages {
+    facts: Arc<dyn Spill>,
+    contents: Arc<dyn Spill>,
+}
+
+/// Builds one kind of page. An extent's offset is the position of the page's first message in the list.
+struct PageBuilder<F>(F);
+
+impl<F: Fn(Range<usize>) -> Vec<u8> + Send + Sync> Spill for PageBuilder<F> {
+    fn write(&self, _: &[u8]) -> Option<Extent> {
+        None
+    }
+
+    fn read(&self, at: Extent, rows: PageRows<'_>) -> Vec<u8> {
+        self.0(at.offset as usize..at.offset as usize + rows.count)
+    }
+}
+
+impl DerivedPages {
+    /// `messages` returns the messages at a range of positions. Their UIDs and flags are ignored.
+    pub(crate) fn new(messages: impl Fn(Range<usize>) -> Vec<MessageView> + Send + Sync + 'static) -> Self {
+        let messages = Arc::new(messages);
+        let same = Arc::clone(&messages);
+        Self {
+            facts: Arc::new(PageBuilder(move |range| PackedRows::of(&messages(range)).write())),
+            contents: Arc::new(PageBuilder(move |range| ChecksumColumn::of(&same(range)).write())),
+        }
+    }
+}
+
 /// Keeps the flag and row pages in memory while it is held.
 pub(crate) struct LoadedColumns {
     marks: Arc<FlagColumns>,
@@ -83,6 +114,18 @@ impl Columns {
         let marks: Vec<_> = messages.iter().map(MessageView::flag_state).collect();
         let fixed = Arc::new(FixedColumns { last, count: messages.len() as u8, facts, contents });
         Self { marks: PageSlot::of(FlagColumns::of(&marks)), fixed }
+    }
+
+    /// Columns for the messages from `position` on in a derived list.
+    pub(crate) fn derived(flags: &[MessageFlags], pages: &DerivedPages, position: usize) -> Self {
+        let at = Extent { offset: position as u64, ..Extent::default() };
+        let fixed = FixedColumns {
+            last: flags.last().map_or(0, |last| last.uid.get()).to_be_bytes(),
+            count: flags.len() as u8,
+            facts: PageSlot::from_spill(&pages.facts, at),
+            contents: PageSlot::from_spill(&pages.contents, at),
+        };
+        Self { marks: PageSlot::of(FlagColumns::of(flags)), fixed: Arc::new(fixed) }
     }
 
     /// Returns a copy with the flags and mod-sequences of `rows`, or `None` if anything else in them changed.
@@ -118,6 +161,14 @@ impl Columns {
             facts: self.fixed.facts.get(self.fixed.rows()),
             fixed: Arc::clone(&self.fixed),
         }
+    }
+
+    /// All messages. A page that is not in memory is read for this call only.
+    pub(crate) fn scan(&self) -> impl Iterator<Item = MessageView> + use<> {
+        let (fixed, rows) = (Arc::clone(&self.fixed), self.fixed.rows());
+        let (contents, facts) = (fixed.contents.get_uncached(rows), fixed.facts.get_uncached(rows));
+        let loaded = LoadedColumns { marks: self.marks.get_uncached(rows), facts, fixed };
+        (0..rows.count).map(move |at| MessageView { content: contents.0[at].into(), ..loaded.message(at) })
     }
 
     pub(crate) fn sweep(&self, sweep: &mut EvictionSweep) {

@@ -293,6 +293,11 @@ impl MailboxView {
         self.messages.iter()
     }
 
+    /// Like [`iter`](Self::iter), for a single pass over a large mailbox. It leaves no pages in memory.
+    pub fn scan(&self) -> impl Iterator<Item = MessageView> {
+        self.messages.scan()
+    }
+
     /// Messages from this rank on.
     pub fn iter_from(&self, rank: u32) -> impl Iterator<Item = MessageView> {
         self.messages.iter_from(rank)

@@ -1,18 +1,21 @@
 //! Brings a virtual mailbox up to date. The first refresh examines every source message, and later ones only
 //! those that have changed.
+//!
+//! The first view copies only flags. It reads the other attributes from the source views when a client asks for them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 
-use model::{Clock, Epoch, ModSeq, Stamp, Uid};
+use model::{Clock, Epoch, ModSeq, Stamp, SystemFlag, Uid};
 
 use super::uid_map::{MapRow, MapSource, UidMap};
 use super::{RefreshContext, VirtualDefinition, VirtualError, VirtualMailbox};
 use crate::reader::ReadError;
 use crate::reader::query::Query;
 use crate::snapshot::Snapshot;
-use crate::snapshot::chunks::{Edits, is_unseen};
-use crate::snapshot::{MailboxKind, MailboxView, MessageView, Vanished};
+use crate::snapshot::chunks::{Edits, MessageList, is_unseen};
+use crate::snapshot::columns::DerivedPages;
+use crate::snapshot::{MailboxKind, MailboxView, MessageFlags, MessageView, Vanished};
 
 /// Messages that are unpacked at a time.
 const BATCH: usize = 4096;
@@ -39,6 +42,28 @@ struct LoadedSource {
     view: Option<Arc<MailboxView>>,
     /// The row of each source UID that is in the virtual mailbox.
     rows: BTreeMap<Uid, usize>,
+}
+
+impl LoadedSource {
+    /// The index and the flags of each row.
+    fn flags(&self) -> impl Iterator<Item = (usize, MessageFlags)> {
+        let mut rows = self.rows.iter().peekable();
+        self.view.iter().flat_map(|view| view.flags_from(0)).filter_map(move |flags| {
+            while rows.next_if(|(uid, _)| **uid < flags.uid).is_some() {}
+            rows.next_if(|(uid, _)| **uid == flags.uid).map(|(_, row)| (*row, flags))
+        })
+    }
+
+    /// The total size of the rows' messages.
+    fn size_bytes(&self) -> u64 {
+        match &self.view {
+            Some(view) if view.len() as usize == self.rows.len() => view.size_bytes,
+            Some(view) => {
+                self.rows.keys().copied().filter_map(view.finder()).map(|found| found.wire_size).sum()
+            }
+            None => 0,
+        }
+    }
 }
 
 /// The findings of one refresh. Rows are named by index.
@@ -106,6 +131,7 @@ impl LoadedMailbox {
         let query = (definition.query)(context.now.unix_s());
         let has_aged = context.drops_unmatched && query != (definition.query)(0);
         let mut plan = RefreshPlan::default();
+        let is_first = self.snapshot.ptr_eq(&Weak::new());
         // A concurrent refresh may have used a later snapshot.
         if context.snapshot.lsn >= self.lsn {
             (self.lsn, self.snapshot) = (context.snapshot.lsn, Arc::downgrade(&context.snapshot));
@@ -124,10 +150,17 @@ impl LoadedMailbox {
         if self.map.is_new() || !plan.added.is_empty() || !plan.removed.is_empty() || !plan.raised.is_empty()
         {
             self.update_map(&mut plan, context)?;
-        } else if plan.changed.is_empty() {
+        } else if plan.changed.is_empty() && !is_first {
             return Ok(());
         }
-        self.update_view(plan);
+        let (view, UidMap { head, rows, .. }) = (Arc::make_mut(&mut self.view), &self.map);
+        (view.uid_next, view.highest_modseq) = (head.uid_next, view.highest_modseq.max(head.highest_modseq));
+        view.vanished.extend(plan.removed.iter().map(|row| (head.highest_modseq, rows[*row].uid)).collect());
+        if is_first {
+            self.build_view();
+        } else {
+            self.update_view(plan.changed);
+        }
         Ok(())
     }
 
@@ -178,6 +211,13 @@ impl LoadedMailbox {
                 let changes = view.changes_since(old);
                 plan.removed.extend(changes.expunged.iter().filter_map(|uid| rows.get(uid)));
                 Box::new(changes.changed.into_iter().chain(changes.added).filter_map(view.finder()))
+            }
+            // The stored map lists exactly this source's messages, and none has changed since.
+            None if query.is_all()
+                && seen >= Some(view.highest_modseq)
+                && view.flags_from(0).map(|message| message.uid).eq(rows.keys().copied()) =>
+            {
+                return Ok(());
             }
             None => {
                 plan.removed
@@ -266,19 +306,49 @@ impl LoadedMailbox {
         self.map.save(context.fs, &saved)
     }
 
-    fn update_view(&mut self, mut plan: RefreshPlan) {
-        let (view, UidMap { head, rows, .. }) = (Arc::make_mut(&mut self.view), &self.map);
-        (view.uid_next, view.highest_modseq) = (head.uid_next, view.highest_modseq.max(head.highest_modseq));
-        view.vanished.extend(plan.removed.iter().map(|row| (head.highest_modseq, rows[*row].uid)).collect());
-        plan.changed.sort_unstable();
-        plan.changed.dedup();
+    /// Fills the empty view with all rows.
+    fn build_view(&mut self) {
+        let (view, rows) = (Arc::make_mut(&mut self.view), &self.map.rows);
+        let mut found: Vec<Option<MessageFlags>> = vec![None; rows.len()];
+        for source in &self.sources {
+            view.size_bytes += source.size_bytes();
+            for (row, flags) in source.flags() {
+                let MapRow { uid, modseq_floor, .. } = rows[row];
+                found[row] = Some(MessageFlags { uid, modseq: flags.modseq.max(modseq_floor), ..flags });
+            }
+        }
+        let shown = rows.iter().zip(&found).filter(|(_, flags)| flags.is_some());
+        let origins: Vec<(u32, Uid)> = shown.map(|(row, _)| (row.source, row.source_uid)).collect();
+        let flags: Vec<MessageFlags> = found.into_iter().flatten().collect();
+        for message in &flags {
+            view.unseen += u32::from(!message.flags.contains(SystemFlag::Seen));
+            view.highest_modseq = view.highest_modseq.max(message.modseq);
+        }
+        let keywords: BTreeSet<_> = flags.iter().flat_map(MessageFlags::keywords).collect();
+        view.keywords = Arc::new(keywords.into_iter().cloned().collect());
+        let views: Vec<_> = self.sources.iter().map(|source| source.view.clone()).collect();
+        let pages = DerivedPages::new(move |range| {
+            let message = |&(source, uid): &(u32, Uid)| {
+                let message = views[source as usize].as_ref().and_then(|view| view.by_uid(uid));
+                message.unwrap_or_else(|| unreachable!("the message's flags came from this view"))
+            };
+            origins[range].iter().map(message).collect()
+        });
+        view.messages = MessageList::derived(&flags, &pages);
+    }
+
+    /// Reads these rows again from their sources.
+    fn update_view(&mut self, mut changed: Vec<usize>) {
+        let (view, rows) = (Arc::make_mut(&mut self.view), &self.map.rows);
+        changed.sort_unstable();
+        changed.dedup();
         let mut finders = HashMap::new();
         let mut current = |row: &MapRow| {
             let source = self.sources[row.source as usize].view.as_ref().filter(|_| !row.is_removed)?;
             let message = finders.entry(row.source).or_insert_with(|| source.finder())(row.source_uid)?;
             Some(MessageView { uid: row.uid, modseq: message.modseq.max(row.modseq_floor), ..message })
         };
-        for batch in plan.changed.chunks(BATCH) {
+        for batch in changed.chunks(BATCH) {
             let edits: Edits = batch.iter().map(|row| (rows[*row].uid, current(&rows[*row]))).collect();
             for (uid, new) in &edits {
                 if let Some(old) = view.by_uid(*uid) {

@@ -85,6 +85,15 @@ impl AsyncWrite for Stream {
         delegate!(self, poll_write(cx, bytes))
     }
 
+    /// TLS writes all of its pending records with one call.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        delegate!(self, poll_write_vectored(cx, pieces))
+    }
+
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         delegate!(self, poll_flush(cx))
     }

@@ -431,7 +431,7 @@ impl Spool {
             encoder: None,
             written: Vec::new(),
             waiting: Vec::new(),
-            measure: Measure::default(),
+            measure: Box::default(),
             after_prefix: None,
         }
     }
@@ -448,7 +448,8 @@ pub struct Incoming {
     encoder: Option<Box<Encoder>>,
     written: Vec<WrittenChunk>,
     waiting: Vec<u8>,
-    measure: Measure,
+    /// Boxed, because the hasher takes 2 KB and every session has a place for an incoming message.
+    measure: Box<Measure>,
     /// Measures the client's own octets, if the message has a prefix.
     after_prefix: Option<Box<Measure>>,
 }

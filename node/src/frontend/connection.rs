@@ -137,23 +137,8 @@ impl ClientConnection {
         let taking_part = self.backend.joined.is_some();
         self.bind_account();
         loop {
-            Box::pin(self.apply_lease_state()).await;
-            match self.output(&mut working).await {
-                OutputRound::Closed(closing) => return SessionExit::Closed(closing),
-                OutputRound::Broken(error) => return SessionExit::Closed(broken(&error)),
-                OutputRound::Drained => {
-                    self.session.handle(time::now(), Input::Drained);
-                    continue;
-                }
-                OutputRound::Quiet => {}
-                OutputRound::Switch(switch, unread, reply) => {
-                    self.report(last_input);
-                    if let Some(exit) = Box::pin(self.switch(switch, unread, reply)).await {
-                        return exit;
-                    }
-                    self.session.handle(time::now(), Input::Drained);
-                    continue;
-                }
+            if let Some(exit) = Box::pin(self.drain_output(&mut working, last_input)).await {
+                return exit;
             }
             self.report(last_input);
             if working.is_empty() {
@@ -215,6 +200,30 @@ impl ClientConnection {
                     SessionSignal::Handover(handover) => self.prepare_handover(handover),
                 },
             }
+        }
+    }
+
+    /// Processes the session's output until it has no more. Returns `Some` if the session leaves the local loop.
+    async fn drain_output(
+        &mut self,
+        working: &mut FuturesUnordered<BackendFuture>,
+        last_input: Instant,
+    ) -> Option<SessionExit> {
+        loop {
+            self.apply_lease_state().await;
+            match self.output(working).await {
+                OutputRound::Closed(closing) => return Some(SessionExit::Closed(closing)),
+                OutputRound::Broken(error) => return Some(SessionExit::Closed(broken(&error))),
+                OutputRound::Drained => {}
+                OutputRound::Quiet => return None,
+                OutputRound::Switch(switch, unread, reply) => {
+                    self.report(last_input);
+                    if let Some(exit) = Box::pin(self.switch(switch, unread, reply)).await {
+                        return Some(exit);
+                    }
+                }
+            }
+            self.session.handle(time::now(), Input::Drained);
         }
     }
 

@@ -340,7 +340,7 @@ async fn serve_connection(
     if protocol.implicit_tls {
         let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
         let encrypted = tokio::select! {
-            encrypted = stream.encrypt(acceptor, HANDSHAKE.min(front.login_timeout)) => encrypted,
+            encrypted = Box::pin(stream.encrypt(acceptor, HANDSHAKE.min(front.login_timeout))) => encrypted,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
         if let Err(error) = encrypted {

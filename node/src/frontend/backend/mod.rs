@@ -100,7 +100,7 @@ pub struct Backend {
     pub(crate) services: Arc<Services>,
     facts: LoginContext,
     pub joined: Option<SessionAccount>,
-    exchange: Option<SaslExchange>,
+    exchange: Option<Box<SaslExchange>>,
     incoming: Option<Incoming>,
     recipients: Vec<UserRecord>,
     maildrop: Option<MaildropGuard>,
@@ -156,7 +156,7 @@ pub enum BackendStep {
 }
 
 /// The message that a session is reading. The body keeps the read position.
-pub type OpenBody = (MailboxId, EntryId, Body);
+pub type OpenBody = (MailboxId, EntryId, Box<Body>);
 
 pub type BackendFuture = BoxFuture<'static, (Ticket, BackendStep)>;
 
@@ -346,7 +346,7 @@ impl Backend {
                 let (exchange, progress) = *state;
                 match progress {
                     SaslProgress::Challenge(challenge) => {
-                        self.exchange = Some(exchange);
+                        self.exchange = Some(Box::new(exchange));
                         Ok(BackendReply::Sasl(challenge))
                     }
                     SaslProgress::Finished(checked) => self.finish_login(ticket, checked),
@@ -377,7 +377,7 @@ impl Backend {
     }
 
     fn sasl_response(&mut self, ticket: Ticket, response: Vec<u8>) -> Option<BackendFuture> {
-        let Some(mut exchange) = self.exchange.take() else {
+        let Some(mut exchange) = self.exchange.take().map(|exchange| *exchange) else {
             return Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)));
         };
         let auth = Arc::clone(&self.services.auth);

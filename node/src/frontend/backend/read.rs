@@ -130,7 +130,7 @@ impl Backend {
             Read::Octets { mailbox, message, offset, length } => {
                 let body =
                     self.open_body.take().filter(|(at, entry, _)| *at == mailbox && *entry == message.entry);
-                let body = body.map(|(_, _, body)| body);
+                let body = body.map(|(_, _, body)| *body);
                 Box::pin(async move {
                     // The client may already have part of this message, so wait for the volume instead of
                     // failing.
@@ -181,7 +181,7 @@ fn read_octets(
     match body.read_wire(offset, length as usize) {
         // An idle session must not keep the buffers of a decompressor.
         Ok(octets) if offset + u64::from(length) >= message.wire_size => (Ok(octets.into()), None),
-        Ok(octets) => (Ok(octets.into()), Some((mailbox, message.entry, body))),
+        Ok(octets) => (Ok(octets.into()), Some((mailbox, message.entry, Box::new(body)))),
         Err(error) => (Err(ReadFailed::Failed(error.to_string())), None),
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::time;
@@ -76,7 +76,7 @@ impl Pool {
         let mut queue = self.shared.queue.lock();
         if !queue.closed {
             queue.jobs.push_back(job);
-            self.shared.wake(&mut queue);
+            self.shared.wake(queue);
         }
     }
 
@@ -85,7 +85,7 @@ impl Pool {
         let mut queue = self.shared.queue.lock();
         queue.later.push((time::now() + wait, job));
         // Wake an idle thread, so that it recomputes its timeout.
-        self.shared.wake(&mut queue);
+        self.shared.wake(queue);
     }
 
     /// Runs a closure on the pool. The receiver fails if the closure panics or the pool has stopped.
@@ -130,16 +130,17 @@ impl Drop for Pool {
 
 impl Shared {
     /// Wakes a thread. Starts another if the idle ones cannot cover the queued jobs and the timer for delayed
-    /// jobs.
-    fn wake(self: &Arc<Self>, queue: &mut Queue) {
+    /// jobs. The lock is released first, so that the thread does not have to wait for it.
+    fn wake(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>) {
         let wanted = queue.jobs.len() + usize::from(!queue.later.is_empty());
         if wanted > queue.idle
             && queue.threads.len() < self.threads_max
             && !queue.closed
-            && let Err(error) = self.start_thread(queue)
+            && let Err(error) = self.start_thread(&mut queue)
         {
             tracing::error!(%error, "cannot start another worker thread; jobs will wait for the existing ones");
         }
+        drop(queue);
         self.filled.notify_one();
     }
 
@@ -198,10 +199,11 @@ fn work(shared: &Arc<Shared>) {
             }
             queue.idle -= 1;
         };
-        if !queue.jobs.is_empty() || !queue.later.is_empty() {
-            shared.wake(&mut queue);
+        if queue.jobs.is_empty() && queue.later.is_empty() {
+            drop(queue);
+        } else {
+            shared.wake(queue);
         }
-        drop(queue);
         job.run();
     }
 }

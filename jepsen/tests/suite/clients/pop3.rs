@@ -35,21 +35,22 @@ struct Getmail {
 impl Getmail {
     fn new(server: &Server, attempt: u32) -> anyhow::Result<Self> {
         let home = server.dir().join(format!("getmail{attempt}"));
-        let out = home.join("Maildir");
-        for part in ["cur", "new", "tmp"] {
-            fs::create_dir_all(out.join(part))?;
-        }
+        let out = home.join("mail");
+        fs::create_dir_all(&out)?;
+        // The delivery agent sleeps first, so that getmail is waiting for it when it exits.
+        fs::write(home.join("deliver"), format!("sleep 0.05\ncat > \"$(mktemp -p '{}')\"\n", out.display()))?;
         let config = format!(
             "[retriever]\ntype = SimplePOP3Retriever\nserver = 127.0.0.1\nport = {port}\nusername = {user}\n\
-             password = {password}\ntimeout = 15\n[destination]\ntype = Maildir\npath = {out}/\n[options]\n\
+             password = {password}\ntimeout = 15\n[destination]\ntype = MDA_external\npath = /bin/sh\n\
+             arguments = (\"{home}/deliver\",)\n[options]\n\
              delivered_to = false\nreceived = false\nread_all = false\ndelete = false\nverbose = 0\n",
             port = server.ports().pop3.port(),
             user = user(0),
             password = password(0),
-            out = out.display(),
+            home = home.display(),
         );
         fs::write(home.join("getmailrc"), config)?;
-        for dir in [&home, &out, &out.join("new"), &out.join("cur"), &out.join("tmp")] {
+        for dir in [&home, &out] {
             server.chown(dir)?;
         }
         Ok(Self { home, out })
@@ -65,7 +66,7 @@ impl Getmail {
     /// Returns the retrieved messages, without the Return-Path that getmail prepends.
     fn retrieved(&self) -> anyhow::Result<Vec<Vec<u8>>> {
         let mut taken = Vec::new();
-        for entry in fs::read_dir(self.out.join("new"))? {
+        for entry in fs::read_dir(&self.out)? {
             let bytes = fs::read(entry?.path())?;
             taken.push(bytes.strip_prefix(b"Return-Path: <unknown>\n").unwrap_or(&bytes).to_vec());
         }

@@ -32,13 +32,14 @@ pub fn queue_id(header: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Reads up to white space, a comment, a quote or the `;` before the date.
+/// Reads up to white space, a comment, a quote or the `;` before the date. It also consumes a form feed in
+/// place of a word, which `skip_cfws` does not skip.
 fn word<'a>(cursor: &mut Cursor<'a>) -> &'a [u8] {
     let rest = cursor.rest();
     let ends = |byte: &u8| byte.is_ascii_whitespace() || b"(;\"".contains(byte);
     let end = rest.iter().position(ends).unwrap_or(rest.len());
     let (word, rest) = rest.split_at_checked(end).unwrap_or((rest, b""));
-    cursor.reset(rest);
+    cursor.reset(if word.is_empty() { rest.get(1..).unwrap_or_default() } else { rest });
     word
 }
 
@@ -52,6 +53,16 @@ mod tests {
         assert_eq!(queue_id(postfix).as_deref(), Some(&b"4X1y2z"[..]));
         let exim = b"Received: from localhost by x with local (Exim 4.96)\r\n (envelope-from <a@b>) id 1rKabc-0001xY-2z for u@x; Mon, 1 Jan 2024 00:00:00 +0000\r\n";
         assert_eq!(queue_id(exim).as_deref(), Some(&b"1rKabc-0001xY-2z"[..]));
+    }
+
+    #[test]
+    fn no_byte_in_the_field_stops_the_scan() {
+        assert_eq!(queue_id(b"Received: from a\x0cb \x0c by c id 4X; date\r\n").as_deref(), Some(&b"4X"[..]));
+        for byte in 0..=u8::MAX {
+            let found =
+                queue_id(&[b"Received: from a", &[byte, b' ', byte][..], b" by c id 4X\r\n"].concat());
+            assert_eq!(found.is_some(), !b"(;".contains(&byte), "{byte}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Fuzzes the reader of the field cache. The assertions are in `exercise::cache`.
+//! Fuzzes the reader of the field cache. The assertions are in `fuzz::cache`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the IMAP codec. The assertions are in `exercise::imap`.
+//! Fuzzes the IMAP codec. The assertions are in `fuzz::imap`.
 
 #![no_main]
 

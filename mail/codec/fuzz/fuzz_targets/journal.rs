@@ -1,4 +1,4 @@
-//! Fuzzes the reader of journal segments. The assertions are in `exercise::journal`.
+//! Fuzzes the reader of journal segments. The assertions are in `fuzz::journal`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the LMTP codec. The assertions are in `exercise::lmtp`.
+//! Fuzzes the LMTP codec. The assertions are in `fuzz::lmtp`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the ManageSieve codec. The assertions are in `exercise::managesieve`.
+//! Fuzzes the ManageSieve codec. The assertions are in `fuzz::managesieve`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the MIME parser. The assertions are in `exercise::message`.
+//! Fuzzes the MIME parser. The assertions are in `fuzz::message`.
 
 #![no_main]
 

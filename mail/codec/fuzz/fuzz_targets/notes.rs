@@ -1,4 +1,4 @@
-//! Fuzzes the readers of the bookkeeping files of a store. The assertions are in `exercise::notes`.
+//! Fuzzes the readers of the bookkeeping files of a store. The assertions are in `fuzz::notes`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the reader of account page files. The assertions are in `exercise::pages`.
+//! Fuzzes the reader of account page files. The assertions are in `fuzz::pages`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the POP3 codec. The assertions are in `exercise::pop3`.
+//! Fuzzes the POP3 codec. The assertions are in `fuzz::pop3`.
 
 #![no_main]
 

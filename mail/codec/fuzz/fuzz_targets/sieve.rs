@@ -1,4 +1,4 @@
-//! Fuzzes the Sieve compiler and interpreter. The assertions are in `exercise::script`. The first NUL in the
+//! Fuzzes the Sieve compiler and interpreter. The assertions are in `fuzz::script`. The first NUL in the
 //! input separates the script from the message.
 
 #![no_main]

@@ -1,4 +1,4 @@
-//! Fuzzes the reader of stored account state. The assertions are in `exercise::state`.
+//! Fuzzes the reader of stored account state. The assertions are in `fuzz::state`.
 
 #![no_main]
 

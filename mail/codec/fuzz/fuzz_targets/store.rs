@@ -1,4 +1,4 @@
-//! Fuzzes the reader of each file in a store. The assertions are in `exercise::store`.
+//! Fuzzes the reader of each file in a store. The assertions are in `fuzz::store`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the passwd-file parser. The assertions are in `exercise::passwd_file`.
+//! Fuzzes the passwd-file parser. The assertions are in `fuzz::passwd_file`.
 
 #![no_main]
 

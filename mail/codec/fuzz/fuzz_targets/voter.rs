@@ -1,4 +1,4 @@
-//! Fuzzes the reader of each file of the coordination service. The assertions are in `exercise::voter`.
+//! Fuzzes the reader of each file of the coordination service. The assertions are in `fuzz::voter`.
 
 #![no_main]
 

@@ -8,6 +8,7 @@ pub mod admin;
 pub mod coordination;
 pub mod peer;
 pub mod pki;
+mod read_ahead;
 pub mod relay;
 pub mod replication;
 mod revocation;

@@ -29,6 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Server, Uri};
 
+use crate::read_ahead::ReadAhead;
 use crate::revocation::RevocableStream;
 use crate::tls::{ALPN, EDGE_ALPN, Handshaker, NodeTls, TUNNEL_ALPN, identity_of, server_name};
 use crate::{PeerIdentity, tunnel};
@@ -105,7 +106,7 @@ impl From<io::Error> for PeerHandshakeError {
 
 /// An incoming connection from an authenticated peer.
 pub struct PeerStream {
-    stream: RevocableStream<tokio_rustls::server::TlsStream<TcpStream>>,
+    stream: RevocableStream<tokio_rustls::server::TlsStream<ReadAhead<TcpStream>>>,
     identity: PeerIdentity,
     wants_passage: bool,
 }
@@ -128,7 +129,7 @@ pub async fn accept(
 ) -> Result<PeerStream, PeerHandshakeError> {
     // Frames are written whole, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
-    let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.with.accept(stream)).await;
+    let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.with.accept(ReadAhead::new(stream))).await;
     let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
     let (_, session) = stream.get_ref();
     let wants_passage = session.alpn_protocol() == Some(TUNNEL_ALPN);
@@ -436,13 +437,16 @@ pub trait PeerTransport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerTransport for T {}
 
+/// A connection to an authenticated peer.
+pub(crate) type OutgoingStream<T> = RevocableStream<tokio_rustls::client::TlsStream<ReadAhead<T>>>;
+
 type Dialled = TokioIo<Box<dyn PeerTransport>>;
 
 #[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
 async fn dial(
     connector: &Handshaker<TlsConnector>,
     address: &str,
-) -> io::Result<RevocableStream<tokio_rustls::client::TlsStream<TcpStream>>> {
+) -> io::Result<OutgoingStream<TcpStream>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     connect_tls(connector, stream, ALPN).await
@@ -452,9 +456,9 @@ pub(crate) async fn connect_tls<T: AsyncRead + AsyncWrite + Unpin>(
     connector: &Handshaker<TlsConnector>,
     stream: T,
     alpn: &[u8],
-) -> io::Result<RevocableStream<tokio_rustls::client::TlsStream<T>>> {
+) -> io::Result<OutgoingStream<T>> {
     let name = server_name().map_err(io::Error::other)?;
-    let shaken = connector.with.connect(name, stream).await;
+    let shaken = connector.with.connect(name, ReadAhead::new(stream)).await;
     let stream = shaken.map_err(|error| io::Error::other(PeerHandshakeError::from(error)))?;
     let (_, session) = stream.get_ref();
     if session.alpn_protocol() != Some(alpn) {

@@ -14,8 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::PeerIdentity;
-use crate::peer::{CONNECT_TIMEOUT, Channels, PeerStream, connect_tls};
-use crate::revocation::RevocableStream;
+use crate::peer::{CONNECT_TIMEOUT, Channels, OutgoingStream, PeerStream, connect_tls};
 use crate::tls::{NodeTls, TUNNEL_ALPN};
 
 /// The gateway's first byte when it has reached the target.
@@ -25,7 +24,7 @@ const TUNNEL_REFUSED: u8 = 0;
 const SETUP_TIMEOUT: Duration = Duration::from_millis(2000);
 
 /// A connection to a gateway that forwards to the target node.
-pub(crate) type TunnelStream = RevocableStream<tokio_rustls::client::TlsStream<TcpStream>>;
+pub(crate) type TunnelStream = OutgoingStream<TcpStream>;
 
 /// Acts as the gateway: forwards bytes between `peer` and the node that it names until they close. Fails if
 /// the target is not allowed or unreachable.

@@ -114,10 +114,12 @@ impl ClientConnection {
     /// `upstream` is set if another node has the session already.
     pub async fn run(mut self: Box<Self>, mut upstream: Option<Box<ProxyUpstream>>) -> CloseReason {
         loop {
-            if let Some(upstream) = upstream.take()
-                && let Some(closing) = Box::pin(self.proxy(*upstream)).await
-            {
-                return closing;
+            if let Some(upstream) = upstream.take() {
+                if let Some(closing) = Box::pin(self.proxy(*upstream)).await {
+                    return closing;
+                }
+            } else {
+                self.bind_account();
             }
             match self.serve_locally().await {
                 SessionExit::Closed(closing) => return closing,
@@ -127,7 +129,7 @@ impl ClientConnection {
         }
     }
 
-    /// Runs the session on this node until it closes or moves.
+    /// Runs the session on this node until it closes or moves. An account that it has joined must be bound.
     async fn serve_locally(&mut self) -> SessionExit {
         let mut working = FuturesUnordered::<BackendFuture>::new();
         let mut changes: Option<watch::Receiver<_>> = None;
@@ -135,7 +137,6 @@ impl ClientConnection {
         let mut last_input = time::now();
         self.backend.may_unauthenticate = self.resuming.connection.may_unauthenticate;
         let taking_part = self.backend.joined.is_some();
-        self.bind_account();
         loop {
             if let Some(exit) = Box::pin(self.drain_output(&mut working, last_input)).await {
                 return exit;
@@ -396,8 +397,13 @@ impl ClientConnection {
                 self.unauthenticate(&unread);
                 None
             }
-            ProxyOutcome::Local(resumed) => {
+            ProxyOutcome::Local(resumed, unread) => {
                 self.replace(*resumed);
+                // Input starts commands, so the session must first learn whether its account is moving again.
+                self.bind_account();
+                if !unread.is_empty() {
+                    self.session.handle(time::now(), Input::Received(&unread));
+                }
                 None
             }
         }

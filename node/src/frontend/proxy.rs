@@ -22,7 +22,7 @@ use model::ownership::OwnerNode;
 use rpc::relay::{Login, MovedSession, Pipe, PipeStatus, RelayEndRequest, RelayOpen};
 use session::export::SessionExport;
 use session::imap::boundary::Boundary;
-use session::{CloseReason, Connection, Input};
+use session::{CloseReason, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 
@@ -33,7 +33,7 @@ use crate::frontend::stream::Stream;
 use crate::time;
 
 /// Maximum size of one read.
-const READ_BYTES: usize = 32 * 1024;
+const READ_BYTES: usize = 64 * 1024;
 /// Time for a kicked session to send its final output before it is disconnected.
 const END_GRACE: Duration = Duration::from_secs(5);
 
@@ -60,8 +60,8 @@ pub struct ProxySession<'a> {
 /// How proxying ended.
 pub enum ProxyOutcome {
     Closed(CloseReason),
-    /// The account has moved to this node.
-    Local(Box<ResumedSession>),
+    /// The account has moved to this node. The session has not received the input that comes with it.
+    Local(Box<ResumedSession>, Bytes),
     /// The client sent UNAUTHENTICATE. The reply has yet to be written.
     Unauthenticated {
         reply: Bytes,
@@ -137,7 +137,7 @@ impl ProxySession<'_> {
                 Event::Ended(RelayEnd::Owner(PipeStatus::Moved(moved))) => {
                     match self.follow_handover(moved, &mut flows).await {
                         Ok(None) => end = self.moved_meanwhile(),
-                        Ok(Some(resumed)) => return ProxyOutcome::Local(Box::new(resumed)),
+                        Ok(Some(local)) => return local,
                         Err(closing) => return ProxyOutcome::Closed(closing),
                     }
                 }
@@ -208,12 +208,12 @@ impl ProxySession<'_> {
         self.resuming.services.router.owner(account) == OwnerNode::Node(node)
     }
 
-    /// Resumes the session at the new owner after a handover. Returns the session if that is this node.
+    /// Resumes the session at the new owner after a handover. Returns an outcome if that is this node.
     async fn follow_handover(
         &mut self,
         moved: MovedSession,
         flows: &mut ProxyFlows,
-    ) -> Result<Option<ResumedSession>, CloseReason> {
+    ) -> Result<Option<ProxyOutcome>, CloseReason> {
         let MovedSession { export, mut unread, compress, .. } = moved;
         if compress {
             self.stream
@@ -254,13 +254,9 @@ impl ProxySession<'_> {
                     .map_err(super::resume::NotResumed::Export)
                     .and_then(|export| self.resuming.resume(account, user, &export));
                 match resumed {
-                    Ok(mut resumed) => {
-                        for bytes in [unread, std::mem::take(&mut flows.up.pending)] {
-                            if !bytes.is_empty() {
-                                resumed.session.handle(time::now(), Input::Received(&bytes));
-                            }
-                        }
-                        return Ok(Some(resumed));
+                    Ok(resumed) => {
+                        let unread = [unread, std::mem::take(&mut flows.up.pending)].concat();
+                        return Ok(Some(ProxyOutcome::Local(Box::new(resumed), unread.into())));
                     }
                     Err(why) => why.to_string(),
                 }

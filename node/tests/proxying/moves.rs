@@ -114,6 +114,10 @@ fn commands_that_are_sent_during_moves_are_answered_once_and_in_order() {
         site.relocate(ADA, to);
         std::thread::sleep(Duration::from_millis(100));
     }
+    // These moves start while the sessions are still resuming from the one before.
+    for to in [1, 2].repeat(5) {
+        site.relocate(ADA, to);
+    }
     stop.store(true, Ordering::Relaxed);
     for client in clients {
         assert!(client.join().unwrap() > 0);

@@ -5,15 +5,16 @@
 //!   take.
 //! - A job is queued at most once, and not while it runs. It therefore needs no lock against itself.
 //! - The pool never waits for async tasks.
+//! - A job goes to the thread that worked last, whose stack and heap are still in the processor's caches.
 
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::time;
@@ -42,7 +43,6 @@ struct Shared {
     name: &'static str,
     threads_max: usize,
     queue: Mutex<Queue>,
-    filled: Condvar,
 }
 
 #[derive(Default)]
@@ -53,6 +53,8 @@ struct Queue {
     threads: Vec<JoinHandle<()>>,
     /// The number of threads waiting for a job.
     idle: usize,
+    /// The idle threads that have not been woken yet. The last one worked most recently.
+    parked: Vec<Thread>,
     closed: bool,
 }
 
@@ -65,7 +67,7 @@ impl Pool {
 
     /// Threads that a job starts inherit the priority, so a job must not queue work in a pool of higher priority.
     pub fn with_priority(name: &'static str, threads_max: usize, priority: Priority) -> io::Result<Self> {
-        let shared = Shared { name, priority, threads_max, queue: Mutex::default(), filled: Condvar::new() };
+        let shared = Shared { name, priority, threads_max, queue: Mutex::default() };
         let shared = Arc::new(shared);
         shared.start_thread(&mut shared.queue.lock())?;
         Ok(Self { shared })
@@ -108,10 +110,9 @@ impl Pool {
     pub fn stop(&self) {
         let threads = {
             let mut queue = self.shared.queue.lock();
-            queue.closed = true;
+            queue.close();
             std::mem::take(&mut queue.threads)
         };
-        self.shared.filled.notify_all();
         for thread in threads {
             if thread.join().is_err() {
                 tracing::error!("a worker thread died; its work will be recovered at the next start");
@@ -123,8 +124,7 @@ impl Pool {
 /// Closes the queue, so that threads exit once they are idle.
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.shared.queue.lock().closed = true;
-        self.shared.filled.notify_all();
+        self.shared.queue.lock().close();
     }
 }
 
@@ -140,14 +140,15 @@ impl Shared {
         {
             tracing::error!(%error, "cannot start another worker thread; jobs will wait for the existing ones");
         }
+        let woken = queue.parked.pop();
         drop(queue);
-        self.filled.notify_one();
+        woken.iter().for_each(Thread::unpark);
     }
 
     fn start_thread(self: &Arc<Self>, queue: &mut Queue) -> io::Result<()> {
         let shared = Arc::clone(self);
         let name = format!("{}-{}", self.name, queue.threads.len());
-        queue.threads.push(std::thread::Builder::new().name(name).spawn(move || work(&shared))?);
+        queue.threads.push(thread::Builder::new().name(name).spawn(move || work(&shared))?);
         Ok(())
     }
 }
@@ -164,6 +165,11 @@ impl Job for Once {
 }
 
 impl Queue {
+    fn close(&mut self) {
+        self.closed = true;
+        self.parked.iter().for_each(Thread::unpark);
+    }
+
     /// Moves due jobs to the run queue. Returns the time until the next delayed job is due.
     fn take_due(&mut self, now: Instant) -> Option<Duration> {
         let (due, later) = std::mem::take(&mut self.later).into_iter().partition(|(at, _)| *at <= now);
@@ -180,6 +186,7 @@ fn work(shared: &Arc<Shared>) {
         // This fails only if the whole node runs at a still lower priority.
         let _ = rustix::process::setpriority_process(None, shared.priority as i32);
     }
+    let this = thread::current();
     loop {
         let mut queue = shared.queue.lock();
         let job = loop {
@@ -191,12 +198,10 @@ fn work(shared: &Arc<Shared>) {
                 return;
             }
             queue.idle += 1;
-            match wait {
-                None => shared.filled.wait(&mut queue),
-                Some(wait) => {
-                    shared.filled.wait_for(&mut queue, wait);
-                }
-            }
+            queue.parked.push(this.clone());
+            MutexGuard::unlocked(&mut queue, || wait.map_or_else(thread::park, thread::park_timeout));
+            // After a timeout, the thread is still listed.
+            queue.parked.retain(|parked| parked.id() != this.id());
             queue.idle -= 1;
         };
         if queue.jobs.is_empty() && queue.later.is_empty() {
@@ -220,6 +225,21 @@ mod tests {
         fn run(self: Arc<Self>) {
             self.1.send(self.0).unwrap();
         }
+    }
+
+    #[test]
+    fn jobs_that_do_not_overlap_run_on_one_thread() {
+        let (pool, barrier) = (Pool::start("test", 3).unwrap(), Arc::new(std::sync::Barrier::new(3)));
+        for done in [(); 3].map(|()| Arc::clone(&barrier)).map(|barrier| pool.once(move || barrier.wait())) {
+            done.blocking_recv().unwrap();
+        }
+        let threads = [(); 5].map(|()| {
+            while pool.shared.queue.lock().parked.len() < 3 {
+                thread::yield_now();
+            }
+            pool.once(|| thread::current().id()).blocking_recv().unwrap()
+        });
+        assert_eq!(threads, [threads[0]; 5]);
     }
 
     #[test]

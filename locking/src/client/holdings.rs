@@ -10,18 +10,20 @@
 //!   it is known to have stayed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use model::Epoch;
 use parking_lot::Mutex;
 
-use crate::command::{BUCKETS, Bucket, GrantedRange, SessionId};
+use crate::command::{BUCKETS, Bucket, GrantedRange, NodeId, SessionId};
 use crate::raft::machine::AffectedBuckets;
-use crate::state::State;
+use crate::state::{Holder, State};
 
 pub(super) struct Holdings {
     /// Epoch of each bucket, or 0 if it is not held. Written only while `session` is locked.
     epochs: Box<[AtomicU64]>,
+    /// The number of held buckets.
+    count: AtomicUsize,
     session: Mutex<HoldingSession>,
     /// Number of groups that store buckets. A bucket belongs to the one at index `bucket % shards`.
     shards: usize,
@@ -31,12 +33,20 @@ struct HoldingSession {
     session: SessionId,
     /// Buckets that are being released, each with the epoch that is ending.
     releasing: BTreeMap<Bucket, Epoch>,
+    /// Buckets that the applied map shows as draining from this session, each with its target node.
+    draining: BTreeMap<Bucket, NodeId>,
+}
+
+impl HoldingSession {
+    fn new(session: SessionId) -> Self {
+        Self { session, releasing: BTreeMap::new(), draining: BTreeMap::new() }
+    }
 }
 
 impl Holdings {
     pub(super) fn new(session: SessionId, shards: usize) -> Self {
         let epochs = (0..BUCKETS).map(|_| AtomicU64::new(0)).collect();
-        Self { epochs, session: Mutex::new(HoldingSession { session, releasing: BTreeMap::new() }), shards }
+        Self { epochs, count: AtomicUsize::new(0), session: Mutex::new(HoldingSession::new(session)), shards }
     }
 
     fn load(&self, bucket: Bucket) -> u64 {
@@ -44,6 +54,8 @@ impl Holdings {
     }
 
     fn store(&self, bucket: Bucket, epoch: u64) {
+        let count = self.count() + usize::from(epoch != 0) - usize::from(self.load(bucket) != 0);
+        self.count.store(count, Ordering::Relaxed);
         self.epochs[usize::from(bucket)].store(epoch, Ordering::Release);
     }
 
@@ -52,7 +64,11 @@ impl Holdings {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.epochs.iter().filter(|epoch| epoch.load(Ordering::Relaxed) != 0).count()
+        self.count.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn draining(&self) -> Vec<(Bucket, NodeId)> {
+        self.session.lock().draining.iter().map(|(bucket, to)| (*bucket, *to)).collect()
     }
 
     /// Records a grant to `session`. Ignored if that session has since been replaced.
@@ -87,6 +103,10 @@ impl Holdings {
 
     fn sync_bucket(&self, holder: &mut HoldingSession, bucket: Bucket, state: &State) {
         let (found, known) = (state.bucket(bucket), self.load(bucket));
+        match found.holder {
+            Holder::Draining(owner, to) if owner == holder.session => holder.draining.insert(bucket, to),
+            Holder::Draining(..) | Holder::Owned(_) | Holder::Free => holder.draining.remove(&bucket),
+        };
         let ours = found.session() == Some(holder.session) && state.is_live(holder.session);
         if ours && holder.releasing.get(&bucket) == Some(&found.epoch) {
             return;
@@ -118,7 +138,7 @@ impl Holdings {
     /// buckets that are already assigned to the new session.
     pub(super) fn reset(&self, session: SessionId) {
         let mut holder = self.session.lock();
-        *holder = HoldingSession { session, releasing: BTreeMap::new() };
+        *holder = HoldingSession::new(session);
         (0..=Bucket::MAX).for_each(|bucket| self.store(bucket, 0));
     }
 }

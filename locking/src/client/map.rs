@@ -139,14 +139,7 @@ impl Locking {
 
     /// The draining buckets of this node's session, each with its target node.
     pub fn pending_handovers(&self) -> Vec<(Bucket, NodeId)> {
-        let session = self.session();
-        let mut wanted = Vec::new();
-        self.0.each_bucket(|state, bucket| match state.bucket(bucket).holder {
-            Holder::Draining(owner, to) if owner == session => wanted.push((bucket, to)),
-            Holder::Draining(..) | Holder::Owned(_) | Holder::Free => {}
-        });
-        wanted.sort_unstable();
-        wanted
+        self.0.holdings.draining()
     }
 
     /// The buckets that this node can transfer in bulk. Returns `None` unless the node is draining or far

@@ -388,7 +388,12 @@ impl Locking {
 
     /// Reads a witness linearizably (L-SM3). Returns `None` for a new account.
     pub async fn read_witness(&self, bucket: Bucket, subkey: &Subkey) -> Result<Option<Witness>, NoAnswer> {
-        self.0.shard(bucket).voter.read_barrier().await?;
+        let voter = &self.0.shard(bucket).voter;
+        // The only member of a site on a private volume applies every entry before anyone learns its result.
+        let is_alone = self.has_local_witnesses() && voter.reader().membership().nodes().count() == 1;
+        if !is_alone || voter.is_stopped() {
+            voter.read_barrier().await?;
+        }
         Ok(self.known_witness(bucket, subkey))
     }
 

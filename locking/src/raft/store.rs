@@ -148,6 +148,8 @@ pub struct LogStore {
     contents: Arc<Mutex<Contents>>,
     writer: Sender<Operation>,
     store: u64,
+    /// The encoded commit index, until it is sent to the writer together with the next operation.
+    unsent_commit: Option<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -208,7 +210,7 @@ impl LogStore {
         let store = log.store();
         let (writer, thread) =
             log.run().map_err(|error| nfs_compat::Error::new("start a thread for", directory, error))?;
-        Ok((Self { contents: Arc::new(Mutex::new(contents)), writer, store }, thread))
+        Ok((Self { contents: Arc::new(Mutex::new(contents)), writer, store, unsent_commit: None }, thread))
     }
 
     pub fn reader(&self) -> LogReader {
@@ -220,12 +222,20 @@ impl LogStore {
         self.store
     }
 
-    fn send(&self, kind: Kind, records: Vec<(u64, Vec<u8>)>, done: Option<LogCallback>) -> io::Result<()> {
+    fn send(
+        &mut self,
+        kind: Kind,
+        records: Vec<(u64, Vec<u8>)>,
+        done: Option<LogCallback>,
+    ) -> io::Result<()> {
+        if let Some(committed) = self.unsent_commit.take() {
+            self.send(Kind::Committed, vec![(0, committed)], None)?;
+        }
         let sent = self.writer.send(Operation { kind, records, done });
         sent.map_err(|_| io::Error::other("the log writer thread has exited"))
     }
 
-    async fn write(&self, kind: Kind, index: u64, payload: Vec<u8>) -> io::Result<()> {
+    async fn write(&mut self, kind: Kind, index: u64, payload: Vec<u8>) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         let done: LogCallback = Box::new(move |result| {
             // The caller may have been cancelled. The record is written regardless.
@@ -269,7 +279,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.contents.lock().committed = committed;
         // The commit index only speeds up a restart, so it can wait for the next fsync.
-        self.send(Kind::Committed, vec![(0, coding::encode(&committed)?)], None)
+        self.unsent_commit = Some(coding::encode(&committed)?);
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {

@@ -46,7 +46,7 @@ pub mod usage;
 pub mod virtuals;
 pub mod witness;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -78,6 +78,7 @@ use crate::accounts::quota::AccountQuota;
 use crate::accounts::sieve_lock::SieveLocks;
 use crate::accounts::takeovers::{TakeOver, TakeOvers};
 use crate::accounts::usage::AccountActivity;
+use crate::cluster::departures::any_account;
 use crate::descriptors::AccountSlots;
 use crate::pool::{Job, Pool};
 use crate::telemetry::metrics::Metrics;
@@ -165,7 +166,8 @@ pub struct Registry {
 
 #[derive(Default)]
 struct Accounts {
-    open: HashMap<AccountId, Arc<Account>>,
+    /// An id starts with its bucket, so the accounts of a bucket are adjacent.
+    open: BTreeMap<AccountId, Arc<Account>>,
     /// Buckets that are being handed over. No account is opened in them.
     moving: BTreeSet<u16>,
 }
@@ -329,7 +331,8 @@ impl Registry {
 
 impl Accounts {
     fn in_bucket(&self, bucket: u16) -> Vec<Arc<Account>> {
-        self.open.values().filter(|account| account.id.bucket() == bucket).cloned().collect()
+        let from_first = self.open.range(any_account(bucket)..).map(|(_, account)| account);
+        from_first.take_while(|account| account.id.bucket() == bucket).cloned().collect()
     }
 }
 

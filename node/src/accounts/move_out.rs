@@ -106,7 +106,9 @@ impl Registry {
             let mut accounts = self.open.lock();
             accounts.moving.remove(&bucket);
             let gone = accounts.in_bucket(bucket);
-            accounts.open.retain(|id, _| id.bucket() != bucket);
+            for account in &gone {
+                accounts.open.remove(&account.id);
+            }
             gone
         };
         gone.iter().for_each(|account| account.mark_moved());

@@ -109,7 +109,7 @@ impl Departures {
     }
 }
 
-/// An arbitrary account id in `bucket`, for ownership lookups. All accounts in a bucket have the same owner.
+/// The lowest account id in `bucket`, for ownership lookups. All accounts in a bucket have the same owner.
 pub fn any_account(bucket: u16) -> AccountId {
     let mut bytes = [0; AccountId::BYTES];
     bytes[..2].copy_from_slice(&bucket.to_be_bytes());

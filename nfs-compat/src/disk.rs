@@ -97,6 +97,8 @@ impl DiskFs {
         options: &OpenOptions,
     ) -> Result<Box<dyn File>> {
         let file = with_retries(|| options.open(path)).map_err(|error| Error::new(operation, path, error))?;
+        // Reading old mail would otherwise write each file's inode. Only the file's owner may set the flag.
+        let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
         Ok(Box::new(DiskFile {
             path: path.to_owned(),
             file,
@@ -491,6 +493,15 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn reading_a_file_leaves_its_access_time() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "mail").unwrap();
+        file.as_file().set_times(fs::FileTimes::new().set_accessed(UNIX_EPOCH)).unwrap();
+        assert_eq!(DiskFs::new().read(file.path(), 10).unwrap(), b"mail");
+        assert_eq!(fs::metadata(&file).unwrap().accessed().unwrap(), UNIX_EPOCH);
+    }
 
     #[test]
     fn estale_is_retried_three_times_and_then_returned() {

@@ -68,8 +68,12 @@ impl DecodedMessage {
 
     /// Returns whether the file starts with the magic of encryption, and whether with that of compression.
     pub(crate) fn sniff(file: &dyn File) -> Result<(bool, bool)> {
-        let first = read_at(file, 0, MAGIC_BYTES_MAX)?;
-        Ok((first.starts_with(crypt::MAGIC), CompressionFormat::of(&first).is_some()))
+        Ok(Self::sniff_start(&read_at(file, 0, MAGIC_BYTES_MAX)?))
+    }
+
+    /// Like [`Self::sniff`], for the first bytes of a file.
+    pub(crate) fn sniff_start(start: &[u8]) -> (bool, bool) {
+        (start.starts_with(crypt::MAGIC), CompressionFormat::of(start).is_some())
     }
 
     /// Opens a range in which Roost stored a message of `size` bytes.

@@ -9,8 +9,12 @@ use nfs_compat::{File, Result};
 use super::{Maildir, filename};
 use crate::body::Body;
 use crate::dovecot::DecodedMessage;
+use crate::dovecot::dbox::read_at;
 use crate::format::dbox::is_unmounted;
 use crate::format::examine;
+
+/// A file up to this size is read whole by the call that detects its encoding.
+const FIRST_READ_BYTES: u64 = 16 << 10;
 
 impl Maildir {
     /// Wraps a message file. `measured` is the size and wire size from the journal. Sizes in a foreign name can be wrong.
@@ -19,12 +23,17 @@ impl Maildir {
         let (length, measured) = (metadata.length, measured.or(own.and(named.0.zip(named.1))));
         let size = measured.map(|(size, _)| size);
         let has_plain_length = size.or(named.0) == Some(length);
+        let mut stored = None;
         let is_encoded = !(own.is_some() && has_plain_length) && {
-            let (is_encrypted, is_compressed) = DecodedMessage::sniff(&*file)?;
+            let start = read_at(&*file, 0, length.min(FIRST_READ_BYTES) as usize)?;
+            let (is_encrypted, is_compressed) = DecodedMessage::sniff_start(&start);
+            stored = Some(start).filter(|start| start.len() as u64 == length);
             is_encrypted || is_compressed && !has_plain_length
         };
         if !is_encoded {
-            return Ok(Body::new(file, measured == Some((length, length))).with_size(length));
+            return Ok(Body::new(file, measured == Some((length, length)))
+                .with_size(length)
+                .with_stored(stored));
         }
         let file: Arc<dyn File> = file.into();
         let open = |size| DecodedMessage::of_encoded(Arc::clone(&file), (0, length), size, &self.encoding);

@@ -443,10 +443,7 @@ pub(crate) type OutgoingStream<T> = RevocableStream<tokio_rustls::client::TlsStr
 type Dialled = TokioIo<Box<dyn PeerTransport>>;
 
 #[expect(clippy::disallowed_methods, reason = "this crate opens the connections between nodes")]
-async fn dial(
-    connector: &Handshaker<TlsConnector>,
-    address: &str,
-) -> io::Result<OutgoingStream<TcpStream>> {
+async fn dial(connector: &Handshaker<TlsConnector>, address: &str) -> io::Result<OutgoingStream<TcpStream>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     connect_tls(connector, stream, ALPN).await

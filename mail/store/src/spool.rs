@@ -62,6 +62,15 @@ enum SpoolState {
     Lost(ErrorKind),
 }
 
+impl SpoolState {
+    fn octets(&self) -> Option<Arc<Vec<u8>>> {
+        match self {
+            Self::Octets(octets) => Some(Arc::clone(octets)),
+            Self::Written(..) | Self::Stable | Self::Lost(_) => None,
+        }
+    }
+}
+
 /// The range and checksum of one write.
 #[derive(Clone, Copy)]
 struct WrittenChunk {
@@ -206,10 +215,12 @@ impl Spooled {
 
     /// Returns the message if it is still in memory.
     pub fn octets(&self) -> Option<Arc<Vec<u8>>> {
-        match &*self.held.lock() {
-            SpoolState::Octets(octets) => Some(Arc::clone(octets)),
-            SpoolState::Written(..) | SpoolState::Stable | SpoolState::Lost(_) => None,
-        }
+        self.held.lock().octets()
+    }
+
+    /// Like [`octets`](Self::octets), but returns `None` instead of waiting for a thread that is writing the file.
+    pub fn try_octets(&self) -> Option<Arc<Vec<u8>>> {
+        self.held.try_lock()?.octets()
     }
 
     /// True if [`durable_path`](Self::durable_path) would not wait for the disk. Never blocks.
@@ -417,6 +428,12 @@ impl Spool {
             received: content,
             prefix_size: 0,
         }
+    }
+
+    /// Holds a complete message without any I/O. Returns `None` if the message is too long for that.
+    pub fn in_memory(&self, octets: &[u8]) -> Option<Spooled> {
+        let mut incoming = Some(self.begin()).filter(|incoming| !incoming.would_block(octets.len()))?;
+        incoming.write(octets).and_then(|()| incoming.complete()).ok()
     }
 
     /// Begins a message.

@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use locking::{LeaseState, NodeId, Surplus};
 use model::AccountId;
 use model::ownership::OwnerNode;
+use parking_lot::Mutex;
 use rpc::peer::{Channel, Channels};
 use rpc::relay::{self, Declined, Pipe, RelayOpen, RelayOpenError};
 use tokio::sync::watch;
@@ -160,11 +161,13 @@ pub struct Router {
     metrics: Arc<Metrics>,
     /// True once no more ownership updates will arrive.
     closed: watch::Sender<bool>,
+    /// The nodes that get short messages inline, instead of through the spool (L-CN2).
+    pub(crate) inline_peers: Arc<Mutex<BTreeSet<u8>>>,
 }
 
 impl Router {
     pub fn new(owners: Arc<dyn OwnershipMap>, channels: Option<Channels>, metrics: Arc<Metrics>) -> Self {
-        Self { owners, channels, metrics, closed: watch::Sender::new(false) }
+        Self { owners, channels, metrics, closed: watch::Sender::new(false), inline_peers: Arc::default() }
     }
 
     /// Ends all waits for an owner. Called when the node stops without a quorum, because no more updates will

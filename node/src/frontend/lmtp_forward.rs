@@ -19,7 +19,7 @@ use futures::future::join_all;
 use model::ownership::OwnerNode;
 use model::user::account_id;
 use parking_lot::Mutex;
-use rpc::relay::{self, DeliverError, Envelope, Message, Outcome, RECIPIENTS_MAX, Recipient};
+use rpc::relay::{self, DeliverError, Delivered, Envelope, Message, Outcome, RECIPIENTS_MAX, Recipient};
 use session::refused::{self, LmtpReply};
 use store::spool::Spooled;
 use tokio::sync::oneshot;
@@ -226,7 +226,11 @@ impl Services {
         node: u8,
         group: Vec<RecipientDelivery>,
     ) -> Vec<RecipientDelivery> {
-        if let Err(why) = self.spool_for_transfer(body).await {
+        let inline_peers = &self.router.inline_peers;
+        let inline = body.try_octets().filter(|_| inline_peers.lock().contains(&node));
+        if inline.is_none()
+            && let Err(why) = self.spool_for_transfer(body).await
+        {
             for delivery in group {
                 self.count_delivery("refused");
                 delivery.reply(Err(refused::lmtp(&why)));
@@ -238,7 +242,8 @@ impl Services {
         let sender = group.first().map(|first| first.envelope.sender.to_string());
         let message_id = group.first().map(|first| first.envelope.message_id.to_string()).unwrap_or_default();
         let message = Message {
-            name: body.name().to_owned(),
+            name: if inline.is_some() { String::new() } else { body.name().to_owned() },
+            inline: inline.map(|octets| octets.to_vec().into()),
             size: body.size,
             wire_size: body.wire_size,
             content: *body.content.as_bytes(),
@@ -258,8 +263,16 @@ impl Services {
             return group;
         };
         let outcomes = match relay::deliver(channel, &envelope, TRANSFER_WAIT).await {
-            Ok(outcomes) => outcomes,
+            Ok(Delivered { outcomes, accepts_inline }) => {
+                // The first message goes through the spool, which proves that both nodes have the same mail tree.
+                if accepts_inline && outcomes.contains(&Outcome::Stored) {
+                    inline_peers.lock().insert(node);
+                }
+                outcomes
+            }
             Err(DeliverError::NotStored(why)) => {
+                // The node may have been rolled back to a release without inline messages.
+                inline_peers.lock().remove(&node);
                 tracing::warn!(node, "the owning node did not accept a delivery; will retry: {why}");
                 self.router.count_retry("unreachable");
                 return group;

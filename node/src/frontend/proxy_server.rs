@@ -310,15 +310,20 @@ impl ProxyServer {
         }
     }
 
-    /// Returns a handle to the message in the front end's spool.
+    /// Returns a handle to the message, which is inline or in the front end's spool. Does no I/O.
     fn message(&self, edge: &PeerIdentity, message: &Message) -> Result<Spooled, String> {
-        let Message { name, size, wire_size, content, prefix_size, received } = message;
+        let Message { name, inline, size, wire_size, content, prefix_size, received } = message;
         if size.saturating_sub(*prefix_size) > self.message_bytes_max {
             return Err("the message is larger than limits.message_size of the node that owns the account: set the same limits on all nodes".into());
         }
-        let content = ContentId::from_bytes(*content);
-        let mut spooled =
-            self.front.services.spool.on_other_node(edge.node, name, *size, *wire_size, content);
+        let (spool, content) = (&self.front.services.spool, ContentId::from_bytes(*content));
+        let mut spooled = match inline {
+            None => spool.on_other_node(edge.node, name, *size, *wire_size, content),
+            Some(octets) => spool
+                .in_memory(octets)
+                .filter(|message| (message.size, message.content) == (*size, content))
+                .ok_or("an inline message is too long, or does not match its checksum")?,
+        };
         (spooled.prefix_size, spooled.received) = (*prefix_size, ContentId::from_bytes(*received));
         Ok(spooled)
     }

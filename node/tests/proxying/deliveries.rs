@@ -127,3 +127,17 @@ fn a_delivery_to_a_stopping_owner_waits_for_the_next_owner() {
     assert!(replies[0].starts_with("250 "), "{replies:?}");
     assert_eq!(inbox_count(&world.three, ADA), 1);
 }
+
+#[test]
+fn after_the_first_transfer_to_a_node_short_messages_bypass_the_spool() {
+    let world = world();
+    let (mut mta, text) = (mta(&world.edge), message("inline", 100_000));
+    assert!(send(&mut mta, &[ADA], &message("first", 100))[0].starts_with("250 "));
+    // The owners can no longer see the front end's spool files.
+    std::fs::remove_file(world.edge.running().config.mail.root.join(".roost/spool")).unwrap();
+    assert!(send(&mut mta, &[ADA], &text)[0].starts_with("250 "));
+    assert!(send(&mut mta, &[BOB], &text)[0].starts_with("451 "));
+    let mut client = world.two.imap(ADA);
+    client.command("a SELECT INBOX", "a OK ");
+    assert!(client.command("b FETCH 2 BODY.PEEK[]", "b OK ").contains(&text));
+}

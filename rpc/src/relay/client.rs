@@ -9,7 +9,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::wire::{self, admission, frame, relay_client::RelayClient};
-use super::{Declined, Envelope, MESSAGE_BYTES_MAX, Outcome, Pipe, RelayOpen};
+use super::{Declined, Delivered, Envelope, MESSAGE_BYTES_MAX, Outcome, Pipe, RelayOpen};
 use crate::status::{is_refusal, text};
 
 /// Why a proxied session could not be opened. The session was not started.
@@ -82,12 +82,12 @@ fn open_error(status: &Status) -> RelayOpenError {
     }
 }
 
-/// Forwards a delivery to the node that owns the recipients' accounts. Returns one outcome per recipient.
+/// Forwards a delivery to the node that owns the recipients' accounts.
 pub async fn deliver(
     channel: Channel,
     envelope: &Envelope,
     within: Duration,
-) -> Result<Vec<Outcome>, DeliverError> {
+) -> Result<Delivered, DeliverError> {
     let answered = tokio::time::timeout(within, client(channel).deliver(envelope.to_wire())).await;
     let delivered = match answered {
         Ok(Ok(delivered)) => delivered.into_inner(),
@@ -100,7 +100,7 @@ pub async fn deliver(
     };
     let outcomes: Vec<_> = delivered.outcomes.into_iter().map(Outcome::from_wire).collect();
     if outcomes.len() == envelope.recipients.len() {
-        Ok(outcomes)
+        Ok(Delivered { outcomes, accepts_inline: delivered.accepts_inline })
     } else {
         Err(DeliverError::Unknown(
             "the number of outcomes does not match the number of recipients".to_owned(),

@@ -140,11 +140,13 @@ pub struct Envelope {
     pub message_id: String,
 }
 
-/// A reference to a message in the front end's spool.
+/// A message in the front end's spool, or the message itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The spool file's name, without a directory.
+    /// The spool file's name, without a directory. Empty for an inline message.
     pub name: String,
+    /// The whole message, if it has no file.
+    pub inline: Option<Bytes>,
     pub size: u64,
     pub wire_size: u64,
     /// The BLAKE3 hash of the message.
@@ -164,6 +166,15 @@ pub struct Recipient {
     /// The `RCPT TO` address. Empty if the front end does not send this field.
     pub address: String,
     pub ignores_quota: bool,
+}
+
+/// The owner's reply to a delivery.
+#[derive(Debug)]
+pub struct Delivered {
+    /// One for each recipient, in the same order.
+    pub outcomes: Vec<Outcome>,
+    /// Whether the node knows [`Message::inline`].
+    pub accepts_inline: bool,
 }
 
 /// The result of a delivery for one recipient.
@@ -325,9 +336,10 @@ impl Envelope {
 
 impl Message {
     fn to_wire(&self) -> wire::Message {
-        let Self { name, size, wire_size, content, prefix_size, received } = self;
+        let Self { name, inline, size, wire_size, content, prefix_size, received } = self;
         wire::Message {
             name: name.clone(),
+            inline: inline.clone(),
             size: *size,
             wire_size: *wire_size,
             content: content.to_vec().into(),
@@ -337,16 +349,16 @@ impl Message {
     }
 
     fn from_wire(message: wire::Message) -> Result<Self, &'static str> {
-        let wire::Message { name, size, wire_size, content, prefix_size, received } = message;
+        let wire::Message { name, inline, size, wire_size, content, prefix_size, received } = message;
         let is_name = !name.is_empty()
             && name.len() <= FILE_NAME_BYTES_MAX
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        if !is_name {
+        if !is_name && inline.is_none() {
             return Err("an invalid spool file name");
         }
         let content = content.as_ref().try_into().map_err(|_| "an invalid content id")?;
         let received = received.as_ref().try_into().unwrap_or(content);
-        Ok(Self { name, size, wire_size, content, prefix_size, received })
+        Ok(Self { name, inline, size, wire_size, content, prefix_size, received })
     }
 }
 

@@ -113,7 +113,8 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
         let envelope = Envelope::from_wire(envelope).map_err(|what| logged(&edge, malformed(what)))?;
         let delivered = self.handler.deliver(edge, envelope).await;
         let outcomes = delivered.map_err(Status::failed_precondition)?;
-        Ok(Response::new(wire::Delivered { outcomes: outcomes.iter().map(Outcome::to_wire).collect() }))
+        let outcomes = outcomes.iter().map(Outcome::to_wire).collect();
+        Ok(Response::new(wire::Delivered { outcomes, accepts_inline: true }))
     }
 }
 

@@ -331,6 +331,7 @@ fn envelope(users: &[&str]) -> Envelope {
     };
     let message = Message {
         name: "5f-1".into(),
+        inline: None,
         size: 16,
         wire_size: 17,
         content: [7; 32],
@@ -351,7 +352,7 @@ fn envelope(users: &[&str]) -> Envelope {
 async fn a_delivery_has_one_outcome_per_recipient() {
     let (channels, served) = pair().await;
     let sent = envelope(&["ada", "full", "moved"]);
-    let outcomes = relay::deliver(channels.to(2).unwrap(), &sent, WITHIN).await.unwrap();
+    let outcomes = relay::deliver(channels.to(2).unwrap(), &sent, WITHIN).await.unwrap().outcomes;
     assert_eq!(outcomes[0], Outcome::Stored);
     assert!(matches!(&outcomes[1], Outcome::Refused(reply) if reply.code == 552));
     assert_eq!(outcomes[2], Outcome::NotOwner(7));

@@ -5,8 +5,8 @@
 //! - Recipients that a session submits together share a transfer if one node owns their accounts.
 //! - A delivery is retried at the current owner only if it cannot have been stored, or if a delivery key lets
 //!   the owner deduplicate it (L-CM2). Otherwise its outcome is reported as unknown.
-//! - The message stays in this node's spool until every recipient has a reply, because the owner links the
-//!   file from there.
+//! - A spool file stays in this node's spool until every recipient has a reply, because the owner links
+//!   it from there. A short message can travel inline instead, without a file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

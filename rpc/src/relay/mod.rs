@@ -10,7 +10,8 @@
 //! - When an account moves, its sessions neither lose nor repeat a byte. The front end pauses and confirms that it
 //!   has. Data sent before the pause moves with the session, and the front end keeps later data for the new owner.
 //! - A clean end is signalled explicitly. A stream that just stops has failed.
-//! - Message bodies are not sent. The front end syncs the message to its spool on the site's shared volume and
+//! - A short message can be sent inline.
+//!   Otherwise the front end syncs the message to its spool on the site's shared volume and
 //!   sends the file name.
 //! - A failed delivery is reported either as not stored or as possibly stored.
 

@@ -42,7 +42,8 @@ impl Machine {
             model: field("/proc/cpuinfo", "model name"),
             memory_gib: (memory_kib + (1 << 19)) >> 20,
             kernel: said(tool("uname", ["-r"]))?,
-            filesystem: said(tool("stat", ["-f".as_ref(), "-c".as_ref(), "%T".as_ref(), data.as_os_str()]))?,
+            // `stat -f` reports ext4 as "ext2/ext3".
+            filesystem: said(tool("findmnt", ["-fno", "FSTYPE", "--target", &data.to_string_lossy()]))?,
             sync_ms: sync_ms(data)?,
             dovecot: said(
                 tool("dovecot", ["--version"]).or_else(|_| tool("/usr/sbin/dovecot", ["--version"])),

@@ -18,7 +18,9 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     text.push_str("\n## Targets\n\n");
     text.push_str(&bounds(results)?);
     text.push_str("\n[Where the time goes](missed.md) explains the missed targets.\n");
-    text.push_str("\n[The growth loads](growth.md) compare Roost with itself at two sizes.\n");
+    text.push_str(
+        "\n[A provider's day](provider.md) and [the growth loads](growth.md) compare Roost with itself at two sizes.\n",
+    );
     text.push_str("\n![Roost's share of Dovecot's time](wall.svg)\n\n![Roost's share of Dovecot's processor time](processor.svg)\n");
     for load in &results.loads {
         text.push_str(&table(load)?);

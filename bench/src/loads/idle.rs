@@ -47,15 +47,14 @@ pub(super) const LOAD: Load = Load {
 
 fn idle(subject: &mut BenchServer) -> anyhow::Result<RoundResult> {
     raise_file_limit()?;
-    let (sessions, ports) = (subject.scale.idle, subject.ports());
+    let sessions = subject.scale.idle;
     check_inotify_limit(sessions)?;
-    subject.once("accounts", |subject| {
-        for user in 0..sessions.div_ceil(SESSIONS_PER_USER) {
-            ports.deliver(user, &message(user as u64))?;
-            subject.session(user)?.logout()?;
-        }
-        Ok(())
-    })?;
+    // Without a restart, the sessions would reuse the memory of the previous round and appear to cost nothing.
+    subject.restart()?;
+    for user in 0..sessions.div_ceil(SESSIONS_PER_USER) {
+        subject.ports().deliver(user, &message(subject.reserve_numbers(1)))?;
+        subject.session(user)?.logout()?;
+    }
     let before = settled_kib(subject.process_group()?)?;
     let mut waiting = Vec::new();
     let first = sessions.min(WAVE);

@@ -115,10 +115,7 @@ impl Stores {
     /// Returns a message's cached path and its Maildir file name.
     fn file(&self, number: u64) -> (PathBuf, String) {
         let shard = self.data.join("messages").join((number / SHARD).to_string());
-        (
-            shard.join(number.to_string()),
-            format!("{}.M{number}P1.bench:2,{}", FIRST_SECOND + number, flags(number)),
-        )
+        (shard.join(number.to_string()), format!("{}:2,{}", base_name(number), flags(number)))
     }
 
     fn write_messages(&self, count: u64) -> anyhow::Result<()> {
@@ -248,6 +245,13 @@ fn chown_to_server(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A message's Maildir file name, without flags. The microseconds are scattered, as in real names. If they
+/// counted up with the seconds, thousands of names would collide in Dovecot's hash table and slow it down.
+fn base_name(number: u64) -> String {
+    let (microseconds, process) = (number * 618_033 % 1_000_000, 1000 + number / 256);
+    format!("{}.M{microseconds}P{process}.bench", FIRST_SECOND + number)
+}
+
 /// A message's Maildir flag letters, in sorted order. Most messages are seen, and some are answered or
 /// flagged.
 fn flags(number: u64) -> &'static str {
@@ -256,5 +260,22 @@ fn flags(number: u64) -> &'static str {
         1 => "RS",
         2 => "FS",
         _ => "S",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    /// Dovecot hashes file names with the symbol hash of the ELF specification.
+    #[test]
+    fn file_names_rarely_collide_in_dovecots_hash_table() {
+        let step = |hash: u32, byte: u8| {
+            let sum = (hash << 4).wrapping_add(byte.into());
+            (sum ^ (sum >> 28 << 4)) % (1 << 28)
+        };
+        let hashes: BTreeSet<_> =
+            (0..10_000).map(|number| super::base_name(number).bytes().fold(0, step)).collect();
+        assert!(hashes.len() > 9900, "{} distinct hashes", hashes.len());
     }
 }

@@ -69,7 +69,8 @@ impl Scale {
         repeated_for: Duration::from_millis(700),
     };
 
-    /// The full scale with every count capped at `messages`, for a smoke test.
+    /// The full scale with every count capped at `messages`, for a smoke test. It has at most half of the idle
+    /// sessions, because each wave of them waits for Dovecot to hibernate it.
     pub(crate) fn at_most(messages: u64) -> Self {
         let Self { mailbox, million, adopted, delivered, idle, repeated_for } = Self::FULL;
         Self {
@@ -77,7 +78,7 @@ impl Scale {
             million: million.min(messages),
             adopted: adopted.min(messages),
             delivered: delivered.min(messages),
-            idle: usize::try_from(messages).unwrap_or(usize::MAX).min(idle),
+            idle: usize::try_from(messages).unwrap_or(usize::MAX).min(idle / 2),
             repeated_for: repeated_for.min(Duration::from_millis(messages)),
         }
     }

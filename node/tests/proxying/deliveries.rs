@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use model::ContentId;
 use model::ownership::OwnerNode;
 use roost::cluster::router::NOT_OWNER_MAX;
+use rpc::relay;
 
-use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, message, world};
+use crate::world::{ADA, BOB, Client, EVE, InProcessNode, TIMEOUT, eventually, message, world};
 
 /// Opens an LMTP connection and sends LHLO.
 fn mta(node: &InProcessNode) -> Client {
@@ -140,4 +142,63 @@ fn after_the_first_transfer_to_a_node_short_messages_bypass_the_spool() {
     let mut client = world.two.imap(ADA);
     client.command("a SELECT INBOX", "a OK ");
     assert!(client.command("b FETCH 2 BODY.PEEK[]", "b OK ").contains(&text));
+}
+
+/// A node that was rolled back to a release without inline messages refuses them, as a stopping node does.
+#[test]
+fn a_refused_inline_message_is_retried_through_the_spool() {
+    let world = world();
+    let (mut mta, text) = (mta(&world.edge), message("refused", 100));
+    assert!(send(&mut mta, &[ADA], &message("first", 100))[0].starts_with("250 "));
+    assert!(world.two.block_on(world.two.running().services.registry.stop()));
+    let spool = world.edge.running().config.mail.root.join(".roost/spool/1");
+    let delivery = std::thread::spawn(move || send(&mut mta, &[ADA], &text));
+    eventually("a spool file", || {
+        let mut files = std::fs::read_dir(&spool).unwrap().flatten();
+        files.any(|file| std::fs::read_to_string(file.path()).is_ok_and(|text| text.contains("refused")))
+    });
+    world.edge.owners.set(ADA, OwnerNode::Node(3));
+    assert!(delivery.join().unwrap()[0].starts_with("250 "));
+    assert_eq!(inbox_count(&world.three, ADA), 1);
+}
+
+#[test]
+fn an_owner_refuses_an_inline_message_that_is_corrupt_or_too_long() {
+    let world = world();
+    let transfer = |described: &str, sent: &str| {
+        let (content, size) = (*ContentId::of(described.as_bytes()).as_bytes(), described.len() as u64);
+        let envelope = relay::Envelope {
+            session: "s".into(),
+            recipients: vec![relay::Recipient {
+                user: ADA.into(),
+                address: ADA.into(),
+                mailbox: "INBOX".into(),
+                delivery: None,
+                ignores_quota: false,
+            }],
+            message: relay::Message {
+                name: String::new(),
+                inline: Some(sent.to_owned().into()),
+                size,
+                wire_size: size,
+                content,
+                prefix_size: 0,
+                received: content,
+            },
+            known: 0,
+            sender: None,
+            message_id: String::new(),
+        };
+        let router = &world.edge.running().services.router;
+        world.edge.block_on(async { relay::deliver(router.channel(2).unwrap(), &envelope, TIMEOUT).await })
+    };
+    let (short, long) = (message("x", 100), message("x", 140_000));
+    for result in [transfer(&short, &message("y", 100)), transfer(&long, &long)] {
+        assert!(
+            matches!(&result, Err(relay::DeliverError::NotStored(why)) if why.contains("inline")),
+            "{result:?}"
+        );
+    }
+    assert_eq!(transfer(&short, &short).unwrap().outcomes, [relay::Outcome::Stored]);
+    assert_eq!(inbox_count(&world.two, ADA), 1);
 }

@@ -26,6 +26,7 @@ mod replication_host;
 pub mod report;
 pub mod search_options;
 pub mod share_volume;
+mod shutdown;
 pub mod sockets;
 pub mod startup;
 pub mod storage_options;
@@ -68,7 +69,6 @@ use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
 use crate::descriptors::FileLimit;
-use crate::dicts::QueuedDict;
 use crate::frontend::clients::Frontend;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, ListenerContext};
@@ -93,19 +93,12 @@ use report::Monitoring;
 
 /// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
-/// Interval between checks for remaining sessions while draining.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Delay between attempts to write the superblock to an unwritable volume.
 const SUPERBLOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Grace period for admin commands that are running at shutdown.
-const COMMANDS_WAIT: Duration = Duration::from_secs(1);
-
 /// Time limit for a quota warning's program.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit for confirming a quorum at shutdown. It allows for a leader election.
-const MAJORITY_WAIT: Duration = Duration::from_secs(3);
 
 /// The shared state of a running node.
 pub struct NodeContext {
@@ -284,59 +277,6 @@ impl Node {
         addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
         Ok(Self { running, addresses, stop, close, end, peers, commands, pool })
-    }
-
-    /// Stops the node once running commands have finished and everything is durable and written back.
-    pub async fn stop(self) -> Result<()> {
-        self.stop.send_replace(true);
-        self.running.locking.decline_leadership();
-        self.hand_over_accounts().await;
-        self.close.send_replace(true);
-        drain(&self.running).await;
-        let closed = self.running.services.registry.stop().await;
-        self.running.services.events.stop().await;
-        let flushes = self.running.services.dicts.values().cloned().map(QueuedDict::flush);
-        // A dictionary that is down must not hold up the stop.
-        let _ = tokio::time::timeout(COMMANDS_WAIT, futures::future::join_all(flushes)).await;
-        // Do this while peers can still reach the node. If two of three nodes remain, each needs the other's
-        // replies to lead.
-        self.running.locking.shutdown().await;
-        self.end.send_replace(true);
-        if let Some(peers) = self.peers {
-            peers.await?;
-        }
-        // Wait for the admin socket to be released, so that a restart can bind it. A command that runs too
-        // long is cut off.
-        let _ = tokio::time::timeout(COMMANDS_WAIT, self.commands).await;
-        if closed {
-            tokio::task::spawn_blocking(move || self.pool.stop()).await?;
-        } else {
-            tracing::warn!(
-                "the mail volume does not answer: unfinished work is left to the accounts' next owners"
-            );
-        }
-        Ok(())
-    }
-}
-
-impl Node {
-    /// Hands open accounts to other nodes if a quorum can record it. Without a quorum nothing can be
-    /// acknowledged either, so all waits are ended.
-    async fn hand_over_accounts(&self) {
-        let voter = self.running.locking.voter();
-        let confirmed = tokio::time::timeout(MAJORITY_WAIT, voter.read_barrier()).await;
-        if !matches!(confirmed, Ok(Ok(()))) {
-            tracing::warn!("no majority of the site answers: this node stops without handing anything over");
-            voter.shutdown().await;
-            return self.running.services.router.close();
-        }
-        let left = self.running.services.hand_over_all().await;
-        if left > 0 {
-            tracing::info!(
-                left,
-                "some buckets were not handed over; other nodes can take them once this node has stopped"
-            );
-        }
     }
 }
 
@@ -696,22 +636,6 @@ fn wait_for_shutdown(
                 }
             }
         }
-    }
-}
-
-/// Waits up to `limits.drain_timeout` for all sessions to end.
-async fn drain(running: &NodeContext) {
-    let live = &running.services.sessions;
-    let empty = async {
-        while !live.list().is_empty() {
-            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
-        }
-    };
-    if tokio::time::timeout(running.config.limits.drain_timeout, empty).await.is_err() {
-        tracing::warn!(
-            sessions = live.list().len(),
-            "closing the remaining sessions: limits.drain_timeout has passed"
-        );
     }
 }
 

@@ -104,6 +104,12 @@ impl Site {
         started.elapsed()
     }
 
+    /// Stops a node on another thread. It cannot be restarted.
+    pub(crate) fn begin_stop(&mut self, id: u8) -> std::thread::JoinHandle<()> {
+        let mut node = self.nodes[usize::from(id) - 1].take().unwrap();
+        std::thread::spawn(move || node.stop())
+    }
+
     /// Kills a node. Its connections close without a goodbye.
     pub(crate) fn kill(&mut self, id: u8) {
         self.nodes[usize::from(id) - 1] = None;

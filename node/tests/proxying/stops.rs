@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::site::site;
-use crate::world::{ADA, BOB, EVE, eventually, message};
+use crate::site::{site, site_with};
+use crate::world::{ADA, BOB, EVE, account, eventually, message};
 
 #[test]
 fn a_stopping_node_hands_its_accounts_over_and_clients_on_other_nodes_continue() {
@@ -39,6 +39,35 @@ fn the_last_node_stops_promptly_without_a_majority() {
     site.kill(3);
     let took = site.stop(1);
     testkit::time_limit("stopping the last node", took, Duration::from_secs(8));
+}
+
+/// This happens when all nodes of a site are stopped together.
+#[test]
+fn a_node_that_loses_the_majority_during_its_handovers_does_not_wait_for_each_one() {
+    let users: Vec<_> = (0..16).map(|number| format!("user{number}@example.org")).collect();
+    let mut site = site_with(|config| {
+        config.limits.drain_timeout = Duration::from_secs(600);
+        let lines: Vec<_> = users.iter().map(|user| format!("{user}:{{PLAIN}}secret\n")).collect();
+        std::fs::write(config.node.state_dir.with_file_name("users"), lines.concat()).unwrap();
+    });
+    let mut clients = Vec::new();
+    for user in &users {
+        site.assign(user, 1);
+        let (idle, mut busy) = (site.node(2).imap(user), site.node(2).imap(user));
+        // An unfinished command delays the handover, so that the other nodes are gone before it commits.
+        busy.command("a APPEND INBOX {100}", "+ ");
+        clients.push((idle, busy));
+    }
+    let services = Arc::clone(&site.node(1).running().services);
+    let stopping = site.begin_stop(1);
+    eventually("the handovers", || {
+        stopping.is_finished()
+            || users.iter().all(|user| services.departures.is_leaving(account(user).bucket()))
+    });
+    site.kill(3);
+    site.kill(2);
+    eventually("the end of the stop", || stopping.is_finished());
+    stopping.join().unwrap();
 }
 
 /// The outcome of one delivery attempt.

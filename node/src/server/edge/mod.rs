@@ -21,8 +21,9 @@ use replication::standby::Standby;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
+use super::shutdown::DRAIN_POLL_INTERVAL;
 use super::sockets::Sockets;
-use super::{DRAIN_POLL_INTERVAL, Misconfigured, http, load_config, options, peer_listener};
+use super::{Misconfigured, http, load_config, options, peer_listener};
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, ListenerContext};

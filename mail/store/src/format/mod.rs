@@ -146,9 +146,14 @@ fn missing(operation: &'static str, path: &Path) -> Error {
 
 /// Maps success to true and a not-found error to false.
 fn found<T>(looked: Result<T>) -> Result<bool> {
-    match looked {
-        Ok(_) => Ok(true),
-        Err(error) if error.is_not_found() => Ok(false),
+    Ok(optional(looked)?.is_some())
+}
+
+/// Maps a not-found error to `None`.
+fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -294,7 +294,7 @@ impl Owner {
                 self.image.writeback.unsynced.extend(placing.from.iter().chain([&placing.mailbox]));
                 continue;
             };
-            placing.attempts = placing.attempts.saturating_add(1);
+            placing.attempts = placing.attempts.saturating_add(error.is_not_found().into());
             self.note_io_error(&error);
             // The body will be placed when it arrives.
             if error.is_not_found() && !self.image.view_builder.pending.has_body(entry) {

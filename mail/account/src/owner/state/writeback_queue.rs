@@ -74,7 +74,7 @@ pub(crate) struct PendingPlacement {
     /// Earlier mailboxes that may still hold the file, oldest first. A power failure may have undone any of
     /// the moves.
     pub(crate) from: Vec<MailboxId>,
-    /// Failed attempts so far.
+    /// Attempts that did not find the file.
     pub(crate) attempts: u8,
 }
 

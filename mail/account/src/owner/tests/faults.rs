@@ -3,6 +3,7 @@
 use nfs_compat::ErrorKind;
 use nfs_compat::sim::Operation;
 
+use super::external::{put, rescan};
 use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::{Expunge, Refused, Request};
@@ -225,4 +226,51 @@ fn an_account_on_a_full_volume_can_still_be_read() {
     });
     let owner = world.open();
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "one")]);
+}
+
+/// Moves a message that another program delivered, while `count` file calls fail from call number `first`.
+/// Returns whether the move reached that call.
+fn move_with_fault(volume: Volume, first: u64, count: u64, restarts: bool) -> bool {
+    let (mut world, mut owner) = with_message(volume);
+    put(&world, "cur/1.M1P1.mx:2,S", &wire("moved"));
+    put(&world, ".Work/cur/2.M2P2.mx:2,S", &wire("kept"));
+    rescan(&mut world, &mut owner);
+    let request = Request::Move { from: id_of(&owner, "INBOX").into(), uids: uids(&[2]), to: name("Work") };
+    let start = world.sim.operations() + first;
+    world.sim.fail_when(ErrorKind::OverQuota, move |call| (start..start + count).contains(&call.index));
+    let is_acknowledged = world.try_run(&mut owner, request).is_ok();
+    let is_reached = world.sim.operations() > start;
+    if restarts || !owner.is_healthy() {
+        drop(owner);
+        world.sim.clear_faults();
+        owner = world.open();
+    }
+    for second in 0..20 {
+        if second == 10 {
+            world.sim.clear_faults();
+        }
+        world.later(1);
+        owner.tick(world.now);
+    }
+    owner.close(world.now);
+    drop(owner);
+    let mut owner = world.open();
+    rescan(&mut world, &mut owner);
+    let case = format!("{volume:?}, {count} calls from {first}, restart: {restarts}");
+    let after = try_picture(&owner).expect(&case);
+    let found = (after.texts("INBOX"), after.texts("Work"));
+    let moved = (vec![(1, "one")], vec![(1, "kept"), (2, "moved")]);
+    let unmoved = (vec![(1, "one"), (2, "moved")], vec![(1, "kept")]);
+    assert!(found == moved || found == unmoved && !is_acknowledged, "{case}: {found:?}");
+    is_reached
+}
+
+#[test]
+fn a_move_of_an_adopted_file_survives_a_failure_at_any_step() {
+    for volume in [Volume::Private, Volume::Shared] {
+        for (count, restarts) in [(1, false), (1, true), (1000, false), (1000, true)] {
+            let steps = (0..).take_while(|first| move_with_fault(volume, *first, count, restarts)).count();
+            assert!(steps > 3, "the move made only {steps} file calls");
+        }
+    }
 }

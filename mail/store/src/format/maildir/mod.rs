@@ -42,6 +42,7 @@ pub(crate) mod layout;
 pub(crate) mod lists;
 mod mailbox;
 mod name_lookup;
+mod placement;
 mod repair;
 
 pub use filename::{arrival_order, base_epoch, named_size};
@@ -347,59 +348,7 @@ impl BodyStore for Maildir {
         flags: Flags<'_>,
         now_unix_s: i64,
     ) -> Result<()> {
-        let now = unix_time(now_unix_s);
-        let target = self.mailbox(mailbox)?;
-        self.changing.lock().extend(from.iter().chain([&mailbox]));
-        let mut found = None;
-        let is_there = !from.is_empty() && filename::read_own(base).is_some() && {
-            // A new owner replays its predecessor's moves. One listing of the target avoids a listing per
-            // message.
-            let mut target = target.lock();
-            if target.files.is_empty() && target.scanned.is_none() {
-                target.relist(&*self.fs)?;
-            }
-            target.files.contains_key(base)
-        };
-        for from in from.iter().filter(|from| !is_there && **from != mailbox) {
-            // The source mailbox may have been deleted, in which case its directory is in the hold.
-            match self.mailbox(*from) {
-                Err(error) if !error.is_not_found() => return Err(error),
-                Err(_) => {}
-                Ok(source) => {
-                    let mut source = source.lock();
-                    let is_unknown =
-                        source.unlisted.is_some() || source.files.is_empty() && source.scanned.is_none();
-                    if is_unknown && !source.guess(&*self.fs, base)? {
-                        source.relist(&*self.fs)?;
-                    }
-                    if source.files.contains_key(base)
-                        && let Ok((path, suffix)) = self.locate(&mut source, base)
-                    {
-                        source.begin_change(&*self.fs, &[&path], now);
-                        source.files.remove(base);
-                        found = Some((path, suffix));
-                        break;
-                    }
-                }
-            }
-        }
-        let mut target = target.lock();
-        if found.is_none() && !target.files.contains_key(base) {
-            // The file is usually still in `tmp`.
-            let staged = target.tmp(base);
-            match self.rename_into_place(&mut target, base, (&staged, ""), flags, now) {
-                Err(error) if error.is_not_found() => {}
-                settled => return settled,
-            }
-        }
-        let (path, suffix) = match found {
-            Some(found) => found,
-            None => match self.locate(&mut target, base) {
-                Err(error) if error.is_not_found() => self.find_misplaced(base)?,
-                located => located?,
-            },
-        };
-        self.rename_into_place(&mut target, base, (&path, &suffix), flags, now)
+        self.place_file(mailbox, base, from, flags, unix_time(now_unix_s))
     }
 
     fn sync_placed(&self, mailboxes: &[MailboxId]) -> Result<()> {

@@ -473,3 +473,14 @@ fn a_move_from_a_deleted_mailbox_can_be_replayed() {
     account.maildir.place(id(1), &base, &[id(2)], fresh(), NOW_S).unwrap();
     assert_eq!(account.names("new"), [base.to_string()]);
 }
+
+#[test]
+fn a_move_finds_a_foreign_file_in_a_mailbox_that_was_never_listed() {
+    let account = account();
+    account.put("cur/1.M1P1.mx:2,S", b"moved\r\n");
+    // A new owner may replay a delivery first. The cache then has that name only.
+    account.deliver(id(1), 1, b"delivered\r\n");
+    account.maildir.place(id(2), "1.M1P1.mx", &[id(1)], fresh(), NOW_S).unwrap();
+    assert!(account.names("cur").is_empty());
+    assert_eq!(account.text(id(2), "1.M1P1.mx"), b"moved\r\n");
+}

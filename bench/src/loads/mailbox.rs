@@ -55,10 +55,11 @@ const STEPS: &[Step] = &[
     fast("SORT by date, warm", |subject| warm(subject, SORT)),
     untraced(slow("THREAD, cold", |subject| cold(subject, THREAD))),
     fast("THREAD, warm", |subject| warm(subject, THREAD)),
-    untraced(slow("SEARCH BODY", |subject| cold(subject, SEARCH_BODY))),
     fast("FETCH of 1000 bodies, warm", |subject| warm(subject, BODIES)),
     fast("STORE of one flag", |subject| store(subject, 0)),
     fast("one delivery", |subject| deliver(subject, 0)),
+    // This search starts Roost's background indexer, whose work would be charged to any later step.
+    untraced(slow("SEARCH BODY", |subject| cold(subject, SEARCH_BODY))),
 ];
 
 type StepFn = fn(&mut BenchServer) -> anyhow::Result<RoundResult>;

@@ -87,6 +87,10 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
         send("GET ~/mailboxes", 200)["items"].as_array().unwrap().iter().any(|one| one["name"] == "-A/x y")
     );
     send("DELETE ~/mailboxes/-A%2Fx%20y", 200);
+    send(r#"POST ~/mailboxes {"name": "Old"}"#, 200);
+    send(r#"POST ~/mailboxes/Old/rename {"new_name": "New"}"#, 200);
+    send("DELETE ~/mailboxes/Old", 404);
+    send("DELETE ~/mailboxes/New", 200);
     for request in [
         "POST /accounts/*/kick",
         "GET /accounts/-A/quota",
@@ -126,6 +130,12 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
 #[test]
 #[ignore = "soak: it needs Schemathesis"]
 fn schemathesis_finds_nothing() {
+    // The availability check expects a renamed mailbox to keep its old name, so the two run separately.
+    run_schemathesis("--exclude-checks=ensure_resource_availability");
+    run_schemathesis("--exclude-path-regex=/mailboxes/.*/rename$");
+}
+
+fn run_schemathesis(exclusion: &str) {
     let Some(packages) = installed("schemathesis") else { return };
     let api = Api::start();
     let mut run = Command::new(packages.join("bin/schemathesis"));
@@ -134,6 +144,8 @@ fn schemathesis_finds_nothing() {
         &format!("{}/openapi.json", api.url),
         "--tls-verify=false",
         "--checks=all",
+        exclusion,
+        &format!("--seed={}", testkit::seed(0)),
         "--max-examples=15",
         "-H",
         &format!("Authorization: Bearer {ADMIN}"),

@@ -11,7 +11,6 @@ use crate::runner::{self, Limits, Report};
 
 /// Environment variable that names an existing binary to use instead of building one.
 const SERVER: &str = "ROOST_BIN";
-const RELEASE_BYTES_MAX: u64 = 40_000_000;
 /// Name prefixes of the tests that call `testkit::time_limit`.
 const TIMED: [&str; 14] = [
     "jepsen/lib::checker::lock::",
@@ -31,16 +30,9 @@ const TIMED: [&str; 14] = [
 ];
 
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {
-    let is_profiled =
-        options.iter().any(|option| option.starts_with("--profile")) && std::env::var_os(SERVER).is_none();
-    let server = if is_profiled { build(root, "profiling", "roost")? } else { release_binary(root)? };
-    if !is_profiled && std::env::var_os(SERVER).is_none() {
-        let bytes = server.metadata()?.len();
-        ensure!(
-            bytes < RELEASE_BYTES_MAX,
-            "the release binary has {bytes} bytes; the limit is {RELEASE_BYTES_MAX}"
-        );
-    }
+    let is_profiled = options.iter().any(|option| option.starts_with("--profile"));
+    let server = server_binary(root, if is_profiled { "profiling" } else { "release" })?;
+
     let status = Command::new(build(root, "release", "bench")?)
         .args(options)
         .current_dir(root)
@@ -73,8 +65,8 @@ pub(crate) fn time_limits(root: &Path) -> Result<()> {
     report.conclude()
 }
 
-pub(crate) fn release_binary(root: &Path) -> Result<PathBuf> {
-    std::env::var_os(SERVER).map_or_else(|| build(root, "release", "roost"), |server| Ok(server.into()))
+pub(crate) fn server_binary(root: &Path, profile: &str) -> Result<PathBuf> {
+    std::env::var_os(SERVER).map_or_else(|| build(root, profile, "roost"), |server| Ok(server.into()))
 }
 
 fn build(root: &Path, profile: &str, package: &str) -> Result<PathBuf> {

@@ -11,6 +11,8 @@ use anyhow::{Context, Result, ensure};
 use crate::runner::{self, Job, Report};
 use crate::{cargo, dovecot, exim, licences, packages, readme, release, seeds, soak, tidy};
 
+const CLIPPY: &str = "clippy --workspace --all-targets -- -D warnings";
+
 pub(crate) fn run(root: &Path) -> Result<()> {
     let start = Instant::now();
     step("formatting", || cargo::run(root, &["fmt", "--all", "--check"]))?;
@@ -26,6 +28,26 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let report = step("lints, docs and tests", || run_jobs(root, jobs))?;
     println!("\nthe gate took {} s", start.elapsed().as_secs());
     report.conclude()
+}
+
+/// `cargo xtask ci --changed`: the part of the gate that the differences from `base` can affect.
+pub(crate) fn run_changed(root: &Path, base: Option<&str>) -> Result<()> {
+    let packages = crate::changed::packages(root, base)?;
+    step("formatting", || cargo::run(root, &["fmt", "--all", "--check"]))?;
+    step("tidy", || tidy::run(root))?;
+    if packages.is_empty() {
+        println!("no crate has changed, so no test ran; name a revision to compare with an earlier commit");
+        return Ok(());
+    }
+    println!("testing {}", Vec::from_iter(packages.iter().map(String::as_str)).join(", "));
+
+    // Selecting packages in cargo would change the features of their dependencies, and build those again.
+    let mut jobs = prepare(root)?;
+    jobs.retain(|job| {
+        !job.is_soak_only && job.name.split_once('/').is_some_and(|(package, _)| packages.contains(package))
+    });
+    jobs.push(Job::cargo(root, "clippy", CLIPPY));
+    step("lints and tests", || run_jobs(root, jobs))?.conclude()
 }
 
 /// `cargo xtask test`: runs the tests whose names contain a filter, on the gate's build.
@@ -76,11 +98,7 @@ fn checks(root: &Path) -> Vec<Job> {
     let docs =
         Job::cargo(root, "docs", &format!("doc --workspace --no-deps --document-private-items {documented}"))
             .with("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
-    vec![
-        Job::cargo(root, "clippy", "clippy --workspace --all-targets -- -D warnings"),
-        docs,
-        Job::cargo(root, "doc tests", "test --workspace --doc"),
-    ]
+    vec![Job::cargo(root, "clippy", CLIPPY), docs, Job::cargo(root, "doc tests", "test --workspace --doc")]
 }
 
 fn step<T>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {

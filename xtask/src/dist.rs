@@ -1,4 +1,4 @@
-//! `cargo xtask package` builds a .deb and a tarball from the release binary and the files in `packaging/`.
+//! `cargo xtask package` builds a .deb and a tarball from the `dist` build and the files in `packaging/`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -34,7 +34,8 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 pub(crate) fn run(root: &Path) -> Result<()> {
-    let (binary, dist) = (bench::release_binary(root)?, cargo::target_directory(root).join("dist"));
+    let binary = bench::server_binary(root, "dist")?;
+    let dist = cargo::target_directory(root).join("dist");
     let name = format!("roost-{}-{}-linux", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     let tree = dist.join(&name);
     if tree.exists() {

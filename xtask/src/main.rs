@@ -3,6 +3,7 @@
 
 mod bench;
 mod cargo;
+mod changed;
 mod ci;
 mod dist;
 mod dovecot;
@@ -24,6 +25,7 @@ use std::process::ExitCode;
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   ci                  Run the gate: formatting, lints, docs, tests with fixed seeds, the README's commands
+  ci --changed [REV]  Run formatting, lints, and the tests of the changed crates and their dependents
   test FILTER...      Run the tests whose names contain a filter, including those of the soak
   soak [--minutes N]  Run the long and the random tests with fresh seeds, for 30 minutes by default
   release COMMIT      Add a commit to the list of releases and record its fixtures
@@ -42,6 +44,8 @@ fn main() -> ExitCode {
     let root = root();
     let outcome = match arguments.as_slice() {
         ["ci"] => ci::run(&root),
+        ["ci", "--changed"] => ci::run_changed(&root, None),
+        ["ci", "--changed", base] => ci::run_changed(&root, Some(base)),
         ["test", filters @ ..] if !filters.is_empty() => ci::run_matching(&root, filters),
         ["soak"] => soak::run(&root, testkit::SOAK_MINUTES),
         ["soak", "--minutes", minutes] => {

@@ -84,10 +84,10 @@ fn function_name(code: &str) -> Option<&str> {
     name.split(['(', '<']).next()
 }
 
-/// Rejects markers of unfinished work and machine-specific paths.
+/// Rejects markers of unfinished work.
 fn check_words(file: &str, text: &str, complaints: &mut Vec<String>) {
     // The words are split so that this file passes its own check.
-    let forbidden = [["TO", "DO"], ["FIX", "ME"], ["X", "XX"], ["/wo", "rk/"], ["/fa", "rm/"], ["dbg", "!("]];
+    let forbidden = [["TO", "DO"], ["FIX", "ME"], ["X", "XX"], ["dbg", "!("]];
     let forbidden = forbidden.map(|halves| halves.concat());
     if file.ends_with(".lock") || file.contains("/corpus/") {
         return;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use auth::passdb::Lookup;
 use auth::variables::Template;
 use config::MailLocation;
+use nix::sys::statfs::{NFS_SUPER_MAGIC, statfs};
 use nix::unistd::{Gid, Group, Uid, User};
 use toml::Table;
 
@@ -22,6 +23,10 @@ const MIGRATE_UIDS: &str = "Roost serves all mail under one uid. Create a mail u
 
 /// A user's fields by name. In a row without `user`, the values are templates for all users.
 type Row = auth::passdb::UserFields;
+
+fn is_on_nfs(directory: &Path) -> bool {
+    statfs(directory).is_ok_and(|found| found.filesystem_type() == NFS_SUPER_MAGIC)
+}
 
 impl Importer {
     /// Returns the location of the users' mail, if one is known.
@@ -69,6 +74,13 @@ impl Importer {
             self.note(
                 "mail.root",
                 "the users' homes are not known; set mail.root to a directory on their volume",
+            );
+        }
+        if root.as_deref().is_some_and(is_on_nfs) {
+            self.note(
+                "mail.root",
+                "it is on NFS. Servers that share it must be the nodes of one site; see cluster.md, and \
+                 \"Several backends\" in switching.md",
             );
         }
         self.out.put_some("mail.root", root.as_ref().map(|root| root.display().to_string()));

@@ -34,6 +34,20 @@ fn tuning_and_unloaded_plugins_are_not_reported() {
 }
 
 #[test]
+fn settings_for_a_shared_tree_point_to_the_cluster_guide() {
+    for (setting, is_shared) in [
+        ("mail_nfs_index = yes", true),
+        ("director_servers = 192.0.2.7", true),
+        ("mail_nfs_storage = no", false),
+    ] {
+        let findings = imported(&format!("{BASE}{setting}\n")).unwrap().findings;
+        let is_noted =
+            findings.iter().any(|one| one.impact == Impact::Note && one.text.contains("cluster.md"));
+        assert_eq!(is_noted, is_shared, "{setting}");
+    }
+}
+
+#[test]
 fn each_loss_is_named_with_its_consequence_and_without_its_value() {
     for (more, expected) in [
         ("invented = hunter2", "invented: Roost has no equivalent"),

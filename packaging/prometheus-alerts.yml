@@ -2,6 +2,24 @@
 groups:
   - name: roost
     rules:
+      - alert: RoostSiteFailing
+        expr: roost_health{status="failing"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reports that its site is failing. Run roost check."
+      - alert: RoostSiteDegraded
+        expr: roost_health{status="degraded"} == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reports that its site is degraded. Run roost check."
+      - alert: RoostSiteUnknown
+        expr: roost_health{status="unknown"} == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot confirm that mail is stored and replicated. Run roost check."
       - alert: RoostNodeDown
         expr: up{job="roost"} == 0
         for: 1m

@@ -1,7 +1,7 @@
-//! Ensures that only one process uses a node's state directory.
+//! Keeps other processes on this host from a node's state directory and mail tree.
 //!
-//! The kernel holds the lock and releases it however the process exits. It is not for directories shared
-//! between nodes, which rely on grants from `locking` and on fencing through file names.
+//! The kernel holds the lock and releases it however the process exits. It does not reach other hosts:
+//! the nodes of a site rely on grants from `locking` and on fencing through file names.
 //!
 //! Invariants:
 //! - The lock file is never removed. Otherwise a process could lock an unlinked file that no other process
@@ -13,6 +13,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use fs2::FileExt as _;
+use rustix::fs::{FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
 
 use crate::Error;
 
@@ -69,6 +71,41 @@ impl Drop for DirectoryLock {
         if let Err(error) = fs2::FileExt::unlock(&self.file) {
             tracing::debug!(%error, "cannot unlock the state directory; closing the lock file anyway");
         }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockMode {
+    Shared,
+    Exclusive,
+}
+
+/// A lock on a directory itself, released on drop. It needs no write access, and on NFS it stays within this host.
+#[derive(Debug)]
+pub struct TreeLock {
+    _directory: std::os::fd::OwnedFd,
+}
+
+impl TreeLock {
+    /// Takes the lock without waiting.
+    pub fn acquire(path: &Path, mode: LockMode) -> Result<Self, LockError> {
+        let directory = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+            .map_err(|errno| Error::new("open", path, errno.into()))?;
+        let operation = match mode {
+            LockMode::Shared => FlockOperation::NonBlockingLockShared,
+            LockMode::Exclusive => FlockOperation::NonBlockingLockExclusive,
+        };
+
+        match rustix::fs::flock(&directory, operation) {
+            Ok(()) => {}
+            Err(Errno::WOULDBLOCK) => {
+                return Err(LockError::Held { directory: path.to_owned(), holder: None });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot lock the mail tree; a second node on this host is not refused");
+            }
+        }
+        Ok(Self { _directory: directory })
     }
 }
 

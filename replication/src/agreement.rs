@@ -25,25 +25,38 @@ use crate::host::Replica;
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
+/// How a wait for the peer sites ended. Of several peers, the last variant counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Agreement {
+    Reached,
+    /// There is no peer, or one is down or refuses the account.
+    Skipped,
+    /// A peer is up, but has not reported in time.
+    Unanswered,
+    /// A peer has changes that have not arrived in time.
+    Incomplete,
+}
+
 impl Replicator {
-    /// Waits until every peer site has the operations in `offered`, and this site has all that each peer had by then. Returns false
-    /// if there is no peer, or if one has not got that far by `until`.
+    /// Waits until every peer site has the operations in `offered`, and this site has all that each peer had by then.
     pub async fn agree(
         self: &Arc<Self>,
         account: &Arc<dyn Replica>,
         offered: &VersionVector,
         until: Instant,
-    ) -> bool {
+    ) -> Agreement {
         let peers = self.peers.iter().filter(|peer| peer.policy.sends(account.user()));
         let each = peers.map(|peer| async move {
+            let mut progress = Agreement::Unanswered;
             tokio::select! {
-                agreed = self.agree_with(peer, account, offered) => agreed.is_some(),
-                () = peer.wait_until_down() => false,
-                () = tokio::time::sleep_until(until.into()) => false,
+                agreed = self.agree_with(peer, account, offered, &mut progress) => {
+                    agreed.map_or(Agreement::Skipped, |()| Agreement::Reached)
+                }
+                () = peer.wait_until_down() => Agreement::Skipped,
+                () = tokio::time::sleep_until(until.into()) => progress,
             }
         });
-        let agreed = join_all(each).await;
-        !agreed.is_empty() && !agreed.contains(&false)
+        join_all(each).await.into_iter().max().unwrap_or(Agreement::Skipped)
     }
 
     async fn agree_with(
@@ -51,6 +64,7 @@ impl Replicator {
         peer: &Arc<PeerSite>,
         account: &Arc<dyn Replica>,
         offered: &VersionVector,
+        progress: &mut Agreement,
     ) -> Option<()> {
         let mut pause = PAUSE_MIN;
         let there = loop {
@@ -61,8 +75,18 @@ impl Replicator {
             }
             pause = PAUSE_MAX.min(pause * 2);
         };
+        if !peer.policy.accepts(account.user()) {
+            return Some(());
+        }
+
         let mut snapshots = account.watch();
-        while peer.policy.accepts(account.user()) && !version(account).await?.covers_all(&there) {
+        let lacks_bodies =
+            || self.is_refilling() && account.snapshot().is_some_and(|all| all.shown.is_none());
+        while !version(account).await?.covers_all(&there) || lacks_bodies() {
+            // What the peer may not send never arrives.
+            if peer.policy.allows_any_origin() {
+                *progress = Agreement::Incomplete;
+            }
             snapshots.changed().await.ok()?;
         }
         Some(())

@@ -2,6 +2,7 @@
 //!
 //! The node implements these traits, so this crate knows nothing of Raft, sessions or the account registry.
 
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,15 @@ pub trait Host: SiteOwnership + AccountLifecycle {
     /// Opens a user's account. A new account gets no mailboxes, because the peer may already have them.
     async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError>;
 
+    /// Searches the mail tree for these accounts, and returns the names that their homes reveal.
+    async fn find_names(
+        &self,
+        accounts: HashSet<AccountId>,
+    ) -> Result<HashMap<AccountId, UserName>, HostError>;
+
+    /// Whether every node of this site has sent all its accounts to `site`.
+    async fn has_sent_all(self: Arc<Self>, site: &str) -> bool;
+
     /// Ends every client session on this node.
     fn disconnect_all(&self, reason: &'static str);
 }
@@ -60,6 +70,9 @@ pub trait SiteOwnership: Send + Sync {
 
     /// The epoch under which this node holds the bucket.
     fn epoch(&self, bucket: u16) -> Option<Epoch>;
+
+    /// All accounts of this site that have a witness, whatever the user database says.
+    fn stored_accounts(&self) -> Vec<AccountId>;
 
     /// The highest mod-sequence in the account's witness, or 0 if it has none.
     fn last_change(&self, account: AccountId) -> u64;

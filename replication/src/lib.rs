@@ -8,13 +8,15 @@
 //! only in `model`, so this crate makes no decisions about mail.
 
 mod account_changes;
-mod agreement;
+pub mod agreement;
 pub mod compare;
 pub mod error;
+pub mod evidence;
 pub mod host;
 pub mod metrics;
 pub mod peer;
 pub mod receive;
+pub mod refill;
 pub mod replicator;
 pub mod send;
 pub mod standby;

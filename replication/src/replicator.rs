@@ -98,6 +98,8 @@ pub struct Replicator {
     pub(crate) has_come: AtomicBool,
     /// Wakes the catch-up scan when a peer comes back or an account that it failed to open has been opened.
     pub(crate) wake_catch_up: Notify,
+    /// See [`crate::refill`].
+    pub(crate) is_refilling: AtomicBool,
 }
 
 /// The connections and replication state for one peer site.
@@ -225,6 +227,7 @@ impl Replicator {
             is_unconfirmed: AtomicBool::new(false),
             has_come: AtomicBool::new(false),
             wake_catch_up: Notify::new(),
+            is_refilling: AtomicBool::new(false),
         });
         replicator.set_bandwidth(&config.replication.site.0);
         Ok(replicator)
@@ -449,6 +452,7 @@ impl Replicator {
                     .for_each(|peer| crate::send::wake_stream(&replicator, peer, &account));
             }
         });
+        tokio::spawn(crate::refill::watch(Arc::clone(self), host, ended.clone()));
         tokio::spawn(crate::send::catch_up::run(Arc::clone(self), ended.clone()));
     }
 
@@ -491,7 +495,7 @@ impl PeerSite {
 
     /// Whether the peer is assumed to have free space. A report of a full volume expires, because no stream
     /// may have refreshed it.
-    fn has_free_space(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_free_space(&self, now_ms: u64) -> bool {
         let full_ms = self.full_ms.load(Ordering::Relaxed);
         full_ms == 0 || now_ms.saturating_sub(full_ms) > FULL_FOR_MS
     }

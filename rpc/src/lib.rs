@@ -14,6 +14,7 @@ pub mod replication;
 mod revocation;
 mod status;
 pub mod tls;
+pub mod tree;
 pub mod tunnel;
 
 /// The site and node that a peer's certificate names.

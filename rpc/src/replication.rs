@@ -218,6 +218,15 @@ pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, 
     Receipt::from_wire(receipt).ok_or_else(|| SiteCallError("its answer is empty".into()))
 }
 
+/// Asks a site whether it has sent all its accounts to this one. A release that cannot tell is not waited for.
+pub async fn has_sent_all(channel: Channel) -> Result<bool, SiteCallError> {
+    let mut client = replication_client::ReplicationClient::new(channel);
+    match client.refill(wire::RefillQuery {}).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
+        reply => Ok(reply?.into_inner().complete),
+    }
+}
+
 /// The sending end of one account's replication stream. Dropping it closes the stream.
 pub struct ReplicationCall {
     frames: mpsc::Sender<wire::Parcel>,
@@ -267,6 +276,9 @@ pub trait Handler: Send + Sync + 'static {
     fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String>;
 
     fn change(&self, from: PeerIdentity, change: AccountChange) -> impl Future<Output = Receipt> + Send;
+
+    /// Whether every node of this site has sent all its accounts to the caller's site.
+    fn has_sent_all(&self, to: PeerIdentity) -> impl Future<Output = bool> + Send;
 
     /// Receives one account's changes until either side closes the stream.
     fn receive(
@@ -355,6 +367,14 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         let applied =
             tokio::spawn(async move { handler.change(from, AccountChange { user, account, change }).await });
         Ok(Response::new(applied.await.map_err(|error| Status::internal(error.to_string()))?.into_wire()))
+    }
+
+    async fn refill(
+        &self,
+        request: Request<wire::RefillQuery>,
+    ) -> Result<Response<wire::RefillState>, Status> {
+        let complete = self.handler.has_sent_all(self.caller(&request)?).await;
+        Ok(Response::new(wire::RefillState { complete }))
     }
 
     async fn ship(

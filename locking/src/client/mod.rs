@@ -313,6 +313,11 @@ impl Locking {
         self.0.incarnation
     }
 
+    /// The ids of the members' Raft stores. Unrelated services have none in common.
+    pub fn member_stores(&self) -> Vec<u64> {
+        self.0.voter.reader().read(|state| state.members.values().map(|member| member.store).collect())
+    }
+
     pub fn session(&self) -> SessionId {
         self.0.session_lease.lock().session
     }
@@ -400,6 +405,21 @@ impl Locking {
     /// Reads a witness from local state. The result may be stale.
     pub fn known_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {
         self.0.local_witnesses.latest((bucket, *subkey), || self.applied_witness(bucket, subkey))
+    }
+
+    /// The subkeys of all witnesses in this node's copy of the state, in ascending order.
+    pub fn known_subkeys(&self) -> Vec<Subkey> {
+        let mut subkeys: Vec<Subkey> =
+            self.0.local_witnesses.all().iter().map(|noted| noted.subkey).collect();
+        for group in &self.0.shards {
+            for shard in group.voter.reader().read(|state| state.shards.clone()) {
+                subkeys.extend(shard.witnesses.keys().map(|(_, subkey)| subkey));
+            }
+        }
+
+        subkeys.sort_unstable();
+        subkeys.dedup();
+        subkeys
     }
 
     fn applied_witness(&self, bucket: Bucket, subkey: &Subkey) -> Option<Witness> {

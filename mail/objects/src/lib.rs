@@ -96,6 +96,11 @@ impl SiteBucket {
         }))
     }
 
+    /// Whether the last request failed.
+    pub fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+    }
+
     pub fn of_account(self: &Arc<Self>, account: impl std::fmt::Display) -> Arc<dyn Bucket> {
         Arc::new(AccountBucket { site: Arc::clone(self), prefix: format!("{}/{account}", self.prefix) })
     }

@@ -146,7 +146,7 @@ impl Account {
         closed: Option<&Arc<AccountError>>,
     ) {
         if let Some(error) = closed.filter(|error| error.needs_operator()) {
-            *self.open_error.lock() = Some((error.to_string(), time::unix_s()));
+            self.troubles.lock().failed(error.to_string());
         }
         if let Some(reason) = closed.filter(|error| !error.is_logged()) {
             let reason = crate::sandbox::explain(reason);

@@ -6,13 +6,16 @@ use super::{Account, Registry};
 
 impl Account {
     /// A replicated account's entry stays. It records that the peers have ruled out a rollback, which a new entry
-    /// could not learn while they are down.
+    /// could not learn while they are down. So does the entry of an account that needs attention.
     pub(super) fn is_dormant(&self) -> bool {
         let is_closed = {
             let queue = self.queue.lock();
             queue.was_idle && !queue.held && !queue.closed
         };
-        is_closed && self.snapshot.receiver_count() == 0 && !self.shared.replicator.replicates(&self.user)
+        is_closed
+            && self.snapshot.receiver_count() == 0
+            && !self.shared.replicator.replicates(&self.user)
+            && self.trouble().is_none()
     }
 }
 

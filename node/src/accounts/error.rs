@@ -22,6 +22,8 @@ pub enum AccountError {
     MovedOrStopping,
     #[error("node {node} owns this account: send the request to that node")]
     OwnedBy { node: NodeId },
+    #[error("the account is still arriving from another site: try again later")]
+    Arriving,
     #[error("the account was closed")]
     Closed,
     #[error("not open")]

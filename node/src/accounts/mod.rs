@@ -13,6 +13,7 @@
 
 pub mod accept_loss;
 mod announce;
+mod attention;
 mod batch;
 pub mod caches;
 mod descriptors;
@@ -208,8 +209,7 @@ pub struct Account {
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
     times: AccountTimers,
-    /// Why the last attempt to open the account failed, and when.
-    pub open_error: Mutex<Option<(String, i64)>>,
+    troubles: Mutex<attention::Troubles>,
     opening: AccountOpener,
     /// The state of the rollback check against the peer sites.
     rollback_check: rollback_check::RollbackCheck,
@@ -248,6 +248,10 @@ impl Registry {
 
     pub fn limits(&self) -> &Limits {
         &self.shared.limits
+    }
+
+    pub fn storage(&self) -> &storage::SiteStorage {
+        &self.shared.storage
     }
 
     /// Whether [`Self::stop`] has been called.
@@ -365,7 +369,7 @@ impl Account {
             listed_hold: Mutex::default(),
             announcements: Default::default(),
             times: AccountTimers::default(),
-            open_error: Mutex::default(),
+            troubles: Mutex::default(),
             opening: AccountOpener::default(),
             rollback_check: rollback_check::RollbackCheck::new(&registry.shared.replicator, user),
         })
@@ -583,7 +587,7 @@ impl Account {
         let shared = &self.shared;
         let now_us = time::unix_us();
         self.times.opened(now_us, began.elapsed());
-        *self.open_error.lock() = None;
+        self.troubles.lock().opened();
         self.epoch.store(epoch.get(), Ordering::Relaxed);
         *self.reader.lock() = Some(owner.reader());
         self.publish(&owner);
@@ -623,6 +627,7 @@ impl Account {
         let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
         let usage_before = self.usage_for_warnings().filter(|_| requests.iter().any(is_user_change));
         let answers = self.commit_announced(owner, requests);
+        self.note_outcomes(owner, &answers);
         self.assign_fallback_uids(owner);
         self.publish(owner);
         if let Some(before) = usage_before {

@@ -9,12 +9,13 @@
 //!   because it may be the only one that had every change.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use account::api::replication::{SyncReply, SyncRequest};
 use account::{Reply, Request};
 use model::{MailboxName, SiteId, VersionVector};
+use replication::agreement::Agreement;
 use replication::host::RETURN_WAIT;
 use replication::replicator::Replicator;
 use tokio::sync::watch;
@@ -48,6 +49,8 @@ pub(super) struct RollbackCheck {
     pub(super) known: Arc<account::owner::replica::rollback::RollbackState>,
     /// Held during the agreement on new mailboxes, so that concurrent first uses wait for the same one.
     agreeing: tokio::sync::Mutex<()>,
+    /// True once this site has had everything that the peer sites had.
+    has_arrived: AtomicBool,
 }
 
 impl RollbackCheck {
@@ -61,7 +64,13 @@ impl RollbackCheck {
             true => (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::default()),
         };
         let (confirmed_by, agreeing) = Default::default();
-        Self { wait: watch::Sender::new(pending), confirmed_by, known: Arc::new(known), agreeing }
+        Self {
+            wait: watch::Sender::new(pending),
+            confirmed_by,
+            known: Arc::new(known),
+            agreeing,
+            has_arrived: AtomicBool::new(false),
+        }
     }
 }
 
@@ -72,10 +81,25 @@ impl Account {
         let (known, replicator) = (&self.rollback_check.known, &self.shared.replicator);
         let until = time::now() + AGREEMENT_WAIT;
         let _agreeing = self.rollback_check.agreeing.lock().await;
+        let is_refilling =
+            replicator.is_refilling() && !self.rollback_check.has_arrived.load(Ordering::Acquire);
+        if !known.needs_agreement() && !is_refilling {
+            return Ok(());
+        }
+
+        // A client that saw an empty or partial account would discard its cache.
+        let agreement = replicator.agree(&self.replica(), &VersionVector::default(), until).await;
+        match agreement {
+            Agreement::Reached => self.rollback_check.has_arrived.store(true, Ordering::Release),
+            Agreement::Incomplete => return Err(AccountError::Arriving),
+            Agreement::Unanswered if is_refilling => return Err(AccountError::Arriving),
+            Agreement::Unanswered | Agreement::Skipped => {}
+        }
         if !known.needs_agreement() {
             return Ok(());
         }
-        let has_heard_peers = replicator.agree(&self.replica(), &VersionVector::default(), until).await;
+
+        let has_heard_peers = agreement == Agreement::Reached;
         let response = match self.request(Request::Exchange(SyncRequest::FirstUse { has_heard_peers })).await
         {
             Ok(response) => response,

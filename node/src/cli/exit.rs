@@ -54,10 +54,11 @@ impl Exit {
 }
 
 impl Exit {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Ok,
         Self::Refused,
         Self::Failing,
+        Self::Unknown,
         Self::Usage,
         Self::Data,
         Self::NoUser,
@@ -209,7 +210,7 @@ mod tests {
     fn codes_are_those_of_sysexits() {
         // These codes are a released interface. The compatibility tests cannot provoke 1, 70 and 74, so they
         // are pinned here.
-        assert_eq!(Exit::ALL.map(Exit::code), [0, 1, 2, 64, 65, 67, 68, 70, 73, 74, 75, 77, 78]);
+        assert_eq!(Exit::ALL.map(Exit::code), [0, 1, 2, 3, 64, 65, 67, 68, 70, 73, 74, 75, 77, 78]);
         assert_eq!(Failure::no_user("x").exit.code(), 67);
         assert_eq!(Failure::from(Refused::Unknown).exit.code(), 75);
         assert_eq!(Failure::from(Refused::NoSpace("full".into())).exit.code(), 73);

@@ -21,6 +21,10 @@ pub enum NotReady {
     NoSession,
     #[error("{0}")]
     Volume(String),
+    #[error("this node is drained")]
+    Drained,
+    #[error("this site is still being refilled from its peers")]
+    Refilling,
 }
 
 impl NodeContext {
@@ -30,6 +34,17 @@ impl NodeContext {
             return Err(NotReady::Standby(why));
         }
         self.can_commit()
+    }
+
+    /// Fails if new clients should go elsewhere, although the node may be ready.
+    pub fn wants_traffic(&self) -> Result<(), NotReady> {
+        if self.locking.nodes().iter().any(|node| node.id.0 == self.config.node.id && node.draining) {
+            return Err(NotReady::Drained);
+        }
+        if self.replicator.is_refilling() {
+            return Err(NotReady::Refilling);
+        }
+        Ok(())
     }
 
     /// Like [`Self::ready`], but a standby counts as working.

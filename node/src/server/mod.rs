@@ -8,13 +8,16 @@
 //!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
 pub mod admin;
+mod bucket_probe;
 pub mod cluster_log;
 pub mod databases;
 mod edge;
 pub mod edge_service;
 pub mod health;
 pub mod http;
+mod join_site;
 pub mod journal_scan;
+mod link_report;
 pub mod options;
 pub mod peer_listener;
 pub mod privileges;
@@ -24,6 +27,7 @@ pub mod rebuild_cluster;
 pub mod reload;
 mod replication_host;
 pub mod report;
+pub mod same_tree;
 pub mod search_options;
 pub mod share_volume;
 mod shutdown;
@@ -38,7 +42,6 @@ use std::sync::Arc;
 
 use std::time::Duration;
 
-use account::api::fencing::Volume;
 use anyhow::{Context, Result};
 
 use config::Config;
@@ -87,15 +90,14 @@ use crate::volume::io_pool::IoPool;
 use crate::volume::metered_fs::MeteredFs;
 use crate::volume::monitor::{self, VolumeMonitor, VolumeProber};
 use crate::volume::nosync_fs::NoSyncFs;
-use crate::volume::{self, startup_check};
+use crate::volume::{self, claim::HeldClaim};
 use admin::CommandRunner;
+use join_site::JoiningNode;
 use report::Monitoring;
+use same_tree::TreeCheck;
 
 /// Interval between checks for accounts with background work.
 const TICK: Duration = Duration::from_secs(1);
-
-/// Delay between attempts to write the superblock to an unwritable volume.
-const SUPERBLOCK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Time limit for a quota warning's program.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
@@ -142,6 +144,8 @@ async fn serve(
     let node =
         Node::start_on(Arc::new(disk(&config)?), config, config_file, sockets, Ownership::OfMembers, runner)
             .await?;
+    node.claim.clone().keep(&node.running.config)?;
+
     // Install the signal handlers first, because a supervisor may stop the node as soon as it is ready.
     let ended = {
         let mut end = std::pin::pin!(wait_for_shutdown(&node.running, hangup));
@@ -211,6 +215,7 @@ pub struct Node {
     /// The admin socket's task.
     commands: JoinHandle<()>,
     pool: Arc<Pool>,
+    claim: HeldClaim,
 }
 
 impl Node {
@@ -251,12 +256,16 @@ impl Node {
         // The peer listener must be up before the coordination service starts, because that needs an
         // election.
         let replicator = Replicator::new(&config, &disk, &node_tls, &metrics.sites)?;
-        let (handlers, channels) =
-            (PeerHandlers::new(runner), peer_listener::channels(node_tls.clone(), &config));
+        let handlers = PeerHandlers::new(runner, TreeCheck::new(&disk, &config.mail.root));
+        let channels = peer_listener::channels(node_tls.clone(), &config);
         let peers =
             peers.map(|socket| handlers.serve(socket, &config, (&node_tls, &channels), &metrics, &ended));
         let (peer_address, peers) = peers.transpose()?.unzip();
-        let locking = start_locking(&config, &own, ownership.site(&node_tls, &config, &handlers)).await?;
+
+        let joining = JoiningNode { config: &config, fs: &own, tls: &node_tls, tree: &handlers.tree };
+        let (locking, claim) = joining.join(ownership.site(&node_tls, &config, &handlers)).await?;
+        replicator.load_refill_state()?;
+
         let balances = matches!(ownership, Ownership::OfMembers) && config.cluster.member.0.len() > 1;
         let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
         let pool = Arc::new(Pool::start("account", workers(&config))?);
@@ -276,7 +285,7 @@ impl Node {
         started.send_replace(Some(Arc::clone(&running)));
         addresses.extend(http_addresses.into_iter().map(|address| ("admin_http".to_owned(), address)));
         addresses.extend(peer_address.map(|address| ("peer".to_owned(), address)));
-        Ok(Self { running, addresses, stop, close, end, peers, commands, pool })
+        Ok(Self { running, addresses, stop, close, end, peers, commands, pool, claim })
     }
 }
 
@@ -295,60 +304,6 @@ fn disk(config: &Config) -> Result<DiskFs> {
 fn workers(config: &Config) -> usize {
     let least = if wants_group_commit(config) { 64 } else { 0 };
     (std::thread::available_parallelism().map_or(2, usize::from) * 8).max(least)
-}
-
-async fn start_locking(
-    config: &Config,
-    fs: &Arc<dyn Fs>,
-    peers: Option<locking::SitePeers>,
-) -> Result<Locking> {
-    let site = &config.cluster.site;
-    let block = volume::read(&**fs, &config.mail.root, site)?;
-    let floor = block.as_ref().map_or(0, |block| block.incarnation);
-    let directory = config.node.state_dir.join("raft");
-    fs.create_dir_all(&directory)?;
-    let mut options =
-        locking::Options::new(directory, Arc::clone(fs), config.node.id, config.replication.slot, floor);
-    options.weight = config.node.weight;
-    options.groups = config.cluster.groups;
-    options.lease =
-        locking::LeaseLength::new(config.cluster.lease).context("cluster.lease is out of bounds")?;
-    if let Some(site) = &peers {
-        tracing::info!(members = site.members.len(), "waiting for a majority of the site");
-    }
-    options.peers = peers;
-    options.ballast = options.peers.is_some();
-    options.frozen_read_max = config.cluster.frozen_read_max;
-    // On a shared volume only witnessed changes are committed, so lost Raft state must not be recreated
-    // automatically.
-    options.may_reinitialize =
-        volume::kind(&config.mail.root, config.cluster.member.0.len())? == Volume::Private;
-    let locking = Locking::start(options).await.context("the coordination service cannot start")?;
-    let incarnation = locking.incarnation();
-    if block.is_none_or(|block| block.incarnation < incarnation) {
-        // Record the incarnation before any of its epochs is used in a file name.
-        let block = volume::Superblock { version: 1, site: site.clone(), incarnation };
-        write_superblock(&**fs, config, &block).await?;
-    }
-    startup_check::remember_served(&**fs, &config.node.state_dir, &config.mail.root)?;
-    Ok(locking)
-}
-
-/// Writes the superblock, retrying while the volume is full or read-only. Nothing else may be written before
-/// it.
-async fn write_superblock(fs: &dyn Fs, config: &Config, block: &volume::Superblock) -> Result<()> {
-    let mut is_told = false;
-    loop {
-        let Err(error) = volume::write(fs, &config.mail.root, block) else { return Ok(()) };
-        let passes = error.downcast_ref::<nfs_compat::Error>().is_some_and(nfs_compat::Error::is_unwritable);
-        if !passes {
-            return Err(error);
-        }
-        if !std::mem::replace(&mut is_told, true) {
-            tracing::error!("{error:#}: this node starts when the mail volume accepts writes");
-        }
-        tokio::time::sleep(SUPERBLOCK_RETRY_DELAY).await;
-    }
 }
 
 fn start_spool(config: &Config, fs: &Arc<dyn Fs>, storage: &SiteStorage, run: u64) -> Result<Spool> {

@@ -28,6 +28,7 @@ use tokio::task::JoinHandle;
 
 use super::admin::{CommandRunner, ForwardedCommandHandler};
 use super::edge_service::EdgeService;
+use super::same_tree::TreeCheck;
 use crate::cluster::router::unknown_node;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::proxy_server::ProxyHandler;
@@ -106,10 +107,11 @@ pub struct PeerHandlers {
     pub admin: Arc<ForwardedCommandHandler>,
     pub coordination: Arc<locking::PeerHandler>,
     pub replication: Arc<replication::receive::ReplicationHandler>,
+    pub tree: Arc<TreeCheck>,
 }
 
 impl PeerHandlers {
-    pub fn new(runner: &'static dyn CommandRunner) -> Self {
+    pub fn new(runner: &'static dyn CommandRunner, tree: TreeCheck) -> Self {
         let admin = Arc::new(ForwardedCommandHandler::new(runner));
         Self {
             relay: Arc::default(),
@@ -117,6 +119,7 @@ impl PeerHandlers {
             admin,
             coordination: Arc::default(),
             replication: Arc::default(),
+            tree: Arc::new(tree),
         }
     }
 
@@ -139,7 +142,8 @@ impl PeerHandlers {
         let routes = routes(site, &self.relay)
             .add_service(coordination)
             .add_service(commands)
-            .add_service(replication);
+            .add_service(replication)
+            .add_service(rpc::tree::service(site, Arc::clone(&self.tree)));
         let handshakes = PeerAcceptor {
             tls: tls.clone(),
             channels: channels.clone(),

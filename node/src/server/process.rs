@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use config::Config;
 use nfs_compat::DiskFs;
-use nfs_compat::lock::DirectoryLock;
+use nfs_compat::lock::{DirectoryLock, LockMode};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -16,7 +16,7 @@ use super::sockets::{self, Sockets};
 use super::{Misconfigured, edge};
 use crate::descriptors::{self, FileLimit};
 use crate::frontend::key_files::KeyFiles;
-use crate::volume::startup_check;
+use crate::volume::{claim, startup_check};
 
 /// Runs a node until it is signalled to stop. `watcher` runs on a thread of its own, inside the sandbox.
 pub fn run(
@@ -49,6 +49,8 @@ pub fn run(
         "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
     )?;
     startup_check::examine_at_start(&config, silent)?;
+    let mode = if config.cluster.member.0.len() > 1 { LockMode::Shared } else { LockMode::Exclusive };
+    let _tree_lock = claim::lock(&config.mail.root, mode)?;
     crate::telemetry::audit::start(
         config.log.audit.clone().unwrap_or_else(|| config.node.state_dir.join("audit.jsonl")),
     )

@@ -17,13 +17,13 @@ use config::Config;
 use journal::{Mark, ReadError, read_tail};
 use locking::RebuiltState;
 use model::{AccountId, Epoch};
-use nfs_compat::lock::DirectoryLock;
+use nfs_compat::lock::{DirectoryLock, LockMode};
 use nfs_compat::{DiskFs, Fs};
 
 use crate::accounts::witness;
 use crate::server::journal_scan::{self, PROGRESS_EVERY};
 use crate::server::{peer_listener, privileges, sockets};
-use crate::volume;
+use crate::volume::{self, claim};
 
 /// Longer than a host caches the state of a network filesystem.
 const CACHE_EXPIRY_WAIT: Duration = Duration::from_secs(65);
@@ -65,6 +65,9 @@ pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterReb
     let incarnation = block.incarnation.checked_add(1).context("the volume's incarnations are used up")?;
     let mut founding = RebuiltState::new(config.replication.slot, incarnation, config.cluster.groups);
     let others = ensure_others_stopped(config, &fs, &founding)?;
+
+    let _tree_lock = claim::lock(root, LockMode::Exclusive)?;
+    claim::vacate(&*fs, root, incarnation)?;
     volume::write(&*fs, root, &volume::Superblock { incarnation, ..block })?;
     report(format!("incarnation {incarnation}: what older nodes still hold is refused from now on"));
 

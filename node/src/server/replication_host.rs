@@ -1,5 +1,6 @@
 //! Connects the replication engine to this node's users, accounts, volume and coordination service.
 
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ use rpc::replication::{AccountChange, Receipt};
 use store::volume_io::VolumeIo;
 use tokio::sync::watch;
 
-use super::NodeContext;
+use super::{NodeContext, journal_scan};
 use crate::account_admin::deletion;
 use crate::account_admin::rename::Rename;
 use crate::accounts::{Account, witness};
@@ -52,6 +53,23 @@ impl Host for NodeContext {
         Ok(self.services.open_replica(user).await?)
     }
 
+    async fn find_names(
+        &self,
+        accounts: HashSet<AccountId>,
+    ) -> Result<HashMap<AccountId, UserName>, HostError> {
+        let fs = Arc::clone(&self.fs);
+        let root = self.config.mail.root.clone();
+        let search = move || journal_scan::find_names(&*fs, &root, &accounts);
+        Ok(self.services.threads.run_background(search).await??)
+    }
+
+    async fn has_sent_all(self: Arc<Self>, site: &str) -> bool {
+        let Ok(health) = self.site_health().await else { return false };
+        // The accounts of a node that is down are unowned, which the others report, or have been taken over.
+        let mut running = health.nodes.iter().filter(|node| node.down_since.is_none());
+        running.all(|node| node.sites.iter().any(|link| link.site == site && link.has_sent_all))
+    }
+
     fn disconnect_all(&self, reason: &'static str) {
         self.services.sessions.kick_all(reason);
     }
@@ -85,6 +103,10 @@ impl SiteOwnership for NodeContext {
 
     fn epoch(&self, bucket: u16) -> Option<Epoch> {
         self.locking.held(bucket)
+    }
+
+    fn stored_accounts(&self) -> Vec<AccountId> {
+        self.locking.known_subkeys().into_iter().map(AccountId::from_bytes).collect()
     }
 
     fn last_change(&self, account: AccountId) -> u64 {

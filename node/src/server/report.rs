@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::NodeContext;
+use super::bucket_probe::{BucketProbe, BucketState};
 use super::http::access::Tokens;
+use super::verdict::{HealthFinding, HealthLevel, SiteHealth};
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::frontend::tls::Resolver;
 use crate::telemetry::metrics::ByResult;
@@ -23,10 +25,12 @@ pub(super) const SAMPLES: usize = 120;
 /// Replication is late when it is this far behind.
 pub(super) const LAG_S_MAX: f64 = 60.0;
 const ACCOUNTS_MAX: usize = 20;
-/// A silent edge and an account that failed to open are reported for this long.
+/// A silent edge is reported for this long.
 const REMEMBER_S: i64 = 900;
 /// Shorter than the time that another node waits for this report.
-const USERS_WAIT: Duration = Duration::from_secs(2);
+const PROBE_WAIT: Duration = Duration::from_secs(2);
+const PROBE_POLL: Duration = Duration::from_millis(20);
+const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 
 pub struct Monitoring {
     pub(super) tokens: Arc<Tokens>,
@@ -36,6 +40,9 @@ pub struct Monitoring {
     history: Mutex<VecDeque<HealthSample>>,
     /// Since when each node or site has been down, as far as this process knows.
     down_since: Mutex<BTreeMap<String, i64>>,
+    bucket: BucketProbe,
+    /// Held while a scrape updates the verdict.
+    refreshing: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -54,6 +61,13 @@ pub struct NodeReport {
     pub failure: Option<String>,
     /// Set if the node did not answer. The fields below are empty then.
     pub down_since: Option<i64>,
+    /// True if test writes have shown that the node can store mail. Earlier releases do not report this.
+    pub can_store: bool,
+    /// The problems that the node can judge by itself.
+    pub findings: Vec<HealthFinding>,
+    pub is_standby: bool,
+    /// The node's clock.
+    pub unix_s: Option<i64>,
     pub sessions: usize,
     pub is_full: bool,
     pub volumes: Vec<VolumeReport>,
@@ -80,6 +94,9 @@ pub struct LinkReport {
     pub failure: Option<String>,
     pub down_since: Option<i64>,
     pub lag_seconds: f64,
+    /// True if the peer has acknowledged each account that the node can send. Later changes count as lag.
+    #[serde(default)]
+    pub has_sent_all: bool,
 }
 
 impl Monitoring {
@@ -90,11 +107,13 @@ impl Monitoring {
             edges: Mutex::default(),
             history: Mutex::default(),
             down_since: Mutex::default(),
+            bucket: BucketProbe::default(),
+            refreshing: Arc::default(),
         }
     }
 
     /// Records whether a node or site is up. Returns since when it has been down.
-    fn observe(&self, name: String, is_up: bool) -> Option<i64> {
+    pub(super) fn observe(&self, name: String, is_up: bool) -> Option<i64> {
         let mut all = self.down_since.lock();
         if is_up { all.remove(&name).and(None) } else { Some(*all.entry(name).or_insert_with(time::unix_s)) }
     }
@@ -125,47 +144,79 @@ impl NodeContext {
             .collect()
     }
 
+    /// The verdict of `roost check`.
+    pub(super) async fn site_health(self: &Arc<Self>) -> serde_json::Result<SiteHealth> {
+        serde_json::from_value(self.runner.execute(self, &["check"]).await.value)
+    }
+
+    /// Updates the metric `roost_health`. A scrape does not wait for a silent node; the next one gets that result.
+    pub(super) async fn refresh_health_metric(self: &Arc<Self>) {
+        let Ok(guard) = Arc::clone(&self.monitoring.refreshing).try_lock_owned() else { return };
+        let node = Arc::clone(self);
+        let refresh = tokio::spawn(async move {
+            let _guard = guard;
+            node.site_health().await
+        });
+        let _ = tokio::time::timeout(SCRAPE_WAIT, refresh).await;
+    }
+
+    async fn user_database_failure(&self) -> Option<String> {
+        match tokio::time::timeout(PROBE_WAIT, self.services.auth.check_readable()).await {
+            Ok(read) => read.err().map(|why| why.0),
+            Err(_) => Some("the user database does not answer".to_owned()),
+        }
+    }
+
+    /// This node's accounts that need attention, with the reasons.
+    async fn troubled_accounts(&self) -> Vec<(String, String)> {
+        let registry = &self.services.registry;
+        // The volume's monitor reports a volume that hangs.
+        let _ = tokio::time::timeout(PROBE_WAIT, registry.look_for_missing_homes()).await;
+
+        let accounts = registry.accounts();
+        let own = accounts.iter().filter(|account| !self.services.is_moving_or_remote(account.id));
+        own.filter_map(|account| Some((account.user.clone(), account.trouble()?))).collect()
+    }
+
+    /// Gives a node that has just started the time for its first test write.
+    async fn is_volume_probed(&self) -> bool {
+        let probed = async {
+            while !self.volume.is_probed() {
+                tokio::time::sleep(PROBE_POLL).await;
+            }
+        };
+        tokio::time::timeout(PROBE_WAIT, probed).await.is_ok()
+    }
+
     pub async fn report(&self) -> NodeReport {
-        let users = tokio::time::timeout(USERS_WAIT, self.services.auth.check_readable()).await;
-        let users = users
-            .map_or(Some("the user database does not answer".to_owned()), |read| read.err().map(|why| why.0));
-        let (now, mut accounts, mut sites) = (time::unix_s(), Vec::new(), Vec::new());
-        for account in self
-            .services
-            .registry
-            .accounts()
-            .iter()
-            .filter(|account| !self.services.is_moving_or_remote(account.id))
-        {
-            let error = account
-                .open_error
-                .lock()
-                .clone()
-                .filter(|(_, at)| now - at < REMEMBER_S || self.metrics.durability_offline.get() > 0);
-            let is_missing = account
-                .pending_bodies_since_us()
-                .is_some_and(|since| now - (since / 1_000_000) as i64 > LAG_S_MAX as i64);
-            let why = error
-                .map(|(why, _)| why)
-                .or_else(|| is_missing.then(|| "message files are missing".to_owned()));
-            accounts.extend(why.map(|why| (account.user.clone(), why)));
+        let storage = self.services.registry.storage();
+        let (user_database, bucket, is_volume_probed, mut accounts) = tokio::join!(
+            self.user_database_failure(),
+            self.monitoring.bucket.state(storage.bucket.as_ref(), self.config.node.id, PROBE_WAIT),
+            self.is_volume_probed(),
+            self.troubled_accounts(),
+        );
+
+        let mut failure = self.can_commit().err().map(|why| why.to_string()).or(user_database);
+        let mut findings = Vec::new();
+        if let BucketState::Failed(why) = &bucket {
+            let reason = format!("the object storage does not accept mail: {why}");
+            if storage.prefers_objects {
+                failure.get_or_insert(reason);
+            } else {
+                findings.push(HealthFinding::new(
+                    HealthLevel::Degraded,
+                    reason,
+                    "Check [mail.objects] and its server.",
+                ));
+            }
         }
-        for link in self.replicator.status(None) {
-            let stuck = link
-                .behind
-                .into_iter()
-                .filter(|one| one.parked || (link.up && one.why.is_some() && one.lag_seconds > LAG_S_MAX));
-            accounts.extend(stuck.map(|one| {
-                (one.user, format!("not replicated to site {}: {}", link.site, one.why.unwrap_or_default()))
-            }));
-            sites.push(LinkReport {
-                down_since: self.monitoring.observe(format!("site {}", link.site), link.up),
-                site: link.site,
-                failure: link.trouble,
-                lag_seconds: link.lag_seconds,
-            });
-        }
+        let can_store = failure.is_none() && is_volume_probed && bucket != BucketState::Unknown;
+
+        let sites = self.link_reports(&mut findings, &mut accounts);
         accounts.truncate(ACCOUNTS_MAX);
+
+        let now = time::unix_s();
         let edges = self
             .monitoring
             .edges
@@ -177,7 +228,11 @@ impl NodeContext {
         let history = self.monitoring.history.lock().clone();
         NodeReport {
             name: self.name.clone(),
-            failure: self.can_commit().err().map(|why| why.to_string()).or(users),
+            failure,
+            can_store,
+            findings,
+            is_standby: self.services.standby.reason().is_some(),
+            unix_s: Some(now),
             sessions: self.services.sessions.list().len(),
             is_full: self.services.registry.is_full(),
             volumes: self.volumes(),

@@ -1,6 +1,9 @@
 //! Derives one verdict for a site from the reports of its nodes.
+//!
+//! Invariant: a site is well only if each node reports that it can store mail, and that each peer site has its
+//! accounts. Without that evidence, and without a known problem, the verdict is "unknown".
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +14,8 @@ use crate::time::format;
 pub(super) const DAY_S: i64 = 86_400;
 pub(super) const CERTIFICATE_DAYS_MIN: i64 = 14;
 pub(super) const FREE_PERCENT_MIN: u64 = 5;
+pub(super) const SKEW_S_MAX: u64 = 60;
+pub(super) const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
 pub(super) const EDGE_SILENCE_S_MAX: i64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -18,7 +23,21 @@ pub(super) const EDGE_SILENCE_S_MAX: i64 = 10;
 pub enum HealthLevel {
     Failing,
     Degraded,
+    Unknown,
     Well,
+}
+
+impl HealthLevel {
+    pub const ALL: [Self; 4] = [Self::Failing, Self::Degraded, Self::Unknown, Self::Well];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Failing => "failing",
+            Self::Degraded => "degraded",
+            Self::Unknown => "unknown",
+            Self::Well => "well",
+        }
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -26,6 +45,12 @@ pub struct HealthFinding {
     pub status: HealthLevel,
     pub reason: String,
     pub next_step: String,
+}
+
+impl HealthFinding {
+    pub(super) fn new(status: HealthLevel, reason: String, next_step: &str) -> Self {
+        Self { status, reason, next_step: next_step.to_owned() }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,13 +69,17 @@ impl SiteHealth {
         links(&nodes)
             .for_each(|link| reason += &format!(", site {} is {:.0} s behind", link.site, link.lag_seconds));
         let mut problems = Vec::new();
-        let mut add = |status, reason, next_step: &str| {
-            problems.push(HealthFinding { status, reason, next_step: next_step.to_owned() })
-        };
+        let mut add =
+            |status, reason, next_step: &str| problems.push(HealthFinding::new(status, reason, next_step));
         find_outages(&nodes, now_s, &mut add);
         find_risks(&nodes, now_s, &mut add);
+        find_missing_evidence(&nodes, &mut add);
+        problems.extend(nodes.iter().flat_map(|node| node.findings.iter().cloned()));
+
+        let mut reasons = BTreeSet::new();
         problems.sort_by_key(|problem| problem.status);
-        problems.dedup_by(|one, other| one.reason == other.reason);
+        problems.retain(|problem| reasons.insert(problem.reason.clone()));
+
         let verdict = problems.first().cloned().unwrap_or(HealthFinding {
             status: HealthLevel::Well,
             reason,
@@ -63,7 +92,9 @@ impl SiteHealth {
 /// The worst report about each peer site.
 pub(super) fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
     let mut all: Vec<_> = nodes.iter().flat_map(|node| &node.sites).collect();
-    all.sort_by_key(|link| (link.failure.is_some(), link.lag_seconds as u64));
+    all.sort_by_key(|link| {
+        (link.failure.is_some(), link.lag_seconds > LAG_S_MAX, !link.has_sent_all, link.lag_seconds as u64)
+    });
     all.into_iter().map(|link| (&link.site, link)).collect::<BTreeMap<_, _>>().into_values()
 }
 
@@ -120,7 +151,16 @@ fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLev
         }
     }
     for LinkReport { site, down_since, lag_seconds, .. } in links(nodes) {
-        if let Some(time) = down_since {
+        if let Some(time) = down_since
+            && nodes.iter().any(|node| node.is_standby)
+        {
+            add(
+                HealthLevel::Degraded,
+                format!("site {site} is cut off {}, and this standby accepts no mail", since(*time)),
+                "If that site is gone, run `roost replication promote` with this site's name. Otherwise run \
+                 `roost replication status` for the cause.",
+            );
+        } else if let Some(time) = down_since {
             add(
                 HealthLevel::Degraded,
                 format!("site {site} is cut off {}", since(*time)),
@@ -145,6 +185,13 @@ fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLev
 
 fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel, String, &str)) {
     for node in nodes {
+        if node.unix_s.is_some_and(|unix_s| unix_s.abs_diff(now_s) > SKEW_S_MAX) {
+            add(
+                HealthLevel::Degraded,
+                format!("the clock of node {} differs from this node's", node.name),
+                SET_CLOCKS,
+            );
+        }
         if node.is_full {
             add(
                 HealthLevel::Failing,
@@ -184,5 +231,61 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
             format!("account {user} needs attention: {why}"),
             "Run `roost verify` and `roost replication status` for that user.",
         );
+    }
+}
+
+fn find_missing_evidence(nodes: &[NodeReport], add: &mut impl FnMut(HealthLevel, String, &str)) {
+    let peers: Vec<&str> = links(nodes).map(|link| link.site.as_str()).collect();
+    for node in nodes.iter().filter(|node| node.failure.is_none()) {
+        let name = &node.name;
+        if !node.can_store {
+            add(
+                HealthLevel::Unknown,
+                format!("node {name} has not shown yet that it can store mail"),
+                "Check again shortly. If the node runs an earlier release, finish the upgrade.",
+            );
+            continue;
+        }
+
+        for site in &peers {
+            match node.sites.iter().find(|link| link.site == *site) {
+                None => add(
+                    HealthLevel::Degraded,
+                    format!(
+                        "node {name} does not replicate to site {site}, so its accounts have no copy there"
+                    ),
+                    "Give all nodes the same [[replication.site]], and restart that node.",
+                ),
+                Some(link) if link.down_since.is_none() && !link.has_sent_all => add(
+                    HealthLevel::Unknown,
+                    format!("it is not known yet whether site {site} has all accounts"),
+                    "Run `roost replication status` to follow the progress.",
+                ),
+                Some(_) => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_site_is_well_only_with_evidence_from_every_node() {
+        let link = |has_sent_all| json!([{ "site": "b", "lag_seconds": 0.0, "has_sent_all": has_sent_all }]);
+        let proven = json!({ "can_store": true, "sites": link(true) });
+        for (other, expected) in [
+            (proven.clone(), HealthLevel::Well),
+            (json!({ "sites": [{ "site": "b", "lag_seconds": 0.0 }] }), HealthLevel::Unknown),
+            (json!({ "can_store": true, "sites": link(false) }), HealthLevel::Unknown),
+            (json!({ "can_store": true }), HealthLevel::Degraded),
+            (json!({ "can_store": true, "sites": link(true), "unix_s": 3600 }), HealthLevel::Degraded),
+        ] {
+            let nodes = serde_json::from_value(json!([proven, other])).unwrap();
+            assert_eq!(SiteHealth::of(nodes, 0).verdict.status, expected, "{other}");
+        }
     }
 }

@@ -86,6 +86,7 @@ pub struct Metrics {
     pub budget_waits: Counter,
     pub volume_available: Family<[(&'static str, String); 1], Gauge>,
     pub volume_size: Family<[(&'static str, String); 1], Gauge>,
+    pub health: Family<[(&'static str, &'static str); 1], Gauge>,
     pub site_up: Family<[(&'static str, String); 1], Gauge>,
     certificate_expiry: Family<[(&'static str, String); 1], Gauge>,
     pub indexed_searches: Counter,
@@ -145,6 +146,7 @@ impl Default for Metrics {
             budget_waits: Counter::default(),
             volume_available: Family::default(),
             volume_size: Family::default(),
+            health: Family::default(),
             site_up: Family::default(),
             certificate_expiry: Family::default(),
             indexed_searches: Counter::default(),
@@ -324,6 +326,11 @@ impl Metrics {
         );
         registry.register("peers_refused", "Connections refused at listen.peer", self.peers_refused.clone());
         self.register_search_and_events(registry);
+        registry.register(
+            "health",
+            "1 for the status that `roost check` gives the site",
+            self.health.clone(),
+        );
         self.sites.register(registry);
         registry.register("replication_site_up", "1 while the peer site answers", self.site_up.clone());
         let help = "Concurrent changes at this site and a peer site, by row of the conflict table";

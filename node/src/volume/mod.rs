@@ -5,6 +5,7 @@
 //! names derived from its epochs therefore cannot collide with existing ones (L-FN1).
 
 pub mod ballast;
+pub mod claim;
 pub mod io_pool;
 pub mod metered_fs;
 pub mod monitor;
@@ -12,7 +13,7 @@ pub mod nfs_traffic;
 pub mod nosync_fs;
 pub mod startup_check;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use account::api::fencing::Volume;
 use anyhow::{Context, Result, bail};
@@ -51,6 +52,11 @@ pub fn is_nfs(directory: &Path) -> Result<bool> {
     let found = statfs(directory)
         .with_context(|| format!("cannot determine the filesystem type of {}", directory.display()))?;
     Ok(found.filesystem_type() == statfs::NFS_SUPER_MAGIC)
+}
+
+/// The directory of the site's own files.
+pub fn directory(root: &Path) -> PathBuf {
+    root.join(".roost")
 }
 
 /// The contents of the TOML file `ROOT/.roost/volume`.
@@ -100,9 +106,8 @@ pub fn parse(bytes: &[u8], root: &Path, site: &str) -> Result<Superblock> {
 
 /// Durably writes the superblock. Call this before using any epoch of its incarnation.
 pub fn write(fs: &dyn Fs, root: &Path, block: &Superblock) -> Result<()> {
-    let path = store::paths::superblock(root);
-    let directory = path.parent().unwrap_or(root);
-    fs.create_dir_all(directory)?;
-    publish::publish(fs, directory, "volume", toml::to_string(block)?.as_bytes())?;
+    let directory = directory(root);
+    fs.create_dir_all(&directory)?;
+    publish::publish(fs, &directory, "volume", toml::to_string(block)?.as_bytes())?;
     Ok(())
 }

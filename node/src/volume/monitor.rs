@@ -7,7 +7,7 @@
 //! - Only one probe runs at a time, so a hung volume blocks only the probe thread.
 //! - A stall is counted when it is detected, before any blocked work can continue, and again when it ends.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -41,6 +41,8 @@ struct VolumeMonitorState {
     /// True if a regular write has failed since the last write probe.
     write_failed: bool,
     space: Option<Space>,
+    /// True once a write probe has finished.
+    is_probed: bool,
 }
 
 /// The health of the mail volume, as of the last probe.
@@ -105,6 +107,11 @@ impl VolumeMonitor {
         }
     }
 
+    /// Whether [`Self::failure`] rests on a test write.
+    pub fn is_probed(&self) -> bool {
+        self.seen.lock().is_probed
+    }
+
     /// Requests a write probe after a failed write, so that readiness reflects the failure within about a
     /// second.
     pub fn report_write_failure(&self) {
@@ -156,6 +163,7 @@ impl VolumeMonitor {
             }
             seen.failure = writes.err();
             seen.write_failed = false;
+            seen.is_probed = true;
             self.reconnects.set_mount(found.wire);
         }
         drop(seen);
@@ -200,7 +208,7 @@ impl VolumeProber {
                 ballast.maintain(&*fs, *space);
             }
             let wire = counts.filter(|_| writes).and_then(|counts| NfsMount::containing(&root, &counts));
-            VolumeProbeResult { space, writes: writes.then(|| probe_write(&spool)), wire }
+            VolumeProbeResult { space, writes: writes.then(|| probe_write(&*fs, &root, &spool)), wire }
         })
     }
 }
@@ -243,7 +251,11 @@ async fn await_probe(watch: &VolumeMonitor, mut answer: oneshot::Receiver<Volume
 }
 
 /// Writes a test message to the spool. Dropping it removes the file.
-fn probe_write(spool: &Spool) -> Result<(), String> {
+fn probe_write(fs: &dyn Fs, root: &Path, spool: &Spool) -> Result<(), String> {
+    // A write into the bare mount point would prove nothing.
+    fs.metadata(&store::paths::superblock(root))
+        .map_err(|error| format!("it may not be mounted: {error}"))?;
+
     let mut incoming = spool.begin();
     incoming.write(PROBE_TEXT).map_err(|error| error.to_string())?;
     incoming.finish().map(drop).map_err(|error| error.to_string())

@@ -3,8 +3,8 @@
 //! Invariants:
 //! - A problem that can lose mail prevents startup, with the same message as `roost doctor`. Other findings
 //!   are logged.
-//! - A node that has served a mail tree refuses an empty directory in its place, because the volume may not
-//!   be mounted.
+//! - A node that has served a mail tree refuses an empty directory or another tree in its place, because
+//!   the volume may not be mounted.
 //! - A full, read-only or unresponsive volume at most delays startup while that condition lasts.
 
 use std::io;
@@ -28,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// File in `state_dir` that holds the path of the mail tree this node has served.
 const SERVED_FILE: &str = "served-volume";
+/// File in `state_dir` that holds the id of that tree.
+const TREE_ID_FILE: &str = "served-tree";
 const SERVED_BYTES_MAX: u64 = 8192;
 
 /// The findings that prevent startup.
@@ -109,15 +111,25 @@ pub fn run_probe(fs: &dyn Fs, root: &Path, name: &str, thorough: bool) -> Report
     examine(fs, &ProbeOptions { root, inside: Path::new(PROBE_DIR), name, thorough, now: &now })
 }
 
-/// Records in `state_dir` that the mail tree must have a superblock from now on.
-pub fn remember_served(fs: &dyn Fs, state_dir: &Path, root: &Path) -> nfs_compat::Result<()> {
-    let root = root.as_os_str().as_encoded_bytes();
-    match fs.read(&state_dir.join(SERVED_FILE), SERVED_BYTES_MAX) {
-        Ok(known) if known == root => Ok(()),
-        Ok(_) => publish(fs, state_dir, SERVED_FILE, root),
-        Err(error) if error.is_not_found() => publish(fs, state_dir, SERVED_FILE, root),
-        Err(error) => Err(error),
+/// Records in `state_dir` which mail tree this node must find from now on.
+pub fn remember_served(fs: &dyn Fs, config: &Config, tree_id: Option<&str>) -> nfs_compat::Result<()> {
+    let state_dir = &config.node.state_dir;
+    if let Some(id) = tree_id
+        && served_tree_id(fs, config).as_deref() != tree_id
+    {
+        publish(fs, state_dir, TREE_ID_FILE, id.as_bytes())?;
     }
+    if !has_served(fs, config) {
+        publish(fs, state_dir, SERVED_FILE, config.mail.root.as_os_str().as_encoded_bytes())?;
+    }
+    Ok(())
+}
+
+/// The id of the tree that this node has served, at whatever path. Removing [`SERVED_FILE`] forgets it.
+pub fn served_tree_id(fs: &dyn Fs, config: &Config) -> Option<String> {
+    let state_dir = &config.node.state_dir;
+    fs.metadata(&state_dir.join(SERVED_FILE)).ok()?;
+    String::from_utf8(fs.read(&state_dir.join(TREE_ID_FILE), SERVED_BYTES_MAX).ok()?).ok()
 }
 
 /// Whether this node has served the configured mail tree before.
@@ -127,15 +139,26 @@ fn has_served(fs: &dyn Fs, config: &Config) -> bool {
 }
 
 fn check_mounted(fs: &dyn Fs, config: &Config) -> Option<Finding> {
-    let (root, state) = (&config.mail.root, config.node.state_dir.join(SERVED_FILE));
-    if !has_served(fs, config) || !matches!(fs.exists(&store::paths::superblock(root)), Ok(false)) {
+    let root = &config.mail.root;
+    let superblock = store::paths::superblock(root);
+    let known_id = served_tree_id(fs, config);
+    if known_id.is_none() && !has_served(fs, config) {
         return None;
     }
-    let what = format!(
-        "this node has served {}, and there is no {} now: the volume is not mounted, or another one is",
-        root.display(),
-        store::paths::superblock(root).display(),
-    );
+
+    let difference = if matches!(fs.exists(&superblock), Ok(false)) {
+        format!("this node has served a mail tree, and there is no {} now", superblock.display())
+    } else {
+        let known = known_id?;
+        let found = volume::claim::read(fs, root).ok()??.id;
+        if found == known {
+            return None;
+        }
+        format!("this node has served the mail tree {known}, and {} is the tree {found}", root.display())
+    };
+
+    let what = format!("{difference}: the volume is not mounted, or another one is");
+    let state = config.node.state_dir.join(SERVED_FILE);
     let change = format!(
         "mount it, and start again; if the mail is gone on purpose and the tree is to begin empty, remove {} first",
         state.display()

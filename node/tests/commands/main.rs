@@ -61,6 +61,7 @@ mod node_identity;
 mod nodes;
 mod old_server;
 mod on_nfs;
+mod one_tree;
 mod operation;
 mod packaging;
 mod pair;

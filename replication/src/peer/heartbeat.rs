@@ -87,7 +87,7 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
         if up && !has_gone_on && answer.as_ref().is_ok_and(|greeting| greeting.run != 0) {
             // Either the peer was restored from a backup too quickly to be marked down, or a different node
             // is answering for the first time.
-            peer.acked.clear();
+            replicator.on_peer_up(peer, false);
         }
         let found = answer
             .map_err(|broken| broken.0)

@@ -34,14 +34,22 @@ impl PeerPolicy {
         self.users.iter().any(|pattern| wildcard::matches(pattern, user))
     }
 
+    pub(crate) fn sends_any(&self) -> bool {
+        self.direction != Direction::Receive
+    }
+
+    pub(crate) fn accepts_any(&self) -> bool {
+        self.direction != Direction::Send
+    }
+
     /// Whether this user's changes are sent to the peer.
     pub(crate) fn sends(&self, user: &str) -> bool {
-        self.direction != Direction::Receive && self.shares(user)
+        self.sends_any() && self.shares(user)
     }
 
     /// Whether this user's changes are accepted from the peer.
     pub(crate) fn accepts(&self, user: &str) -> bool {
-        self.direction != Direction::Send && self.shares(user)
+        self.accepts_any() && self.shares(user)
     }
 
     /// Why the peer's own changes to this user's account are refused, if they are.

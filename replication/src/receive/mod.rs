@@ -120,6 +120,11 @@ impl Handler for ReplicationHandler {
             .unwrap_or_else(|| Receipt::Joined(BatchAck::default()))
     }
 
+    async fn has_sent_all(&self, to: PeerIdentity) -> bool {
+        let Some(receiver) = self.0.get() else { return false };
+        Arc::clone(&receiver.host).has_sent_all(&to.site).await
+    }
+
     async fn receive(&self, from: PeerIdentity, opening: StreamOpening, mut arriving: InboundCall) {
         let Some(receiver) = self.0.get() else { return };
         let ended = match receiver.admit(&from, &opening).await {

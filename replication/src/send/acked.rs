@@ -22,6 +22,16 @@ impl AckedPositions {
         self.0.lock().insert(account, lsn);
     }
 
+    /// Records that there is nothing more to send now, although the peer may not have everything.
+    pub(crate) fn settle(&self, account: AccountId) {
+        self.0.lock().entry(account).or_insert(0);
+    }
+
+    /// Whether everything that can be sent has been, at some time since the peer could last have lost data.
+    pub(crate) fn is_settled(&self, account: AccountId) -> bool {
+        self.0.lock().contains_key(&account)
+    }
+
     pub(crate) fn covers(&self, account: AccountId, lsn: u64) -> bool {
         self.0.lock().get(&account).is_some_and(|reached| *reached >= lsn)
     }

@@ -14,19 +14,20 @@
 //! - A node reports a complete scan only if it has checked each of its accounts since acquiring it.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use auth::ListedUser;
 use model::ownership::OwnerNode;
 use model::user::{UserName, account_id};
 use model::{AccountId, Epoch};
 use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 
+use super::user_list::UserList;
 use crate::error::ReplicationError;
+use crate::evidence::StrandedAccount;
 use crate::host::Host;
 use crate::replicator::{PeerSite, Replicator};
 use crate::{send, time};
@@ -39,7 +40,9 @@ const CONCURRENCY: usize = 4;
 const DEBOUNCE: Duration = Duration::from_secs(1);
 /// Interval between rounds if nothing changes.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3600);
-/// Interval between rounds if a peer has returned and may have lost data.
+/// The least time between two rounds, for each bucket that has users.
+const REST_PER_BUCKET: Duration = Duration::from_millis(50);
+/// The longest interval between rounds if a peer has returned and may have lost data.
 const ROUND_AFTER_OUTAGE: Duration = Duration::from_secs(300);
 /// How long the user list is cached. Also the first retry delay for accounts that could not be checked.
 const USER_LIST_TTL: Duration = Duration::from_secs(10);
@@ -67,6 +70,12 @@ pub(crate) struct CatchUpProgress {
     /// Number of accounts checked since a bucket was last acquired.
     at: usize,
     error: Option<String>,
+    /// Why the last listing of users failed or is useless.
+    pub(crate) listing_error: Option<String>,
+    /// Accounts that are not listed, and whose homes do not reveal their names.
+    pub(crate) nameless: HashSet<AccountId>,
+    /// Accounts that the scan cannot send.
+    pub(crate) stranded: HashMap<AccountId, StrandedAccount>,
     /// Users whose check failed and must be retried.
     left: Vec<UserName>,
     /// Users whose check failed and whose account has not been opened since.
@@ -84,7 +93,7 @@ impl Replicator {
 
     pub(crate) fn catch_up_status(&self) -> CatchUpStatus {
         let progress = self.progress.lock();
-        let error = progress.error.clone();
+        let error = progress.listing_error.clone().or_else(|| progress.error.clone());
         let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
             return CatchUpStatus { trouble: error, ..CatchUpStatus::default() };
         };
@@ -101,7 +110,7 @@ impl Replicator {
             }
         }
         CatchUpStatus {
-            all: done == of && !is_any_unowned,
+            all: done == of && !is_any_unowned && progress.listing_error.is_none(),
             at: done.max(progress.at.min(of)),
             of,
             trouble: error,
@@ -142,23 +151,25 @@ impl CatchUpScan {
         let (mut users, mut listed) = (UsersByBucket::new(), None::<Instant>);
         let (mut queue, mut round, mut again) = (CatchUpQueue::default(), time::now(), USER_LIST_TTL);
         let mut began = None::<Instant>;
-        // Buckets acquired since the users were listed. They may have users that the list lacks.
-        let mut unsure = Vec::new();
+        let mut list = UserList::default();
+        // True if buckets were acquired since the users were listed. They may have users that the list lacks.
+        let mut is_unsure = false;
         loop {
             version.borrow_and_update();
             let looked = time::now();
-            if listed.is_none_or(|listed| looked.duration_since(listed) >= USER_LIST_TTL)
-                && let Some(all) = self.users().await
-            {
-                for bucket in std::mem::take(&mut unsure) {
-                    let known = users.get(&bucket).map_or(&[][..], Vec::as_slice);
-                    let new = all.get(&bucket).into_iter().flatten().filter(|one| !known.contains(one));
-                    new.for_each(|(account, user)| queue.add(user.clone(), self.host.last_change(*account)));
-                }
-                (users, listed) = (all, Some(looked));
-            }
+            // A small site can afford to look again at once.
+            let rest = REST_PER_BUCKET.saturating_mul(users.len() as u32).max(DEBOUNCE);
             if self.replicator.has_come.swap(false, Ordering::Relaxed) {
-                round = round.min(began.map_or(looked, |began| began + ROUND_AFTER_OUTAGE));
+                round = round.min(began.map_or(looked, |began| began + rest.min(ROUND_AFTER_OUTAGE)));
+            }
+            if looked >= round || listed.is_none_or(|listed| looked.duration_since(listed) >= USER_LIST_TTL) {
+                let all = self.users(&mut list).await;
+                if looked < round {
+                    self.queue_new_users(&users, &all, &mut queue);
+                }
+                users = all;
+                listed = Some(looked);
+                is_unsure = false;
             }
             if looked >= round {
                 queue.begin_round();
@@ -168,9 +179,7 @@ impl CatchUpScan {
             if !taken.is_empty() {
                 again = USER_LIST_TTL;
             }
-            if listed != Some(looked) {
-                unsure.extend(taken);
-            }
+            is_unsure |= listed != Some(looked) && !taken.is_empty();
             while let Some(user) = queue.next() {
                 self.spawn_check(user).await;
                 if version.has_changed().unwrap_or(false) && looked.elapsed() > DEBOUNCE {
@@ -186,19 +195,18 @@ impl CatchUpScan {
                 tokio::time::sleep(DEBOUNCE).await;
                 continue;
             };
-            let until = if has_looked && listed.is_some() && unsure.is_empty() {
+            let mut until = if has_looked && !is_unsure {
                 self.replicator.progress.lock().done.clone_from(&queue.held);
                 round
             } else {
                 let next = time::now() + again;
                 // Only a failure backs off. A recently acquired bucket just waits for the next user list.
-                again = if has_looked && listed.is_some() {
-                    USER_LIST_TTL
-                } else {
-                    (again * 2).min(ROUND_INTERVAL)
-                };
+                again = if has_looked { USER_LIST_TTL } else { (again * 2).min(ROUND_INTERVAL) };
                 next.min(round)
             };
+            if self.replicator.progress.lock().listing_error.is_some() {
+                until = until.min(time::now() + rest.clamp(USER_LIST_TTL, ROUND_AFTER_OUTAGE));
+            }
             if !self.wait(&mut version, until, &users, &queue).await {
                 return;
             }
@@ -254,25 +262,28 @@ impl CatchUpScan {
         }
     }
 
-    /// Lists the users by bucket. Returns `None` if the user database fails.
-    async fn users(&self) -> Option<UsersByBucket> {
-        let all = match self.host.auth().users().await {
-            Ok(all) => all,
-            Err(why) => {
-                tracing::warn!(%why, "cannot list users; unreplicated changes are found only as accounts are used");
-                self.replicator.progress.lock().error = Some(why.to_string());
-                return None;
-            }
-        };
-        let mut users = UsersByBucket::new();
-        for ListedUser { user, account } in all {
-            let account = account_id(&account);
-            users.entry(account.bucket()).or_default().push((account, user));
+    /// Lists the users by bucket, and publishes what the listing lacks.
+    async fn users(&self, list: &mut UserList) -> UsersByBucket {
+        let error = list.refresh(&*self.host).await.err().map(|why| why.to_string());
+        if let Some(why) = &error {
+            tracing::warn!(
+                why,
+                "cannot list users; only accounts that are in use or in the mail tree are replicated"
+            );
         }
+
+        let mut users = UsersByBucket::new();
+        for (account, user) in list.named() {
+            users.entry(account.bucket()).or_default().push((account, user.clone()));
+        }
+
         let one =
             |(bucket, of): (&u16, &Vec<(AccountId, UserName)>)| Some((*bucket, of.first()?.0, of.len()));
-        self.replicator.progress.lock().buckets = Some(users.iter().filter_map(one).collect());
-        Some(users)
+        let mut progress = self.replicator.progress.lock();
+        progress.buckets = Some(users.iter().filter_map(one).collect());
+        progress.listing_error = error;
+        progress.nameless = list.nameless().collect();
+        users
     }
 
     /// This node's buckets that have users.
@@ -282,6 +293,19 @@ impl CatchUpScan {
         };
         let here = users.iter().filter(|(_, of)| is_here(of));
         here.map(|(bucket, _)| (*bucket, self.host.epoch(*bucket))).collect()
+    }
+
+    /// Queues the users that a new listing has added to this node's buckets.
+    fn queue_new_users(&self, before: &UsersByBucket, now: &UsersByBucket, queue: &mut CatchUpQueue) {
+        for (bucket, users) in now {
+            if !queue.held.contains_key(bucket) {
+                continue;
+            }
+            let known = before.get(bucket).map_or(&[][..], Vec::as_slice);
+            for (account, user) in users.iter().filter(|one| !known.contains(one)) {
+                queue.add(user.clone(), self.host.last_change(*account));
+            }
+        }
     }
 
     /// Queues the accounts of newly acquired buckets and returns those buckets.
@@ -331,11 +355,29 @@ async fn check_account(
     user: &UserName,
 ) -> Result<(), ReplicationError> {
     let record = host.auth().lookup(user.as_str()).await?;
-    let Some(record) = record.filter(|record| host.owner(account_id(&record.account)) == OwnerNode::Local)
-    else {
+    let account = account_id(record.as_ref().map_or(user, |record| &record.account));
+    let name = record.as_ref().map_or(user, |record| &record.user).as_str();
+    if host.owner(account) != OwnerNode::Local {
+        return Ok(());
+    }
+    for peer in replicator.peers.iter().filter(|peer| !peer.policy.sends(name)) {
+        peer.acked.settle(account);
+    }
+
+    let strand = |why: &'static str| {
+        if host.last_record(account) > 0 {
+            replicator
+                .progress
+                .lock()
+                .stranded
+                .insert(account, StrandedAccount { user: name.to_owned(), why });
+        }
+    };
+    let Some(record) = &record else {
+        strand("the user database does not have this user; add the user, or run `roost account delete`");
         return Ok(());
     };
-    let (account, name) = (account_id(&record.account), record.user.as_str());
+
     let last = host.last_record(account);
     let unix_ms = time::unix_us() / 1000;
     let has_it = |peer: &Arc<PeerSite>| {
@@ -345,10 +387,13 @@ async fn check_account(
         return Ok(());
     }
     // A user without a home directory has nothing to replicate.
-    if !host.has_home(&record).await? {
+    if !host.has_home(record).await? {
+        strand("its home is gone");
         return Ok(());
     }
-    let account = host.open(&record).await?;
+
+    replicator.progress.lock().stranded.remove(&account);
+    let account = host.open(record).await?;
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
     replicator.peers.iter().for_each(|peer| send::wake_stream(replicator, peer, &account));

@@ -17,6 +17,7 @@ pub(crate) mod scheduler;
 pub(crate) mod semi_sync;
 pub(crate) mod stream;
 pub(crate) mod stream_end;
+mod user_list;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
 /// Wakes the account's stream to this peer, or starts one.
 pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, account: &Arc<dyn Replica>) {
     if !peer.policy.sends(account.user()) {
-        return;
+        return peer.acked.settle(account.id());
     }
     let now_ms = time::unix_us() / 1000;
     let mut lines = peer.streams.lock();
@@ -377,9 +378,7 @@ impl StreamSender {
                     }
                     relaying.reset();
                     self.log_if_unparked(self.stream.mark_caught_up());
-                    if there.acked.pending_bodies.is_empty() {
-                        self.peer.acked.record(self.stream.account.id(), lsn);
-                    }
+                    self.record_caught_up(&there.acked, lsn);
                     if !std::mem::take(&mut has_checked) && self.begin_scrub() {
                         has_checked = true;
                         there = self.scrub(&mut call).await?;
@@ -412,6 +411,14 @@ impl StreamSender {
                 }
             }
             self.await_ack(&mut call, &mut there, &mut in_flight).await?;
+        }
+    }
+
+    fn record_caught_up(&self, there: &AckedState, lsn: u64) {
+        if there.pending_bodies.is_empty() {
+            self.peer.acked.record(self.stream.account.id(), lsn);
+        } else {
+            self.peer.acked.settle(self.stream.account.id());
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{ModSeq, VersionVector};
+use model::{ModSeq, SiteId, VersionVector};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -135,6 +135,14 @@ impl ReplicationStream {
     pub(crate) fn versions(&self) -> Option<SiteVersions> {
         let snapshot = self.account.snapshot()?;
         Some(SiteVersions::of(&snapshot.shown.as_ref()?.seen, self.state.lock().remote.as_ref()))
+    }
+
+    /// Whether the peer has changes that `own` made and has lost, as after a restore.
+    pub(crate) fn awaits_lost_changes(&self, own: SiteId) -> bool {
+        // The peer's version is read first, so that it has no change that is newer than the snapshot.
+        let Some(remote) = self.state.lock().remote.clone() else { return false };
+        let Some(snapshot) = self.account.snapshot() else { return false };
+        snapshot.shown.as_ref().is_some_and(|shown| shown.seen.lacks_some_of(own, &remote))
     }
 
     /// The peer's lag, or `None` if it is caught up.

@@ -33,8 +33,13 @@ pub(crate) async fn run(context: &Context) -> Result<Exit, Failure> {
     }
     let health = SiteHealth::of(node.site_reports(replies), crate::time::unix_s());
     let HealthFinding { status, reason, next_step } = &health.verdict;
+    for level in HealthLevel::ALL {
+        node.metrics.health.get_or_create(&[("status", level.name())]).set(i64::from(level == *status));
+    }
+
     let (word, exit) = match status {
         HealthLevel::Well => ("OK: well", Exit::Ok),
+        HealthLevel::Unknown => ("UNKNOWN", Exit::Unknown),
         HealthLevel::Degraded => ("WARNING: degraded", Exit::Refused),
         HealthLevel::Failing => ("CRITICAL: failing", Exit::Failing),
     };
@@ -54,7 +59,7 @@ fn one_line(text: &str) -> String {
 /// Turns any outcome without a verdict into "unknown".
 pub(crate) fn for_monitoring(outcome: Result<Exit, Failure>, as_json: bool) -> Exit {
     let reason = match outcome {
-        Ok(exit @ (Exit::Ok | Exit::Refused | Exit::Failing)) => return exit,
+        Ok(exit @ (Exit::Ok | Exit::Refused | Exit::Failing | Exit::Unknown)) => return exit,
         Ok(_) => "the node gave no verdict; it may be starting".to_owned(),
         Err(failure) => one_line(&failure.message),
     };

@@ -32,6 +32,7 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> 
         Err(error) => {
             tracing::error!("{error:#}");
             let is_config = error.is::<crate::volume::startup_check::UnsafeVolume>()
+                || error.is::<crate::volume::claim::TreeRefused>()
                 || error.is::<crate::server::Misconfigured>();
             Ok(if is_config { Exit::Config } else { Exit::Software })
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -45,7 +45,9 @@ pub(super) fn routes(startup: Startup, tokens: &Arc<access::Tokens>) -> Router {
 }
 
 async fn metrics(State(startup): State<Startup>, headers: HeaderMap) -> Result<Response, Unavailable> {
-    Ok(metrics_reply(&headers, running(&startup).await?.metrics_text()))
+    let node = running(&startup).await?;
+    node.refresh_health_metric().await;
+    Ok(metrics_reply(&headers, node.metrics_text()))
 }
 
 /// Replies with OpenMetrics, or with Prometheus's older format for a client that asks for only that.
@@ -66,10 +68,18 @@ pub(super) fn metrics_reply(headers: &HeaderMap, mut text: String) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
-/// 200 when this node can look users up and acknowledge a change.
-async fn ready(State(startup): State<Startup>) -> Result<&'static str, Unavailable> {
+/// 200 when this node can look users up and acknowledge a change. `?for=traffic` also requires that it
+/// should get new clients.
+async fn ready(
+    State(startup): State<Startup>,
+    RawQuery(query): RawQuery,
+) -> Result<&'static str, Unavailable> {
     let running = running(&startup).await?;
     running.ready().map_err(unavailable)?;
+    if query.unwrap_or_default().split('&').any(|parameter| parameter == "for=traffic") {
+        running.wants_traffic().map_err(unavailable)?;
+    }
+
     let users = tokio::time::timeout(USERS_WAIT, running.services.auth.check_readable()).await;
     users.map_err(|_| unavailable("the user database does not answer"))?.map_err(unavailable)?;
     Ok("ready\n")

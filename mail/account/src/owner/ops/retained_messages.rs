@@ -205,6 +205,11 @@ impl Owner {
         Ok((count - missing.len()) as u64)
     }
 
+    /// When the current burst of removals began, in Unix microseconds, if it is large enough for a warning.
+    pub fn removal_burst_since_us(&self) -> Option<u64> {
+        self.burst.is_logged.then_some(self.burst.began_us)
+    }
+
     /// Warns about a burst of removals, because a client may have removed more than the user intended. The
     /// removals are not blocked. Trash and Junk are ignored.
     pub(crate) fn note_removals(&mut self, now: Now, mailbox: MailboxId, removed: u64) {

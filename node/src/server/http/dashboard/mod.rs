@@ -22,8 +22,7 @@ const SCRIPT: &str = include_str!("refresh.js");
 
 pub(super) async fn page(State(startup): State<Startup>) -> Result<impl IntoResponse, Unavailable> {
     let node = running(&startup).await?;
-    let health: SiteHealth =
-        serde_json::from_value(node.runner.execute(&node, &["check"]).await.value).map_err(unavailable)?;
+    let health = node.site_health().await.map_err(unavailable)?;
     let nodes = &health.nodes;
     let cards = [
         chart("Deliveries", "per minute", nodes, |all| all.iter().map(|one| one.deliveries_per_minute).sum()),
@@ -86,6 +85,7 @@ fn table(rows: impl Iterator<Item = (String, String)>, if_empty: &str) -> String
 fn banner(SiteHealth { verdict, problems, .. }: &SiteHealth) -> String {
     let (class, title) = match verdict.status {
         HealthLevel::Well => ("verdict ok", "All is well"),
+        HealthLevel::Unknown => ("verdict", "Not known yet"),
         HealthLevel::Degraded => ("verdict warn", "Degraded"),
         HealthLevel::Failing => ("verdict bad", "Failing"),
     };
@@ -135,6 +135,9 @@ fn sites(own: &NodeContext, nodes: &[NodeReport]) -> String {
                 "cut off",
                 format!("{}: {}", since(time), link.failure.as_deref().unwrap_or_default()),
             ),
+            None if !link.has_sent_all => {
+                ("warn", "catching up", "not all accounts are confirmed".to_owned())
+            }
             None => (
                 if link.lag_seconds > LAG_S_MAX { "warn" } else { "ok" },
                 "replicating",

@@ -1,0 +1,110 @@
+//! Remembers why an account needs an operator's attention, for the site's verdict.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use account::api::AccountResponse;
+use account::{Owner, Refused, Reply};
+use store::paths::Home;
+
+use super::{Account, Registry};
+use crate::time;
+
+/// A failure or a burst of removals is reported for this long.
+const REMEMBER: Duration = Duration::from_secs(900);
+/// A body that is missing for less time may just be on its way from a peer site.
+const BODY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The most homes that are looked at for one verdict. The accounts take turns.
+const HOMES_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Troubles {
+    /// Why the account last failed to open or to store a change, and when.
+    failure: Option<(String, Instant)>,
+    /// The start of the last burst of removals, in Unix microseconds.
+    removals_since_us: Option<u64>,
+    home_seen_at: Option<Instant>,
+    is_home_gone: bool,
+}
+
+impl Troubles {
+    pub(super) fn opened(&mut self) {
+        self.failure = None;
+        self.is_home_gone = false;
+    }
+
+    pub(super) fn failed(&mut self, why: String) {
+        self.failure = Some((why, time::now()));
+    }
+}
+
+impl Account {
+    /// Why the account needs attention, if it does.
+    pub fn trouble(&self) -> Option<String> {
+        let troubles = self.troubles.lock();
+        if troubles.is_home_gone {
+            return Some(format!("its home or journal is gone: {}", self.location.home.display()));
+        }
+        if let Some((why, at)) = &troubles.failure
+            && (at.elapsed() < REMEMBER || self.shared.metrics.durability_offline.get() > 0)
+        {
+            return Some(why.clone());
+        }
+
+        let age = |since_us: u64| Duration::from_micros(time::unix_us().abs_diff(since_us));
+        if let Some(since_us) = self.pending_bodies_since_us()
+            && (age(since_us) > BODY_DELAY_MAX || !self.shared.replicator.replicates(&self.user))
+        {
+            return Some("message files are missing".to_owned());
+        }
+        if troubles.removals_since_us.is_some_and(|since_us| age(since_us) < REMEMBER) {
+            return Some(
+                "many messages were just removed; if that was a mistake, see `roost undelete`".to_owned(),
+            );
+        }
+        None
+    }
+
+    pub(super) fn note_outcomes(&self, owner: &Owner, answers: &[Result<AccountResponse, Refused>]) {
+        let mut troubles = self.troubles.lock();
+        troubles.removals_since_us = owner.removal_burst_since_us().or(troubles.removals_since_us);
+
+        for answer in answers {
+            match answer {
+                Err(refused @ Refused::NotStored(_)) => troubles.failed(refused.to_string()),
+                Ok(AccountResponse { reply: Reply::Appended { .. }, .. }) => troubles.failure = None,
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+
+    /// Blocking.
+    fn look_for_home(&self) {
+        let Ok(exists) = self.shared.fs.exists(&Home::journal_in(&self.location.home)) else { return };
+        let mut troubles = self.troubles.lock();
+        troubles.is_home_gone = !exists;
+        troubles.home_seen_at = Some(time::now());
+    }
+}
+
+impl Registry {
+    /// An owner works from memory and open files, so it does not notice that its home was removed.
+    pub async fn look_for_missing_homes(&self) {
+        let mut accounts: Vec<Arc<Account>> = self.accounts();
+        accounts.retain(|account| {
+            account.snapshot().is_some_and(|snapshot| snapshot.lsn > 0)
+                || account.troubles.lock().is_home_gone
+        });
+        accounts.sort_by_cached_key(|account| account.troubles.lock().home_seen_at);
+        accounts.truncate(HOMES_MAX);
+
+        let look = move || {
+            for account in accounts {
+                account.look_for_home();
+            }
+        };
+        if let Err(why) = self.shared.threads.run_command(look).await {
+            tracing::debug!(%why, "cannot look for missing homes");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Turns the replicator's state into this node's part of the verdict.
+
+use replication::evidence::PeerEvidence;
+use replication::status::SiteStatus;
+
+use super::NodeContext;
+use super::report::{LAG_S_MAX, LinkReport};
+use super::verdict::{HealthFinding, HealthLevel, SET_CLOCKS, SKEW_S_MAX};
+
+const FIX_LISTING: &str =
+    "Check iterate_query, or iterate_filter, iterate_attrs and the directory's size limit.";
+const AWAIT_REFILL: &str =
+    "Keep clients at the other site. `roost replication status` there shows the progress.";
+
+impl NodeContext {
+    /// Reports on each peer site. Adds the problems to `findings`, and the users that they concern to `accounts`.
+    pub(super) fn link_reports(
+        &self,
+        findings: &mut Vec<HealthFinding>,
+        accounts: &mut Vec<(String, String)>,
+    ) -> Vec<LinkReport> {
+        if self.replicator.defers_mail() && self.services.standby.reason().is_none() {
+            findings.push(HealthFinding::new(
+                HealthLevel::Failing,
+                "no peer site can confirm new mail, so semi-require defers it".to_owned(),
+                "Bring the peer back, or change the mode to semi-prefer.",
+            ));
+        }
+        if self.replicator.is_refilling() {
+            let reason = "this site began empty, and is still being refilled".to_owned();
+            findings.push(HealthFinding::new(HealthLevel::Degraded, reason, AWAIT_REFILL));
+        }
+
+        let mut reports = Vec::new();
+        for (link, evidence) in self.replicator.status(None).into_iter().zip(self.replicator.evidence()) {
+            findings.extend(link_findings(&link, &evidence));
+
+            let unsent = |why: &str| format!("not replicated to site {}: {why}", link.site);
+            for one in &link.behind {
+                if one.parked || (link.up && one.why.is_some() && one.lag_seconds > LAG_S_MAX) {
+                    accounts.push((one.user.clone(), unsent(one.why.as_deref().unwrap_or_default())));
+                }
+            }
+            accounts.extend(evidence.stranded.into_iter().map(|one| (one.user, unsent(one.why))));
+
+            reports.push(LinkReport {
+                down_since: self.monitoring.observe(format!("site {}", link.site), link.up),
+                has_sent_all: link.up && link.looked.all && evidence.unconfirmed == 0,
+                site: link.site,
+                failure: link.trouble,
+                lag_seconds: link.lag_seconds,
+            });
+        }
+        reports
+    }
+}
+
+fn link_findings(link: &SiteStatus, evidence: &PeerEvidence) -> Vec<HealthFinding> {
+    let PeerEvidence { nameless, guarded, skew_s, .. } = *evidence;
+    let site = &link.site;
+    let mut findings = Vec::new();
+    let mut add = |reason: String, next_step: &str| {
+        findings.push(HealthFinding::new(HealthLevel::Degraded, reason, next_step))
+    };
+
+    if let Some(why) = &evidence.listing_error {
+        add(
+            format!("the listing of users fails, so idle accounts may not be replicated: {why}"),
+            FIX_LISTING,
+        );
+    } else if let Some(why) = &link.looked.trouble {
+        add(
+            format!("an account cannot be checked for replication: {why}"),
+            "Run `roost verify` for that user.",
+        );
+    }
+    if nameless > 0 {
+        add(
+            format!(
+                "the listing of users lacks {nameless} accounts, so they are not replicated to site {site}"
+            ),
+            &format!("{FIX_LISTING} For users who have left, run `roost account delete`."),
+        );
+    }
+
+    if evidence.is_returning_changes {
+        add(format!("this site has lost changes, and is being refilled from site {site}"), AWAIT_REFILL);
+    }
+    if guarded > 0 {
+        add(
+            format!(
+                "site {site} lacks many messages of {guarded} accounts, so its changes to them are held back"
+            ),
+            "The audit log names the accounts. Review each with `roost dsync plan`.",
+        );
+    }
+    if evidence.is_full {
+        add(format!("the mail volume of site {site} is full"), "Free or add space there.");
+    }
+    if skew_s > SKEW_S_MAX {
+        add(
+            format!("the clocks of this site and site {site} are {} minutes apart", (skew_s + 30) / 60),
+            SET_CLOCKS,
+        );
+    }
+    findings
+}

@@ -1,0 +1,89 @@
+//! What a node can prove about the peer sites' copies of its accounts, for the site's verdict.
+//!
+//! Invariant: every account that has a witness is counted, whether or not the user database knows it.
+
+use config::ReplicationMode;
+use model::ownership::OwnerNode;
+
+use crate::replicator::{PeerSite, Replicator};
+use crate::time;
+
+/// An account that cannot be sent until an operator acts.
+#[derive(Clone, Debug)]
+pub struct StrandedAccount {
+    pub user: String,
+    pub why: &'static str,
+}
+
+#[derive(Debug, Default)]
+pub struct PeerEvidence {
+    /// Accounts that the peer has not acknowledged since it could last have lost data, apart from those below.
+    pub unconfirmed: usize,
+    pub stranded: Vec<StrandedAccount>,
+    /// Accounts that cannot be sent because their names are not known.
+    pub nameless: usize,
+    pub listing_error: Option<String>,
+    /// True while the peer sends back changes that this site has lost.
+    pub is_returning_changes: bool,
+    /// Accounts whose state at the peer the removal guard has rejected.
+    pub guarded: i64,
+    pub is_full: bool,
+    /// The distance between the two clocks, in either direction.
+    pub skew_s: u64,
+}
+
+impl Replicator {
+    /// The evidence for each peer, in the order of [`Self::status`].
+    pub fn evidence(&self) -> impl Iterator<Item = PeerEvidence> {
+        self.peers.iter().map(|peer| {
+            let now_ms = self.now_ms();
+            let skew_ms =
+                peer.clock.unix_ms(now_ms).map_or(0, |theirs| theirs.abs_diff(time::unix_us() / 1000));
+            let is_returning_changes =
+                peer.streams.lock().values().any(|stream| stream.awaits_lost_changes(self.slot));
+
+            PeerEvidence {
+                is_returning_changes,
+                guarded: peer.peer_metrics.guarded.get(),
+                is_full: !peer.has_free_space(now_ms),
+                skew_s: skew_ms / 1000,
+                ..self.unsent_accounts(peer)
+            }
+        })
+    }
+
+    fn unsent_accounts(&self, peer: &PeerSite) -> PeerEvidence {
+        let mut evidence = PeerEvidence::default();
+        let Some(host) = self.host.get() else { return evidence };
+        if !peer.policy.sends_any() {
+            return evidence;
+        }
+
+        let mut unsent = host.stored_accounts();
+        unsent.retain(|account| {
+            !peer.acked.is_settled(*account) && !matches!(host.owner(*account), OwnerNode::Node(_))
+        });
+
+        let progress = self.progress.lock();
+        evidence.listing_error.clone_from(&progress.listing_error);
+        for account in unsent {
+            if let Some(stranded) = progress.stranded.get(&account) {
+                evidence.stranded.push(stranded.clone());
+            } else if progress.nameless.contains(&account) {
+                evidence.nameless += 1;
+            } else {
+                evidence.unconfirmed += 1;
+            }
+        }
+        evidence
+    }
+
+    /// Whether `semi-require` defers new mail, apart from that of users with a mode of their own.
+    pub fn defers_mail(&self) -> bool {
+        let can_confirm = |peer: &PeerSite| {
+            peer.mode != ReplicationMode::Async && *peer.up.borrow() && peer.has_free_space(self.now_ms())
+        };
+        self.peers.iter().any(|peer| peer.mode == ReplicationMode::SemiRequire)
+            && !self.peers.iter().any(|peer| can_confirm(peer))
+    }
+}

@@ -1,0 +1,102 @@
+//! Tracks whether a site that began with an empty mail tree has received the accounts of its peers.
+//!
+//! Such a site cannot know what it lacks, so it asks. The marker file `ROOT/.roost/refilling` keeps the state for
+//! all nodes and across restarts. An operator can end the wait by removing it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use config::Config;
+use nfs_compat::{EntryKind, Fs, Result, publish};
+use store::volume_io::IoClass;
+use tokio::sync::watch;
+
+use crate::host::Host;
+use crate::replicator::Replicator;
+
+const MARKER: &str = "refilling";
+const MARKER_CONTENTS: &[u8] =
+    b"This site began empty, and its peers have not sent all their accounts yet.\n";
+/// Longer than a peer takes to notice a restart, after which it discards this site's earlier acknowledgements.
+const FIRST_WAIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Marks a tree that is served for the first time, if it has peers and no homes. Blocking.
+pub fn begin_if_empty(fs: &dyn Fs, config: &Config) -> Result<()> {
+    if config.replication.site.0.is_empty() {
+        return Ok(());
+    }
+
+    let has_homes = fs.read_dir(&config.mail.root)?.iter().any(|entry| {
+        entry.kind != EntryKind::File
+            && entry.name != "lost+found"
+            && !entry.name.as_encoded_bytes().starts_with(b".")
+    });
+    if has_homes {
+        return Ok(());
+    }
+    publish(fs, &config.mail.root.join(".roost"), MARKER, MARKER_CONTENTS)
+}
+
+impl Replicator {
+    pub fn is_refilling(&self) -> bool {
+        self.is_refilling.load(Ordering::Acquire)
+    }
+
+    /// Reads the marker file. Blocking.
+    pub fn load_refill_state(&self) -> Result<()> {
+        let is_refilling = !self.peers.is_empty() && self.fs.exists(&self.directory.join(MARKER))?;
+        self.is_refilling.store(is_refilling, Ordering::Release);
+        Ok(())
+    }
+
+    /// Blocking.
+    fn end_refill(&self) -> Result<()> {
+        match self.fs.unlink(&self.directory.join(MARKER)) {
+            Err(error) if !error.is_not_found() => return Err(error),
+            Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
+        }
+
+        self.is_refilling.store(false, Ordering::Release);
+        tracing::info!("this site has received all accounts of its peers");
+        Ok(())
+    }
+
+    async fn have_peers_sent_all(&self) -> bool {
+        for peer in self.peers.iter().filter(|peer| peer.policy.accepts_any()) {
+            if !*peer.up.borrow() {
+                return false;
+            }
+            let channel = peer.any.borrow().clone();
+            let answer = tokio::time::timeout(CALL_TIMEOUT, rpc::replication::has_sent_all(channel)).await;
+            if answer != Ok(Ok(true)) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Asks the peers until the refill is over.
+pub(crate) async fn watch(
+    replicator: Arc<Replicator>,
+    host: Arc<dyn Host>,
+    mut ended: watch::Receiver<bool>,
+) {
+    let mut wait = FIRST_WAIT;
+    while replicator.is_refilling()
+        && tokio::time::timeout(wait, ended.wait_for(|ended| *ended)).await.is_err()
+    {
+        wait = POLL_INTERVAL;
+        let is_complete = replicator.have_peers_sent_all().await;
+
+        let replicator = Arc::clone(&replicator);
+        let update =
+            move || if is_complete { replicator.end_refill() } else { replicator.load_refill_state() };
+        if let Ok(Err(error)) = host.volume().run(IoClass::Command, update).await {
+            tracing::debug!(%error, "cannot update the state of the refill; it will be retried");
+        }
+    }
+}

@@ -11,7 +11,7 @@ use jepsen::hosts::{MissingPrerequisite, in_namespaces, missing, rerun_in_namesp
 use jepsen::lab;
 use jepsen::server::{Kind, Setup};
 use jepsen::shared;
-use jepsen::site::{self, neighbours, newcomers, rollback, takeover, versions};
+use jepsen::site::{self, neighbours, newcomers, rollback, takeover, trees, versions};
 use jepsen::workload::garbage::{self, Verdict};
 use jepsen::workload::{bugs, kill, load, lock, scale};
 
@@ -151,6 +151,11 @@ enum Workload {
         #[command(flatten)]
         options: neighbours::NeighboursArgs,
     },
+    /// Check on NFS that a node is refused if it has the wrong mail tree, or if another site serves its tree
+    Trees {
+        #[command(flatten)]
+        options: trees::TreesArgs,
+    },
     /// Count the errors when two Dovecot servers, or two Roost nodes, share a mail store on NFS
     Shared {
         #[command(flatten)]
@@ -238,6 +243,12 @@ fn main() -> anyhow::Result<ExitCode> {
                 return Ok(code);
             }
             print!("{}", neighbours::run(&options)?);
+        }
+        Workload::Trees { options } => {
+            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
+                return Ok(code);
+            }
+            trees::run(&options)?;
         }
         Workload::Shared { options } if options.json => {
             if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {

@@ -25,6 +25,7 @@ pub mod rollback;
 mod run;
 pub mod run_list;
 pub mod takeover;
+pub mod trees;
 pub mod versions;
 
 use std::path::Path;

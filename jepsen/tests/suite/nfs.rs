@@ -38,3 +38,9 @@ fn external_maildir_changes_reach_every_node_in_time() -> anyhow::Result<()> {
     }
     run_jepsen("neighbours", &["--rounds", "1"])
 }
+
+#[test]
+#[ignore = "soak: boots NFS guests"]
+fn one_tree_has_one_site() -> anyhow::Result<()> {
+    run_jepsen("trees", &[])
+}

@@ -24,6 +24,7 @@ use crate::accounts::directory::AccountDirectory;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::Homes;
 use crate::accounts::quota::Quotas;
+use crate::accounts::rollback_check::IfArriving;
 use crate::accounts::{Account, Registry};
 use crate::cluster::departures::Departures;
 use crate::cluster::router::Router;
@@ -110,10 +111,17 @@ impl Services {
         self.departures.is_leaving(account.bucket()) || self.router.owner(account) != OwnerNode::Local
     }
 
-    /// Opens a user's account for a session, a delivery or a command.
+    /// Opens a user's account for a session or a delivery.
     pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         let account = self.open_replica(record).await?;
-        account.agree_on_mailboxes().await?;
+        account.agree_on_mailboxes(IfArriving::Refuse).await?;
+        Ok(account)
+    }
+
+    /// Like [`Self::open`], but an operator also gets an account that is still arriving from a peer site.
+    pub async fn open_for_command(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
+        let account = self.open_replica(record).await?;
+        account.agree_on_mailboxes(IfArriving::Proceed).await?;
         Ok(account)
     }
 }

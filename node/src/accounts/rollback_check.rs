@@ -29,6 +29,14 @@ const WAIT: Duration = Duration::from_secs(1);
 /// The first use of an account waits at most this long for the peer sites to agree on its mailboxes.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
 
+/// What to do with an account whose first copy is still on its way from a peer site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfArriving {
+    /// A client that saw an empty or partial account would discard its cache.
+    Refuse,
+    Proceed,
+}
+
 /// Progress of the rollback check since this node began serving the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RollbackWait {
@@ -77,23 +85,23 @@ impl RollbackCheck {
 impl Account {
     /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
     /// new ones, which the peers acknowledge before a client sees them.
-    pub async fn agree_on_mailboxes(self: &Arc<Self>) -> Result<(), AccountError> {
+    pub async fn agree_on_mailboxes(self: &Arc<Self>, if_arriving: IfArriving) -> Result<(), AccountError> {
         let (known, replicator) = (&self.rollback_check.known, &self.shared.replicator);
         let until = time::now() + AGREEMENT_WAIT;
         let _agreeing = self.rollback_check.agreeing.lock().await;
-        let is_refilling =
-            replicator.is_refilling() && !self.rollback_check.has_arrived.load(Ordering::Acquire);
+        let is_refilling = if_arriving == IfArriving::Refuse
+            && replicator.is_refilling()
+            && !self.rollback_check.has_arrived.load(Ordering::Acquire);
         if !known.needs_agreement() && !is_refilling {
             return Ok(());
         }
 
-        // A client that saw an empty or partial account would discard its cache.
         let agreement = replicator.agree(&self.replica(), &VersionVector::default(), until).await;
         match agreement {
             Agreement::Reached => self.rollback_check.has_arrived.store(true, Ordering::Release),
-            Agreement::Incomplete => return Err(AccountError::Arriving),
+            Agreement::Incomplete if if_arriving == IfArriving::Refuse => return Err(AccountError::Arriving),
             Agreement::Unanswered if is_refilling => return Err(AccountError::Arriving),
-            Agreement::Unanswered | Agreement::Skipped => {}
+            Agreement::Incomplete | Agreement::Unanswered | Agreement::Skipped => {}
         }
         if !known.needs_agreement() {
             return Ok(());

@@ -176,7 +176,7 @@ pub(crate) async fn open(
     record: UserRecord,
     many: bool,
 ) -> Result<SelectedAccount, Failure> {
-    let opened = context.running.services.open(&record).await;
+    let opened = context.running.services.open_for_command(&record).await;
     let account =
         opened.map_err(|reason| Failure::try_again(format!("{}: {reason}", record.user.as_str())))?;
     Ok(SelectedAccount { record, account, services: Arc::clone(&context.running.services), many })

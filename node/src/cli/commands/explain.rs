@@ -44,7 +44,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
     let directory = directory.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let user = record.user.as_str().to_owned();
     // Continue if the account fails to open, since that is when this command is needed most.
-    let (snapshot, closed) = match running.services.open(&record).await {
+    let (snapshot, closed) = match running.services.open_for_command(&record).await {
         Ok(account) => (account.snapshot(), None),
         Err(reason) => (None, Some(reason)),
     };

@@ -62,6 +62,8 @@ fn a_reset_site_takes_no_traffic_and_shows_no_empty_account_until_it_is_refilled
     a.start_again();
     a.wait_for_peers(true);
     assert_eq!(login(&a, ADA, "secret"), "[UNAVAILABLE]");
+    a.roost(&["mailbox", "list", ADA]).ok();
+    assert_eq!(login(&a, ADA, "secret"), "[UNAVAILABLE]", "a command does not open the account to clients");
     assert_eq!(at_a("/readyz"), "ready\n");
 
     await_verdict(&b, UNKNOWN, "not known yet whether site a");

@@ -335,7 +335,7 @@ fn is_stable_format(format: &str) -> bool {
 fn passdb_entry(entry: &PassdbEntry, path: &str, reader: &mut Reader<'_>) {
     let is_userdb = path.starts_with("auth.userdb");
     let is_general = |key: &str| match key {
-        "deny" | "continue_on_failure" | "mechanisms" => !is_userdb,
+        "deny" | "continue_on_failure" | "mechanisms" | "unchecked_app_passwords" => !is_userdb,
         "settings" => !matches!(entry.driver, Driver::PasswdFile | Driver::Static),
         _ => ["driver", "master", "username_format", "default_fields", "override_fields"].contains(&key),
     };

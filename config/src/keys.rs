@@ -282,6 +282,8 @@ section! {
         deny: Option<bool> = None,
         /// If `true`, a login that this passdb rejects is tried against the next one.
         continue_on_failure: Option<bool> = None,
+        /// If `true`, app passwords work although this passdb cannot show whether a user is locked.
+        unchecked_app_passwords: Option<bool> = None,
         /// The mechanisms whose logins this passdb checks. By default, "oauth2" checks tokens, and the
         /// others check passwords.
         mechanisms: Option<Vec<Mechanism>> = None,

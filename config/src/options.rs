@@ -13,8 +13,16 @@ use crate::value::{Driver, Mechanism, Plaintext};
 pub const PAM_SERVICE: &str = "roost";
 
 impl Config {
-    /// The files with database credentials, which may be readable only by root.
+    /// The files with credentials, which may be readable only by root.
     pub fn secret_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let tokens = self.api.tokens.iter().flat_map(|token| &token.token).filter_map(file_of);
+        let databases = self.auth.passdb.iter().chain(self.auth.userdb.iter());
+        let scripts = databases.filter(|entry| entry.driver == Driver::Lua).flat_map(|entry| &entry.path);
+        self.secret_files_read_once().chain(tokens).chain(scripts).chain(&self.lua.script)
+    }
+
+    /// Those of [`Self::secret_files`] that a node reads only when it starts.
+    pub fn secret_files_read_once(&self) -> impl Iterator<Item = &PathBuf> {
         let databases = || self.auth.passdb.iter().chain(self.auth.userdb.iter());
         let urls = databases()
             .map(|entry| &entry.url)
@@ -29,26 +37,34 @@ impl Config {
                     .map(|url| &url.0),
             )
             .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret))
-            .chain(self.api.tokens.iter().flat_map(|token| &token.token))
             .chain(&self.mail.objects.access_key)
             .chain(&self.mail.objects.secret_key);
         let files = databases()
             .map(|entry| &entry.dovecot_file)
             .chain(self.dict.iter().map(|dict| &dict.dovecot_file));
         secrets
-            .filter_map(|secret| if let SecretText::File(path) = secret { Some(path) } else { None })
+            .filter_map(file_of)
             .chain(files.flatten())
-            .chain(&self.lua.script)
-            .chain(databases().filter(|entry| entry.driver == Driver::Lua).flat_map(|entry| &entry.path))
             .chain(&self.mail.encryption.public_key)
             .chain(&self.mail.encryption.private_keys)
     }
+}
+
+fn file_of(secret: &SecretText) -> Option<&PathBuf> {
+    if let SecretText::File(path) = secret { Some(path) } else { None }
 }
 
 impl Auth {
     pub fn pam_services(&self) -> Vec<String> {
         let entries = self.passdb.iter().filter(|entry| entry.driver == Driver::Pam);
         entries.map(|entry| entry.service.as_deref().unwrap_or(PAM_SERVICE).to_owned()).collect()
+    }
+
+    pub fn has_system_users(&self) -> bool {
+        self.passdb
+            .iter()
+            .chain(self.userdb.iter())
+            .any(|entry| matches!(entry.driver, Driver::Pam | Driver::Passwd))
     }
 
     /// Builds the options of `auth`. The node stores `decoy_secret` in its state directory.
@@ -112,6 +128,7 @@ fn rules(entry: &PassdbEntry) -> DatabaseRules {
         mechanisms: mechanisms(entry.mechanisms.as_deref().unwrap_or(default)),
         deny: entry.deny == Some(true),
         continue_on_failure: entry.continue_on_failure == Some(true),
+        unchecked_app_passwords: entry.unchecked_app_passwords == Some(true),
         username_format: entry.username_format.as_deref().and_then(Template::of_user),
         default_fields: entry.default_fields.clone(),
         override_fields: entry.override_fields.clone(),

@@ -7,7 +7,7 @@ use crate::Importer;
 use crate::output::Put as _;
 use crate::values::{bytes, duration, milliseconds, text};
 
-/// Dovecot asks the database again after a wrong password, so it can afford a longer cache.
+/// Roost has no command that empties the cache, so this bounds how long a locked user can still log in.
 const CACHE_MS_MAX: u64 = 60_000;
 
 /// Whether a format changes a name in more than its letter case.

@@ -17,8 +17,8 @@ pub mod scheme;
 pub mod variables;
 
 pub use authenticator::{
-    Authenticator, LoginContext, LoginCounters, LoginOutcome, LoginVerdict, Options, PassdbOptions,
-    PlaintextPolicy, SaslExchange, SaslProgress, StartError, UserRecord, fresh_secret,
+    AppAccess, Authenticator, LoginContext, LoginCounters, LoginOutcome, LoginVerdict, Options,
+    PassdbOptions, PlaintextPolicy, SaslExchange, SaslProgress, StartError, UserRecord, fresh_secret,
 };
 pub use mechanism::{Mechanism, Password};
 pub use model::user::UserName;

@@ -66,6 +66,10 @@ impl UserSource for LuaUsers {
         self.verifies
     }
 
+    fn can_veto(&self) -> bool {
+        self.verifies
+    }
+
     fn can_list(&self) -> bool {
         self.can_list
     }
@@ -105,6 +109,10 @@ fn fetch(lua: &Lua, lookup: &Lookup) -> Result<Option<UserRow>> {
         Some(OK) => {
             Ok(Some(UserRow { fields: fields(&details)?, is_verified: (name == VERIFY).then_some(true) }))
         }
+        Some(DISABLED) if lookup.purpose == LookupPurpose::Password => Ok(Some(UserRow {
+            fields: [("fail".to_owned(), "yes".to_owned())].into(),
+            is_verified: Some(false),
+        })),
         Some(MISMATCH | DISABLED | EXPIRED) => {
             Ok(Some(UserRow { fields: UserFields::new(), is_verified: Some(false) }))
         }

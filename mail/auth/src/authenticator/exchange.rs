@@ -110,7 +110,7 @@ impl Authenticator {
                 let outcome = match exchange.entry.take() {
                     Some(entry) => {
                         let lookup = exchange.lookup(entry.user.clone());
-                        self.authorize(&lookup, entry, &exchange.facts)
+                        self.authorize(&lookup, entry, Some(&exchange.facts))
                             .await
                             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why))
                     }
@@ -146,7 +146,14 @@ impl Authenticator {
         salt.truncate(16);
         exchange.user = user;
         let entry = match name {
-            Some(name) => self.credentials(&exchange.lookup(name)).await?,
+            Some(name) => {
+                let lookup = exchange.lookup(name);
+                // The salt is sent before the proof, so a mismatch cannot be tried again with a newer entry.
+                if let Err(error) = self.refresh(&lookup).await {
+                    tracing::debug!(%error, "cannot ask the passdb; SCRAM uses the cached entry");
+                }
+                self.credentials(&lookup).await?
+            }
             None => None,
         };
         let entry = entry.filter(|found| admits(found, &exchange.facts));

@@ -7,7 +7,6 @@
 use std::time::Instant;
 
 use super::{Authenticator, LoginContext, LoginOutcome, LoginVerdict, admits, record};
-use crate::app_password::AppPassword;
 use crate::mechanism::{Mechanism, Password};
 use crate::passdb::{Lookup, PassdbEntry, Secret, Unavailable, refusal};
 
@@ -109,7 +108,23 @@ impl Authenticator {
         if let Some(outcome) = self.check_app_password(&lookup, facts).await? {
             return Ok(outcome);
         }
-        let (mut next, mut failure) = (Some(0), Ok(LoginOutcome::BadCredentials));
+
+        let outcome = self.check_password(&lookup, password, facts).await;
+        // The password may have changed since it was cached.
+        if !matches!(outcome, Ok(LoginOutcome::Ok(_))) && self.refresh(&lookup).await? {
+            return self.check_password(&lookup, password, facts).await;
+        }
+        outcome
+    }
+
+    async fn check_password(
+        &self,
+        lookup: &Lookup,
+        password: &Password,
+        facts: &LoginContext,
+    ) -> Result<LoginOutcome, Unavailable> {
+        let mut next = Some(0);
+        let mut failure = Ok(LoginOutcome::BadCredentials);
         while let Some(start) = next {
             let query = lookup.clone();
             let (found, after) = self.resolve(move |users| Ok(users.credentials(&query, start))).await?;
@@ -120,7 +135,7 @@ impl Authenticator {
                 Ok(entry) => {
                     let is_right = self.verify(entry.as_ref(), password.clone()).await?;
                     if let Some(entry) = entry.filter(|_| is_right) {
-                        return self.authorize(&lookup, entry, facts).await;
+                        return self.authorize(lookup, entry, Some(facts)).await;
                     }
                 }
                 Err(unavailable) => failure = Err(unavailable),
@@ -129,30 +144,10 @@ impl Authenticator {
         failure
     }
 
-    /// Returns `None` unless the password is an app password of a user who may log in.
-    async fn check_app_password(
-        &self,
-        lookup: &Lookup,
-        facts: &LoginContext,
-    ) -> Result<Option<LoginOutcome>, Unavailable> {
-        let applies = AppPassword::has_form(lookup.password())
-            && lookup.login_user.is_none()
-            && !lookup.mechanism.is_bearer();
-        let Some(fetch) = self.app_passwords.get().filter(|_| applies) else { return Ok(None) };
-        // If no passdb answers without the main password, the userdb alone decides who may log in.
-        let entry = if self.users.passdbs.iter().all(|passdb| passdb.driver.needs_password()) {
-            let bare = PassdbEntry::new(lookup.user.clone(), Secret::Never);
-            Some(self.users.passdbs.iter().try_fold(bare, |entry, passdb| passdb.with_fields(entry))?)
-        } else {
-            self.credentials(&lookup.without_password()).await?
-        };
-        let Some(entry) = entry.filter(|entry| admits(entry, facts)) else { return Ok(None) };
-        let LoginOutcome::Ok(record) = self.authorize(lookup, entry, facts).await? else { return Ok(None) };
-        let stored = fetch(record.user.clone()).await?;
-        Ok(stored.iter().find(|stored| stored.accepts(lookup.password(), lookup.service)).map(|stored| {
-            tracing::info!(user = record.user.as_str(), label = stored.label, "app password accepted");
-            LoginOutcome::Ok(record)
-        }))
+    /// Compares the login's cached rows with the databases. Returns whether any was outdated.
+    pub(super) async fn refresh(&self, lookup: &Lookup) -> Result<bool, Unavailable> {
+        let lookup = lookup.clone();
+        self.resolve(move |users| users.refresh(&lookup)).await
     }
 
     pub(super) async fn credentials(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
@@ -180,12 +175,12 @@ impl Authenticator {
         Ok(true)
     }
 
-    /// Finds the account for a client that has proved its identity.
+    /// Finds the account for a client that has proved its identity. Without `facts`, any address is allowed.
     pub(super) async fn authorize(
         &self,
         lookup: &Lookup,
         entry: PassdbEntry,
-        facts: &LoginContext,
+        facts: Option<&LoginContext>,
     ) -> Result<LoginOutcome, Unavailable> {
         if entry.nologin {
             return Ok(LoginOutcome::Disabled);
@@ -211,7 +206,7 @@ impl Authenticator {
             owner.user == entry.user
                 && (owner.nologin
                     || refusal(owner).is_some()
-                    || !owner.allows_address(facts.remote, facts.peer))
+                    || facts.is_some_and(|facts| !owner.allows_address(facts.remote, facts.peer)))
         };
         Ok(match self.resolve(move |users| users.find(&settings)).await? {
             Some(owner) if forbids(&owner) => LoginOutcome::Disabled,

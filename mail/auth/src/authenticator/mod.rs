@@ -8,6 +8,7 @@
 //!   does.
 //! - The caller must wait for [`LoginVerdict::delay`] before it replies to the client, whatever the outcome.
 
+mod app_login;
 mod exchange;
 mod login;
 mod throttle;
@@ -38,6 +39,7 @@ use crate::variables::Template;
 use throttle::{Attempt, Throttle};
 use users::UserResolver;
 
+pub use app_login::AppAccess;
 pub use exchange::{SaslExchange, SaslProgress};
 
 /// Limits the blocking threads that wait for user databases, so that a slow one cannot take them all.
@@ -323,12 +325,24 @@ impl Authenticator {
         self.lookup_for(user, Lookup::INTERNAL_SERVICE).await
     }
 
-    /// Like [`Self::lookup`], for a service such as `lmtp`, which a query can disable for a user.
-    pub async fn lookup_for(
+    /// Finds the first of a recipient's possible names that is a user. `None` means that the mail may bounce.
+    pub async fn recipient(
         &self,
-        user: &str,
+        names: &[&str],
         service: &'static str,
     ) -> Result<Option<UserRecord>, Unavailable> {
+        for name in names {
+            if let Some(record) = self.lookup_for(name, service).await? {
+                return Ok(Some(record));
+            }
+        }
+
+        let is_certain = self.users.userdbs.iter().all(|userdb| userdb.driver.knows_all_recipients());
+        if is_certain { Ok(None) } else { Err(Unavailable::recipient_uncertain()) }
+    }
+
+    /// Like [`Self::lookup`], for a service such as `lmtp`, which a query can disable for a user.
+    async fn lookup_for(&self, user: &str, service: &'static str) -> Result<Option<UserRecord>, Unavailable> {
         let Some(user) = self.name(user) else { return Ok(None) };
         Ok(self.resolve(move |users| users.find(&Lookup::by_service(user, service))).await?.map(record))
     }

@@ -51,15 +51,9 @@ impl UserResolver {
                     StaticPassdb::new(fixed, realm.as_deref(), storage.clone())
                         .map_err(StartError::Static)?,
                 ),
-                PassdbOptions::StaticUserdb { allow_all_users } => Arc::new(StaticUserdb {
-                    passdbs: passdbs
-                        .iter()
-                        .filter(|passdb| !passdb.driver.needs_password())
-                        .cloned()
-                        .collect(),
-                    allow_all_users: *allow_all_users,
-                    storage: storage.clone(),
-                }),
+                PassdbOptions::StaticUserdb { allow_all_users } => {
+                    Arc::new(StaticUserdb::new(passdbs, *allow_all_users, storage.clone()))
+                }
             };
             Ok(Database {
                 driver,
@@ -86,7 +80,7 @@ impl UserResolver {
         lookup: &Lookup,
         start: usize,
     ) -> (Result<Option<PassdbEntry>, Unavailable>, Option<usize>) {
-        let databases = if lookup.login_user.is_some() { &self.masters } else { &self.passdbs };
+        let databases = self.passdbs_for(lookup);
         for (index, database) in databases
             .iter()
             .enumerate()
@@ -105,6 +99,20 @@ impl UserResolver {
             }
         }
         (check_populated(databases).map(|()| None), None)
+    }
+
+    fn passdbs_for(&self, lookup: &Lookup) -> &[Database] {
+        if lookup.login_user.is_some() { &self.masters } else { &self.passdbs }
+    }
+
+    /// Calls [`Passdb::refresh`] on each database that checks this login.
+    pub(super) fn refresh(&self, lookup: &Lookup) -> Result<bool, Unavailable> {
+        let mut was_outdated = false;
+        for database in self.passdbs_for(lookup).iter().filter(|database| database.handles(lookup.mechanism))
+        {
+            was_outdated |= database.refresh(lookup)?;
+        }
+        Ok(was_outdated)
     }
 
     /// Whether a deny database has this name.

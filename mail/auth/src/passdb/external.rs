@@ -36,6 +36,16 @@ pub trait UserSource: Send + Sync {
         false
     }
 
+    /// See [`Passdb::finds_all_users`].
+    fn finds_all_users(&self) -> bool {
+        !self.needs_password()
+    }
+
+    /// See [`Passdb::can_veto`].
+    fn can_veto(&self) -> bool {
+        false
+    }
+
     fn can_list(&self) -> bool {
         false
     }
@@ -59,7 +69,7 @@ pub trait UserSource: Send + Sync {
 /// Values by Dovecot's field names, in lower case. NULL values are absent.
 pub type UserFields = BTreeMap<String, String>;
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct UserRow {
     pub fields: UserFields,
     /// Whether the password was right, if the database has checked it.
@@ -115,23 +125,41 @@ pub(crate) struct ExternalDatabase {
     pub(crate) storage: Arc<dyn AccountStorage>,
     pub(crate) realm: Option<String>,
     pub(crate) cache_for: Duration,
-    pub(crate) cache: Mutex<HashMap<(LookupPurpose, String), (Instant, UserRow)>>,
+    pub(crate) cache: Mutex<HashMap<(LookupPurpose, String), CachedRow>>,
+}
+
+pub(crate) struct CachedRow {
+    user: UserName,
+    expires: Instant,
+    row: UserRow,
 }
 
 impl ExternalDatabase {
-    fn row(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
-        let key = if self.cache_for.is_zero() { None } else { self.source.cache_key(lookup) };
-        let Some(key) = key.map(|key| (lookup.purpose, key)) else { return self.source.fetch(lookup) };
-        let now = Instant::now();
-        if let Some((_, row)) = self.cache.lock().get(&key).filter(|(expires, _)| now < *expires) {
-            return Ok(Some(row.clone()));
+    fn cache_key(&self, lookup: &Lookup) -> Option<(LookupPurpose, String)> {
+        if self.cache_for.is_zero() {
+            return None;
         }
+        Some((lookup.purpose, self.source.cache_key(lookup)?))
+    }
+
+    fn cached(&self, key: &(LookupPurpose, String)) -> Option<UserRow> {
+        let cache = self.cache.lock();
+        cache.get(key).filter(|cached| Instant::now() < cached.expires).map(|cached| cached.row.clone())
+    }
+
+    fn row(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
+        let Some(key) = self.cache_key(lookup) else { return self.source.fetch(lookup) };
+        if let Some(row) = self.cached(&key) {
+            return Ok(Some(row));
+        }
+
+        let expires = Instant::now() + self.cache_for;
         Ok(self.source.fetch(lookup)?.inspect(|row| {
             let mut cache = self.cache.lock();
             if cache.len() >= CACHE_ROWS_MAX {
                 cache.clear();
             }
-            cache.insert(key, (now + self.cache_for, row.clone()));
+            cache.insert(key, CachedRow { user: lookup.user.clone(), expires, row: row.clone() });
         }))
     }
 
@@ -178,8 +206,27 @@ impl Passdb for ExternalDatabase {
         Ok(Some(entry))
     }
 
+    fn refresh(&self, lookup: &Lookup) -> Result<bool, Unavailable> {
+        let Some(row) = self.cache_key(lookup).and_then(|key| self.cached(&key)) else { return Ok(false) };
+
+        let is_outdated = self.source.fetch(lookup)?.as_ref() != Some(&row);
+        if is_outdated {
+            // The rows for the user's other services, addresses and names have the old password too.
+            self.cache.lock().retain(|_, other| other.user != lookup.user && other.row != row);
+        }
+        Ok(is_outdated)
+    }
+
     fn needs_password(&self) -> bool {
         self.source.needs_password()
+    }
+
+    fn finds_all_users(&self) -> bool {
+        self.source.finds_all_users()
+    }
+
+    fn can_veto(&self) -> bool {
+        self.source.can_veto()
     }
 
     fn check_readable(&self) -> Result<(), Unavailable> {

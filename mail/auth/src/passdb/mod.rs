@@ -45,7 +45,7 @@ pub struct PassdbEntry {
     pub mail: Option<String>,
     /// The user as whom this name logs in and receives mail (`user=`).
     pub alias_of: Option<UserName>,
-    /// True if the database has no line for this user, and only names the user in `user=`.
+    /// True if the database has no line for this user, but names the user in `user=` or cannot rule the user out.
     pub is_implied: bool,
     /// The networks that the client must be in.
     pub allow_nets: Option<Vec<Network>>,
@@ -161,6 +161,13 @@ impl Secret {
 #[error("{0}")]
 pub struct Unavailable(pub String);
 
+impl Unavailable {
+    pub(crate) fn recipient_uncertain() -> Self {
+        Self("a passdb cannot tell the static userdb whether the recipient exists: use another userdb, or set \
+              allow_all_users".to_owned())
+    }
+}
+
 /// Whether a database has users. An empty database usually means that the program which writes it has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Population {
@@ -173,6 +180,10 @@ pub enum Population {
 /// One user database. Blocking.
 pub trait Passdb: Send + Sync {
     fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable>;
+    /// Drops the cached answer to a lookup if the database now gives another. Returns whether it did.
+    fn refresh(&self, _lookup: &Lookup) -> Result<bool, Unavailable> {
+        Ok(false)
+    }
     /// Returns all users who have the same home as this one, in database order. Empty if the home is not
     /// shared.
     fn users_sharing_home(&self, _user: &UserName) -> Result<Arc<[PassdbEntry]>, Unavailable> {
@@ -189,6 +200,21 @@ pub trait Passdb: Send + Sync {
     /// True if the database says nothing about a login unless it is given the password.
     fn needs_password(&self) -> bool {
         false
+    }
+
+    /// Whether a lookup without a password finds every user, so that no entry means no such user.
+    fn finds_all_users(&self) -> bool {
+        true
+    }
+
+    /// True if the password check can end a login that a lookup, or a later passdb, would allow.
+    fn can_veto(&self) -> bool {
+        false
+    }
+
+    /// False if this userdb serves users whom it cannot find as recipients.
+    fn knows_all_recipients(&self) -> bool {
+        true
     }
 
     /// False if [`Self::users`] depends on [`AccountStorage::recorded_users`].

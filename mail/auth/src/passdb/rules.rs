@@ -16,6 +16,8 @@ pub struct DatabaseRules {
     pub deny: bool,
     /// If true, a login that this database rejects or cannot check is tried against the next one.
     pub continue_on_failure: bool,
+    /// If true, app passwords work even if this database cannot show whether their user is locked.
+    pub unchecked_app_passwords: bool,
     /// Rewrites the name for this database only.
     pub username_format: Option<Template>,
     pub default_fields: UserFields,
@@ -43,6 +45,11 @@ impl Database {
         }
     }
 
+    pub(crate) fn checks_only_tokens(&self) -> bool {
+        let listed = &self.rules.mechanisms;
+        !listed.is_empty() && listed.iter().all(|mechanism| mechanism.is_bearer())
+    }
+
     pub(crate) fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let entry = match &self.rules.username_format {
             Some(format) => self.query_formatted(format, lookup)?,
@@ -51,15 +58,26 @@ impl Database {
         entry.map(|entry| self.with_fields(entry)).transpose()
     }
 
+    /// See [`Passdb::refresh`].
+    pub(crate) fn refresh(&self, lookup: &Lookup) -> Result<bool, Unavailable> {
+        let Some(format) = &self.rules.username_format else { return self.driver.refresh(lookup) };
+        self.formatted(format, lookup).map_or(Ok(false), |formatted| self.driver.refresh(&formatted))
+    }
+
+    /// Returns `None` if the rewritten name is invalid.
+    fn formatted(&self, format: &Template, lookup: &Lookup) -> Option<Lookup> {
+        let realm = self.realm.as_deref().filter(|_| self.stores_realm);
+        let mut formatted = lookup.clone();
+        formatted.user = UserName::parse(&format.render(lookup), realm).ok()?;
+        Some(formatted)
+    }
+
     fn query_formatted(
         &self,
         format: &Template,
         lookup: &Lookup,
     ) -> Result<Option<PassdbEntry>, Unavailable> {
-        let realm = self.realm.as_deref().filter(|_| self.stores_realm);
-        let Ok(name) = UserName::parse(&format.render(lookup), realm) else { return Ok(None) };
-        let mut formatted = lookup.clone();
-        formatted.user = name;
+        let Some(formatted) = self.formatted(format, lookup) else { return Ok(None) };
         Ok(self.driver.query(&formatted)?.map(|mut entry| {
             // All names that reach an entry with a home are one user. Otherwise each name has its own account.
             if entry.home.is_none() {

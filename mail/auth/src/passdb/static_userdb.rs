@@ -1,4 +1,7 @@
 //! The `static` userdb. It has the users that the passdbs have, and its fields come from the configuration.
+//!
+//! If a passdb cannot find its users without a password, any name may be a user. Logins and commands then accept
+//! the name, and its mail is deferred.
 
 use std::sync::Arc;
 
@@ -12,13 +15,29 @@ use crate::scheme::ScramDigest;
 const DELIVERY_SERVICES: [&str; 3] = ["lmtp", "lda", "quota-status"];
 
 pub(crate) struct StaticUserdb {
-    /// The passdbs that can find a user without a password.
-    pub(crate) passdbs: Vec<Database>,
-    pub(crate) allow_all_users: bool,
-    pub(crate) storage: Arc<dyn AccountStorage>,
+    passdbs: Vec<Database>,
+    allow_all_users: bool,
+    storage: Arc<dyn AccountStorage>,
 }
 
 impl StaticUserdb {
+    pub(crate) fn new(passdbs: &[Database], allow_all_users: bool, storage: Arc<dyn AccountStorage>) -> Self {
+        let mut passdbs = passdbs.to_vec();
+        // A token proves who the client is. Another database says who has a mailbox.
+        passdbs.retain(|passdb| !passdb.checks_only_tokens());
+        if allow_all_users {
+            passdbs.retain(|passdb| !passdb.driver.needs_password());
+        }
+        Self { passdbs, allow_all_users, storage }
+    }
+
+    /// Whether a name that no passdb finds is not a user.
+    fn is_closed(&self) -> bool {
+        !self.allow_all_users
+            && !self.passdbs.is_empty()
+            && self.passdbs.iter().all(|passdb| passdb.driver.finds_all_users())
+    }
+
     fn listed(&self, user: UserName) -> ListedUser {
         ListedUser { account: self.storage.renamed(&user).unwrap_or_else(|| user.clone()), user }
     }
@@ -39,17 +58,23 @@ impl Passdb for StaticUserdb {
                 ..PassdbEntry::new(user, Secret::Never)
             }));
         }
-        if !self.allow_all_users && !self.passdbs.is_empty() {
+        if self.is_closed() {
             return Ok(None);
         }
+
+        // Unless this userdb takes every name, a later one that has the user comes first.
+        let is_implied =
+            !self.allow_all_users && self.passdbs.iter().any(|passdb| passdb.driver.finds_all_users());
         if !self.allow_all_users && DELIVERY_SERVICES.contains(&lookup.service) {
-            return Err(Unavailable(
-                "no passdb can tell whether a recipient exists: use another userdb, or set allow_all_users"
-                    .to_owned(),
-            ));
+            return if is_implied { Ok(None) } else { Err(Unavailable::recipient_uncertain()) };
         }
+
         let ListedUser { user, account } = self.listed(lookup.user.clone());
-        Ok(Some(PassdbEntry { account, ..PassdbEntry::new(user, Secret::Never) }))
+        Ok(Some(PassdbEntry { account, is_implied, ..PassdbEntry::new(user, Secret::Never) }))
+    }
+
+    fn knows_all_recipients(&self) -> bool {
+        self.allow_all_users || self.is_closed()
     }
 
     fn population(&self) -> Result<Population, Unavailable> {
@@ -59,7 +84,7 @@ impl Passdb for StaticUserdb {
     fn can_list(&self) -> bool {
         let has_all_names =
             |passdb: &Database| passdb.driver.can_list() && passdb.rules.username_format.is_none();
-        !self.allow_all_users && !self.passdbs.is_empty() && self.passdbs.iter().all(has_all_names)
+        self.is_closed() && self.passdbs.iter().all(has_all_names)
     }
 
     fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {

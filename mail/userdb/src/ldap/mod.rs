@@ -33,6 +33,7 @@ pub(crate) struct LdapUsers {
     binds: Option<Pool<LdapServer>>,
     /// The user's DN, if a bind needs no search.
     user_dn: Option<Template>,
+    has_pass_filter: bool,
     base: Template,
     scope: Scope,
     deref: DerefAliases,
@@ -89,6 +90,7 @@ impl LdapUsers {
                 .take("auth_bind_userdn")
                 .map(|dn| template("auth_bind_userdn", &dn))
                 .transpose()?,
+            has_pass_filter: pass_filter.is_some(),
             base,
             scope: settings.choice(
                 "scope",
@@ -143,7 +145,9 @@ impl LdapUsers {
 impl UserSource for LdapUsers {
     fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
         let binds = self.binds.as_ref().filter(|_| lookup.purpose == LookupPurpose::Password);
-        if let Some((binds, user_dn)) = binds.zip(self.user_dn.as_ref()) {
+        if let Some((binds, user_dn)) = binds.zip(self.user_dn.as_ref())
+            && !(self.has_pass_filter && lookup.password().is_empty())
+        {
             // A failed bind does not show whether the user exists, so later databases are still tried.
             let is_right = bind(binds, &dn(user_dn, lookup), lookup.password())?;
             return Ok(is_right.then(|| UserRow::verified(UserFields::new())));
@@ -161,6 +165,10 @@ impl UserSource for LdapUsers {
         }
         let Some(entry) = entries.pop() else { return Ok(None) };
         let is_verified = binds.map(|binds| bind(binds, &entry.dn, lookup.password())).transpose()?;
+        if binds.is_some() && self.user_dn.is_some() {
+            // The login reads no attributes, and a delivery must reach the same account.
+            return Ok(Some(UserRow { fields: UserFields::new(), is_verified }));
+        }
         Ok(Some(UserRow { fields: search.attributes.fields(entry, lookup), is_verified }))
     }
 
@@ -174,6 +182,10 @@ impl UserSource for LdapUsers {
 
     fn needs_password(&self) -> bool {
         self.binds.is_some() && self.user_dn.is_some()
+    }
+
+    fn finds_all_users(&self) -> bool {
+        self.has_pass_filter || !self.needs_password()
     }
 
     fn can_list(&self) -> bool {

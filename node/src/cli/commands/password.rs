@@ -4,6 +4,7 @@ use account::Request;
 use account::api::metadata::Annotation;
 use account::snapshot::metadata::MetadataKey;
 use auth::app_password::{AppPassword, SERVICES};
+use auth::{AppAccess, UserRecord};
 use clap::Subcommand;
 use serde_json::json;
 
@@ -50,7 +51,9 @@ impl PasswordCommand {
 }
 
 pub(crate) async fn run(context: &Context, command: PasswordCommand) -> Result<Exit, Failure> {
-    let (one, now) = (open(context, find_user(context, command.user()).await?, false).await?, time::unix_s());
+    let record = find_user(context, command.user()).await?;
+    let one = open(context, record.clone(), false).await?;
+    let now = time::unix_s();
     let mut all: Vec<AppPassword> = one
         .snapshot()?
         .metadata
@@ -66,8 +69,10 @@ pub(crate) async fn run(context: &Context, command: PasswordCommand) -> Result<E
         PasswordCommand::Add { .. } if all.len() >= PASSWORDS_MAX => {
             Err(Failure::new(Exit::CannotCreate, format!("a user can have {PASSWORDS_MAX} app passwords")))
         }
-        PasswordCommand::Add { label, services, expires, .. } => {
+        PasswordCommand::Add { user, label, services, expires } => {
             let expires = expires.map(|typed| expiry(&typed, now)).transpose()?;
+            check_usable(context, &user, &record, &services).await?;
+
             let (stored, password) = AppPassword::generate(label.clone(), services, now, expires);
             store(&one, &label, Some(json!(stored).to_string().into_bytes())).await?;
             context.respond(format!("{password}\n"), json!({ "label": label, "password": password })).await
@@ -102,6 +107,33 @@ pub(crate) async fn run(context: &Context, command: PasswordCommand) -> Result<E
             context.respond(table(["LABEL", "SERVICES", "CREATED", "EXPIRES"], &rows), values.into()).await
         }
     }
+}
+
+/// Fails unless a new password would work for one of its services.
+async fn check_usable(
+    context: &Context,
+    name: &str,
+    record: &UserRecord,
+    services: &[String],
+) -> Result<(), Failure> {
+    let auth = &context.running.services.auth;
+    let mut failure = Failure::new(
+        Exit::NotPermitted,
+        format!(
+            "an app password would not work: {name} is in no passdb, has no password there, or may not log in"
+        ),
+    );
+    for service in SERVICES {
+        if !services.is_empty() && !services.iter().any(|wanted| wanted == service) {
+            continue;
+        }
+        match auth.app_access(name, record, service).await.map_err(Failure::try_again)? {
+            AppAccess::Allowed => return Ok(()),
+            AppAccess::Unchecked => failure = Failure::new(Exit::Config, AppAccess::ADVICE),
+            AppAccess::Refused => {}
+        }
+    }
+    Err(failure)
 }
 
 async fn store(one: &SelectedAccount, label: &str, value: Option<Vec<u8>>) -> Result<(), Failure> {

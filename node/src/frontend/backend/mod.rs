@@ -581,11 +581,9 @@ impl Services {
             return Err(RecipientRefused::Unavailable(why.into()));
         }
         let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
-        if let Some(record) = self.auth.lookup_for(address, service).await.map_err(unavailable)? {
-            return Ok(record);
-        }
-        let bare = without_detail(address, &self.recipient_delimiter).ok_or(RecipientRefused::UnknownUser)?;
-        self.auth.lookup_for(&bare, service).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
+        let bare = without_detail(address, &self.recipient_delimiter);
+        let names: Vec<_> = [address].into_iter().chain(bare.as_deref()).collect();
+        self.auth.recipient(&names, service).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
     }
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.

@@ -1,5 +1,6 @@
 //! The drivers of user databases, and the ways to log in.
 
+mod access;
 mod app_passwords;
 mod chains;
 mod ldap;

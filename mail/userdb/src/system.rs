@@ -2,7 +2,7 @@
 
 use auth::Unavailable;
 use auth::passdb::{Lookup, LookupPurpose, UserFields, UserRow, UserSource};
-use nix::unistd::{User, geteuid};
+use nix::unistd::geteuid;
 
 use crate::SettingsError;
 use crate::pool::unavailable;
@@ -26,8 +26,8 @@ impl SystemUsers {
 
 impl UserSource for SystemUsers {
     fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
-        let user = User::from_name(lookup.user.as_str()).map_err(unavailable)?;
-        if user.as_ref().is_some_and(|user| user.uid.as_raw() < self.first_valid_uid) {
+        let user = pam::users::find(lookup.user.as_str()).map_err(unavailable)?;
+        if user.as_ref().is_some_and(|user| user.uid < self.first_valid_uid) {
             return Ok(None);
         }
         if let Some(service) = self.pam_service.as_ref().filter(|_| lookup.purpose == LookupPurpose::Password)
@@ -38,12 +38,11 @@ impl UserSource for SystemUsers {
             return Ok(is_right.then(|| UserRow::verified(UserFields::new())));
         }
         Ok(user.map(|user| {
-            let mut fields =
-                UserFields::from([("password".to_owned(), user.passwd.to_string_lossy().into_owned())]);
+            let mut fields = UserFields::from([("password".to_owned(), user.password)]);
             // The node cannot write to another uid's home, so that user's mail goes below the mail root.
-            fields.extend(
-                (user.uid == geteuid()).then(|| ("home".to_owned(), user.dir.to_string_lossy().into_owned())),
-            );
+            if user.uid == geteuid().as_raw() {
+                fields.insert("home".to_owned(), user.home);
+            }
             UserRow { fields, is_verified: None }
         }))
     }

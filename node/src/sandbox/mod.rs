@@ -7,7 +7,7 @@ mod paths;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use config::Config;
 use landlock::{
     ABI, Access, AccessFs, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetCreatedAttr,
@@ -62,6 +62,11 @@ pub fn confine(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> Stri
         Confinement::AnyPath => paths::AllowedPaths { writable: vec!["/".into()], readable: Vec::new() },
         Confinement::ConfiguredPaths => paths::AllowedPaths::of(config, config_file, read)?,
     };
+
+    if confinement == Confinement::ConfiguredPaths && config.auth.has_system_users() {
+        pam::users::start_helper().context("cannot start the helper that looks up system users")?;
+    }
+
     let all = AccessFs::from_all(ABI::V3);
     Ruleset::default()
         .handle_access(all)?

@@ -99,32 +99,41 @@ impl AllowedPaths {
         self.readable.extend(scripts.chain(personal).flat_map(|path| around(&path)));
     }
 
-    /// Adds the files that URLs and Dovecot's files name, such as CAs and SQLite databases.
+    /// Adds the files that URLs, `settings` and Dovecot's files name, such as CAs and SQLite databases.
     fn add_databases(&mut self, config: &Config, read: &dyn Fn(&Path) -> String) {
-        let users = config
-            .auth
-            .passdb
-            .iter()
-            .chain(&*config.auth.userdb)
-            .map(|entry| (&entry.url, &entry.dovecot_file));
-        for (urls, file) in users.chain(config.dict.iter().map(|dict| (&dict.url, &dict.dovecot_file))) {
-            let urls = urls
-                .iter()
-                .flatten()
-                .filter_map(|url| userdb::read_secret("url", &url.0, &|path| Ok(read(path).into())).ok());
-            for text in urls.chain(file.as_deref().map(read)) {
-                let words = text
-                    .lines()
-                    .filter(|line| !line.trim_start().starts_with('#'))
-                    .flat_map(|line| line.split([' ', '\t', '=', ':', '?', '&', '"']));
-                for path in words.map(Path::new).filter(|path| path.is_file()) {
-                    let mut start = [0; SQLITE_MAGIC.len()];
-                    let is_sqlite =
-                        DiskFs::new().open(path).and_then(|file| file.read_at(&mut start, 0)).is_ok()
-                            && start == *SQLITE_MAGIC;
-                    if is_sqlite { &mut self.writable } else { &mut self.readable }.extend(around(path));
+        let users = || config.auth.passdb.iter().chain(&*config.auth.userdb);
+        let urls = users().map(|entry| &entry.url).chain(config.dict.iter().map(|dict| &dict.url));
+        let settings = users().flat_map(|entry| entry.settings.values());
+        for value in urls.flatten().flatten().map(|url| &url.0).chain(settings) {
+            // Opening the database reports a value that cannot be read.
+            if let Ok(text) = userdb::read_secret("url", value, &|path| Ok(read(path).into())) {
+                self.add_named_in(&text);
+            }
+        }
+
+        let files =
+            users().map(|entry| &entry.dovecot_file).chain(config.dict.iter().map(|dict| &dict.dovecot_file));
+        for file in files.flatten() {
+            self.add_named_in(&read(file));
+        }
+    }
+
+    fn add_named_in(&mut self, text: &str) {
+        for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
+            // OAuth's signing keys are the only directory that a database names.
+            let names_directory = line.contains("fs:posix:");
+            for path in line.split([' ', '\t', '=', ':', '?', '&', '"']).map(Path::new) {
+                if path.is_file() && is_sqlite(path) {
+                    self.writable.extend(around(path));
+                } else if path.is_file() || (names_directory && path.is_dir()) {
+                    self.readable.extend(around(path));
                 }
             }
         }
     }
+}
+
+fn is_sqlite(path: &Path) -> bool {
+    let mut start = [0; SQLITE_MAGIC.len()];
+    DiskFs::new().open(path).and_then(|file| file.read_at(&mut start, 0)).is_ok() && start == *SQLITE_MAGIC
 }

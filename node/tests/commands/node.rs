@@ -146,6 +146,13 @@ impl Node {
         self.wait_until_ready();
     }
 
+    /// Like `start_again`, through a command that executes its further arguments.
+    pub(crate) fn start_again_under(&mut self, wrapper: &mut Command) {
+        let at = self.directory.path();
+        self.child = Self::spawn(wrapper.arg(ROOST), &at.join("roost.toml"), at);
+        self.wait_until_ready();
+    }
+
     fn serve(at: &Path, environment: &[(&str, &str)]) -> Child {
         // Use the soft limit on open files that a shell or systemd sets by default.
         Self::spawn(Self::limited("-Sn").envs(environment.iter().copied()), &at.join("roost.toml"), at)

@@ -1,7 +1,9 @@
 //! What a confined node can and cannot do.
 
-use super::has_landlock;
-use crate::node::{ADA, GRACE, Node};
+use std::process::Command;
+
+use super::{has_landlock, output};
+use crate::node::{ADA, GRACE, Node, has_root};
 use crate::user_databases::{deliver, login};
 
 #[test]
@@ -42,4 +44,62 @@ fn a_sandboxed_node_reaches_only_its_paths_and_its_programs_still_run() {
 
     node.restart_with("[node]", &format!("[node]\nsandbox_paths = [{outside:?}]"));
     assert_eq!((&*login(&node, ADA, "secret"), deliver(&node, GRACE, "allowed")), ("OK", 250));
+}
+
+#[test]
+fn a_sandboxed_node_finds_the_users_of_any_nss_module() {
+    if !has_root() || !has_landlock() {
+        return;
+    }
+    if !output(Command::new("/sbin/ldconfig").arg("-p")).ok().contains("libnss_systemd") {
+        return testkit::skip("libnss-systemd is missing");
+    }
+
+    let mut node = Node::start();
+    node.stop();
+    node.write("nsswitch.conf", "passwd: systemd files\ngroup: files\n");
+    node.write("pam.d/roost", "auth required pam_permit.so\naccount required pam_permit.so\n");
+    node.write("userdb/lin.user", r#"{"userName": "lin", "uid": 4711, "gid": 4711}"#);
+    node.edit_config("[node]", "[node]\nsandbox = true");
+    node.edit_config("[mail]", "[mail]\naccount_dir = \"{user}\"");
+    node.edit_config("\"passwd-file\"\npath = \"users\"", "\"pam\"");
+
+    let script = "mount --bind nsswitch.conf /etc/nsswitch.conf && mount --bind pam.d /etc/pam.d \
+        && mount -t tmpfs tmpfs /run && cp -r userdb /run && exec \"$0\" \"$@\"";
+    let directory = node.path("");
+    node.start_again_under(
+        Command::new("unshare").args(["--mount", "sh", "-c", script]).current_dir(directory),
+    );
+    assert_eq!(["lin", "unknown", "root"].map(|user| deliver(&node, user, "one")), [250, 550, 550]);
+    assert_eq!(login(&node, "lin", "any"), "OK");
+}
+
+#[test]
+fn the_packaged_unit_lets_a_program_run_a_setgid_file() {
+    if !has_root() {
+        return;
+    }
+
+    let mut node = Node::start();
+    node.stop();
+    output(Command::new("install").args(["-m", "2755", "-g", "4711", "/usr/bin/id"]).arg(node.path("id")))
+        .ok();
+    if output(Command::new(node.path("id")).arg("-g")).ok() != "4711\n" {
+        return testkit::skip_unsupported("setgid has no effect in the temporary directory");
+    }
+    node.write("bin/report", "#!/bin/sh\n@DIR@/id -g > @DIR@/run/group\n");
+    node.write("rules", r#"require ["vnd.dovecot.pipe", "copy"]; pipe :copy "report";"#);
+    node.edit_config("[node]", "[sieve]\npipe_dir = \"bin\"\nbefore = \"rules\"\n[node]\nsandbox = true");
+
+    let mut setpriv = Command::new("setpriv");
+    let unit = std::fs::read_to_string(format!("{}/packaging/roost.service", super::ROOT)).unwrap();
+    // With either kind of user, systemd sets the flag for the sake of the unit's system call filter.
+    if ["\nNoNewPrivileges=", "\nUser=", "\nDynamicUser="].iter().any(|key| unit.contains(key)) {
+        setpriv.arg("--no-new-privs");
+    }
+    node.start_again_under(&mut setpriv);
+
+    assert_eq!(deliver(&node, ADA, "one"), 250);
+    assert_eq!(node.read("run/group"), "4711\n");
+    assert!(node.read(&format!("/proc/{}/status", node.pid())).contains("NoNewPrivs:\t1"));
 }

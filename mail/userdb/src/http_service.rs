@@ -12,8 +12,12 @@ use crate::{ReadFile, SettingsError};
 /// The time for all servers of one request together.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Equivalent URLs, in order of preference.
-pub(crate) struct HttpService(Vec<HttpEndpoint>);
+pub(crate) struct HttpService {
+    /// Equivalent URLs, in order of preference.
+    servers: Vec<HttpEndpoint>,
+    /// Whether a URL has `NAME:SECRET@`.
+    pub(crate) has_credentials: bool,
+}
 
 /// Trusts the CA in `tls_ca_cert_file`, or else the system's CAs.
 pub(crate) fn tls_config(settings: &mut Settings, read: ReadFile<'_>) -> Result<TlsConfig, SettingsError> {
@@ -29,7 +33,9 @@ impl HttpService {
             .map(|url| HttpEndpoint::new(url, tls))
             .collect::<Option<_>>()
             .ok_or_else(|| SettingsError::invalid("url", "write an https:// or http:// address"))?;
-        Ok((!urls.is_empty()).then_some(Self(servers)))
+        let has_credentials =
+            urls.iter().filter_map(|url| url.split('/').nth(2)).any(|host| host.contains('@'));
+        Ok((!urls.is_empty()).then_some(Self { servers, has_credentials }))
     }
 
     /// Returns the body of a successful reply, or `None` if the status is one of `refusals`. Blocking.
@@ -38,11 +44,20 @@ impl HttpService {
         request: &HttpRequest<'_>,
         refusals: &[u16],
     ) -> Result<Option<String>, Unavailable> {
+        self.send_judging(request, |status, _| refusals.contains(&status))
+    }
+
+    /// Like [`Self::send`], where the status and the body together show a refusal.
+    pub(crate) fn send_judging(
+        &self,
+        request: &HttpRequest<'_>,
+        is_refusal: impl Fn(u16, &str) -> bool,
+    ) -> Result<Option<String>, Unavailable> {
         let mut errors = Vec::new();
-        for server in &self.0 {
-            let error = match server.send(request, TIMEOUT / self.0.len() as u32) {
+        for server in &self.servers {
+            let error = match server.send(request, TIMEOUT / self.servers.len() as u32) {
                 Ok((200, body)) => return Ok(Some(body)),
-                Ok((status, _)) if refusals.contains(&status) => return Ok(None),
+                Ok((status, body)) if is_refusal(status, &body) => return Ok(None),
                 Ok((status, _)) => http_client::Error::StatusCode(status),
                 Err(error) => error,
             };

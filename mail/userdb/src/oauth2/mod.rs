@@ -25,6 +25,7 @@ pub(crate) struct TokenUsers {
     client: String,
     username_attribute: String,
     username_format: Template,
+    allows_unverified_email: bool,
     /// Claims, each with the values of which it must have one.
     conditions: Vec<(String, Vec<String>)>,
 }
@@ -35,6 +36,25 @@ enum TokenTransport {
     Header,
     Url,
     Form,
+}
+
+impl TokenTransport {
+    /// Whether an error reply is about the user's token, and not about Roost as the provider's client.
+    fn blames_token(self, service: &HttpService, status: u16, body: &str) -> bool {
+        let error = json::object(body).ok().and_then(|reply| json::text(reply.get("error")?));
+        // RFC 6749 §5.2 allows these errors with status 400.
+        if matches!(error.as_deref(), Some("invalid_client" | "unauthorized_client")) {
+            return false;
+        }
+
+        // RFC 7662 §2.3: 401 means wrong client credentials, and an invalid token gets 200.
+        let is_client_checked = match self {
+            Self::Header => false,
+            Self::Url => service.has_credentials,
+            Self::Form => service.has_credentials || error.as_deref() != Some("invalid_token"),
+        };
+        status == 400 || (matches!(status, 401 | 403) && !is_client_checked)
+    }
 }
 
 impl TokenUsers {
@@ -96,6 +116,7 @@ impl TokenUsers {
             client,
             username_attribute: settings.take_or("username_attribute", "email"),
             username_format,
+            allows_unverified_email: settings.flag("allow_unverified_email")?,
             conditions,
         })
     }
@@ -106,7 +127,7 @@ impl TokenUsers {
         let Some(mut claims) = verified else { return Ok(None) };
         let encoded = utf8_percent_encode(token, RESERVED).to_string();
         for (service, transport) in &self.endpoints {
-            let (mut request, mut refusals) = (HttpRequest::default(), &[400, 401, 403][..]);
+            let mut request = HttpRequest::default();
             match transport {
                 TokenTransport::Header => request.authorization = Some(format!("Bearer {token}")),
                 TokenTransport::Url => request.suffix = &encoded,
@@ -115,12 +136,23 @@ impl TokenUsers {
                         "application/x-www-form-urlencoded",
                         format!("token={encoded}{}", self.client),
                     ));
-                    // RFC 7662 §2.3 uses 401 for a client's wrong credentials, which is not the user's fault.
-                    refusals = if self.client.is_empty() { refusals } else { &[400] };
                 }
             }
-            let Some(reply) = service.send(&request, refusals)? else { return Ok(None) };
+
+            let reply = service
+                .send_judging(&request, |status, body| transport.blames_token(service, status, body))
+                .map_err(|error| {
+                    Unavailable(format!(
+                        "the OAuth provider is down, or refuses Roost's client credentials: {error}"
+                    ))
+                })?;
+            let Some(reply) = reply else { return Ok(None) };
             claims.extend(json::object(&reply)?);
+        }
+
+        // Microsoft Entra's name for the scopes.
+        if let Some(scopes) = claims.get("scp").cloned() {
+            claims.entry("scope").or_insert(scopes);
         }
         Ok(Some(claims))
     }
@@ -131,6 +163,13 @@ impl TokenUsers {
         let user = text(&self.username_attribute).and_then(|name| auth::UserName::parse(&name, None).ok());
         if user.is_none() || user != self.username_format.rename(lookup.user.clone()) {
             return Some(&self.username_attribute);
+        }
+        // OpenID Connect Core §5.7: an address is no proof of identity, because a user may be able to choose it.
+        if self.username_attribute == "email"
+            && !self.allows_unverified_email
+            && text("email_verified").is_some_and(|value| !value.eq_ignore_ascii_case("true") && value != "1")
+        {
+            return Some("email_verified");
         }
         if text("active").is_some_and(|active| active == "false") {
             return Some("active");

@@ -87,6 +87,80 @@ fn introspection_accepts_only_an_active_token_of_the_same_user() {
 }
 
 #[test]
+fn an_unverified_address_opens_no_mail() {
+    let provider = Provider::start();
+    let mut node = node_with(&format!("driver = \"oauth2\"\nurl = {:?}", provider.url));
+    for (verified, result) in
+        [(json!(true), "OK"), (json!("true"), "OK"), (json!("false"), REFUSED), (json!(false), REFUSED)]
+    {
+        provider.answer(200, json!({ "email": GRACE, "upn": GRACE, "email_verified": verified }));
+        assert_eq!(bearer(&node, GRACE, "token"), result, "{verified}");
+    }
+
+    node.restart_with("url =", "settings.allow_unverified_email = \"yes\"\nurl =");
+    assert_eq!(bearer(&node, GRACE, "token"), "OK");
+    node.restart_with("allow_unverified_email = \"yes\"", "username_attribute = \"upn\"");
+    assert_eq!(bearer(&node, GRACE, "token"), "OK");
+}
+
+#[test]
+fn introspection_checks_the_audience_and_reads_scopes_from_scp() {
+    let provider = Provider::start();
+    let node = node_with(&format!(
+        "driver = \"oauth2\"\nurl = {:?}\naudience = \"mail\"\nsettings.scope = \"imap\"",
+        provider.url
+    ));
+    for (audience, scopes, result) in [
+        ("mail", json!("profile imap"), "OK"),
+        ("mail", json!(["profile", "imap"]), "OK"),
+        ("mail", json!("profile"), REFUSED),
+        ("wiki", json!("imap"), REFUSED),
+    ] {
+        provider.answer(200, json!({ "active": true, "email": GRACE, "aud": audience, "scp": scopes }));
+        assert_eq!(bearer(&node, GRACE, "token"), result, "{audience} {scopes}");
+    }
+}
+
+#[test]
+fn refused_client_credentials_are_an_outage() {
+    let provider = Provider::start();
+    let mut node =
+        node_with(&format!("driver = \"oauth2\"\nurl = {:?}", provider.url.replace("//", "//roost:lapsed@")));
+    for (status, body) in
+        [(401, Value::Null), (403, Value::Null), (400, json!({ "error": "invalid_client" }))]
+    {
+        provider.answer(status, body);
+        assert_eq!(bearer(&node, GRACE, "token"), "[UNAVAILABLE]", "{status}");
+    }
+    let log = node.log();
+    assert!(log.contains("client credentials") && !log.contains("login failed") && !log.contains(":lapsed"));
+
+    // Here the token is the request's only credential.
+    node.restart_with("url =", "settings.introspection_mode = \"auth\"\nurl =");
+    provider.answer(401, Value::Null);
+    assert_eq!(bearer(&node, GRACE, "token"), REFUSED);
+}
+
+#[test]
+fn a_sandboxed_node_reads_its_directory_of_signing_keys() {
+    let keys = tempfile::tempdir().unwrap();
+    std::fs::set_permissions(keys.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+    std::fs::create_dir_all(keys.path().join("default/HS256")).unwrap();
+    write_file(keys.path(), "default/HS256/default", &STANDARD.encode([7; 32]));
+
+    let dict = format!("fs:posix:prefix={}/", keys.path().display());
+    let mut node = node_with(&format!("driver = \"oauth2\"\nsettings.local_validation_key_dict = {dict:?}"));
+    node.restart_with("[node]", "[node]\nsandbox = true");
+
+    for (is_verified, result) in [(true, "OK"), (false, REFUSED)] {
+        let claims = json!({ "email": GRACE, "email_verified": is_verified, "exp": u32::MAX });
+        let token =
+            jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(&[7; 32])).unwrap();
+        assert_eq!(bearer(&node, GRACE, &token), result);
+    }
+}
+
+#[test]
 fn a_jwt_needs_a_published_key_and_the_right_claims() {
     let (provider, keys) = (Provider::start(), [(); 2].map(|()| rcgen::KeyPair::generate().unwrap()));
     let publish = |id: usize| {

@@ -1,13 +1,14 @@
 //! Translates `service` blocks into `[listen]`, and the `ssl` settings into `[tls]`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use dovecot_conf::Block;
 use toml::Table;
 
-use crate::Importer;
 use crate::output::{Put as _, table};
+use crate::{Impact, Importer};
 
 /// Dovecot's service, its protocol, and Roost's key.
 const SERVICES: [(&str, &str, &str); 4] = [
@@ -53,15 +54,24 @@ impl Importer {
         }
     }
 
-    fn certificate(&self, block: &mut Block) -> Option<Table> {
+    fn certificate(&mut self, block: &mut Block) -> Option<Table> {
         let keys = [["ssl_cert", "ssl_server_cert_file"], ["ssl_key", "ssl_server_key_file"]];
         let file = |[old, new]: [&str; 2]| {
             let path = block.get(new).filter(|path| !path.is_empty() && !path.starts_with("inline:"));
             Some(self.absolute(path.or_else(|| block.get(old)?.strip_prefix('<'))?))
         };
-        let files = table([("certificate", file(keys[0])?), ("key", file(keys[1])?)]);
+        let certificate = file(keys[0])?;
+        let key = file(keys[1])?;
         block.take_any(keys.as_flattened());
-        Some(files)
+
+        if let Some(path) = [&key, &certificate].into_iter().find(|path| is_private(Path::new(path))) {
+            let advice = format!(
+                "unless the mail user can read {path}, a reload does not apply a renewed certificate; \
+                 restart Roost in the renewal hook"
+            );
+            self.report(Impact::Note, "ssl_key", advice);
+        }
+        Some(table([("certificate", certificate), ("key", key)]))
     }
 
     pub(crate) fn listeners(&mut self) {
@@ -192,4 +202,11 @@ impl Importer {
             format!("{host}:7001")
         )
     }
+}
+
+/// Whether the mode of a file, or of a directory on the way to it, keeps other users out.
+fn is_private(file: &Path) -> bool {
+    let target = file.canonicalize().unwrap_or_default();
+    let mut entries = file.ancestors().chain(target.ancestors()).filter_map(|path| path.metadata().ok());
+    entries.any(|entry| entry.mode() & if entry.is_dir() { 0o001 } else { 0o004 } == 0)
 }

@@ -1,9 +1,9 @@
 //! Certificates, keys and database credentials that only root may read.
 //!
 //! A node that starts as root reads them before it becomes `node.run_as`, and uses those copies where that user is denied. A renewal
-//! of such a file takes effect at the next start.
+//! of such a file takes effect at the next start, and a reload says so.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -17,19 +17,77 @@ const PEM_BYTES_MAX: u64 = 1 << 20;
 #[derive(Default)]
 pub struct KeyFiles(HashMap<PathBuf, (Vec<u8>, SystemTime)>);
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StaleFile {
+    Changed(PathBuf),
+    /// The node cannot see whether the file has changed.
+    Hidden(PathBuf),
+}
+
+impl StaleFile {
+    pub fn path(&self) -> &Path {
+        let (Self::Changed(path) | Self::Hidden(path)) = self;
+        path
+    }
+}
+
+impl std::fmt::Display for StaleFile {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let what = match self {
+            Self::Changed(_) => "changed; takes effect when the node is restarted",
+            Self::Hidden(_) => {
+                "not reloaded, because node.run_as cannot read it; if it has changed, restart the node"
+            }
+        };
+        write!(formatter, "{}: {what}", self.path().display())
+    }
+}
+
+fn configured(config: &Config) -> BTreeSet<&PathBuf> {
+    let tls = &config.tls;
+    let cluster = &config.cluster.tls;
+    // `cluster.tls.revoked` is left out, because an old copy of it would admit a revoked node.
+    [&tls.certificate, &tls.key, &cluster.ca, &cluster.certificate, &cluster.key]
+        .into_iter()
+        .chain(config.replication.site.iter().map(|site| &site.ca))
+        .flatten()
+        .chain(tls.sni.iter().flat_map(|sni| [&sni.certificate, &sni.key]))
+        .chain(config.secret_files())
+        .collect()
+}
+
 impl KeyFiles {
     /// Copies the configured files into memory. A file that cannot be read is reported when it is needed.
     pub fn copy(config: &Config) -> Self {
-        let (tls, cluster, fs) = (&config.tls, &config.cluster.tls, DiskFs::new());
-        // `cluster.tls.revoked` is left out, because an old copy of it would admit a revoked node.
-        let single =
-            [&tls.certificate, &tls.key, &cluster.ca, &cluster.certificate, &cluster.key].into_iter();
-        let single = single.chain(config.replication.site.iter().map(|site| &site.ca)).flatten();
-        let paths = single.chain(tls.sni.iter().flat_map(|sni| [&sni.certificate, &sni.key]));
+        let fs = DiskFs::new();
         let copy = |path: &PathBuf| {
             Some((path.clone(), (fs.read(path, PEM_BYTES_MAX).ok()?, fs.metadata(path).ok()?.modified)))
         };
-        Self(paths.chain(config.secret_files()).filter_map(copy).collect())
+        Self(configured(config).into_iter().filter_map(copy).collect())
+    }
+
+    /// The files whose current contents a reload does not apply.
+    pub fn stale(&self, config: &Config) -> Vec<StaleFile> {
+        let fs = DiskFs::new();
+        let mut stale = Vec::new();
+        for path in configured(config) {
+            let Some((bytes, modified)) = self.0.get(path) else { continue };
+            let is_changed = match (fs.read(path, PEM_BYTES_MAX), fs.metadata(path)) {
+                (Ok(current), _) => {
+                    current != *bytes && config.secret_files_read_once().any(|once| once == path)
+                }
+                (Err(_), Ok(current)) => current.modified != *modified,
+                (Err(_), Err(error)) if error.is_not_found() => true,
+                (Err(_), Err(_)) => {
+                    stale.push(StaleFile::Hidden(path.clone()));
+                    continue;
+                }
+            };
+            if is_changed {
+                stale.push(StaleFile::Changed(path.clone()));
+            }
+        }
+        stale
     }
 
     /// Reads a file, or its copy if this user is denied and the file is not known to have changed.

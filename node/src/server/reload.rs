@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - An invalid file changes nothing.
-//! - Every changed key is reported, either as applied or as needing a restart.
+//! - Every changed key is reported, either as applied or as needing a restart. So is a file of secrets
+//!   that may differ from the one in use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use config::{Config, LogLevel};
 use parking_lot::Mutex;
 
+use crate::frontend::key_files::StaleFile;
 use crate::server::{NodeContext, load_config, peer_listener};
 use crate::telemetry::logging;
 
@@ -21,6 +23,7 @@ use crate::telemetry::logging;
 pub struct Reloaded {
     pub applied: Vec<String>,
     pub needs_restart: Vec<String>,
+    pub stale_files: Vec<StaleFile>,
 }
 
 /// The current log level, if a reload has changed it.
@@ -31,6 +34,9 @@ pub fn reload(running: &Arc<NodeContext>) {
     match apply(running) {
         Ok(reloaded) => {
             tracing::info!(applied = ?reloaded.applied, "configuration reloaded");
+            for file in reloaded.stale_files {
+                tracing::warn!("{file}");
+            }
             for key in reloaded.needs_restart {
                 tracing::warn!(key, "changed in the configuration: takes effect when the node is restarted");
             }
@@ -50,7 +56,7 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
     let tokens =
         super::http::access::Tokens::load(&new, &running.keys).map_err(|error| vec![format!("{error:#}")])?;
-    let mut reloaded = Reloaded::default();
+    let mut reloaded = Reloaded { stale_files: running.keys.stale(&new), ..Reloaded::default() };
     reloaded.applied.extend(running.monitoring.tokens.replace(tokens).then(|| "api.tokens".to_owned()));
     let mut level = LEVEL.lock();
     if new.log.level != level.unwrap_or(running.config.log.level) && logging::set_level(new.log.level) {

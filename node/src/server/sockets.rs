@@ -70,7 +70,7 @@ impl Sockets {
             .then(|| unix(&config.node.admin_socket, run_as))
             .transpose()
             .context("node.admin_socket")?;
-        let keys = if run_as.is_some() { KeyFiles::copy(config) } else { KeyFiles::default() };
+        let keys = KeyFiles::copy(config);
         Ok(Self { protocols, http, peer, admin, mount_stats: MountStats::open(), keys })
     }
 }

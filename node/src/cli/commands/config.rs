@@ -125,7 +125,7 @@ pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, Failure> {
 
 pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {
     let reloaded = reload::apply(&context.running);
-    let reloaded = reloaded.map_err(|errors| {
+    let mut reloaded = reloaded.map_err(|errors| {
         Failure::new(Exit::Config, format!("{}\nthe configuration stays as it was", errors.join("\n")))
     })?;
     let mut text = String::new();
@@ -134,6 +134,10 @@ pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {
     }
     for key in &reloaded.needs_restart {
         text.push_str(&format!("{key}: changed; takes effect when the node is restarted\n"));
+    }
+    for file in &reloaded.stale_files {
+        text.push_str(&format!("{file}\n"));
+        reloaded.needs_restart.push(file.path().display().to_string());
     }
     if text.is_empty() {
         text.push_str("nothing has changed; users and certificates are read again by themselves\n");

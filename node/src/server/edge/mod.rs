@@ -117,6 +117,9 @@ impl Edge {
 
     fn reload(self: &Arc<Self>, config_file: &Path, keys: &KeyFiles) {
         let config = load_config(config_file).map_err(|errors| anyhow!(errors.join("; ")));
+        for file in config.iter().flat_map(|config| keys.stale(config)) {
+            tracing::warn!("{file}");
+        }
         match config.and_then(|config| self.follow_nodes(&config, keys)) {
             Ok(()) => tracing::info!(
                 "configuration reloaded: cluster.member and cluster.tls apply, and other keys need a restart"

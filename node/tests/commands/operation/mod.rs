@@ -5,6 +5,7 @@ mod edge;
 mod lua;
 mod monitoring;
 mod sandbox;
+mod secret_files;
 mod verdict;
 
 use std::path::{Path, PathBuf};

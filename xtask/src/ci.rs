@@ -65,6 +65,7 @@ pub(crate) fn prepare(root: &Path) -> Result<Vec<Job>> {
         std::thread::scope(|scope| {
             let installing = scope.spawn(|| {
                 packages::install_if_possible(root)?;
+                crate::registries::install_for_gate(root);
                 exim::unpack_if_possible(root)?;
                 dovecot::unpack_if_possible(root)
             });

@@ -1,4 +1,4 @@
-//! The soak's programs and libraries that Debian lacks. Each is installed in its own directory below `target`.
+//! The tests' programs and libraries that Debian lacks. Each is installed in its own directory below `target`.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,17 +6,28 @@ use std::process::Command;
 use crate::cargo::target_directory;
 
 /// The directory, the installer, and its arguments. The last argument takes the directory.
-const WANTED: [(&str, &str, &str); 6] = [
+type Package = (&'static str, &'static str, &'static str);
+
+const GATE: [Package; 1] = [("minio", "micromamba", "create -q -y -c conda-forge minio-server -p")];
+const SOAK: [Package; 5] = [
     ("schemathesis", "python3", "-m pip install -q schemathesis==4.32.5 --target"),
     ("javascript", "npm", "install --silent --ignore-scripts typescript@5 oxlint@1 --prefix"),
     ("imapclient", "python3", "-m pip install -q imapclient==4.1.0 --target"),
     ("imapflow", "npm", "install --silent --ignore-scripts imapflow@2.10.2 --prefix"),
-    ("minio", "micromamba", "create -q -y -c conda-forge minio-server -p"),
     ("opensearch", "micromamba", "create -q -y -c conda-forge opensearch=3.5 -p"),
 ];
 
+pub(crate) fn install_for_gate(root: &Path) {
+    install(root, &GATE);
+}
+
+/// Installs what only the soak needs.
 pub(crate) fn install_if_possible(root: &Path) {
-    for (name, installer, arguments) in WANTED {
+    install(root, &SOAK);
+}
+
+fn install(root: &Path, packages: &[Package]) {
+    for (name, installer, arguments) in packages {
         let directory = target_directory(root).join(name);
         if !directory.exists()
             && !Command::new(installer)
@@ -27,7 +38,7 @@ pub(crate) fn install_if_possible(root: &Path) {
         {
             // A partial installation would fail the test instead of skipping it.
             let _ = std::fs::remove_dir_all(&directory);
-            println!("cannot install {name} with {installer}; its test is skipped");
+            println!("cannot install {name} with {installer}; its tests cannot run");
         }
     }
 }

@@ -58,6 +58,7 @@ mod purge;
 mod purge_adopted;
 mod rescan;
 mod salvage;
+mod successors;
 mod tiers;
 mod writer;
 
@@ -111,6 +112,8 @@ pub struct Dbox {
     encoding: Encoding,
     bucket: Option<Arc<dyn Bucket>>,
     uploads: Mutex<objects::PendingUploads>,
+    /// Listed when an object is first missed.
+    newest_objects: Mutex<Option<successors::NewestObjects>>,
     fs: Arc<dyn Fs>,
     root: PathBuf,
     /// The path prefix of Roost's own files in bases.
@@ -170,6 +173,7 @@ impl Dbox {
             encoding: home.storage.encoding.clone(),
             bucket: home.storage.bucket.clone(),
             uploads: Mutex::default(),
+            newest_objects: Mutex::default(),
             fs,
             root,
             storage,
@@ -312,7 +316,9 @@ impl Dbox {
                 None
             }
             BaseTarget::Written(_, reference) => self.open_record(&reference).is_ok().then_some(reference),
-            BaseTarget::Object(_, reference) => Some(reference),
+            BaseTarget::Object(_, reference) => {
+                self.known_successor(&reference, base).is_none().then_some(reference)
+            }
             BaseTarget::Legacy(reference) => self.adopted.open(mailbox, base).is_ok().then_some(reference),
             BaseTarget::Standalone | BaseTarget::Elsewhere => None,
         })
@@ -564,9 +570,9 @@ impl BodyStore for Dbox {
             BaseTarget::Legacy(_) => {
                 self.adopted.open(mailbox, base).and_then(|body| self.copy_standalone(&body, base))
             }
-            BaseTarget::Object(_, reference) => {
-                self.open_object(&reference, true).and_then(|(body, _)| self.copy_standalone(&body, base))
-            }
+            BaseTarget::Object(_, reference) => self
+                .open_object(&reference, base, true)
+                .and_then(|(body, _)| self.copy_standalone(&body, base)),
             BaseTarget::Written(_, reference) => {
                 self.open_record(&reference).and_then(|body| self.copy_standalone(&body, base))
             }
@@ -586,7 +592,7 @@ impl BodyStore for Dbox {
             BaseTarget::Written(_, reference) => self.or_standalone(self.open_record(&reference), base),
             BaseTarget::Legacy(_) => self.or_standalone(self.adopted.open(mailbox, base), base),
             BaseTarget::Object(_, reference) => {
-                self.or_standalone(self.open_object(&reference, true).map(|(body, _)| body), base)
+                self.or_standalone(self.open_object(&reference, base, true).map(|(body, _)| body), base)
             }
             // The standalone files of all dbox formats have the same kind of base.
             BaseTarget::Standalone => match (self.open_standalone(base), &self.adopted.former) {

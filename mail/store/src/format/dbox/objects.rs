@@ -4,14 +4,16 @@
 //! - An upload has finished before the record that names it is written.
 //! - An object is never changed. Its name has the owner's epoch, so a stale owner overwrites nothing (L-FN1).
 //! - An owner deletes only objects of its own or an earlier epoch that no live or retained message names.
+//!   It keeps those that may be the [last copy](super::successors) of such a message.
 
 use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
 use model::Epoch;
-use nfs_compat::{Error, File, Result};
+use nfs_compat::{Error, Result};
 
+use super::successors::OpenObject;
 use super::writer::{AppendSource, FileHeader, changed};
 use super::{Dbox, NewBody, Reference};
 use crate::body::Body;
@@ -56,7 +58,7 @@ impl PendingUploads {
 }
 
 impl Dbox {
-    fn bucket(&self) -> Result<&dyn Bucket> {
+    pub(super) fn bucket(&self) -> Result<&dyn Bucket> {
         let unset = || io::Error::new(io::ErrorKind::NotConnected, "mail.objects.url is not set");
         self.bucket.as_deref().ok_or_else(|| Error::new("use object storage for", &self.root, unset()))
     }
@@ -101,21 +103,29 @@ impl Dbox {
 
     pub(super) fn open_object(
         &self,
-        Reference { extent, is_wire }: &Reference,
+        reference: &Reference,
+        base: &str,
         use_cache: bool,
-    ) -> Result<(Body, Arc<dyn File>)> {
-        let file: Arc<dyn File> = self.bucket()?.open(&extent.file[PREFIX.len()..], use_cache)?.into();
+    ) -> Result<(Body, OpenObject)> {
+        let object = match self.bucket()?.open(&reference.extent.file[PREFIX.len()..], use_cache) {
+            Err(error) if error.is_not_found() => {
+                self.open_successor(reference, base, use_cache)?.ok_or(error)?
+            }
+            file => OpenObject { file: file?.into(), extent: reference.extent.clone() },
+        };
+
+        let OpenObject { file, extent } = &object;
         if file.metadata()?.length < extent.offset + extent.stored {
             return Err(missing("find the end of the message in", file.path()));
         }
-        Ok((self.decode(Arc::clone(&file), extent.offset, extent, *is_wire)?, file))
+        Ok((self.decode(Arc::clone(file), extent.offset, extent, reference.is_wire)?, object))
     }
 
     /// Reads the object from the bucket, because a cached copy would hide its loss.
     pub(super) fn examine_object(&self, reference: &Reference, base: &str) -> Result<Examined> {
-        match self.open_object(reference, false) {
-            Ok((body, file)) => examine(&body, 0).and_then(|found| {
-                Ok(Examined { internal_date: Self::received(&*file, &reference.extent)?, ..found })
+        match self.open_object(reference, base, false) {
+            Ok((body, object)) => examine(&body, 0).and_then(|found| {
+                Ok(Examined { internal_date: Self::received(&*object.file, &object.extent)?, ..found })
             }),
             Err(error) => examine(&self.or_standalone(Err(error), base)?, 0),
         }
@@ -129,17 +139,29 @@ impl Dbox {
         limit: usize,
     ) -> Result<(u64, bool)> {
         let Some(bucket) = &self.bucket else { return Ok((0, true)) };
-        let needed: HashSet<Arc<str>> =
+        let named: HashSet<Arc<str>> =
             needed.iter().filter_map(|base| Some(Reference::of(base)?.extent.file)).collect();
-        let (own, mut unused) = (self.writer.lock().epoch(), bucket.list()?);
-        unused.retain(|(name, _)| {
-            parse_name(name).is_some_and(|(epoch, _)| epoch <= own)
-                && !needed.contains(&*format!("{PREFIX}{name}"))
-        });
-        let old =
-            unused.iter().filter(|(name, _)| parse_name(name).is_some_and(|(_, created)| is_old(created)));
-        let (names, sizes): (Vec<String>, Vec<u64>) = old.take(limit).cloned().unzip();
-        bucket.delete(&names)?;
-        Ok((sizes.iter().sum(), names.len() == unused.len()))
+        let own = self.writer.lock().epoch();
+        let listing = bucket.list()?;
+        let missing = self.missing_bodies(needed, &listing)?;
+
+        let mut unused = Vec::new();
+        let mut freed = 0;
+        let mut is_done = true;
+        for (name, size) in listing {
+            let Some((epoch, created)) = parse_name(&name) else { continue };
+            if epoch > own || named.contains(&*format!("{PREFIX}{name}")) {
+                continue;
+            }
+            if !is_old(created) || unused.len() == limit {
+                is_done = false;
+            } else if !self.may_be_last_copy(&name, &missing)? {
+                unused.push(name);
+                freed += size;
+            }
+        }
+
+        bucket.delete(&unused)?;
+        Ok((freed, is_done))
     }
 }

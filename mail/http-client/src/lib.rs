@@ -3,6 +3,8 @@
 //! Requests carry passwords, tokens and mail data. So the client follows no redirect, uses no proxy from the
 //! environment, and keeps the credentials of a URL out of errors.
 
+mod tls;
+
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -10,8 +12,10 @@ use percent_encoding::percent_decode_str;
 use ureq::Agent;
 pub use ureq::Error;
 use ureq::http::Uri;
-pub use ureq::tls::TlsConfig;
-use ureq::tls::{Certificate, PemItem, parse_pem};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{Connector as _, TcpConnector};
+
+pub use tls::{TlsConfig, tls_config};
 
 const REPLY_BYTES_MAX: u64 = 1 << 20;
 
@@ -38,22 +42,6 @@ pub struct HttpRequest<'a> {
     pub body: Option<(&'a str, String)>,
 }
 
-/// Trusts the CAs in this PEM text, or else the system's CAs.
-pub fn tls_config(pem: Option<&[u8]>) -> TlsConfig {
-    let certificate =
-        |item| if let Ok(PemItem::Certificate(certificate)) = item { Some(certificate) } else { None };
-    let roots: Vec<Certificate<'static>> = match pem {
-        Some(pem) => parse_pem(pem).filter_map(certificate).collect(),
-        None => rustls_native_certs::load_native_certs()
-            .certs
-            .iter()
-            .map(|der| Certificate::from_der(der).to_owned())
-            .collect(),
-    };
-    let provider = rustls::crypto::ring::default_provider().into();
-    TlsConfig::builder().root_certs(roots.into()).unversioned_rustls_crypto_provider(provider).build()
-}
-
 impl HttpEndpoint {
     /// Returns `None` unless the URL is valid and its scheme is `http` or `https`.
     pub fn new(url: &str, tls: &TlsConfig) -> Option<Self> {
@@ -66,10 +54,10 @@ impl HttpEndpoint {
             .http_status_as_error(false)
             .max_redirects(0)
             .proxy(None)
-            .max_idle_connections_per_host(8)
-            .tls_config(tls.clone());
+            .max_idle_connections_per_host(8);
+        let connector = ().chain(TcpConnector::default()).chain(tls.clone());
         Some(Self {
-            agent: config.build().into(),
+            agent: Agent::with_parts(config.build(), connector, DefaultResolver::default()),
             url: url.replacen(authority, host, 1),
             host: host.to_owned(),
             login: (!login.is_empty()).then(|| format!("Basic {login}")),

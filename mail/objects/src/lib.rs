@@ -3,6 +3,7 @@
 //! Requests run on a runtime of their own, so that blocked store threads never depend on the node's.
 
 mod cache;
+mod client;
 mod reader;
 
 use std::io;
@@ -12,16 +13,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use nfs_compat::{Error, ErrorKind, File, Fs, Result};
-use object_store::aws::AmazonS3Builder;
 use object_store::path::Path as Key;
-use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt};
 use store::bucket::{Bucket, Upload};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 use cache::{BLOCK_BYTES, BlockCache};
+use client::S3Client;
 
 /// The time for a request with its retries. An upload gets another second for each block.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,6 +46,7 @@ pub struct Options {
 
 /// The bucket of a site.
 pub struct SiteBucket {
+    client: S3Client,
     store: Arc<dyn ObjectStore>,
     /// `s3://BUCKET`, for error messages.
     address: String,
@@ -60,32 +62,18 @@ pub struct SiteBucket {
 impl SiteBucket {
     /// Sends no request, so a node starts while the server is down.
     pub fn new(options: Options, fs: Arc<dyn Fs>) -> io::Result<Arc<Self>> {
-        // This fails only if the provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let location = options.url.trim().split_once("://").map_or("", |(_, rest)| rest);
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let authorities =
-            options.ca_pem.as_deref().map(Certificate::from_pem_bundle).transpose()?.unwrap_or_default();
-        let client = authorities.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate);
-        let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
-        let builder = AmazonS3Builder::new()
-            .with_bucket_name(name)
-            .with_region(options.region.trim())
-            .with_access_key_id(options.access_key.trim())
-            .with_secret_access_key(options.secret_key.trim())
-            .with_client_options(client.with_allow_http(true).with_timeout_disabled())
-            .with_retry(RetryConfig { backoff, max_retries: 4, retry_timeout: TIMEOUT });
-        let store = options
-            .endpoint
-            .iter()
-            .fold(builder, |builder, endpoint| builder.with_endpoint(endpoint.trim()))
-            .build()?;
-        let (runtime, (running, stopped)) =
-            (tokio::runtime::Builder::new_current_thread().enable_all().build()?, oneshot::channel());
+        let client = S3Client::new(name, &options)?;
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
+
+        let (running, stopped) = oneshot::channel();
         std::thread::Builder::new().name("objects".to_owned()).spawn(move || runtime.block_on(stopped))?;
         Ok(Arc::new(Self {
-            store: Arc::new(store),
+            store: Arc::new(client.store()?),
+            client,
             address: format!("s3://{name}"),
             prefix: format!("{prefix}/{}", options.site),
             runtime: handle,
@@ -130,15 +118,10 @@ impl SiteBucket {
         let task = self.runtime.spawn(async move {
             let result = match tokio::time::timeout(limit, request).await {
                 Ok(Ok(value)) => Ok(value),
-                // A proxy or a missing bucket also gives status 404.
-                Ok(Err(object_store::Error::NotFound { source, .. }))
-                    if source.to_string().contains("NoSuchKey") =>
-                {
-                    Err(Error {
-                        kind: ErrorKind::NotFound,
-                        ..Error::new(operation, &path, io::ErrorKind::NotFound.into())
-                    })
-                }
+                Ok(Err(error)) if client::is_absent(&error) => Err(Error {
+                    kind: ErrorKind::NotFound,
+                    ..Error::new(operation, &path, io::ErrorKind::NotFound.into())
+                }),
                 Ok(Err(error)) => Err(unavailable(operation, &path, &error.to_string())),
                 Err(_) => Err(unavailable(operation, &path, "the object storage did not answer in time")),
             };
@@ -177,7 +160,13 @@ impl AccountBucket {
 impl Bucket for AccountBucket {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<Upload> {
         let (key, bytes, site) = (self.key(name), Bytes::from(bytes), Arc::clone(&self.site));
-        let (store, target, payload) = (Arc::clone(&site.store), key.clone(), bytes.clone().into());
+        let store = site
+            .client
+            .store_for_upload(&bytes)
+            .map_err(|error| unavailable("write", &site.path(&key), &error.to_string()))?;
+        let target = key.clone();
+        let payload = bytes.clone().into();
+
         let limit = TIMEOUT + Duration::from_secs((bytes.len() / BLOCK_BYTES) as u64);
         let wait = site.start("write", &key, limit, async move { store.put(&target, payload).await })?;
         Ok(Box::new(move || {
@@ -217,12 +206,7 @@ impl Bucket for AccountBucket {
         names.chunks(PAGE_KEYS).try_for_each(|names| {
             let keys: Vec<Key> = names.iter().map(|name| self.key(name)).collect();
             keys.iter().for_each(|key| self.site.cache.remove(key));
-            let deleted = self
-                .site
-                .store
-                .delete_stream(futures::stream::iter(keys).map(Ok).boxed())
-                .try_collect::<Vec<_>>();
-            self.site.start("delete in", &self.key(""), TIMEOUT * 3, deleted)?().map(drop)
+            self.site.start("delete in", &self.key(""), TIMEOUT * 3, self.site.client.clone().delete(keys))?()
         })
     }
 }

@@ -81,6 +81,10 @@ impl UserSource for DictUsers {
         Ok(self.dict.keys(prefix)?.iter().filter_map(row).collect())
     }
 
+    fn ping(&self) -> Result<(), Unavailable> {
+        self.dict.ping()
+    }
+
     fn default_scheme(&self) -> Scheme {
         self.scheme
     }

@@ -85,9 +85,10 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Error => LevelFilter::ERROR,
     };
     let targets = Targets::new().with_default(ours).with_targets(CHATTY.map(|library| (library, theirs)));
-    // The HTTP client would log URLs and bodies, which contain tokens and passwords.
+    // These clients would log URLs, bodies and statements, which contain tokens and passwords.
     targets
         .with_target("ureq", LevelFilter::OFF)
+        .with_target("tokio_postgres", LevelFilter::OFF)
         .with_target(CONSENSUS, consensus)
         .with_target(AUDIT, LevelFilter::INFO)
 }

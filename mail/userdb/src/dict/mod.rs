@@ -27,6 +27,11 @@ pub struct DictUser {
 
 /// The methods must be called on the blocking threads of a Tokio runtime.
 pub trait Dict: Send + Sync {
+    /// Fails if the server cannot be reached.
+    fn ping(&self) -> Result<(), Unavailable> {
+        Ok(())
+    }
+
     fn get(&self, user: &DictUser, key: &str) -> Result<Option<String>, Unavailable>;
 
     fn set(&self, user: &DictUser, pairs: &[(String, String)]) -> Result<(), Unavailable>;

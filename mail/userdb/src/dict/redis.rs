@@ -62,6 +62,10 @@ impl RedisDict {
 }
 
 impl Dict for RedisDict {
+    fn ping(&self) -> Result<(), Unavailable> {
+        self.get(&DictUser::default(), "shared/ping").map(drop)
+    }
+
     fn get(&self, user: &DictUser, key: &str) -> Result<Option<String>, Unavailable> {
         self.run(cmd("GET").arg(self.key(user, key)))
     }
@@ -84,6 +88,4 @@ impl DatabaseServer for Client {
         let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
         self.get_multiplexed_async_connection_with_config(&config).await.map_err(unavailable)
     }
-
-    fn close(_: MultiplexedConnection) {}
 }

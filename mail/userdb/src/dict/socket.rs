@@ -39,6 +39,10 @@ impl SocketDict {
 }
 
 impl Dict for SocketDict {
+    fn ping(&self) -> Result<(), Unavailable> {
+        self.0.run(LOOKUP_TIMEOUT, async |_| Ok(()))
+    }
+
     fn get(&self, user: &DictUser, key: &str) -> Result<Option<String>, Unavailable> {
         self.request(&format!("L{}\t{}\n", escape(key), escape(&user.name)))
     }
@@ -100,6 +104,4 @@ impl DatabaseServer for DictServer {
             DictConnection(BufReader::new(UnixStream::connect(&self.path).await.map_err(unavailable)?));
         connection.send(&format!("H3\t2\t0\t\t{}\n", self.name)).await.map(|()| connection)
     }
-
-    fn close(_: DictConnection) {}
 }

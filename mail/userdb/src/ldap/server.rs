@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use auth::Unavailable;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
+use tls_trust::{Authorities, Check};
 
 use crate::pool::{DatabaseServer, unavailable};
 use crate::settings::Settings;
@@ -69,12 +67,10 @@ fn tls(settings: &mut Settings, read: ReadFile<'_>) -> Result<LdapConnSettings, 
     let verifies = settings.choice("tls_require_cert", &levels)?;
     let tls = LdapConnSettings::new().set_starttls(settings.flag("tls")?).set_no_tls_verify(!verifies);
     let Some(file) = settings.take(CA).filter(|_| verifies) else { return Ok(tls) };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&read(Path::new(&file))?).flatten());
-    if roots.is_empty() {
-        return Err(SettingsError::invalid(CA, format!("{file} has no PEM certificate")));
-    }
-    Ok(tls.set_config(Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())))
+
+    let authorities = Authorities::from_pem(&read(Path::new(&file))?)
+        .ok_or_else(|| SettingsError::invalid(CA, format!("{file} has no PEM certificate")))?;
+    Ok(tls.set_config(Arc::new(authorities.client(Check::IssuerAndName).with_no_client_auth())))
 }
 
 impl DatabaseServer for LdapServer {
@@ -96,7 +92,7 @@ impl DatabaseServer for LdapServer {
         Ok(ldap)
     }
 
-    fn close(mut ldap: Ldap) {
-        tokio::spawn(async move { ldap.unbind().await });
+    async fn close(mut ldap: Ldap) {
+        let _ = ldap.unbind().await;
     }
 }

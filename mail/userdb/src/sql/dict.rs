@@ -8,7 +8,7 @@ use auth::Unavailable;
 use config::DictMap;
 use dovecot_conf::Block;
 
-use super::server::SqlServer;
+use super::server::{SqlConnection, SqlServer};
 use super::{Dialect, servers};
 use crate::SettingsError;
 use crate::dict::{Dict, DictUser};
@@ -75,6 +75,10 @@ impl SqlDict {
 }
 
 impl Dict for SqlDict {
+    fn ping(&self) -> Result<(), Unavailable> {
+        self.pool.run(LOOKUP_TIMEOUT, SqlConnection::ping)
+    }
+
     fn get(&self, user: &DictUser, key: &str) -> Result<Option<String>, Unavailable> {
         let (map, row) = self.locate(user, key)?;
         let select =

@@ -1,9 +1,14 @@
 //! Users in an SQL database, found with the operator's `password_query`, `user_query` and `iterate_query`.
 
+mod address;
 mod connect;
 mod dict;
+mod mysql;
+mod postgres;
 mod query;
 mod server;
+mod sqlite;
+mod tls;
 
 use auth::passdb::{Lookup, LookupPurpose, UserFields, UserRow, UserSource};
 use auth::{Scheme, Unavailable};
@@ -13,7 +18,8 @@ use crate::pool::{LIST_TIMEOUT, LOOKUP_TIMEOUT, Pool, unavailable};
 use crate::settings::Settings;
 pub(crate) use dict::SqlDict;
 use query::SqlQuery;
-use server::SqlServer;
+use server::{SessionOptions, SqlConnection, SqlServer};
+use tls::SystemCas;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dialect {
@@ -43,7 +49,14 @@ fn servers(
         let driver = driver.or_else(|| connect.starts_with('/').then(|| "sqlite".to_owned()));
         settings.urls = connect::urls(&driver.ok_or(SettingsError::Missing("driver"))?, &connect)?;
     }
-    let servers = settings.urls.iter().map(|url| SqlServer::parse(url)).collect::<Result<Vec<_>, _>>()?;
+
+    let options = SessionOptions {
+        system_cas: settings
+            .choice("tls_system_cas", &[("no", SystemCas::WithoutFile), ("yes", SystemCas::Always)])?,
+        time_zone: settings.take("time_zone"),
+    };
+    let servers =
+        settings.urls.iter().map(|url| SqlServer::parse(url, &options)).collect::<Result<Vec<_>, _>>()?;
     let dialect = servers.first().ok_or(SettingsError::Missing("connect"))?.dialect();
     if servers.iter().any(|server| server.dialect() != dialect) {
         return Err(SettingsError::invalid("url", "all servers must be of the same kind"));
@@ -106,12 +119,11 @@ impl UserSource for SqlUsers {
         }
         let text = query.render(lookup);
         let rows = self.pool.run(LOOKUP_TIMEOUT, async |connection| {
-            connection.rows(&text).await.map_err(|error| match error.as_database_error() {
+            connection.rows(&text).await.map_err(|error| match &error.code {
                 // The server's message can quote the statement.
-                Some(error) if query.uses_password() => Unavailable(format!(
-                    "password_query failed with code {}",
-                    error.code().unwrap_or_default()
-                )),
+                Some(code) if query.uses_password() => {
+                    Unavailable(format!("password_query failed with code {code}"))
+                }
                 Some(_) | None => unavailable(error),
             })
         })?;
@@ -146,9 +158,7 @@ impl UserSource for SqlUsers {
     }
 
     fn ping(&self) -> Result<(), Unavailable> {
-        self.pool.run(LOOKUP_TIMEOUT, async |connection| {
-            connection.rows("SELECT 1").await.map(drop).map_err(unavailable)
-        })
+        self.pool.run(LOOKUP_TIMEOUT, SqlConnection::ping)
     }
 
     fn default_scheme(&self) -> Scheme {

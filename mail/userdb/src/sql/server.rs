@@ -1,72 +1,67 @@
-//! Connections to PostgreSQL, MySQL and SQLite through sqlx. Every column is read as text.
+//! One interface to PostgreSQL, MySQL and SQLite. Every column is read as text.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use auth::Unavailable;
-use auth::passdb::{UserFields, decode_text};
-use sqlx::mysql::{MySqlConnectOptions, MySqlConnection};
-use sqlx::postgres::{PgConnectOptions, PgConnection};
-use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
-use sqlx::{AssertSqlSafe, Column as _, ConnectOptions as _, Connection as _, Row};
+use auth::passdb::UserFields;
+use sqlx::sqlite::SqliteConnectOptions;
 
 use super::Dialect;
+use super::mysql::{MySqlConnection, MySqlServer};
+use super::postgres::{PostgresConnection, PostgresServer};
+use super::sqlite::{self, SqliteConnection};
+use super::tls::SystemCas;
 use crate::SettingsError;
-use crate::pool::{DatabaseServer, unavailable};
+use crate::pool::{CONNECTIONS_MAX, DatabaseServer, unavailable};
 
-const TLS_PARAMETERS: [&str; 7] =
-    ["sslmode", "ssl-mode", "ssl-ca", "sslcert", "ssl-cert", "sslkey", "ssl-key"];
-const POSTGRES_PARAMETERS: [&str; 9] =
-    ["host", "hostaddr", "port", "dbname", "user", "password", "sslrootcert", "application_name", "options"];
-/// How long SQLite waits for a writer's lock.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The settings that apply to all servers of a database.
+pub(super) struct SessionOptions {
+    pub(super) system_cas: SystemCas,
+    pub(super) time_zone: Option<String>,
+}
 
 pub(super) enum SqlServer {
-    Postgres(PgConnectOptions),
-    MySql(MySqlConnectOptions),
-    Sqlite(SqliteConnectOptions),
+    Postgres(Box<PostgresServer>),
+    MySql(Box<MySqlServer>),
+    Sqlite(Box<SqliteConnectOptions>),
 }
 
 pub(super) enum SqlConnection {
-    Postgres(PgConnection),
+    Postgres(Box<PostgresConnection>),
     MySql(MySqlConnection),
-    Sqlite(SqliteConnection),
+    Sqlite(Box<SqliteConnection>),
+}
+
+#[derive(Default)]
+pub(super) struct Answer {
+    pub(super) rows: Vec<UserFields>,
+    /// The number of rows that an UPDATE matched.
+    pub(super) matched: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(super) struct QueryError {
+    /// Set if the error is the server's. Its text can then quote the statement.
+    pub(super) code: Option<String>,
+    pub(super) text: String,
 }
 
 impl SqlServer {
-    /// Statements are never logged, because they can contain a password.
-    pub(super) fn parse(url: &str) -> Result<Self, SettingsError> {
-        let invalid = |error: sqlx::Error| SettingsError::invalid("url", error);
+    pub(super) fn parse(url: &str, options: &SessionOptions) -> Result<Self, SettingsError> {
         match url.split_once(':').unwrap_or_default() {
-            ("postgres" | "postgresql", _) => {
-                let options: PgConnectOptions =
-                    checked(url, &POSTGRES_PARAMETERS)?.parse().map_err(invalid)?;
-                // PgBouncer refuses `extra_float_digits`.
-                let mut options = options.extra_float_digits(None).disable_statement_logging();
-                // libpq verifies the server in this mode if it is given a CA.
-                if matches!(options.get_ssl_mode(), sqlx::postgres::PgSslMode::Require)
-                    && url.contains("sslrootcert=")
-                {
-                    options = options.ssl_mode(sqlx::postgres::PgSslMode::VerifyCa);
-                }
-                Ok(Self::Postgres(options))
+            ("postgres" | "postgresql", _) => Ok(Self::Postgres(PostgresServer::parse(url, options)?.into())),
+            _ if options.time_zone.is_some() => {
+                Err(SettingsError::invalid("time_zone", "it is only for PostgreSQL"))
             }
-            ("mysql" | "mariadb", _) => {
-                let options: MySqlConnectOptions = checked(url, &["socket"])?.parse().map_err(invalid)?;
-                // Keep the server's defaults, so that `||` and NOW() mean what they mean to other clients.
-                let options = options.pipes_as_concat(false).no_engine_substitution(false).timezone(None);
-                Ok(Self::MySql(options.disable_statement_logging()))
-            }
-            ("sqlite", path) => {
-                let options =
-                    SqliteConnectOptions::new().filename(path).read_only(true).busy_timeout(BUSY_TIMEOUT);
-                Ok(Self::Sqlite(options.disable_statement_logging()))
-            }
+            ("mysql" | "mariadb", _) => Ok(Self::MySql(MySqlServer::parse(url, options)?.into())),
+            ("sqlite", path) => Ok(Self::Sqlite(sqlite::options(path).into())),
             _ => Err(SettingsError::invalid("url", "it must start with postgres://, mysql:// or sqlite:")),
         }
     }
 
     pub(super) fn writable(self) -> Self {
-        if let Self::Sqlite(options) = self { Self::Sqlite(options.read_only(false)) } else { self }
+        if let Self::Sqlite(options) = self { Self::Sqlite(options.read_only(false).into()) } else { self }
     }
 
     pub(super) fn dialect(&self) -> Dialect {
@@ -78,90 +73,73 @@ impl SqlServer {
     }
 }
 
-/// Refuses unknown URL parameters. sqlx would ignore them, even a misspelt request for TLS.
-fn checked<'a>(url: &'a str, known: &[&str]) -> Result<&'a str, SettingsError> {
-    let query = url.split_once('?').unwrap_or_default().1;
-    if query.split('=').next().is_some_and(|key| key.contains('@')) {
-        return Err(SettingsError::invalid("url", "write a ? in the password as %3F"));
-    }
-    let mut keys = query.split_terminator('&').filter_map(|pair| pair.split('=').next());
-    let unknown = keys.find(|key| !known.contains(key) && !TLS_PARAMETERS.contains(key));
-    unknown.map_or(Ok(url), |key| Err(SettingsError::Unsupported(key.to_owned())))
-}
-
 impl DatabaseServer for SqlServer {
     type Connection = SqlConnection;
 
     fn name(&self) -> String {
-        let (socket, host, port) = match self {
-            Self::Postgres(options) => (options.get_socket(), options.get_host(), options.get_port()),
-            Self::MySql(options) => (options.get_socket(), options.get_host(), options.get_port()),
-            Self::Sqlite(options) => return options.get_filename().display().to_string(),
-        };
-        socket.map_or_else(|| format!("{host}:{port}"), |socket| socket.display().to_string())
+        match self {
+            Self::Postgres(server) => server.name(),
+            Self::MySql(server) => server.name.clone(),
+            Self::Sqlite(options) => options.get_filename().display().to_string(),
+        }
+    }
+
+    /// MySQL needs one more connection to cancel a query.
+    fn requests_max(&self) -> usize {
+        if self.dialect() == Dialect::MySql { CONNECTIONS_MAX - 1 } else { CONNECTIONS_MAX }
     }
 
     async fn connect(&self) -> Result<SqlConnection, Unavailable> {
-        match self {
-            Self::Postgres(options) => options.connect().await.map(SqlConnection::Postgres),
-            Self::MySql(options) => options.connect().await.map(SqlConnection::MySql),
-            Self::Sqlite(options) => options.connect().await.map(SqlConnection::Sqlite),
-        }
-        .map_err(unavailable)
+        Ok(match self {
+            Self::Postgres(server) => SqlConnection::Postgres(server.connect().await?.into()),
+            Self::MySql(server) => SqlConnection::MySql(server.connect().await?),
+            Self::Sqlite(options) => {
+                let opened = SqliteConnection::open((**options).clone(), Arc::default()).await;
+                SqlConnection::Sqlite(opened.map_err(unavailable)?.into())
+            }
+        })
     }
 
-    fn close(connection: SqlConnection) {
-        tokio::spawn(async move {
-            match connection {
-                SqlConnection::Postgres(connection) => connection.close().await,
-                SqlConnection::MySql(connection) => connection.close().await,
-                SqlConnection::Sqlite(connection) => connection.close().await,
-            }
-        });
+    async fn close(connection: SqlConnection) {
+        match connection {
+            SqlConnection::Postgres(connection) => connection.close().await,
+            SqlConnection::MySql(connection) => connection.close().await,
+            SqlConnection::Sqlite(connection) => connection.close().await,
+        }
+    }
+
+    async fn cancel(connection: SqlConnection) {
+        match connection {
+            SqlConnection::Postgres(connection) => connection.cancel().await,
+            SqlConnection::MySql(connection) => connection.cancel().await,
+            SqlConnection::Sqlite(connection) => connection.close().await,
+        }
     }
 }
 
 impl SqlConnection {
     /// Runs a statement and returns the number of rows that it matched.
-    pub(super) async fn execute(&mut self, statement: &str) -> sqlx::Result<u64> {
-        let query = sqlx::raw_sql(AssertSqlSafe(statement));
-        Ok(match self {
-            Self::Postgres(connection) => query.execute(connection).await?.rows_affected(),
-            Self::MySql(connection) => query.execute(connection).await?.rows_affected(),
-            Self::Sqlite(connection) => query.execute(connection).await?.rows_affected(),
-        })
+    pub(super) async fn execute(&mut self, statement: &str) -> Result<u64, QueryError> {
+        Ok(self.run(statement).await?.matched)
     }
 
     /// Runs a statement that [`super::query`] has rendered.
-    pub(super) async fn rows(&mut self, statement: &str) -> sqlx::Result<Vec<UserFields>> {
-        let query = sqlx::raw_sql(AssertSqlSafe(statement));
-        let decode = |bytes: Option<Vec<u8>>| bytes.as_deref().map(decode_text);
+    pub(super) async fn rows(&mut self, statement: &str) -> Result<Vec<UserFields>, QueryError> {
+        Ok(self.run(statement).await?.rows)
+    }
+
+    pub(super) async fn ping(&mut self) -> Result<(), Unavailable> {
+        // SQLite does not read its file for a constant.
+        let statement =
+            if let Self::Sqlite(_) = self { "SELECT 1 FROM sqlite_master LIMIT 1" } else { "SELECT 1" };
+        self.run(statement).await.map(drop).map_err(unavailable)
+    }
+
+    async fn run(&mut self, statement: &str) -> Result<Answer, QueryError> {
         match self {
-            Self::Postgres(connection) => {
-                fields(&query.fetch_all(connection).await?, |row, at| row.try_get_unchecked(at))
-            }
-            Self::MySql(connection) => {
-                fields(&query.fetch_all(connection).await?, |row, at| row.try_get_unchecked(at).map(decode))
-            }
-            Self::Sqlite(connection) => {
-                fields(&query.fetch_all(connection).await?, |row, at| row.try_get_unchecked(at).map(decode))
-            }
+            Self::Postgres(connection) => connection.run(statement).await,
+            Self::MySql(connection) => connection.run(statement).await,
+            Self::Sqlite(connection) => connection.run(statement).await,
         }
     }
-}
-
-fn fields<R: Row>(
-    rows: &[R],
-    text: impl Fn(&R, usize) -> sqlx::Result<Option<String>>,
-) -> sqlx::Result<Vec<UserFields>> {
-    let of_row = |row: &R| {
-        let mut fields = UserFields::new();
-        for column in row.columns() {
-            fields.extend(
-                text(row, column.ordinal())?.map(|value| (column.name().to_ascii_lowercase(), value)),
-            );
-        }
-        Ok(fields)
-    };
-    rows.iter().map(of_row).collect()
 }

@@ -1,0 +1,55 @@
+//! Decides which certificates of outside services are trusted: databases, directories, buckets and web services.
+//!
+//! rustls follows the rules of the public web. Private servers often have certificates that only OpenSSL's clients
+//! accept, so [`private`] has wider rules for a CA file that the operator names.
+
+mod private;
+mod verifier;
+
+use std::sync::Arc;
+
+use rustls::client::WantsClientCert;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, ConfigBuilder};
+
+/// What a server's certificate must prove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    Nothing,
+    Issuer,
+    IssuerAndName,
+}
+
+/// The trusted certificates. The default has none.
+#[derive(Clone, Debug, Default)]
+pub struct Authorities {
+    private: Vec<CertificateDer<'static>>,
+    system: Vec<CertificateDer<'static>>,
+}
+
+impl Authorities {
+    pub fn system() -> Self {
+        Self::default().with_system()
+    }
+
+    /// Returns `None` if the text has no certificate.
+    pub fn from_pem(pem: &[u8]) -> Option<Self> {
+        let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
+        let private: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
+        (!private.is_empty()).then_some(Self { private, system: Vec::new() })
+    }
+
+    pub fn with_system(self) -> Self {
+        Self { system: rustls_native_certs::load_native_certs().certs, ..self }
+    }
+
+    pub fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.private.iter().chain(&self.system)
+    }
+
+    pub fn client(self, check: Check) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+        let verifier = verifier::Verifier::new(self, check);
+        ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+    }
+}

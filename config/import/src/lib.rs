@@ -8,6 +8,7 @@
 //! - A finding names a setting, and never quotes a value that could be a password.
 #![expect(clippy::disallowed_methods, reason = "the import inspects local files and is not part of a node")]
 
+mod connections;
 mod databases;
 mod dicts;
 mod flatten;

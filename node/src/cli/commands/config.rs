@@ -11,7 +11,7 @@ use crate::cli::Globals;
 use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
 use crate::cli::output::Context;
 use crate::cli::preflight::{self, PreflightReport};
-use crate::server::{load_config, reload};
+use crate::server::{load_config, privileges, reload};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -104,8 +104,14 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> 
 
 pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, Failure> {
     let imported = config_import::import(&args.file, args.state_dir.as_deref(), args.admin_socket.as_deref());
-    let config_import::Imported { toml, findings } =
-        imported.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+    let mut imported = imported.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+    imported.try_connections(|user| match privileges::run_as(Some(user)) {
+        Ok(Some(run_as)) => run_as.drop_privileges().map_err(std::io::Error::other),
+        // `config check` reports a user that does not exist.
+        Ok(None) | Err(_) => Ok(()),
+    })?;
+
+    let config_import::Imported { toml, findings } = imported;
     if json {
         let value = |one: &config_import::Finding| json!({ "kind": one.impact.name(), "setting": one.setting, "text": one.text });
         print_line(format_args!(

@@ -1,0 +1,68 @@
+//! Tries the databases of an imported configuration. One that admits Dovecot can still refuse Roost, which has other
+//! client libraries and does not connect as root.
+
+use std::io;
+use std::path::Path;
+
+use auth::{PassdbOptions, Unavailable};
+use config::Config;
+
+use crate::{Finding, Impact, Imported, read_file};
+
+struct Database {
+    name: String,
+    ping: Box<dyn Fn() -> Result<(), Unavailable>>,
+}
+
+impl Imported {
+    /// Adds a finding for each database that cannot be used. `become_user` is called with `node.run_as`, after the
+    /// files that only root may read have been read.
+    pub fn try_connections(&mut self, become_user: impl FnOnce(&str) -> io::Result<()>) -> io::Result<()> {
+        // Invalid settings have their findings already.
+        let Ok(config) = config::load(&self.toml, Path::new("/roost.toml")) else { return Ok(()) };
+        let databases = open_all(&config);
+        if let Some(user) = &config.node.run_as {
+            become_user(user)?;
+        }
+
+        let runtime = tokio::runtime::Runtime::new()?;
+        let _context = runtime.enter();
+        for Database { name, ping } in databases {
+            let Err(Unavailable(cause)) = ping() else { continue };
+            let finding = Finding {
+                impact: Impact::Unsupported,
+                setting: name.replace(char::is_control, " "),
+                text: format!("Roost cannot connect: {cause}").replace(char::is_control, " "),
+            };
+            if !self.findings.contains(&finding) {
+                self.toml.insert_str(0, &format!("# {finding}\n"));
+                self.findings.insert(0, finding);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn open_all(config: &Config) -> Vec<Database> {
+    let mut databases = Vec::new();
+    let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
+    for (driver, _) in [passdbs, masters, userdbs].concat() {
+        if let PassdbOptions::External(options) = driver
+            && let Ok(source) = userdb::open(&options, &read_file, None)
+        {
+            let name =
+                options.dovecot_file.as_deref().unwrap_or("user database".as_ref()).display().to_string();
+            databases.push(Database { name, ping: Box::new(move || source.ping()) });
+        }
+    }
+
+    for options in config.dict.iter() {
+        if let Ok(dict) = userdb::dict::open(options, &read_file) {
+            databases.push(Database {
+                name: format!("dict {}", options.name),
+                ping: Box::new(move || dict.ping()),
+            });
+        }
+    }
+    databases
+}

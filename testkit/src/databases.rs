@@ -57,14 +57,14 @@ impl DatabaseProcess {
     pub fn mariadb() -> Option<Self> {
         let serve = "exec /usr/sbin/mariadbd --no-defaults --datadir=$PWD/data --socket=$PWD/socket --port=$PORT \
             --bind-address=127.0.0.1 --skip-name-resolve --innodb-log-file-size=8M --character-set-server=utf8mb4 \
-            --ssl-cert=$PWD/a-1.pem --ssl-key=$PWD/a-1.key";
+            --ssl-cert=$PWD/a-1.pem --ssl-key=$PWD/a-1.key $(cat options)";
         let mut server = Self::new(
             "/usr/sbin/mariadbd",
             serve,
             Some("mariadb --no-defaults -N -S socket -u root mail -e \"$1\""),
         )?;
         let install = "mariadb-install-db --no-defaults --datadir=$PWD/data --skip-test-db --skip-name-resolve \
-            --auth-root-authentication-method=normal --innodb-log-file-size=8M && mkdir data/mail";
+            --auth-root-authentication-method=normal --innodb-log-file-size=8M && mkdir data/mail && touch options";
         server.run(install, "");
         server.start();
         server.sql(&format!("GRANT SELECT, INSERT, UPDATE ON mail.* TO roost IDENTIFIED BY '{DB_PASSWORD}'"));
@@ -109,7 +109,9 @@ impl DatabaseProcess {
         let mut server = Self::new(
             "/usr/bin/curl",
             serve,
-            Some("curl -sf --noproxy '*' http://127.0.0.1:$PORT/minio/health/cluster"),
+            Some(
+                "curl -sfk --noproxy '*' http$(test -e .minio/certs/public.crt && echo s)://127.0.0.1:$PORT/minio/health/cluster",
+            ),
         )?;
         std::fs::copy(program, server.path("minio")).unwrap();
         server.run(
@@ -165,7 +167,20 @@ impl DatabaseProcess {
         child.wait().unwrap();
     }
 
-    fn run(&self, script: &str, argument: &str) -> String {
+    /// Restarts the server with the certificate that `command` prints. It can use the variables below.
+    pub fn renew_certificate(&mut self, command: &str) {
+        let variables =
+            "REQUEST='openssl req -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout a-1.key'
+            SIGN='openssl x509 -req -CA ca.pem -CAkey ca.key'
+            SELF_SIGNED=\"$REQUEST -x509\"
+            ISSUED=\"$SELF_SIGNED -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE\"";
+        self.stop();
+        self.run(&format!("{variables}; {command} > a-1.pem"), "");
+        self.start();
+    }
+
+    /// Runs a script in the server's directory, as the server's user.
+    pub fn run(&self, script: &str, argument: &str) -> String {
         let ran = self.shell(script).arg(argument).output().unwrap();
         assert!(ran.status.success(), "{ran:?}");
         String::from_utf8_lossy(&ran.stdout).trim().to_owned()

@@ -54,6 +54,11 @@ pub struct RequestCounter {
 
 impl RequestCounter {
     pub fn start(port: u16, delay: Duration) -> Self {
+        Self::refusing(port, delay, |_| false)
+    }
+
+    /// Answers a request with status 501 if `is_refused` accepts its first bytes.
+    pub fn refusing(port: u16, delay: Duration, is_refused: fn(&[u8]) -> bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let counter = Self { address: listener.local_addr().unwrap(), counts: Arc::default() };
         let counts = Arc::clone(&counter.counts);
@@ -64,7 +69,7 @@ impl RequestCounter {
                     [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)]
                 {
                     let counts = Arc::clone(&counts);
-                    std::thread::spawn(move || forward(from, to, &counts, delay));
+                    std::thread::spawn(move || forward(from, to, &counts, delay, is_refused));
                 }
             }
         });
@@ -77,9 +82,20 @@ impl RequestCounter {
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, counts: &[AtomicUsize; 2], delay: Duration) {
+fn forward(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    counts: &[AtomicUsize; 2],
+    delay: Duration,
+    is_refused: fn(&[u8]) -> bool,
+) {
     let (mut buffer, _) = (vec![0; 64 << 10], to.set_nodelay(true));
     while let Ok(length @ 1..) = from.read(&mut buffer) {
+        if is_refused(&buffer[..length]) {
+            let _ = from
+                .write_all(b"HTTP/1.1 501 Not Implemented\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+            break;
+        }
         if let Some(method) = [b"PUT /", b"GET /"].iter().position(|start| buffer.starts_with(*start)) {
             counts[method].fetch_add(1, Ordering::Relaxed);
             std::thread::sleep(delay);
@@ -99,7 +115,7 @@ pub fn minio_program() -> Option<std::path::PathBuf> {
         .map(|directory| directory.join("minio/bin/minio"))
         .find(|path| path.exists());
     if found.is_none() {
-        crate::skip_unsupported("MinIO is missing; the soak installs it if micromamba is on the PATH");
+        crate::skip("MinIO is missing; the gate installs it if micromamba is on the PATH");
     }
     found
 }

@@ -177,6 +177,16 @@ impl Node {
         self.child = Self::serve(self.directory.path(), &[]);
     }
 
+    /// Starts a stopped node, and waits until it has tried its user databases.
+    pub(crate) fn start_trying_users(&mut self, environment: &[(&str, &str)]) {
+        self.child = Self::serve(self.directory.path(), environment);
+        eventually("the first attempt", || {
+            let log = self.log();
+            assert!(self.child.try_wait().unwrap().is_none(), "{log}");
+            (log.contains(": ready node=") || log.contains("deliveries are deferred")).then_some(())
+        });
+    }
+
     /// Stops the node, replaces `old` with `new` in its configuration, and restarts it.
     pub(crate) fn restart_with(&mut self, old: &str, new: &str) {
         self.stop();

@@ -8,6 +8,9 @@ use testkit::storage::{P256, RequestCounter, bucket_keys, encryption_keys};
 use super::*;
 use crate::node::eventually;
 
+/// Longer than a purge waits, and within the clock skew that S3 tolerates.
+const PAST_GRACE: Duration = Duration::from_secs(600);
+
 fn start(keys: &str) -> Option<(Node, DatabaseProcess, RequestCounter)> {
     let (server, mut node) = (DatabaseProcess::minio(false)?, Node::start());
     let counter = RequestCounter::start(server.port, Duration::ZERO);
@@ -17,6 +20,18 @@ fn start(keys: &str) -> Option<(Node, DatabaseProcess, RequestCounter)> {
 
 fn object_count(node: &Node, server: &DatabaseProcess) -> usize {
     shell(node, &format!("find {} -name xl.meta", server.path("data/mail"))).lines().count()
+}
+
+fn back_up(node: &mut Node) {
+    node.stop();
+    shell(node, "mkdir backup && cp -a mail state backup");
+    node.start_again();
+}
+
+fn restore(node: &mut Node) {
+    node.stop();
+    shell(node, "rm -r mail state && mv backup/* .");
+    node.start_again();
 }
 
 #[test]
@@ -72,4 +87,103 @@ fn mail_moves_to_the_bucket_and_back() {
         assert_eq!(shell(&node, "find mail/example.org -size +300k").is_empty(), objects > 0, "{option}");
     }
     assert_no_clear_text(&node);
+}
+
+#[test]
+fn a_volume_from_before_a_conversion_uses_and_keeps_the_new_objects() {
+    let Some((mut node, server, _)) = start("format = \"objects\"\nobjects.cache = \"0\"") else { return };
+    fill(&imap(&node));
+    let before = view(&imap(&node));
+    back_up(&mut node);
+
+    let keys = encryption_keys(&node.path("site"), P256);
+    configure(&mut node, &keys);
+    node.roost(&["convert", ADA, "--to=objects"]).ok();
+    restore(&mut node);
+
+    let Some(clock) = crate::clock::FakeWallClock::attach(&mut node) else { return };
+    clock.set_ahead(PAST_GRACE);
+    node.roost(&["purge", ADA]).ok();
+    assert_eq!(object_count(&node, &server), 3);
+    assert_eq!(view(&imap(&node)), before);
+    node.roost(&["verify", ADA]).ok();
+
+    node.roost(&["convert", ADA, "--to=mdbox"]).ok();
+    assert_eq!((object_count(&node, &server), view(&imap(&node))), (0, before));
+}
+
+#[test]
+fn the_object_of_a_later_copy_is_kept_while_the_original_is_missing() {
+    let Some((mut node, server, _)) = start("format = \"objects\"\nobjects.cache = \"0\"") else { return };
+    node.save(ADA, "INBOX", "Subject: only\r\n\r\n");
+    back_up(&mut node);
+
+    let mut client = Session::login(&imap(&node));
+    for command in ["SELECT INBOX", "COPY 1 INBOX", "STORE 1 FLAGS \\Deleted", "CLOSE", "LOGOUT"] {
+        client.request(command);
+    }
+    node.roost(&["convert", ADA, "--to=mdbox"]).ok();
+    node.roost(&["convert", ADA, "--to=objects"]).ok();
+    restore(&mut node);
+
+    let Some(clock) = crate::clock::FakeWallClock::attach(&mut node) else { return };
+    clock.set_ahead(PAST_GRACE);
+    node.roost(&["purge", ADA]).ok();
+    assert_eq!(object_count(&node, &server), 1);
+}
+
+fn stores_and_deletes(node: &mut Node, server: &DatabaseProcess, keys: &str) {
+    configure(node, &format!("format = \"objects\"\n{keys}"));
+    assert!(node.deliver_to(ADA, "one").starts_with("250"), "{}", node.log());
+    assert_eq!(object_count(node, server), 1);
+
+    node.roost(&["convert", ADA, "--to=mdbox"]).ok();
+    assert_eq!(object_count(node, server), 0);
+}
+
+#[test]
+fn a_service_may_lack_bulk_deletion() {
+    let Some(server) = DatabaseProcess::minio(false) else { return };
+    let proxy =
+        RequestCounter::refusing(server.port, Duration::ZERO, |request| request.starts_with(b"POST /"));
+    stores_and_deletes(&mut Node::start(), &server, &bucket_keys(proxy.address));
+}
+
+#[test]
+fn a_service_may_require_a_signed_checksum() {
+    let Some(server) = DatabaseProcess::minio(false) else { return };
+    let proxy = RequestCounter::refusing(server.port, Duration::ZERO, |request| {
+        request.starts_with(b"PUT /") && !String::from_utf8_lossy(request).contains("content-md5;")
+    });
+    stores_and_deletes(&mut Node::start(), &server, &bucket_keys(proxy.address));
+}
+
+#[test]
+fn a_service_may_have_a_self_signed_certificate() {
+    let Some(mut server) = DatabaseProcess::minio(false) else { return };
+    server
+        .run("ln -s $PWD/a-1.pem .minio/certs/public.crt && ln -s $PWD/a-1.key .minio/certs/private.key", "");
+    server.renew_certificate("$SELF_SIGNED -subj /CN=s3 -addext subjectAltName=IP:127.0.0.1");
+
+    let keys = bucket_keys(([127, 0, 0, 1], server.port).into()).replace("http:", "https:");
+    stores_and_deletes(
+        &mut Node::start(),
+        &server,
+        &format!("{keys}objects.ca = {:?}", server.path("a-1.pem")),
+    );
+}
+
+#[test]
+fn a_restored_site_takes_in_the_objects_that_arrived_after_its_backup() {
+    let Some((mut node, _server, _)) = start("format = \"objects\"") else { return };
+    node.deliver_to(ADA, "earlier");
+    back_up(&mut node);
+    node.deliver_to(ADA, "later");
+    configure(&mut node, "compression = \"zstd\"");
+    node.roost(&["convert", ADA, "--to=objects"]).ok();
+    restore(&mut node);
+
+    node.roost(&["account", "restored", "--all"]).ok();
+    node.roost(&["verify", ADA]).ok();
+    assert_eq!(node.inbox_subjects(ADA), ["earlier", "later"]);
 }

@@ -3,6 +3,7 @@
 mod access;
 mod app_passwords;
 mod chains;
+mod connections;
 mod ldap;
 mod masters;
 mod web;

@@ -225,7 +225,7 @@ impl Owner {
     /// Adopts mailbox directories that other programs created. Returns whether all of them were adopted.
     pub(crate) fn discover(&mut self, now: Now) -> Result<bool, Refused> {
         let mut all = true;
-        let listing = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
+        let listing = self.list_directories(now)?;
         let mut found: Vec<_> =
             listing.iter().filter(|found| !found.id.is_some_and(|id| self.is_known(id))).collect();
         // Parents first.

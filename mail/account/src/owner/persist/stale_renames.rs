@@ -99,7 +99,7 @@ impl Owner {
         if !self.is_shared() || self.has_pending() {
             return Ok(());
         }
-        let found = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
+        let found = self.list_directories(now)?;
         let (state, root) = (&self.image.state, self.setup.home.maildir());
         let names = self.image.view_builder.names(state);
         let mut in_place = HashSet::new();

@@ -7,6 +7,7 @@ mod cached;
 mod changes;
 mod checkpoints;
 mod conflicts;
+mod copied_folders;
 mod crash;
 mod deleted_mailboxes;
 mod expunged;

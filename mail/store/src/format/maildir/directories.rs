@@ -223,6 +223,8 @@ impl Maildir {
             {
                 self.hold.move_in_directory(&directory, id, now_unix_s)?;
                 self.mailboxes.lock().remove(&id);
+                // A directory that a power failure brought back would look like a copy from a backup.
+                self.fs.sync_dir(&self.root)?;
             }
         }
         Ok(())
@@ -309,7 +311,7 @@ impl Maildir {
         Ok(carried)
     }
 
-    /// Merges directories with the same id into the one that has the mailbox's name. Only a stale owner can
+    /// Merges directories with the same id into the one that has the mailbox's name. A stale owner can
     /// create such duplicates. Returns true if any were merged.
     fn merge_duplicates(
         &self,

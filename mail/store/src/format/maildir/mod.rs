@@ -34,6 +34,7 @@ use directories::RootListing;
 use mailbox::{Mailbox, MaildirEntry};
 
 mod convert;
+mod copies;
 mod directories;
 mod encoded;
 pub(crate) mod filename;

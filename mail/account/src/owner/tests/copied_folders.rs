@@ -1,0 +1,76 @@
+//! Copied mailbox directories become mailboxes. Those that a crash or a stale owner left behind do not.
+
+use std::path::Path;
+
+use nfs_compat::{EntryKind, Fs};
+
+use super::world::*;
+use crate::api::Request;
+use crate::api::fencing::Volume;
+use crate::owner::Owner;
+
+const BOX: &str = "/mail/ada/Maildir/.Box";
+
+fn copy(world: &World, from: &Path, to: &Path) {
+    world.sim.create_dir_all(to).unwrap();
+    for entry in world.sim.read_dir(from).unwrap() {
+        let [from, to] = [from, to].map(|directory| directory.join(&entry.name));
+        if entry.kind == EntryKind::Directory {
+            copy(world, &from, &to);
+        } else {
+            world.sim.link(&from, &to).unwrap();
+        }
+    }
+}
+
+fn with_backup(volume: Volume) -> (World, Owner) {
+    let mut world = World::new(volume);
+    let mut owner = world.open();
+    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    let request = world.append("Box", &["one"]);
+    world.run(&mut owner, request);
+    world.run(&mut owner, Request::Settle);
+    copy(&world, BOX.as_ref(), "/backup".as_ref());
+    (world, owner)
+}
+
+fn copy_back(world: &mut World, to: &str) {
+    world.later(5);
+    world.sim.set_now(std::time::UNIX_EPOCH + std::time::Duration::from_micros(world.now.unix_us));
+    copy(world, "/backup".as_ref(), to.as_ref());
+}
+
+#[test]
+fn copies_of_live_and_deleted_mailboxes_are_adopted_on_any_volume() {
+    for volume in [Volume::Private, Volume::Shared] {
+        let (mut world, mut owner) = with_backup(volume);
+        let before = picture(&owner);
+
+        copy_back(&mut world, "/mail/ada/Maildir/.Second");
+        world.run(&mut owner, Request::Observe { mailbox: None });
+        world.run(&mut owner, Request::Delete { name: name("Box") });
+        copy_back(&mut world, BOX);
+        world.run(&mut owner, Request::Observe { mailbox: None });
+
+        let mut owner = world.open();
+        world.run(&mut owner, Request::Observe { mailbox: None });
+        for mailbox in ["Box", "Second"] {
+            assert_eq!(picture(&owner).texts(mailbox), before.texts("Box"), "{volume:?} {mailbox}");
+        }
+    }
+}
+
+#[test]
+fn an_unfinished_deletion_is_completed() {
+    for volume in [Volume::Private, Volume::Shared] {
+        let (mut world, mut owner) = with_backup(volume);
+        let held = format!("mailbox-{}", id_of(&owner, "Box"));
+        world.run(&mut owner, Request::Delete { name: name("Box") });
+        let hold = Path::new("/mail/ada/.roost/hold");
+        let slot = hold.join(&world.sim.read_dir(hold).unwrap()[0].name);
+        world.sim.rename(&slot.join(held), BOX.as_ref()).unwrap();
+
+        assert_eq!(world.open().snapshot().messages, 0, "{volume:?}");
+        assert!(!world.sim.exists(BOX.as_ref()).unwrap());
+    }
+}

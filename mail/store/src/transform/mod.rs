@@ -6,6 +6,7 @@
 //! - Sizes and content ids describe the decoded message, so two sites may encode differently.
 
 mod compress;
+mod stored_file;
 #[cfg(test)]
 mod tests;
 

@@ -35,6 +35,7 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
     let record = find_user(context, &args.user).await?;
     let one = open(context, record, false).await?;
     let body = Arc::new(receive(context, Vec::new(), Exit::CannotCreate).await?);
+    let body = decode(context, body).await?;
     let message = NewMessage { body, flags: Vec::new(), internal_date: None };
     let append = Append {
         mailbox: mailbox.clone(),
@@ -51,6 +52,34 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
     let text = format!("saved to {mailbox}, UID {uid}\n");
     let value = json!({ "mailbox": mailbox.as_str(), "uidvalidity": uid_validity.get(), "uid": uid });
     context.respond(text, value).await
+}
+
+/// Decodes the input if it is a compressed or encrypted file from a Maildir.
+async fn decode(context: &Context, input: Arc<Spooled>) -> Result<Arc<Spooled>, Failure> {
+    let services = Arc::clone(&context.running.services);
+    let limit = context.running.config.limits.message_size.0;
+    let unreadable = |error: nfs_compat::Error| {
+        let exit = if error.is_full() { Exit::CannotCreate } else { Exit::Data };
+        Failure::new(exit, format!("nothing was saved: {error}"))
+    };
+
+    let decode = move || {
+        let Some(message) = services.spool.encoding().decode_file(&input).map_err(unreadable)? else {
+            return Ok(input);
+        };
+        if message.size().map_err(unreadable)? > limit {
+            return Err(oversized(Exit::CannotCreate, limit));
+        }
+        services.spool.begin().finish_with(&message).map(Arc::new).map_err(unreadable)
+    };
+    context.running.services.threads.run_command(decode).await?
+}
+
+fn oversized(exit: Exit, limit: u64) -> Failure {
+    Failure::new(
+        exit,
+        format!("the message is larger than limits.message_size, {limit} bytes: nothing was saved"),
+    )
 }
 
 /// Spools standard input. Fails if the stream is interrupted, so that a partial message is never saved.
@@ -73,9 +102,7 @@ pub(super) async fn receive(
             break;
         };
         if incoming.size().saturating_add(octets.len() as u64) > limit {
-            let message =
-                format!("the message is larger than limits.message_size, {limit} bytes: nothing was saved");
-            return Err(Failure::new(too_large, message));
+            return Err(oversized(too_large, limit));
         }
         incoming = context
             .running

@@ -138,7 +138,7 @@ impl DecodedMessage {
     }
 
     /// `modified` is the modification time that the body's file will report.
-    pub(crate) fn into_body(self, is_wire: bool, modified: SystemTime) -> crate::body::Body {
+    pub fn into_body(self, is_wire: bool, modified: SystemTime) -> crate::body::Body {
         let (path, size, form) = (self.body.path().to_owned(), self.size, self.form);
         let message = Mutex::new(self);
         let mut file =

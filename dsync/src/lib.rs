@@ -12,7 +12,9 @@
 //! If a crash leaves the sync state behind the mail, no message is imported twice. An imported message's ID
 //! is derived from its source location, and the account accepts each ID once (`account::owner::migrate::import`).
 //!
-//! Invariants:
+//! A restore from a backup ([`run::Restore`]) has a planner of its own, which uses no sync state.
+//!
+//! Invariants of a migration:
 //! - A sync never undoes a local addition or change. Only a mirror does.
 //! - A locally removed message stays removed, and a locally moved message stays where it is.
 //! - Repeating an interrupted run gives the same result as one uninterrupted run.

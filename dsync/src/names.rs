@@ -91,6 +91,18 @@ impl AssignedNames {
     }
 }
 
+/// Replaces the names of a store's mailboxes that a Maildir cannot hold.
+pub fn make_valid(mailboxes: &mut [SourceMailbox]) {
+    let levels = |name: &MailboxName| name.levels().map(str::to_owned).collect::<Vec<_>>();
+    let mut given: AssignedNames = mailboxes.iter().map(|mailbox| mailbox.name.clone()).collect();
+    for mailbox in mailboxes {
+        let levels = levels(&mailbox.name);
+        if sanitize(&levels) != mailbox.name.as_str() {
+            mailbox.name = given.assign(&levels);
+        }
+    }
+}
+
 /// Adapts the names from [`AssignedNames`] to the destination account, whose mailboxes are `here`.
 ///
 /// If `holds_every_name` is true, a name is not altered to fit a Maildir unless an earlier run altered it. If
@@ -103,8 +115,9 @@ pub fn adapt(
     let mut taken: BTreeSet<_> = mailboxes.iter().map(|mailbox| mailbox.name.clone()).collect();
     for mailbox in mailboxes {
         let whole = MailboxName::new(&mailbox.path).ok().filter(|whole| {
-            let is_wanted = here.contains_key(whole) || !here.contains_key(&mailbox.name);
-            holds_every_name && is_wanted && whole.levels().count() == mailbox.name.levels().count()
+            let is_wanted =
+                here.contains_key(whole) || (holds_every_name && !here.contains_key(&mailbox.name));
+            is_wanted && whole.levels().count() == mailbox.name.levels().count()
         });
         let name = whole.as_ref().unwrap_or(&mailbox.name);
         let name = name.spelling_in(&|name| here.contains_key(name), &|| here.keys());

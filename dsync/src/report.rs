@@ -19,6 +19,8 @@ pub struct Report {
     pub bytes: u64,
     pub flags: u64,
     pub removals: u64,
+    /// Messages that a restore does not copy, because the account has them in other mailboxes.
+    pub elsewhere: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -115,6 +117,10 @@ impl Report {
             if !names.is_empty() {
                 let _ = writeln!(text, "{word}: {}", names.join(", "));
             }
+        }
+        if self.elsewhere > 0 {
+            let _ =
+                writeln!(text, "{} messages are in other mailboxes here, and are not copied", self.elsewhere);
         }
         let Self { messages, flags, removals, unchanged, .. } = self;
         let size = size(self.bytes);

@@ -155,7 +155,7 @@ fn removed_at_source<'a>(
     }
 }
 
-fn date_and_size(message: &MessageView) -> DateAndSize {
+pub(crate) fn date_and_size(message: &MessageView) -> DateAndSize {
     DateAndSize { internal_date: message.internal_date, size: message.wire_size }
 }
 

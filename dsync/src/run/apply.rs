@@ -158,7 +158,11 @@ impl SyncRun<'_> {
         }
         let name = task.local.and_then(current).unwrap_or_else(|| task.mailbox.name.clone());
         let last = task.work.to_copy.last().map_or(1, |message| message.uid.saturating_add(1));
-        let numbers = numbers(task.status.uid_validity, task.status.uid_next.max(last));
+        let numbers = if task.is_new_arrival {
+            None
+        } else {
+            numbers(task.status.uid_validity, task.status.uid_next.max(last))
+        };
         let special_use = task.mailbox.special_use;
         let until = time::now() + PEER_WAIT;
         loop {
@@ -279,7 +283,7 @@ impl SyncRun<'_> {
                 body: arrived.body,
                 flags: message.flags.iter().collect(),
                 internal_date: date.unwrap_or_else(time::unix_s),
-                save_date: arrived.dates.saved,
+                save_date: if task.is_new_arrival { None } else { arrived.dates.saved },
                 number: uid_validity.zip(Uid::new(arrived.uid)),
                 uidl: arrived.uidl,
                 even_if_removed: self.job.mode == DsyncMode::Mirror,

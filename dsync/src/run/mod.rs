@@ -12,6 +12,7 @@
 
 mod apply;
 mod plan;
+mod restore;
 mod views;
 
 use std::collections::BTreeMap;
@@ -21,9 +22,10 @@ use std::time::Duration;
 use account::Refused;
 use account::handle::AccountHandle;
 use account::snapshot::uidl::UidlFormat;
-use model::MailboxName;
 use model::removals::is_mass_removal;
+use model::{AccountId, MailboxName};
 use nfs_compat::Fs;
+use store::paths::StorageOptions;
 use store::volume_io::{NotRun, VolumeIo};
 use tokio::sync::watch;
 
@@ -35,6 +37,7 @@ use crate::source::spool::ImportSpool;
 pub use crate::source::SourceSpec;
 pub use crate::source::connection::SourceEndpoint;
 pub use crate::source::tls::SourceTrust;
+pub use restore::{ImportOptions, MailboxQuery, Restore};
 
 /// The first retry delay. It doubles after each failure, up to `WAIT_MAX`.
 const WAIT_FIRST: Duration = Duration::from_secs(1);
@@ -77,11 +80,14 @@ pub enum SyncError {
 /// The parameters of one user's run.
 pub struct SyncJob {
     pub mode: DsyncMode,
+    /// Set if the run only adds what is missing.
+    pub restore: Option<Restore>,
     /// True to report the plan without applying it.
     pub is_dry: bool,
     pub may_remove_many: bool,
     pub origin: SourceSpec,
-    /// The key under which the source's sync state is stored.
+    /// The key under which the source's sync state is stored. Message IDs derive from it, so each restore needs
+    /// a new one.
     pub label: String,
     /// Patterns for source mailbox paths. If any are given, only matching mailboxes are synced. `skipped`
     /// takes precedence.
@@ -95,6 +101,8 @@ pub struct SyncEnvironment {
     pub volume: Arc<dyn VolumeIo>,
     /// The filesystem on which a local source is read.
     pub fs: Arc<dyn Fs>,
+    /// The keys and the bucket with which the home of a Roost account is read.
+    pub storage: Arc<dyn Fn(AccountId) -> StorageOptions + Send + Sync>,
     /// The root of the local shared namespace. `None` if sharing is disabled.
     pub sharing: Option<MailboxName>,
     pub uidl_format: Arc<UidlFormat>,
@@ -145,7 +153,11 @@ pub async fn run(
         fatal: BTreeMap::new(),
     };
     let planned = loop {
-        match run.plan().await {
+        let planned = match &job.restore {
+            Some(restore) => run.plan_restore(restore, environment).await,
+            None => run.plan().await,
+        };
+        match planned {
             Ok(planned) => break planned,
             Err(error) => run.back_off(error).await?,
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use account::api::Reply;
-use account::api::import::{Import, ImportOutcome};
+use account::api::import::{Import, ImportChanges, ImportOutcome};
 use account::{MailboxView, MessageView, Refused, Request, Snapshot};
 use model::{MailboxId, MailboxName, SpecialUse, wildcard};
 
@@ -28,6 +28,8 @@ pub(super) struct SyncPlan {
     pub(super) subscriptions: SubscriptionPlan,
     /// Total number of messages in the local account.
     pub(super) messages: u64,
+    /// Number of messages that a restore found in other mailboxes.
+    pub(super) elsewhere: u64,
 }
 
 /// The planned work for one source mailbox.
@@ -35,6 +37,9 @@ pub(super) struct MailboxTask {
     pub(super) mailbox: SourceMailbox,
     /// Only the messages that no other mailbox holds are copied.
     pub(super) is_view: bool,
+    /// The mailbox does not take the source's numbering, and the messages count as saved now. Mail that is
+    /// restored to the trash would otherwise expire again at once.
+    pub(super) is_new_arrival: bool,
     pub(super) local: Option<MailboxId>,
     /// The saved sync state, or `None` if the mailbox has not been synced before.
     pub(super) sync_state: Option<SyncState>,
@@ -66,7 +71,16 @@ pub(super) struct SubscriptionPlan {
 }
 
 impl SyncRun<'_> {
-    pub(super) async fn import(&self, import: Import) -> Result<(ImportOutcome, Arc<Snapshot>), SyncError> {
+    pub(super) async fn import(
+        &self,
+        mut import: Import,
+    ) -> Result<(ImportOutcome, Arc<Snapshot>), SyncError> {
+        // A restore leaves no sync state.
+        if self.job.restore.is_some()
+            && let Import::Messages { notes, .. } | Import::Changes(ImportChanges { notes, .. }) = &mut import
+        {
+            notes.clear();
+        }
         let response = self.account.request(Request::Import(import)).await?;
         let Reply::Imported(outcome) = response.reply else {
             return Err(Refused::Unavailable("unexpected reply from the account".into()).into());
@@ -109,6 +123,7 @@ impl SyncRun<'_> {
             unchanged: 0,
             left_out,
             messages: snapshot.messages,
+            elsewhere: 0,
         };
         // A mailbox that was never seen before may be a known one under a new name.
         let is_known =
@@ -210,7 +225,7 @@ impl SyncRun<'_> {
         gone
     }
 
-    fn is_wanted(&self, path: &str) -> bool {
+    pub(super) fn is_wanted(&self, path: &str) -> bool {
         let matches = |patterns: &[String]| patterns.iter().any(|pattern| wildcard::matches(pattern, path));
         (self.job.only.is_empty() || matches(&self.job.only)) && !matches(&self.job.skipped)
     }
@@ -274,6 +289,7 @@ impl SyncRun<'_> {
         Ok(Some(MailboxTask {
             mailbox,
             is_view,
+            is_new_arrival: false,
             local: pair.local,
             sync_state,
             previous,
@@ -301,7 +317,7 @@ impl SyncRun<'_> {
         VanishedMailbox { name, sync_state: Some(sync_state), work, removals, is_removed }
     }
 
-    fn subscriptions(
+    pub(super) fn subscriptions(
         &self,
         survey: &SourceSurvey,
         remembered: &SourceState,
@@ -351,7 +367,7 @@ fn postponed(removals: u32, unread: &str) -> String {
     format!("{removals} messages were not found there, and stay here until {unread} can be read")
 }
 
-fn report(
+pub(super) fn report(
     mailbox: &SourceMailbox,
     state: MailboxDisposition,
     work: &MessagePlan,
@@ -433,6 +449,7 @@ impl SyncPlan {
 
     /// Adds vanished mailboxes, skipped mailboxes and subscription changes to the report.
     pub(super) fn report_rest(&self, report: &mut Report) {
+        report.elsewhere = self.elsewhere;
         self.gone.iter().filter_map(VanishedMailbox::report).for_each(|gone| report.add(gone));
         for SkippedMailbox { path, why, is_error } in &self.left_out {
             let (because, problems) =

@@ -8,23 +8,27 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use account::inspect::offline::OfflineAccount;
 use account::snapshot::uidl::UidlFormat;
+use account::{MailboxView, MessageView};
 use message::wire::WireSizeCounter;
-use model::{ContentId, Flag, MailboxName, UidValidity};
+use model::{ContentId, Flag, MailboxId, ModSeq, Uid, UidValidity};
 use nfs_compat::{EntryKind, Fs};
+use store::body::Body;
 use store::dovecot::{
     DecodedMessage, LegacyMailbox, LegacyMessage, LegacyStore, Location, MboxMessage, read, read_mbox,
 };
-use store::spool::{Incoming, Spooled};
+use store::read_only::ReadOnlyFile;
+use store::spool::Incoming;
 use store::transform::Encoding;
 use store::volume_io::IoClass;
 
-use super::roost_tree;
 use super::spool::{FetchedMessage, ImportSpool, SourceDates};
 use super::survey::{SkippedMailbox, SourceSurvey};
 use super::throttle::ReadThrottle;
+use super::{dovecot_home, roost_tree};
 use crate::Flags;
 use crate::listing::{
     DateAndSize, SYNTHETIC_UID_VALIDITY, SourceListing, SourceMailbox, SourceMessage, SourceStatus,
@@ -32,7 +36,7 @@ use crate::listing::{
 };
 use crate::run::{SyncEnvironment, SyncError};
 
-const READ_BYTES: usize = 256 << 10;
+pub(crate) const READ_BYTES: usize = 256 << 10;
 
 pub(crate) struct StoreSource {
     environment: SyncEnvironment,
@@ -41,7 +45,7 @@ pub(crate) struct StoreSource {
     found: Option<Arc<ScannedStore>>,
 }
 
-enum ScannedStore {
+pub(crate) enum ScannedStore {
     Dovecots {
         location: Location,
         encoding: Encoding,
@@ -56,28 +60,28 @@ enum ScannedStore {
 }
 
 impl ScannedStore {
-    fn scan(
-        fs: &Arc<dyn Fs>,
-        path: &Path,
-        encoding: Encoding,
-        local_to_unix: fn(i64) -> i64,
-    ) -> Result<Self, SyncError> {
+    fn scan(environment: &SyncEnvironment, path: &Path) -> Result<Self, SyncError> {
+        let fs = &environment.fs;
+        let encoding = environment.volume.encoding().clone();
+        let local_to_unix = environment.local_to_unix;
+
         let is_file = fs.metadata(path).is_ok_and(|found| found.kind == EntryKind::File);
-        if !is_file && let Some(account) = roost_tree::read(fs, path, &encoding)? {
+        if !is_file && let Some(account) = roost_tree::read(environment, path)? {
             return Ok(Self::Ours(account));
         }
-        let location = if is_file { None } else { Location::recognise(&**fs, path)? };
+        let location = if is_file { None } else { dovecot_home::find_store(&**fs, path)? };
         if location.is_none()
             && fs.exists(path)?
-            && let Some(store) = read_mbox(&**fs, path, &local_to_unix)?
+            && let Some(mut store) = read_mbox(&**fs, path, &local_to_unix)?
         {
+            dovecot_home::name_mboxes(&**fs, &mut store);
             return Ok(Self::Mbox { path: path.to_owned(), store });
         }
         let nothing = || {
             let path = path.display();
             format!(
                 "{path} is not a Maildir, mdbox, sdbox, mbox or Roost account, or this node is \
-                 not permitted to read it"
+                 not permitted to read it (check the owner, and node.sandbox_paths)"
             )
         };
         let location = location.ok_or_else(|| SyncError::Refused(nothing()))?;
@@ -86,7 +90,7 @@ impl ScannedStore {
         Ok(Self::Dovecots { location, encoding, store })
     }
 
-    fn messages(&self, mailbox: &MailboxName) -> Vec<SourceMessage> {
+    pub(crate) fn messages(&self, mailbox: &str) -> Vec<SourceMessage> {
         match self {
             Self::Dovecots { store, .. } | Self::Mbox { store, .. } => find_mailbox(store, mailbox)
                 .map_or_else(Vec::new, |legacy| legacy.messages.iter().map(message).collect()),
@@ -94,33 +98,63 @@ impl ScannedStore {
         }
     }
 
+    /// Describes a mailbox for a search.
+    pub(crate) fn view(&self, mailbox: &str) -> Option<Arc<MailboxView>> {
+        match self {
+            Self::Dovecots { store, .. } | Self::Mbox { store, .. } => {
+                view(find_mailbox(store, mailbox)?).map(Arc::new)
+            }
+            Self::Ours(account) => roost_tree::view(account, mailbox).cloned(),
+        }
+    }
+
+    /// Opens a message. Returns `None` if the UID does not exist. Blocking.
+    pub(crate) fn open(&self, fs: &dyn Fs, mailbox: &str, uid: u32) -> Option<nfs_compat::Result<Body>> {
+        Some(match self {
+            Self::Dovecots { location, encoding, store } => {
+                let message = find_message(find_mailbox(store, mailbox)?, uid)?;
+                let decoded = DecodedMessage::open(fs, location, &message.extent, encoding);
+                decoded.map(|decoded| decoded.into_body(false, SystemTime::UNIX_EPOCH))
+            }
+            Self::Mbox { path, store } => {
+                open_in_mbox(fs, path, find_message(find_mailbox(store, mailbox)?, uid)?)
+            }
+            Self::Ours(account) => {
+                let view = roost_tree::view(account, mailbox)?;
+                account.open(view.id, &view.by_uid(Uid::new(uid)?)?)
+            }
+        })
+    }
+
     /// Copies a message into the spool. Returns `None` if the UID does not exist. Blocking.
     fn copy(
         &self,
         fs: &dyn Fs,
-        mailbox: &MailboxName,
+        mailbox: &str,
         uid: u32,
         (incoming, uidls): (Incoming, &UidlFormat),
     ) -> Option<nfs_compat::Result<FetchedMessage>> {
-        let store = match self {
-            Self::Dovecots { store, .. } | Self::Mbox { store, .. } => store,
-            Self::Ours(account) => return roost_tree::copy(account, mailbox, uid, incoming),
+        let (dates, uidl) = match self {
+            Self::Dovecots { store, .. } | Self::Mbox { store, .. } => {
+                let legacy = find_mailbox(store, mailbox)?;
+                let message = find_message(legacy, uid)?;
+                let uidl = match legacy.uid_validity.and_then(UidValidity::new) {
+                    Some(validity) => uidls.legacy_uidl(validity, message),
+                    None => message.pop3_uidl.clone(),
+                };
+                (SourceDates { internal: Some(message.internal_date), saved: message.save_date }, uidl)
+            }
+            Self::Ours(account) => {
+                let message = roost_tree::view(account, mailbox)?.by_uid(Uid::new(uid)?)?;
+                (
+                    SourceDates { internal: Some(message.internal_date), saved: Some(message.save_date) },
+                    message.uidl,
+                )
+            }
         };
-        let LegacyMailbox { messages, uid_validity, .. } = find_mailbox(store, mailbox)?;
-        let at = messages.binary_search_by_key(&uid, |message| message.uid.get()).ok()?;
-        let message = messages.get(at)?;
-        let dates = SourceDates { internal: Some(message.internal_date), saved: message.save_date };
-        let uidl = match uid_validity.and_then(UidValidity::new) {
-            Some(validity) => uidls.legacy_uidl(validity, message),
-            None => message.pop3_uidl.clone(),
-        };
-        let arrived = |body| FetchedMessage { uid, dates, body: Arc::new(body), uidl };
-        let body = match self {
-            Self::Mbox { path, .. } => copy_from_mbox(fs, path, message, incoming),
-            Self::Dovecots { location, encoding, .. } => copy(fs, location, encoding, message, incoming),
-            Self::Ours(_) => return None,
-        };
-        Some(body.map(arrived))
+
+        let body = self.open(fs, mailbox, uid)?.and_then(|body| incoming.finish_with(&body));
+        Some(body.map(|body| FetchedMessage { uid, dates, body: Arc::new(body), uidl }))
     }
 }
 
@@ -129,17 +163,16 @@ impl StoreSource {
         Self { environment, path, throttle: bytes_per_s.map(ReadThrottle::new), found: None }
     }
 
-    async fn scanned(&mut self) -> Result<Arc<ScannedStore>, SyncError> {
+    pub(crate) async fn scanned(&mut self) -> Result<Arc<ScannedStore>, SyncError> {
         if let Some(found) = &self.found {
             return Ok(Arc::clone(found));
         }
-        let (fs, path) = (Arc::clone(&self.environment.fs), self.path.clone());
-        let local_to_unix = self.environment.local_to_unix;
-        let encoding = self.environment.volume.encoding().clone();
+        let environment = self.environment.clone();
+        let path = self.path.clone();
         let found = Arc::new(
             self.environment
                 .volume
-                .run(IoClass::Command, move || ScannedStore::scan(&fs, &path, encoding, local_to_unix))
+                .run(IoClass::Command, move || ScannedStore::scan(&environment, &path))
                 .await??,
         );
         self.found = Some(Arc::clone(&found));
@@ -148,19 +181,21 @@ impl StoreSource {
 
     pub(crate) async fn survey(&mut self) -> Result<SourceSurvey, SyncError> {
         self.found = None;
-        Ok(match &*self.scanned().await? {
+        let mut survey = match &*self.scanned().await? {
             ScannedStore::Dovecots { store, .. } | ScannedStore::Mbox { store, .. } => {
                 survey(store, &self.path)
             }
             ScannedStore::Ours(account) => roost_tree::survey(account, &self.path),
-        })
+        };
+        crate::names::make_valid(&mut survey.mailboxes);
+        Ok(survey)
     }
 
     pub(crate) async fn listing(
         &mut self,
         mailbox: &SourceMailbox,
     ) -> Result<(SourceListing, SourceStatus), SyncError> {
-        let messages = self.scanned().await?.messages(&mailbox.name);
+        let messages = self.scanned().await?.messages(&mailbox.path);
         Ok((SourceListing { messages, missing: UnlistedMessages::AreGone }, mailbox.status))
     }
 
@@ -176,7 +211,7 @@ impl StoreSource {
         for uid in uids.iter().copied() {
             let (fs, found, incoming) =
                 (Arc::clone(&self.environment.fs), Arc::clone(&found), spooling.begin());
-            let (name, uidl_format) = (mailbox.name.clone(), Arc::clone(&self.environment.uidl_format));
+            let (name, uidl_format) = (mailbox.path.clone(), Arc::clone(&self.environment.uidl_format));
             let copy = move || found.copy(&*fs, &name, uid, (incoming, &uidl_format));
             match self.environment.volume.run(IoClass::Command, copy).await? {
                 None => {}
@@ -216,54 +251,34 @@ fn survey(store: &LegacyStore, path: &Path) -> SourceSurvey {
     }
 }
 
-fn find_mailbox<'a>(store: &'a LegacyStore, mailbox: &MailboxName) -> Option<&'a LegacyMailbox> {
-    store.mailboxes.iter().find(|legacy| legacy.name == *mailbox)
+fn find_mailbox<'a>(store: &'a LegacyStore, mailbox: &str) -> Option<&'a LegacyMailbox> {
+    store.mailboxes.iter().find(|legacy| legacy.name.as_str() == mailbox)
 }
 
-fn copy(
-    fs: &dyn Fs,
-    location: &Location,
-    encoding: &Encoding,
-    message: &LegacyMessage,
-    incoming: Incoming,
-) -> nfs_compat::Result<Spooled> {
-    let mut plain = DecodedMessage::open(fs, location, &message.extent, encoding)?;
-    let mut buffer = vec![0; READ_BYTES];
-    write_all(incoming, |offset| {
-        let count = plain.read_at(&mut buffer, offset)?;
-        Ok(buffer.get(..count).unwrap_or_default().to_vec())
-    })
+fn find_message(mailbox: &LegacyMailbox, uid: u32) -> Option<&LegacyMessage> {
+    let at = mailbox.messages.binary_search_by_key(&uid, |message| message.uid.get()).ok()?;
+    mailbox.messages.get(at)
 }
 
-/// Copies a message from an mbox into the spool.
-fn copy_from_mbox(
-    fs: &dyn Fs,
-    path: &Path,
-    message: &LegacyMessage,
-    incoming: Incoming,
-) -> nfs_compat::Result<Spooled> {
+fn open_in_mbox(fs: &dyn Fs, path: &Path, message: &LegacyMessage) -> nfs_compat::Result<Body> {
     let letter = MboxMessage::open(fs, path, &message.extent)?;
-    let mut buffer = vec![0; READ_BYTES];
-    write_all(incoming, |offset| {
-        let count = letter.read_at(&mut buffer, offset)?;
-        Ok(buffer.get(..count).unwrap_or_default().to_vec())
-    })
+    let file = ReadOnlyFile::new(path, message.size, move |buffer, offset| letter.read_at(buffer, offset));
+    Ok(Body::new(Box::new(file), false))
 }
 
-/// Spools the bytes that `read` returns for successive offsets, until it returns none.
-pub(crate) fn write_all(
-    mut incoming: Incoming,
-    mut read: impl FnMut(u64) -> nfs_compat::Result<Vec<u8>>,
-) -> nfs_compat::Result<Spooled> {
-    let mut offset = 0;
-    loop {
-        let octets = read(offset)?;
-        if octets.is_empty() {
-            return incoming.finish();
-        }
-        incoming.write(&octets)?;
-        offset += octets.len() as u64;
-    }
+fn view(legacy: &LegacyMailbox) -> Option<MailboxView> {
+    let describe = |message: &LegacyMessage| MessageView {
+        flags: message.flags,
+        keywords: (!message.keywords.is_empty()).then(|| message.keywords.as_slice().into()),
+        internal_date: message.internal_date,
+        save_date: message.save_date.unwrap_or(message.internal_date),
+        wire_size: message.wire_size.unwrap_or(message.size),
+        size: message.size,
+        ..MessageView::blank(message.uid, ModSeq(message.modseq))
+    };
+    let id = MailboxId::from_bytes(legacy.guid.unwrap_or_default());
+    let uid_validity = UidValidity::new(status(legacy).uid_validity)?;
+    Some(MailboxView::from_messages(id, uid_validity, legacy.messages.iter().map(describe).collect()))
 }
 
 /// The status has no mod-sequence, so every run compares all messages.

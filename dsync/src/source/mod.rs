@@ -1,6 +1,7 @@
 //! The source of a migration: an IMAP server or a local store.
 
 pub(crate) mod connection;
+mod dovecot_home;
 pub(crate) mod imap_server;
 pub(crate) mod local_store;
 pub(crate) mod roost_tree;

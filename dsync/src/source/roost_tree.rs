@@ -9,27 +9,17 @@ use std::sync::Arc;
 
 use account::inspect::offline::OfflineAccount;
 use account::{MailboxView, MessageView, OpenError};
-use model::{Flag, MailboxName, Uid};
-use nfs_compat::Fs;
+use model::{Flag, MailboxName};
 use store::format::dbox::{DboxKind, Origin};
-use store::spool::Incoming;
-use store::transform::Encoding;
 
-use super::local_store::write_all;
-use super::spool::{FetchedMessage, SourceDates};
 use super::survey::{SkippedMailbox, SourceSurvey};
 use crate::Flags;
 use crate::listing::{DateAndSize, SourceMailbox, SourceMessage, SourceStatus};
-use crate::run::SyncError;
-
-const READ_BYTES: usize = 256 << 10;
+use crate::run::{SyncEnvironment, SyncError};
 
 /// Reads the Roost account whose home, mdbox or sdbox is at `path`. Returns `None` if there is none.
-pub(crate) fn read(
-    fs: &Arc<dyn Fs>,
-    path: &Path,
-    encoding: &Encoding,
-) -> Result<Option<OfflineAccount>, SyncError> {
+pub(crate) fn read(environment: &SyncEnvironment, path: &Path) -> Result<Option<OfflineAccount>, SyncError> {
+    let fs = &environment.fs;
     // A dbox with a `mailboxes` directory was written by Dovecot and is read as a Dovecot store.
     let names = [Origin::Ours, Origin::Adopted]
         .map(|origin| [DboxKind::OfMany, DboxKind::OfOne].map(|files| files.directory(origin)));
@@ -38,7 +28,7 @@ pub(crate) fn read(
         Some(home) if is_store && !fs.exists(&path.join("mailboxes"))? => home,
         Some(_) | None => path,
     };
-    OfflineAccount::read(fs, home, encoding).map_err(|error| match error {
+    OfflineAccount::read(fs, home, &*environment.storage).map_err(|error| match error {
         OpenError::Fs(error) => error.into(),
         error @ (OpenError::Durability(_)
         | OpenError::Behind(_)
@@ -77,30 +67,12 @@ pub(crate) fn survey(account: &OfflineAccount, path: &Path) -> SourceSurvey {
     }
 }
 
-pub(crate) fn messages(account: &OfflineAccount, mailbox: &MailboxName) -> Vec<SourceMessage> {
+pub(crate) fn messages(account: &OfflineAccount, mailbox: &str) -> Vec<SourceMessage> {
     view(account, mailbox).map_or_else(Vec::new, |view| view.iter().map(|one| message(&one)).collect())
 }
 
-/// Copies a message into the spool. Returns `None` if the UID does not exist.
-pub(crate) fn copy(
-    account: &OfflineAccount,
-    mailbox: &MailboxName,
-    uid: u32,
-    incoming: Incoming,
-) -> Option<nfs_compat::Result<FetchedMessage>> {
-    let view = view(account, mailbox)?;
-    let message = view.by_uid(Uid::new(uid)?)?;
-    let dates = SourceDates { internal: Some(message.internal_date), saved: Some(message.save_date) };
-    let arrived = |body| FetchedMessage { uid, dates, body: Arc::new(body), uidl: message.uidl.clone() };
-    let body = match account.open(view.id, &message) {
-        Ok(body) => body,
-        Err(error) => return Some(Err(error)),
-    };
-    Some(write_all(incoming, |offset| body.read_stored(offset, READ_BYTES)).map(arrived))
-}
-
-fn view<'a>(account: &'a OfflineAccount, mailbox: &MailboxName) -> Option<&'a MailboxView> {
-    account.snapshot.by_name(mailbox)?.view.as_deref()
+pub(crate) fn view<'a>(account: &'a OfflineAccount, mailbox: &str) -> Option<&'a Arc<MailboxView>> {
+    account.snapshot.by_name(&MailboxName::new(mailbox).ok()?)?.view.as_ref()
 }
 
 /// Omits the mod-sequence, because a full comparison of the snapshot is just as fast.

@@ -60,6 +60,13 @@ impl Account {
         })
     }
 
+    /// The settings with which a copy of a home is read. `id` is the account in that copy.
+    pub fn storage_of_copy(&self, id: model::AccountId) -> StorageOptions {
+        let storage = &self.shared.storage;
+        let bucket = storage.bucket.as_ref().map(|bucket| bucket.of_account(id));
+        StorageOptions { encoding: storage.encoding.clone(), bucket, ..StorageOptions::default() }
+    }
+
     pub fn retention(&self) -> Duration {
         self.shared.storage.retention_of(&self.user)
     }

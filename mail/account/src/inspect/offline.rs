@@ -10,14 +10,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use journal::{JournalItem, JournalListing, ReadError};
-use model::{Epoch, MailboxId, ModSeq};
+use model::{AccountId, Epoch, MailboxId, ModSeq};
 use nfs_compat::Fs;
 use store::body::Body;
 use store::dovecot::StoreKind;
 use store::format::maildir::base_epoch;
 use store::format::{self, Format};
 use store::paths::{Home, StorageOptions};
-use store::transform::Encoding;
 
 use crate::owner::admin::convert::recorded_format;
 use crate::owner::open::{OpenError, newest_readable, replay_after};
@@ -34,13 +33,17 @@ pub struct OfflineAccount {
 
 impl OfflineAccount {
     /// Reads the account in this home directory. Returns `None` if there is no Roost account.
-    pub fn read(fs: &Arc<dyn Fs>, home: &Path, encoding: &Encoding) -> Result<Option<Self>, OpenError> {
-        let home = Home::recognise(&**fs, home)?
-            .with_storage(StorageOptions { encoding: encoding.clone(), ..StorageOptions::default() });
+    pub fn read(
+        fs: &Arc<dyn Fs>,
+        home: &Path,
+        storage: &dyn Fn(AccountId) -> StorageOptions,
+    ) -> Result<Option<Self>, OpenError> {
+        let home = Home::recognise(&**fs, home)?;
         let journal = home.journal();
         let Some(account) = journal::account_of(&**fs, &journal).map_err(to_open_error)? else {
             return Ok(None);
         };
+        let home = home.with_storage(storage(account));
         let mut entries = Vec::new();
         for line in JournalListing::new(&**fs, &journal, account).map_err(to_open_error)? {
             if let JournalItem::Record(entry) = line.map_err(to_open_error)? {

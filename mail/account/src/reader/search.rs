@@ -9,9 +9,10 @@ use bytes::Bytes;
 use message::search::Needle;
 use message::{Envelope, Limits, MimePart};
 use model::MailboxId;
+use store::body::Body;
 
 use super::window::Window;
-use super::{ReadError, Reader};
+use super::{PARSE_BYTES_MAX, ReadError, Reader};
 use crate::api::now::Now;
 use crate::reader::cache::fields::Fields;
 use crate::reader::parallel;
@@ -61,7 +62,8 @@ impl Reader {
         let each: Vec<_> = messages.iter().zip(headers).collect();
         let holds = |(message, header): &(&MessageView, Result<Bytes, ReadError>)| {
             let header = header.as_deref().map_err(ReadError::clone)?;
-            Search { reader: self, mailbox, message, header, whole: None }.is_match(&prepared)
+            let open = &mut || self.window(mailbox, message);
+            Search { open, message, header, whole: None }.is_match(&prepared)
         };
         if prepared.cost() < WHOLE_MESSAGE {
             return each.iter().map(holds).collect();
@@ -72,6 +74,16 @@ impl Reader {
             messages.iter().map(|message| message.wire_size).sum(),
             holds,
         )
+    }
+}
+
+impl Query {
+    /// Whether a message that is in no account matches.
+    pub fn matches(&self, message: &MessageView, body: Body) -> Result<bool, ReadError> {
+        let header = body.read_header(PARSE_BYTES_MAX)?;
+        let mut window = Some(Window::new(body, PARSE_BYTES_MAX));
+        let open = &mut || window.take().ok_or(ReadError::Gone);
+        Search { open, message, header: &header, whole: None }.is_match(&PreparedQuery::of(self))
     }
 }
 
@@ -150,8 +162,8 @@ impl<'a> PreparedQuery<'a> {
 
 /// One message being searched.
 struct Search<'a> {
-    reader: &'a Reader,
-    mailbox: MailboxId,
+    /// Called at most once.
+    open: &'a mut dyn FnMut() -> Result<Window, ReadError>,
     message: &'a MessageView,
     /// A header with at least the fields that the query needs.
     header: &'a [u8],
@@ -199,7 +211,7 @@ impl Search<'_> {
         let (root, window) = match &mut self.whole {
             Some(whole) => whole,
             unread @ None => {
-                let mut window = self.reader.window(self.mailbox, self.message)?;
+                let mut window = (self.open)()?;
                 unread.insert((message::parse_source(&mut window, &Limits::default()).root, window))
             }
         };

@@ -1,9 +1,10 @@
-//! `roost dsync`: migrates mail from another server while it is still in use.
+//! `roost dsync`: migrates mail from another server while it is still in use, or restores it from a path.
 //!
 //! If the source is a peer site, the command instead compares the account at both sites, and can wait for
 //! them to converge.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -14,11 +15,12 @@ use dsync::address::ServerAddress;
 use dsync::imap::{Credentials, Secret};
 use dsync::report::Report;
 use dsync::run::{
-    SourceEndpoint, SourceSpec, SourceTrust, SyncEnvironment, SyncError, SyncJob, SyncProgress,
-    run as run_job,
+    ImportOptions, MailboxQuery, Restore, SourceEndpoint, SourceSpec, SourceTrust, SyncEnvironment,
+    SyncError, SyncJob, SyncProgress, run as run_job,
 };
 use dsync::{AddressError, DsyncMode, SourceAddress};
 use futures::FutureExt as _;
+use model::MailboxName;
 use nfs_compat::{DiskFs, Fs as _};
 use replication::compare::plan::{SitePlan, SyncBacklog};
 use tokio::sync::watch;
@@ -26,6 +28,7 @@ use tokio::sync::watch;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::prompt;
+use crate::cli::query::ParsedQuery;
 use crate::cli::select_users::{
     SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
 };
@@ -43,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) enum DsyncCommand {
     /// Show what a sync would change in each mailbox, without changing anything
     Plan(PlanArgs),
-    /// Copy new mail and changes since the last run, keeping local changes
+    /// Copy a server's new mail and changes, keeping local changes; from a path, only add what is missing
     Sync(RunArgs),
     /// Make the account match the source, removing local-only data; with a peer site, merge both ways like
     /// sync
@@ -95,7 +98,8 @@ struct SourceArgs {
     /// Exclude mailboxes that match a pattern
     #[arg(long = "skip", value_name = "PATTERN")]
     skipped: Vec<String>,
-    /// Store the sync state under this name instead of USER@HOST, so that it survives a change of address
+    /// Store the sync state under this name instead of USER@HOST, so that it survives a change of address.
+    /// With a path, follow the store's changes and removals: never use it with a backup
     #[arg(long, value_name = "NAME")]
     remember_as: Option<String>,
     /// Limit reading to this many KiB per second
@@ -110,6 +114,15 @@ struct SourceArgs {
     /// The password or token, passed on by the command-line client
     #[arg(long, value_name = "PASSWORD", hide = true)]
     source_password: Option<String>,
+    /// One word of the search query, passed on by `doveadm import`
+    #[arg(long, value_name = "WORD", hide = true, conflicts_with = "remember_as")]
+    import_query: Vec<String>,
+    /// The parent mailbox, passed on by `doveadm import`
+    #[arg(long, value_name = "PARENT", hide = true, requires = "import_query")]
+    import_into: Option<String>,
+    /// The option -s of `doveadm import`
+    #[arg(long, hide = true, requires = "import_query")]
+    import_subscribe: bool,
 }
 
 impl DsyncCommand {
@@ -329,7 +342,9 @@ fn describe_removals(site: &str, blocked: &[BlockedRemoval]) -> String {
 async fn sync(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Result<Report, Failure> {
     let job = job(context, one, command)?;
     let (progress, mut seen) = watch::channel(SyncProgress::default());
+    let account = Arc::clone(&one.account);
     let environment = SyncEnvironment {
+        storage: Arc::new(move |id| account.storage_of_copy(id)),
         volume: one.services.clone(),
         fs: context.running.fs.clone(),
         sharing: one.services.sharing.clone(),
@@ -371,15 +386,47 @@ fn job(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Resu
         DsyncCommand::Sync(args) => (DsyncMode::Sync, false, args.yes),
         DsyncCommand::Mirror(args) => (DsyncMode::Mirror, false, args.yes),
     };
-    let address =
-        SourceAddress::parse(&source.with, one.name()).map_err(|error| invalid_source(context, &error))?;
-    let label = source.remember_as.clone().unwrap_or_else(|| address.label());
+    let address = match source.with.strip_prefix("~/") {
+        Some(below) if !source.import_query.is_empty() => {
+            let home = one.services.homes.home(&one.record);
+            SourceAddress::Path(
+                home.map_err(|error| Failure::new(Exit::Config, error.to_string()))?.join(below),
+            )
+        }
+        Some(_) | None => {
+            SourceAddress::parse(&source.with, one.name()).map_err(|error| invalid_source(context, &error))?
+        }
+    };
+
+    // Nothing in a store tells whether it is live or a backup, so following its removals takes an option.
+    let is_restore =
+        mode == DsyncMode::Sync && matches!(address, SourceAddress::Path(_)) && source.remember_as.is_none();
+    let restore = if is_restore || !source.import_query.is_empty() { Some(restore(source)?) } else { None };
+    let label = match restore {
+        Some(_) => format!("restore-{}-{}", context.running.config.cluster.site, time::unix_us()),
+        None => source.remember_as.clone().unwrap_or_else(|| address.label()),
+    };
+
     let origin = match address {
         SourceAddress::Imap(server) => SourceSpec::Server(source_endpoint(source, server)?),
         SourceAddress::Path(path) => SourceSpec::Store { path, throttle: throttle(source) },
     };
     let (only, skipped) = (source.only.clone(), source.skipped.clone());
-    Ok(SyncJob { mode, is_dry, may_remove_many, origin, label, only, skipped })
+    Ok(SyncJob { mode, restore, is_dry, may_remove_many, origin, label, only, skipped })
+}
+
+fn restore(source: &SourceArgs) -> Result<Restore, Failure> {
+    if source.import_query.is_empty() {
+        return Ok(Restore::InPlace);
+    }
+    let parent = source.import_into.as_deref().map(MailboxName::new).transpose();
+    let parent = parent.map_err(|error| Failure::usage(format!("the parent mailbox: {error}")))?;
+
+    let now = time::unix_s();
+    let parsed = ParsedQuery::parse(&source.import_query, now)?;
+    let query: Arc<MailboxQuery> =
+        Arc::new(move |name, view| parsed.for_mailbox(name, view, now).map_err(|error| error.to_string()));
+    Ok(Restore::Import(ImportOptions { parent, query, subscribes: source.import_subscribe }))
 }
 
 fn source_endpoint(source: &SourceArgs, server: ServerAddress) -> Result<SourceEndpoint, Failure> {

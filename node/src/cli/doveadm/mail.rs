@@ -73,8 +73,8 @@ impl DoveadmCall {
                 &["save", "-m", &self.names.resolve_script_name(self.option('m').unwrap_or("INBOX"))],
                 &self.operands,
             )?,
-            "expunge" => self.expunge(mailboxes)?,
-            "import" => self.import()?,
+            "expunge" => self.expunge()?,
+            "import" => return self.import(),
             other => {
                 return Err(Failure::usage(format!(
                     "doveadm {other} is not supported in this form; see `roost help doveadm`"
@@ -84,17 +84,17 @@ impl DoveadmCall {
         Ok(exit)
     }
 
-    fn users(&self) -> Result<&str, Failure> {
+    pub(super) fn users(&self) -> Result<&str, Failure> {
         self.option('u')
             .or(self.option('A').map(|_| "*"))
             .ok_or_else(|| Failure::usage("specify -u USER or -A"))
     }
 
-    fn is_many(&self) -> bool {
+    pub(super) fn is_many(&self) -> bool {
         self.users().is_ok_and(|users| users.contains(['*', '?']))
     }
 
-    fn for_users(&self, command: &[&str], operands: &[String]) -> Result<(Exit, Value), Failure> {
+    pub(super) fn for_users(&self, command: &[&str], operands: &[String]) -> Result<(Exit, Value), Failure> {
         self.roost(&[command, &[&format!("--user={}", self.users()?)]].concat(), operands)
     }
 
@@ -166,14 +166,19 @@ impl DoveadmCall {
         self.show(reply, "flow", &columns, |all| all.as_object().into_iter().flatten().map(row).collect())
     }
 
-    /// `as_mailboxes` has each operand converted as if it were a mailbox name.
-    fn expunge(&self, as_mailboxes: Vec<String>) -> Result<(Exit, Value), Failure> {
-        let mut query = self.operands.clone();
-        for (at, name) in as_mailboxes.into_iter().enumerate().skip(1) {
-            if self.operands[at - 1].eq_ignore_ascii_case("mailbox") {
-                query[at] = name;
+    /// Converts the mailbox names in a search query.
+    pub(super) fn with_local_names(&self, words: &[String]) -> Vec<String> {
+        let mut query = words.to_vec();
+        for (key, value) in words.iter().zip(query.iter_mut().skip(1)) {
+            if key.eq_ignore_ascii_case("mailbox") {
+                *value = self.names.resolve_script_name(value);
             }
         }
+        query
+    }
+
+    fn expunge(&self) -> Result<(Exit, Value), Failure> {
+        let query = self.with_local_names(&self.operands);
         // Scripts rely on this check when one of their variables is empty.
         let parsed = ParsedQuery::parse(&query, 0)?;
         if !has_in_each_branch(&parsed, true) || !has_in_each_branch(&parsed, false) {
@@ -182,28 +187,6 @@ impl DoveadmCall {
             ));
         }
         self.for_users(&["expunge"], &query)
-    }
-
-    fn import(&self) -> Result<(Exit, Value), Failure> {
-        let usage = || Failure::usage("write: import -u USER FORMAT:/PATH '' [mailbox NAME] all");
-        let [location, parent, query @ ..] = &self.operands[..] else { return Err(usage()) };
-        let path = location
-            .split(':')
-            .nth(1)
-            .filter(|path| path.starts_with('/') && parent.is_empty())
-            .ok_or_else(usage)?;
-        let pattern =
-            match &query.iter().filter(|word| !word.eq_ignore_ascii_case("all")).collect::<Vec<_>>()[..] {
-                [] if !query.is_empty() => "*".to_owned(),
-                [key, name] if key.eq_ignore_ascii_case("mailbox") => self.names.resolve_script_name(name),
-                _ => return Err(usage()),
-            };
-        // A sync with a remembered source would remove the messages that the source no longer has.
-        let source = format!("import-{}", crate::time::unix_us());
-        self.for_users(
-            &["dsync", "sync", "--with", path, "--mailbox", &pattern, "--remember-as", &source],
-            &[],
-        )
     }
 }
 
@@ -254,10 +237,10 @@ fn script_rows(reply: &Value) -> Rows {
         .collect()
 }
 
-fn items(array: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -2,6 +2,7 @@
 //!
 //! Each call becomes one of Roost's own commands, whose JSON output is then reformatted.
 
+mod import;
 mod mail;
 mod print;
 

@@ -3,6 +3,7 @@
 mod encryption;
 mod mbox;
 mod objects;
+mod restore;
 mod retention;
 
 use std::process::Command;

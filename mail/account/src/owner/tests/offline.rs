@@ -12,7 +12,7 @@ use crate::api::{Expunge, FlagEdit, Request};
 use crate::inspect::offline::OfflineAccount;
 
 fn read(world: &World) -> Option<OfflineAccount> {
-    OfflineAccount::read(&world.fs, Path::new("/mail/ada"), &Default::default()).unwrap()
+    OfflineAccount::read(&world.fs, Path::new("/mail/ada"), &|_| Default::default()).unwrap()
 }
 
 fn offline_picture(world: &World) -> Picture {

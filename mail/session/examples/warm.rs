@@ -143,6 +143,7 @@ impl Account {
             configured: Vec::new(),
             quota: Arc::default(),
             cache: Some(Arc::new(FieldCache::new(Arc::clone(&fs), root.join("cache")))),
+            trusted_time: std::convert::identity,
             paging: None,
             fs: Arc::clone(&fs),
         };

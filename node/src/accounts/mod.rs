@@ -579,6 +579,7 @@ impl Account {
             configured: shared.configured.clone(),
             cache: Some(cache),
             paging: Some(paging),
+            trusted_time: time::trusted::limit,
         })
     }
 

@@ -40,12 +40,14 @@ impl ParsedQuery {
         if words.is_empty() {
             return Err(Failure::usage("a QUERY is missing: write search keys, or ALL"));
         }
-        let mut parser = Parser { words: words.iter().cloned().map(QueryToken::Typed).collect(), now_unix_s };
-        let mut keys = Vec::new();
-        while parser.split_next()? {
-            keys.push(parser.key(0)?);
-        }
-        Ok(all_of(keys))
+        Parser::new(words, now_unix_s).all_keys()
+    }
+
+    /// Whether the query has an age, such as `30d`, so that its result depends on the clock.
+    pub(crate) fn has_age(words: &[String]) -> Result<bool, Failure> {
+        let mut parser = Parser::new(words, crate::time::unix_s());
+        parser.all_keys()?;
+        Ok(parser.has_age)
     }
 
     /// Compiles the query for one mailbox. A mailbox condition that does not match becomes `Query::None`.
@@ -98,9 +100,22 @@ enum QueryToken {
 struct Parser {
     words: VecDeque<QueryToken>,
     now_unix_s: i64,
+    has_age: bool,
 }
 
 impl Parser {
+    fn new(words: &[String], now_unix_s: i64) -> Self {
+        Self { words: words.iter().cloned().map(QueryToken::Typed).collect(), now_unix_s, has_age: false }
+    }
+
+    fn all_keys(&mut self) -> Result<ParsedQuery, Failure> {
+        let mut keys = Vec::new();
+        while self.split_next()? {
+            keys.push(self.key(0)?);
+        }
+        Ok(all_of(keys))
+    }
+
     /// Splits the next argument into tokens. Returns `false` at the end of the input.
     fn split_next(&mut self) -> Result<bool, Failure> {
         while let Some(QueryToken::Typed(word)) = self.words.front() {
@@ -181,6 +196,7 @@ impl Parser {
             line.extend_from_slice(format!(" {{{}+}}\r\n", text.len()).as_bytes());
             line.extend_from_slice(text.as_bytes());
         }
+        self.has_age |= matches!(upper, "OLDER" | "YOUNGER");
         match upper {
             "EMAILID" | "KEYWORD" | "LARGER" | "MODSEQ" | "OLDER" | "SMALLER" | "THREADID" | "UID"
             | "UNKEYWORD" | "YOUNGER" => {
@@ -210,7 +226,10 @@ impl Parser {
 
     fn time_argument(&mut self, key: &str) -> Result<i64, Failure> {
         let typed = self.argument(key)?;
-        format::parse(&typed, self.now_unix_s).ok_or_else(|| invalid_date(key, &typed))
+        let time = format::parse(&typed, self.now_unix_s).ok_or_else(|| invalid_date(key, &typed))?;
+        // Unlike a date, an age means another time a second later.
+        self.has_age |= format::parse(&typed, self.now_unix_s + 1) != Some(time);
+        Ok(time)
     }
 }
 

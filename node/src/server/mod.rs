@@ -330,6 +330,7 @@ fn assemble(
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = storage_options::site_storage(&config, &keys)?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
+    time::trusted::resume(&*fs, &config.node.state_dir);
     let caches = config.node.state_dir.join("cache");
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
@@ -483,6 +484,11 @@ fn listen(
     let caches = running.config.node.state_dir.join("cache");
     tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
     tokio::spawn(time::watch_for_steps(ended.clone()));
+    tokio::spawn(time::trusted::record(
+        Arc::clone(&running.fs),
+        config.node.state_dir.clone(),
+        ended.clone(),
+    ));
     tokio::spawn(report::sample(Arc::clone(running), ended.clone()));
     if running.balances {
         let Services { directory, threads, .. } = &*running.services;

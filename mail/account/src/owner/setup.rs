@@ -10,6 +10,7 @@ use store::format::Format;
 use store::paths::Home;
 
 use crate::api::fencing::Fencing;
+use crate::api::now::Now;
 use crate::owner::ops::auto_create::ConfiguredMailbox;
 use crate::owner::replica::rollback::RollbackState;
 use crate::owner::state::paging::PagingOptions;
@@ -178,6 +179,8 @@ pub struct Setup {
     pub cache: Option<Arc<FieldCache>>,
     /// Paging options. Without them, the whole account stays in memory.
     pub paging: Option<PagingOptions>,
+    /// Removes from a reading of the wall clock the jumps that the node doubts ([`crate::owner::ops::expiry`]).
+    pub trusted_time: fn(Now) -> Now,
 }
 
 impl Setup {

@@ -33,6 +33,13 @@ impl ExpungeArgs {
 pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, Failure> {
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
     let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
+    if time::trusted::clock_lead().is_some() && ParsedQuery::has_age(&chosen.rest)? {
+        return Err(Failure::try_again(
+            "nothing was expunged: the query has an age, and this host's clock has jumped ahead. Correct the clock; \
+             if it is right, run `roost purge -A --trust-clock`",
+        ));
+    }
+
     for_each_account(context, chosen, |one| {
         let typed = typed.clone();
         async move { expunge(&one, &typed).await }.boxed()

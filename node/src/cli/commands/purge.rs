@@ -1,5 +1,7 @@
 //! `roost purge` reclaims the space of removed messages.
 
+use std::sync::Arc;
+
 use account::{Reply, Request};
 use clap::Args;
 use futures::FutureExt as _;
@@ -13,6 +15,7 @@ use crate::cli::select_users::{
     SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
 };
 use crate::cli::target::{CommandTarget, OutputShape};
+use crate::time::trusted;
 
 /// Reclaim the space of expunged messages in an mdbox or sdbox
 ///
@@ -26,6 +29,9 @@ pub(crate) struct PurgeArgs {
     whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
+    /// Confirm that the clock is right after a jump or a long outage, so that all mail expires by it again
+    #[arg(long)]
+    trust_clock: bool,
 }
 
 impl PurgeArgs {
@@ -42,6 +48,12 @@ impl PurgeArgs {
 
 pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Failure> {
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
+    if args.trust_clock {
+        let fs = Arc::clone(&context.running.fs);
+        let state_dir = context.running.config.node.state_dir.clone();
+        context.running.services.threads.run_command(move || trusted::confirm(&*fs, &state_dir)).await?;
+    }
+
     for_each_account(context, chosen, |one| {
         async move {
             let Freed { octets, waiting_octets, is_early } = purge(&one).await?;

@@ -5,6 +5,7 @@ mod mbox;
 mod objects;
 mod restore;
 mod retention;
+mod wrong_clock;
 
 use std::process::Command;
 

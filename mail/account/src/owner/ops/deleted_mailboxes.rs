@@ -40,11 +40,11 @@ type RestoredCopy = (EntryId, Arc<str>);
 impl Owner {
     /// The deleted mailboxes whose retention has not expired.
     pub(crate) fn retained_mailboxes(&self, now: Now) -> BTreeSet<MailboxId> {
+        let expiry = self.expiry_time(now);
+        let period = self.setup.limits.hold.max(self.setup.limits.retention);
         let deleted = self.image.deleted.iter();
         deleted
-            .filter(|(_, at_ms)| {
-                now.unix_ms() < self.retained_until_ms(**at_ms) || self.legal_hold().is_some()
-            })
+            .filter(|(_, at_ms)| expiry.is_within(**at_ms, period) || self.legal_hold().is_some())
             .map(|(id, _)| *id)
             .collect()
     }

@@ -5,6 +5,7 @@ pub(crate) mod append;
 pub mod auto_create;
 pub(crate) mod copy_move;
 pub mod deleted_mailboxes;
+pub mod expiry;
 pub(crate) mod expunge;
 pub(crate) mod flags;
 pub(crate) mod limits;

@@ -23,6 +23,7 @@ use crate::api::admin::ExpungedMail;
 use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::deleted_mailboxes::RetainedMessage;
+use crate::owner::ops::expiry::ExpiryTime;
 use crate::snapshot::{MailboxView, MessageView};
 
 /// The window over which removals are counted as one burst.
@@ -56,29 +57,34 @@ impl Owner {
         &self,
         now: Now,
     ) -> impl Iterator<Item = (EntryId, &ExpungedEntry, EntryHeader)> {
+        let expiry = self.expiry_time(now);
         let has_room = self.has_free_space();
         let held = self
             .image
             .expunged
             .iter()
-            .filter(move |(entry, gone)| self.is_within_retention(**entry, gone, now, has_room));
+            .filter(move |(entry, gone)| self.is_within_retention(**entry, gone, expiry, has_room));
         held.filter_map(|(entry, gone)| {
             Some((*entry, gone, self.image.state.entry(*entry)?.header().clone()))
         })
     }
 
-    fn is_within_retention(&self, entry: EntryId, gone: &ExpungedEntry, now: Now, has_space: bool) -> bool {
-        let hold_ms = u64::try_from(self.setup.limits.hold_expunged.as_millis()).unwrap_or(u64::MAX);
-        !gone.is_back
-            && (has_space && now.unix_ms() < gone.stamp.unix_ms().saturating_add(hold_ms)
-                || self.must_keep(entry, now))
+    fn is_within_retention(
+        &self,
+        entry: EntryId,
+        gone: &ExpungedEntry,
+        now: ExpiryTime,
+        has_space: bool,
+    ) -> bool {
+        let is_within = |period| now.is_within(gone.stamp.unix_ms(), period);
+        let is_held = has_space && is_within(self.setup.limits.hold_expunged);
+        !gone.is_back && (is_held || self.must_keep(entry, now))
     }
 
     fn is_retained(&self, entry: EntryId, now: Now) -> bool {
-        self.image
-            .expunged
-            .get(&entry)
-            .is_some_and(|gone| self.is_within_retention(entry, gone, now, self.has_free_space()))
+        self.image.expunged.get(&entry).is_some_and(|gone| {
+            self.is_within_retention(entry, gone, self.expiry_time(now), self.has_free_space())
+        })
     }
 
     pub(crate) fn has_free_space(&self) -> bool {
@@ -98,12 +104,13 @@ impl Owner {
 
     /// Releases the messages whose retention has expired, or all of them if the volume is full.
     pub(crate) fn expire_expunged(&mut self, now: Now) {
+        let expiry = self.expiry_time(now);
         let has_room = self.has_free_space();
         let over = self
             .image
             .expunged
             .iter()
-            .filter(|(entry, gone)| !self.is_within_retention(**entry, gone, now, has_room));
+            .filter(|(entry, gone)| !self.is_within_retention(**entry, gone, expiry, has_room));
         let over: Vec<_> = over.map(|(entry, gone)| (*entry, *gone)).collect();
         for (entry, gone) in over {
             self.image.expunged.remove(&entry);

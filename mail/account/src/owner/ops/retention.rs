@@ -2,6 +2,7 @@
 
 use model::{EntryId, wildcard};
 
+use crate::owner::ops::expiry::ExpiryTime;
 use crate::owner::{Now, OP_ENTRIES_MAX, Owner};
 use crate::snapshot::MailboxView;
 
@@ -15,7 +16,7 @@ impl Owner {
     }
 
     /// Whether the entry's body must not be destroyed. The save date counts, because a client chooses the internal date.
-    pub(crate) fn must_keep(&self, entry: EntryId, now: Now) -> bool {
+    pub(crate) fn must_keep(&self, entry: EntryId, ExpiryTime(now): ExpiryTime) -> bool {
         self.legal_hold().is_some()
             || !self.setup.limits.retention.is_zero()
                 && self.image.state.entry(entry).is_some_and(|known| {
@@ -31,6 +32,7 @@ impl Owner {
         if self.legal_hold().is_some() {
             return Some("it is under a legal hold; see `roost hold list`");
         }
+        let now = self.expiry_time(now);
         let is_retained = !self.setup.limits.retention.is_zero()
             && self.image.state.entries().any(|(entry, _)| self.must_keep(entry, now));
         is_retained.then_some("it has mail whose [[retention]] period has not ended")
@@ -57,9 +59,10 @@ impl Owner {
 
     /// Expunges some of the expired messages. Like Dovecot, it stops at a mailbox's first message that is too young.
     pub(crate) fn autoexpunge(&mut self, now: Now) {
+        let ExpiryTime(expiry) = self.expiry_time(now);
         let expired = self.expiring_mailboxes().flat_map(|(view, age)| {
             view.iter()
-                .take_while(move |message| message.save_date.saturating_add_unsigned(age) < now.unix_s())
+                .take_while(move |message| message.save_date.saturating_add_unsigned(age) < expiry.unix_s())
         });
         let entries: Vec<EntryId> = expired.map(|message| message.entry).take(OP_ENTRIES_MAX).collect();
         if !entries.is_empty() {

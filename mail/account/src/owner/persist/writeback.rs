@@ -597,7 +597,7 @@ impl Owner {
                 if let Some(pin) = self.log.pinned() {
                     self.image.spill(&self.setup, pin, CheckpointAuthor::Ours { has_space });
                 }
-                let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now.unix_us);
+                let now = SystemTime::UNIX_EPOCH + Duration::from_micros(self.expiry_time(now).0.unix_us);
                 self.log.trim(now, self.has_lagging_peer() && has_space);
                 Ok(())
             }

@@ -26,12 +26,15 @@ impl Owner {
         self.image.state.clock_mut().issue(borne_ms)
     }
 
-    /// The local time, capped at what peer sites accept. A peer clock from before the stamp epoch is clearly
-    /// wrong and is ignored.
+    /// The local time, capped at what peer sites accept.
     pub(crate) fn capped_now_ms(&self, now: Now) -> u64 {
+        self.peer_times_ms().map(|theirs| theirs.saturating_add(LEAD_MS_MAX)).fold(now.unix_ms(), u64::min)
+    }
+
+    /// The time at each peer site. A clock from before the stamp epoch is clearly wrong and is ignored.
+    pub(crate) fn peer_times_ms(&self) -> impl Iterator<Item = u64> {
         let times = (0..).map_while(SiteId::new).filter_map(|site| self.setup.sites.time_at(site));
-        let credible = times.filter(|theirs| *theirs > STAMP_EPOCH_UNIX_MS);
-        credible.map(|theirs| theirs.saturating_add(LEAD_MS_MAX)).fold(now.unix_ms(), u64::min)
+        times.filter(|theirs| *theirs > STAMP_EPOCH_UNIX_MS)
     }
 
     /// Advances the clock past a peer's stamp. A stamp that is too far ahead is rejected until the peer's

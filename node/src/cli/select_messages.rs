@@ -64,7 +64,7 @@ pub(crate) async fn expunged(context: &Context, one: &SelectedAccount) -> Result
     {
         return Err(Failure::new(
             Exit::NotFound,
-            "expunged messages are not kept here: mail.hold_expunged is \"0s\"",
+            "expunged messages are not kept here: mail.hold_expunged is \"0s\". If their files vanished here, try at another site",
         ));
     }
     Ok(mailboxes.into_iter().collect())

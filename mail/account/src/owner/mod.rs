@@ -233,6 +233,10 @@ impl Owner {
                 answers.push(Err(refused));
                 continue;
             }
+            if self.needs_recount(&request) {
+                answers.extend(self.finish_batch(now, std::mem::take(&mut decided)));
+                self.recount(now);
+            }
             decided.push(self.dispatch(now, request));
         }
         answers.extend(self.finish_batch(now, decided));

@@ -138,7 +138,9 @@ impl Owner {
         owner.restore_revived(now);
         owner.publish();
         owner.skip_earlier_recent();
+        owner.detect_copied_home();
         if let Some(loss) = loss {
+            owner.note_restored();
             owner.recover(now, loss)?;
         }
         owner.reconcile_store(now, is_new)?;

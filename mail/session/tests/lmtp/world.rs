@@ -298,6 +298,7 @@ impl World {
             scripts: Arc::default(),
             pending_uids: 0,
             pending_uid_usage: BTreeMap::new(),
+            missing_usage: BTreeMap::new(),
             shown: None,
             last_own: None,
             used_bytes: 0,

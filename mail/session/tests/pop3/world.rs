@@ -353,6 +353,7 @@ impl World {
             scripts: Arc::default(),
             pending_uids: 0,
             pending_uid_usage: Default::default(),
+            missing_usage: Default::default(),
             shown: None,
             last_own: None,
             used_bytes: 0,

@@ -5,6 +5,7 @@ mod mbox;
 mod objects;
 mod restore;
 mod retention;
+mod vanished_files;
 mod wrong_clock;
 
 use std::process::Command;

@@ -112,7 +112,7 @@ impl Owner {
     }
 
     /// Checks all limits. `replaced` is a message that the same request removes, with its mailbox.
-    fn check_append(
+    pub(super) fn check_append(
         &mut self,
         mailbox: MailboxId,
         append: &Append,

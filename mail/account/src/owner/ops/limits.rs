@@ -4,9 +4,9 @@ use std::collections::HashSet;
 
 use model::{Flag, MailboxId, MailboxName};
 
-use crate::api::Refused;
-use crate::owner::Owner;
+use crate::api::{Refused, Request};
 use crate::owner::ops::append::keywords;
+use crate::owner::{Now, Owner};
 use crate::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount};
 
 /// The state numbers every keyword that it has seen, and keeps the number when no message has the keyword any more.
@@ -26,14 +26,40 @@ impl Owner {
         }
         let (builder, state) = (&mut self.image.view_builder, &self.image.state);
         let mut used = builder.used();
+        let unconfirmed = self.scan.missed.keys().filter(|entry| !builder.pending.lost.contains(entry));
+        let mut missing = builder.usage_of(builder.pending.lost.iter().chain(unconfirmed));
         for name in quota.exempt_mailboxes() {
             if let Some(id) = builder.named(state, name).map(|named| named.id) {
                 let QuotaAmount { bytes, messages } = builder.used_in(state, id);
                 used = used.minus(bytes, messages);
+                missing.remove(&id);
             }
         }
+        for gone in missing.values() {
+            used = used.minus(gone.bytes, gone.messages);
+        }
+
         let name = if quota.mailboxes.is_empty() { None } else { builder.name_of(state, to) };
         quota.check(name.as_ref(), used, more, is_delivered)
+    }
+
+    /// Whether the quota would refuse new mail, although another program may have removed files since the last scan.
+    pub(crate) fn needs_recount(&mut self, request: &Request) -> bool {
+        let Request::Append(append) = request else { return false };
+        if self.setup.format.maildir().is_none() || !self.setup.quota.current().is_limited() {
+            return false;
+        }
+        let checked =
+            self.writable_mailbox(&append.mailbox).and_then(|id| self.check_append(id, append, None));
+        matches!(checked, Err(Refused::OverQuota { .. }))
+    }
+
+    pub(crate) fn recount(&mut self, now: Now) {
+        for refused in
+            self.commit(now, vec![Request::Observe { mailbox: None }]).into_iter().filter_map(Result::err)
+        {
+            self.log_failure("cannot scan for removed files; they still count towards the quota", &refused);
+        }
     }
 
     pub(crate) fn is_quota_exempt(&mut self, mailbox: MailboxId) -> bool {

@@ -5,7 +5,8 @@
 //!   message stays in the state without a mailbox, and the store keeps its body. It is invisible to clients
 //!   and uses no quota.
 //! - If the volume is full, the owner releases retained messages at its next check.
-//! - A legal hold or retention period ([`super::retention`]) overrides both limits.
+//! - A legal hold or retention period ([`super::retention`]) overrides both limits. So does the protection of
+//!   messages whose files vanished at another site (`recovery::inferred_removals`).
 //! - A restored message is a copy with a new UID. Clients have seen the old UID expunged (I8), and peer sites
 //!   may have dropped the entry.
 
@@ -24,6 +25,7 @@ use crate::api::now::Now;
 use crate::owner::Owner;
 use crate::owner::ops::deleted_mailboxes::RetainedMessage;
 use crate::owner::ops::expiry::ExpiryTime;
+use crate::owner::recovery::inferred_removals::vanished_flag;
 use crate::snapshot::{MailboxView, MessageView};
 
 /// The window over which removals are counted as one burst.
@@ -78,7 +80,8 @@ impl Owner {
     ) -> bool {
         let is_within = |period| now.is_within(gone.stamp.unix_ms(), period);
         let is_held = has_space && is_within(self.setup.limits.hold_expunged);
-        !gone.is_back && (is_held || self.must_keep(entry, now))
+        let is_last_copy = is_within(self.setup.limits.hold) && self.may_be_last_copy(entry);
+        !gone.is_back && (is_held || is_last_copy || self.must_keep(entry, now))
     }
 
     fn is_retained(&self, entry: EntryId, now: Now) -> bool {
@@ -204,8 +207,13 @@ impl Owner {
         self.check_message_limit(id, messages.len())?;
         let count = messages.len();
         let uids = self.assign_uids(id, count)?.with_validity().collect();
-        let (_, missing) =
-            self.restore_copies(now, id, messages, uids, &[Flag::System(SystemFlag::Deleted)])?;
+        let (_, missing) = self.restore_copies(
+            now,
+            id,
+            messages,
+            uids,
+            &[Flag::System(SystemFlag::Deleted), vanished_flag()],
+        )?;
         for entry in &missing {
             self.image.expunged.remove(entry);
         }

@@ -177,7 +177,8 @@ impl Owner {
     /// The number of messages whose bodies are pending or missing.
     pub fn absent_bodies(&self) -> usize {
         let pending = &self.image.view_builder.pending;
-        pending.without_body.len() + pending.lost.len()
+        let lost = pending.lost.iter().filter(|entry| self.image.state.place_of(**entry).is_some());
+        pending.without_body.len() + lost.count()
     }
 
     /// Whether the account is replicated to no other site.

@@ -654,6 +654,7 @@ impl Owner {
         if missing.is_empty() {
             return Ok(());
         }
+        self.protect_vanished(now, id, &missing)?;
         self.report_removed_files(id, &missing);
         // A power failure can also undo another program's removal.
         self.image.writeback.unsynced.insert(id);

@@ -294,6 +294,7 @@ impl Owner {
                 self.image.writeback.unsynced.extend(placing.from.iter().chain([&placing.mailbox]));
                 continue;
             };
+            self.scan.vanished.follow_move(&placing.from, placing.mailbox);
             placing.attempts = placing.attempts.saturating_add(error.is_not_found().into());
             self.note_io_error(&error);
             // The body will be placed when it arrives.

@@ -110,7 +110,12 @@ impl Owner {
             format!("message files were removed: {which}"),
             done,
         );
-        self.report_damage(healed.with_loss("these messages, unless that program has moved them"));
+        let lost = if self.has_no_peers() {
+            "these messages, unless that program has moved them"
+        } else {
+            "these messages, unless that program has moved them or you run `roost undelete` at another site within mail.hold"
+        };
+        self.report_damage(healed.with_loss(lost));
     }
 
     /// Reports messages that stay listed although their bodies are missing.

@@ -4,8 +4,8 @@
 //! the same, but must not be replicated as an expunge.
 //!
 //! Invariants:
-//! - Files are treated as lost rather than removed if their mailbox directory vanished, or if they amount to
-//!   a mass removal (R-L3G). External removals within one minute are added up.
+//! - Files are treated as lost rather than removed if their mailbox directory vanished or was restored, at a
+//!   standby, or if they amount to a mass removal (R-L3G). External removals within one minute are added up.
 //! - A message with a missing body stays visible with its UID and flags, so no client drops what may be the
 //!   last copy. The body is requested from peer sites like a pending one ([`crate::owner::state::pending`]).
 //! - This status is journaled for each message, and lasts until its body is back or it is removed.
@@ -38,7 +38,7 @@ pub(crate) struct VanishedFiles {
     /// The start of the window in which `removed` counts external removals.
     since_us: u64,
     removed: u64,
-    /// Non-empty mailboxes whose directories were missing and have been recreated.
+    /// Non-empty mailboxes whose directories have been recreated or restored, so that a missing file is no removal.
     emptied: BTreeSet<MailboxId>,
 }
 
@@ -53,6 +53,13 @@ impl VanishedFiles {
     /// Records that all missing bodies of this mailbox have been identified.
     pub(crate) fn mark_checked(&mut self, mailbox: MailboxId) {
         self.emptied.remove(&mailbox);
+    }
+
+    /// Extends the check to the destination of a file that is missing from a recreated directory.
+    pub(crate) fn follow_move(&mut self, from: &[MailboxId], to: MailboxId) {
+        if from.iter().any(|mailbox| self.emptied.contains(mailbox)) {
+            self.emptied.insert(to);
+        }
     }
 
     pub(crate) fn has_recreated(&self) -> bool {
@@ -75,7 +82,7 @@ impl Owner {
         let (lately, messages) =
             (self.scan.vanished.recent_removals(now), self.image.view_builder.used().messages);
         let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
-        let is_emptied = self.scan.vanished.emptied.contains(&id);
+        let is_emptied = self.scan.vanished.emptied.contains(&id) || self.setup.sites.is_standby();
         if !is_emptied && !is_mass(missing.len()) {
             self.scan.vanished.removed += missing.len() as u64;
             return Ok(missing);
@@ -138,7 +145,7 @@ impl Owner {
 
     /// The base names of missing messages that are in other mailboxes, for example because a script moved
     /// them.
-    fn found_elsewhere(
+    pub(super) fn found_elsewhere(
         &mut self,
         id: MailboxId,
         missing: &[MessageView],
@@ -285,6 +292,10 @@ impl Owner {
     /// Scans recreated directories for missing bodies, before those can be mistaken for removals.
     pub(crate) fn scan_recreated(&mut self, now: Now) {
         for id in self.scan.vanished.emptied.clone() {
+            // Only a listing ends the check, unless files are already waiting for a second look.
+            if !self.scan.missed.values().any(|(mailbox, _)| *mailbox == id) {
+                self.setup.format.observe_again(id);
+            }
             if self.image.view_builder.name_of(&self.image.state, id).is_none() {
                 self.scan.vanished.mark_checked(id);
             } else if let Err(refused) = self.rescan_mailbox(now, id, true) {
@@ -318,6 +329,7 @@ impl Owner {
         let shown = |entry: &&EntryId| self.image.visible(**entry).is_some();
         let entries: Vec<_> = self.image.view_builder.pending.lost.iter().filter(shown).copied().collect();
         if !entries.is_empty() {
+            self.mark_vanished(now, &entries);
             let stamp = self.stamp(now);
             self.issue_expunge(stamp, &entries);
         }

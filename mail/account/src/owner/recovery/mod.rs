@@ -2,6 +2,7 @@
 
 pub mod accept_loss;
 pub(crate) mod heal_log;
+pub(crate) mod inferred_removals;
 pub(crate) mod journal_loss;
 pub(crate) mod journal_repair;
 pub(crate) mod missing_bodies;

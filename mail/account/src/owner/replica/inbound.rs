@@ -234,6 +234,7 @@ impl Owner {
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         if !std::mem::replace(&mut self.replication.recovers_own_operations, true) {
+            self.note_restored();
             let (file, wrong) = (self.setup.home.journal(), "this site had lost changes of its own");
             self.report_damage(Healed::new(
                 DamageKind::Backup,

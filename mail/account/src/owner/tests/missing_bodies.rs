@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::external::rescan;
-use super::sites::{Pair, SimSite};
+use super::sites::{Pair, SimSite, send_state};
 use super::world::*;
 use crate::api::admin::{Restore, Restored};
 use crate::api::fencing::Volume;
@@ -171,6 +171,25 @@ fn lost_files_are_fetched_from_the_peer_and_not_expunged_there() {
     assert_eq!(pair.agree(), before);
     let SimSite { world, owner, .. } = &mut pair.a;
     assert_eq!(restored(world, owner.as_mut().unwrap(), Restore::Lost), BTreeMap::new());
+}
+
+#[test]
+fn a_vanished_file_that_a_merged_state_reports_is_retained_for_the_hold() {
+    let mut pair = Pair::new(Volume::Private);
+    let sent = pair.a.world.deliver("only", 1);
+    pair.a.run(sent);
+    pair.agree();
+
+    let SimSite { world, owner, .. } = &mut pair.a;
+    rescan(world, owner.as_mut().unwrap());
+    take_away(world, "new", 1);
+    rescan(world, owner.as_mut().unwrap());
+    send_state(&mut pair.a, &mut pair.b);
+
+    for (days, retained) in [(6, 1), (8, 0)] {
+        let now = crate::Now { unix_us: pair.b.world.now.unix_us + days * 86_400_000_000 };
+        assert_eq!(pair.b.owner().retained_expunged(now).count(), retained, "after {days} days");
+    }
 }
 
 /// Corrupts the first message in each storage file.

@@ -119,6 +119,7 @@ impl Guest {
             last_own: whole.last_own,
             pending_uids: 0,
             pending_uid_usage: std::collections::BTreeMap::new(),
+            missing_usage: std::collections::BTreeMap::new(),
             shown: None,
         })
     }

@@ -3,14 +3,15 @@
 //! Records mark the mailboxes, subscriptions, metadata, scripts and ACLs that they change. Only those are
 //! recomputed, so the cost of a commit does not grow with the number of mailboxes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::{AccountState, Epoch, MailboxId, MailboxName, ModSeq, Op};
+use model::{AccountState, EntryId, Epoch, MailboxId, MailboxName, ModSeq, Op};
 
 use super::{ViewBuilder, uid_next};
 use crate::snapshot::acl::AccessLists;
 use crate::snapshot::metadata::Metadata;
+use crate::snapshot::quota::QuotaAmount;
 use crate::snapshot::scripts::Scripts;
 use crate::snapshot::{MailboxEntry, Snapshot, VisibleVersion};
 
@@ -103,11 +104,25 @@ impl ViewBuilder {
             last_own: state.version().last_of(state.clock().site()),
             pending_uids: self.pending.without_uid.len(),
             pending_uid_usage: self.pending.without_uid.amounts().clone(),
+            missing_usage: self.usage_of(&self.pending.lost),
             shown: self
                 .pending
                 .is_complete(state)
                 .then(|| VisibleVersion { modseq, seen: state.version().clone() }),
         })
+    }
+
+    /// The usage of those entries that are visible, by mailbox.
+    pub(crate) fn usage_of<'a>(
+        &self,
+        entries: impl IntoIterator<Item = &'a EntryId>,
+    ) -> BTreeMap<MailboxId, QuotaAmount> {
+        let mut usage: BTreeMap<MailboxId, QuotaAmount> = BTreeMap::new();
+        for (mailbox, message) in entries.into_iter().filter_map(|entry| self.visible(*entry)) {
+            let sum = usage.entry(mailbox).or_default();
+            *sum = sum.plus(QuotaAmount { bytes: message.wire_size, messages: 1 });
+        }
+        usage
     }
 
     fn publish_mailboxes(&mut self, state: &AccountState) {

@@ -1,0 +1,107 @@
+//! Maildir files that vanish cost neither the other site's copies nor new mail.
+
+use super::*;
+use crate::node::eventually;
+use crate::pair::{Pair, pair};
+
+fn append(node: &Node, subject: &str, count: usize) {
+    let mut client = Session::login(&imap(node));
+    for number in 0..count {
+        let text = format!("Subject: {subject}\r\n\r\n{subject} {number}\r\n");
+        client.append("INBOX", "", "02-Jan-2026 03:04:05 +0000", &text);
+    }
+}
+
+fn remove_files(node: &Node, subject: &str) {
+    shell(node, &format!("grep -rl 'Subject: {subject}' {HOME}/Maildir | xargs rm"));
+}
+
+fn wait_for_readable(node: &Node, count: usize) {
+    eventually(&format!("{count} messages are readable"), || {
+        let fetched = node.roost(&["fetch", ADA, "text", "all"]);
+        (fetched.code == 0 && fetched.stdout.matches("Subject: ").count() == count).then_some(())
+    });
+}
+
+/// Restores site a from a backup that skipped three files. `later` messages arrive after the backup.
+fn check_incomplete_backup(later: usize, after_copy: &str) {
+    let Pair { a, b, .. } = &mut pair([("", ""); 2]);
+    append(a, "skipped", 3);
+    append(a, "copied", 1);
+    wait_for_readable(b, 4);
+    a.stop();
+    shell(a, "mkdir backup && cp -a mail state backup");
+
+    a.start_again();
+    append(a, "later", later);
+    wait_for_readable(b, 4 + later);
+    a.stop();
+    shell(a, &format!("rm -r mail state && cp -a backup/* . && {after_copy}"));
+    remove_files(a, "skipped");
+
+    a.start_again();
+    a.wait_for_peers(true);
+    assert!(a.count_in("INBOX") >= 4, "{}", a.log());
+    wait_for_readable(a, 4 + later);
+    assert_eq!(b.count_in("INBOX"), 4 + later);
+    a.roost(&["verify", ADA]).ok();
+
+    // Once the restore is complete, other programs can remove mail again.
+    a.stop();
+    remove_files(a, "copied");
+    a.start_again();
+    wait_for_readable(a, 3 + later);
+}
+
+#[test]
+fn files_that_an_outdated_backup_lacks_are_fetched_from_the_peer() {
+    check_incomplete_backup(2, "find mail -type d -exec touch {} +");
+}
+
+#[test]
+fn files_that_a_backup_with_the_whole_journal_lacks_are_fetched_from_the_peer() {
+    check_incomplete_backup(0, "true");
+}
+
+#[test]
+fn a_peer_retains_only_the_mail_that_was_expunged_for_a_vanished_file() {
+    let standby = [("", "mode = \"standby\"\n"), ("standby = true\n", "")];
+    for (settings, format) in [([("", ""); 2], "mdbox"), (standby, "maildir")] {
+        let Pair { a, b, .. } = &mut pair(settings);
+        configure(b, &format!("format = \"{format}\""));
+        append(a, "vanishing", 7);
+        append(a, "unwanted", 1);
+        wait_for_readable(b, 8);
+
+        a.roost(&["expunge", ADA, "subject", "unwanted"]).ok();
+        a.stop();
+        remove_files(a, "vanishing");
+        a.start_again();
+        wait_for_readable(a, 0);
+        wait_for_readable(b, 0);
+        b.restart_adding("");
+
+        a.roost(&["undelete", ADA, "all"]).fails(68);
+        assert_eq!(b.roost(&["undelete", ADA, "all"]).ok(), "7 are back\n");
+        wait_for_readable(b, 7);
+        assert!(!b.roost(&["fetch", ADA, "flags", "all"]).ok().contains("Vanished"));
+        wait_for_readable(a, 7);
+    }
+}
+
+#[test]
+fn messages_without_files_use_no_quota() {
+    let mut node = Node::start();
+    node.restart_adding("[quota]\nmessages = 112\n");
+    append(&node, "old", 110);
+    append(&node, "recent", 2);
+    assert!(node.deliver_to(ADA, "refused").starts_with("552 "));
+
+    node.stop();
+    remove_files(&node, "old");
+    node.start_again();
+    let reply = node.deliver_to(ADA, "accepted");
+    assert!(reply.starts_with("250 "), "{reply}");
+    assert_eq!(node.roost(&["quota", "get", ADA, "--json"]).json()["messages"]["used"], 3);
+    assert_eq!(node.count_in("INBOX"), 113);
+}

@@ -17,6 +17,7 @@ pub mod read_only;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded;
 pub mod spool;
+pub mod strays;
 mod text;
 pub mod transform;
 pub mod volume_io;

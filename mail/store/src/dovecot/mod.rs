@@ -43,7 +43,8 @@ pub use guids::Guids;
 pub(crate) use legacy::names;
 pub use legacy::{DamagedMessage, Layout, LegacyMailbox, LegacyMessage, LegacyStore, Location, StoreKind};
 pub use maildirsize::MaildirQuota;
-pub use mbox::{MboxCursor, MboxFile, MboxMessage, MboxScan, MboxStore, Zone, read_mbox};
+pub(crate) use mbox::may_be_mail;
+pub use mbox::{MboxCursor, MboxFile, MboxFingerprint, MboxMessage, MboxScan, MboxStore, Zone, read_mbox};
 pub use scripts::{LegacyScripts, ScriptPaths, legacy_scripts};
 
 use crate::format::maildir::lists::read_subscriptions;

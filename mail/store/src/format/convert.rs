@@ -3,6 +3,7 @@
 //! New messages go into the current store. The former stores are only read. A message leaves them when the owner
 //! journals a new base for it, and their files are removed once no message needs them.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -201,4 +202,12 @@ impl FormerStores {
             };
         store.stage(mailbox, base, source).and_then(|()| store.sync_staged(&[mailbox]))
     }
+}
+
+/// The converted Maildir files that other programs named, or `None` if this home was never converted.
+pub fn converted_names(fs: &dyn Fs, home: &Home) -> Result<Option<HashSet<String>>> {
+    if !fs.exists(&home.roost_dir().join(MARKER))? {
+        return Ok(None);
+    }
+    Ok(Some(read_marker(fs, home)?.lines().map(str::to_owned).collect()))
 }

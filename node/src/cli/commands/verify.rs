@@ -249,6 +249,7 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
         | Problem::NeverHere { .. }
         | Problem::Removed { .. }
         | Problem::Unlisted { .. }
+        | Problem::LeftOut { .. }
         | Problem::Healed { .. }
         | Problem::Journal { .. } => None,
     }
@@ -319,6 +320,7 @@ fn describe_problem(problem: &Problem) -> String {
             )
         }
         Problem::Orphan { mailbox, base } => format!("{mailbox}: the file {base} is no message"),
+        Problem::LeftOut { file, why } => format!("{file} may hold mail that was not taken in: {why}"),
         Problem::Healed { what } => format!("put right: {what}"),
         Problem::Journal { what } => format!("the journal: {what}"),
     }

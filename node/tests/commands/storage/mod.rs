@@ -1,6 +1,7 @@
 //! Compression, encryption, object storage, mbox and retention on running nodes.
 
 mod encryption;
+mod left_out;
 mod mbox;
 mod objects;
 mod restore;

@@ -22,6 +22,7 @@ use crate::api::Request;
 use crate::api::fencing::Volume;
 use crate::api::now::Now;
 use crate::owner::Owner;
+use crate::owner::admin::left_out::LeftOutCheck;
 use crate::owner::admin::verify_progress::VerifyProgress;
 use crate::owner::open::LoadedAccount;
 use crate::owner::setup::Setup;
@@ -62,6 +63,8 @@ pub enum Problem {
     Healed { what: String },
     /// Replaying the journal does not reproduce the current snapshot.
     Journal { what: String },
+    /// A file or directory may hold mail that the account lacks.
+    LeftOut { file: String, why: String },
 }
 
 /// A verification whose bodies are still to be read.
@@ -79,6 +82,7 @@ pub struct BodyVerifier {
     saved_progress: VerifyProgress,
     /// True if the current mailbox has a problem, so that the saved progress must not pass it.
     is_stuck: bool,
+    left_out: LeftOutCheck,
 }
 
 impl BodyVerifier {
@@ -138,7 +142,9 @@ impl BodyVerifier {
     /// Completes the result against the current snapshot. A message with a problem is read again if it has
     /// moved, and ignored if it was removed.
     pub fn finish(self, shown: &Snapshot) -> Verified {
-        let Self { mut verified, found, format, .. } = self;
+        let Self { mut verified, found, format, left_out, .. } = self;
+        verified.problems.extend(left_out.run(shown));
+
         let mut wrong: HashMap<EntryId, Problem> = found.into_iter().collect();
         if wrong.is_empty() {
             return verified;
@@ -171,6 +177,7 @@ impl Problem {
             | Self::Spoilt { .. }
             | Self::Removed { .. }
             | Self::Unlisted { .. }
+            | Self::LeftOut { .. }
             | Self::Healed { .. }
             | Self::Journal { .. } => true,
         }
@@ -227,6 +234,7 @@ impl Owner {
             next: (0, 0),
             saved_progress: VerifyProgress::new(now.unix_s()),
             is_stuck: false,
+            left_out: self.left_out_check(),
         }
     }
 

@@ -97,16 +97,24 @@ impl Owner {
             .state
             .metadata_value(&self.cursor_key(file))
             .and_then(|value| options().deserialize(value).ok());
+        if let Some(cursor) = &cursor
+            && !self.has_all_fingerprints(file)
+            && let Some(earlier) = file.fingerprints_before(&*self.setup.fs, cursor).map_err(refused)?
+        {
+            self.record_fingerprints(now, file, earlier);
+        }
+
         let scan = match store.scan(&*self.setup.fs, file, cursor.as_ref(), now.unix_s()) {
             Err(error) if error.source.kind() == std::io::ErrorKind::WouldBlock => None,
             scan => scan.map_err(refused)?,
         };
         let Some(scan) = scan.filter(|scan| Some(&scan.cursor) != cursor.as_ref()) else { return Ok(()) };
         let messages = examine_all(&scan)?;
-        // In a rewritten file, new mail follows the last message that was taken in.
-        let last = messages
-            .iter()
-            .position(|(_, found)| !scan.is_continuation && Some(found.content) == scan.cursor.last);
+
+        // Without fingerprints, the new mail in a rewritten file is what follows the last message that was taken in.
+        let must_guess = !scan.is_continuation && !self.has_all_fingerprints(file);
+        let last =
+            messages.iter().position(|(_, found)| must_guess && Some(found.content) == scan.cursor.last);
         let view = self.snapshot.by_name(&file.name).and_then(|entry| entry.view.as_ref());
         let compared = if scan.is_continuation { messages.len() + BATCH_MESSAGES } else { usize::MAX };
         let known: HashSet<(ContentId, i64)> = view
@@ -116,15 +124,33 @@ impl Owner {
             .collect();
         let mut new = messages[last.map_or(0, |last| last + 1)..].to_vec();
         new.retain(|(message, found)| !known.contains(&(found.content, message.internal_date)));
+        if !scan.is_continuation {
+            let taken = self.taken_from(file);
+            new.retain(|(message, _)| {
+                scan.fingerprints.get(&message.extent.offset).is_none_or(|its| !taken.contains(its))
+            });
+        }
+
         if !new.is_empty() {
             if matches!(self.writable_mailbox(&file.name), Err(Refused::NoMailbox(_))) {
-                self.create(now, &file.name, None)?;
+                self.create_for_mbox(now, file)?;
                 self.commit_now(now)?;
             }
             let id = self.writable_mailbox(&file.name)?;
             self.copy_from_mbox(now, id, &scan, &new, None)?;
         }
         self.record_cursor(now, file, &scan, &messages);
+        Ok(())
+    }
+
+    fn create_for_mbox(&mut self, now: Now, file: &MboxFile) -> Result<(), Refused> {
+        if self.setup.format.check_name(&file.name).is_ok() {
+            return self.create(now, &file.name, None).map(drop);
+        }
+        // A client cannot create `old.gz` in a Maildir, but an adopted mailbox can have any name.
+        self.check_mailboxes(1)?;
+        let id = self.claim_found(now, &FoundMailbox { name: file.name.clone(), id: None }, None)?;
+        self.finish_adoption(now, id);
         Ok(())
     }
 
@@ -181,7 +207,7 @@ impl Owner {
         Ok(())
     }
 
-    fn cursor_key(&self, file: &MboxFile) -> String {
+    pub(super) fn cursor_key(&self, file: &MboxFile) -> String {
         format!("/private/vendor/roost/mbox/{}/{}", self.setup.site, file.name)
     }
 
@@ -202,5 +228,6 @@ impl Owner {
                 value: options().serialize(&cursor).ok(),
             },
         );
+        self.record_fingerprints(now, file, scan.fingerprints.values().copied().collect());
     }
 }

@@ -7,3 +7,4 @@ pub(crate) mod legacy_damage;
 pub mod legacy_metadata;
 pub(crate) mod legacy_modseq;
 mod mbox;
+mod mbox_fingerprints;

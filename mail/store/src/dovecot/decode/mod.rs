@@ -5,6 +5,7 @@
 //! - Reading a range of a compressed body also decompresses everything before it, unless the read continues
 //!   the previous one. Memory use is bounded by the compression window.
 
+use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -74,6 +75,17 @@ impl DecodedMessage {
     /// Like [`Self::sniff`], for the first bytes of a file.
     pub(crate) fn sniff_start(start: &[u8]) -> (bool, bool) {
         (start.starts_with(crypt::MAGIC), CompressionFormat::of(start).is_some())
+    }
+
+    /// Returns up to `limit` bytes from the start of a compressed file, or nothing if it is not compressed.
+    pub(crate) fn decompress_start(file: Arc<dyn File>, limit: usize) -> Result<Vec<u8>> {
+        let mut start = Vec::new();
+        if let Some(packing) = CompressionFormat::of(&read_at(&*file, 0, MAGIC_BYTES_MAX)?) {
+            let stored = StoredRange { length: file.metadata()?.length, file, offset: 0 };
+            let read = unpack(&stored, packing)?.stream.take(limit as u64).read_to_end(&mut start);
+            read.map_err(|error| Error::new("decompress", stored.file.path(), error))?;
+        }
+        Ok(start)
     }
 
     /// Opens a range in which Roost stored a message of `size` bytes.

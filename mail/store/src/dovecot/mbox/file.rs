@@ -2,13 +2,16 @@
 //!
 //! Invariants:
 //! - A message starts with a line `From SENDER DATE`, at the start of the file or after an empty line.
-//!   `Content-Length` is trusted only if it points to a message boundary.
+//!   Elsewhere in a body, a header field must follow that line.
+//! - `Content-Length` is trusted only if it points to a message boundary.
 //! - Memory use is bounded by the longest header, which is limited to [`HEADER_BYTES_MAX`].
 
 use message::date;
 use message::wire::WireSizeCounter;
 use model::{Keyword, SystemFlag, SystemFlags};
 use nfs_compat::{File, Result};
+
+use crate::dovecot::dbox::read_at;
 
 const READ_BYTES: usize = 256 << 10;
 /// Header data beyond this size is treated as body text.
@@ -22,7 +25,15 @@ pub(crate) const STATUS_LETTERS: [(char, SystemFlag); 4] = [
     ('D', SystemFlag::Deleted),
     ('T', SystemFlag::Draft),
 ];
+/// Fields that mail readers add or change when they rewrite a file.
+const READER_FIELDS: [&[u8]; 5] = [b"lines:", b"x-label:", b"x-uidl:", b"x-mozilla-", b"x-evolution:"];
+const BOM: &[u8] = b"\xef\xbb\xbf";
+/// How much is read to see whether a header follows a line.
+const PEEK_BYTES: usize = 2048;
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+
+/// Identifies a message in a file, also after a mail reader has rewritten it. It is stored in the journal.
+pub type MboxFingerprint = [u8; 12];
 
 /// A message's position in the file and the metadata from its header.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +47,9 @@ pub(super) struct MboxEntry {
     /// Size of the message itself with the stored line endings. `wire_size` is the size with CRLF.
     pub(super) size: u64,
     pub(super) wire_size: u64,
+    pub(super) fingerprint: MboxFingerprint,
+    /// The offset of a line that may start another message, but is no valid separator.
+    pub(super) doubtful_line: Option<u64>,
 }
 
 /// The arrival time from the `From` line, in UNIX seconds. It is local time if the line has no zone.
@@ -70,15 +84,26 @@ pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<Mbo
     let mut open: Option<PartialEntry> = None;
     let mut follows_blank = true;
     while let Some(line) = lines.next()? {
-        let may_begin =
-            follows_blank && line.is_start && open.as_ref().is_none_or(|open| line.at >= open.ends_at);
-        if let Some(sent) = may_begin.then(|| parse_from_line(line.octets)).flatten() {
-            letters.extend(open.take().map(PartialEntry::end));
-            open = Some(PartialEntry::new(line.at, line.octets.len(), sent));
-            follows_blank = false;
-            continue;
+        let may_begin = line.is_start && open.as_ref().is_none_or(|open| line.at >= open.ends_at);
+        let text = if line.at == 0 { without_bom(line.octets) } else { line.octets };
+        if may_begin && text.starts_with(b"From ") {
+            let following = || read_at(file, line.at + line.octets.len() as u64, PEEK_BYTES);
+            let is_in_body = open.as_ref().is_some_and(|open| open.header.is_none());
+            if let Some(sent) = parse_from_line(text)
+                && (follows_blank || is_in_body && leading_fields(&following()?).next().is_some())
+            {
+                letters.extend(open.take().map(PartialEntry::end));
+                open = Some(PartialEntry::new(line.at, line.octets.len(), sent));
+                follows_blank = false;
+                continue;
+            }
+            if let Some(open) = &mut open
+                && is_mail_header(&following()?)
+            {
+                open.entry.doubtful_line.get_or_insert(line.at);
+            }
         }
-        if open.is_none() && from > 0 && is_blank(line.octets) {
+        if open.is_none() && text.trim_ascii().is_empty() {
             continue;
         }
         let Some(open) = &mut open else { return Ok(None) };
@@ -93,7 +118,7 @@ pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<Mbo
 /// there. The header includes the final empty line and excludes internal fields.
 pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>> {
     let mut lines = Lines::new(file, at);
-    if lines.next()?.and_then(|line| parse_from_line(line.octets)).is_none() {
+    if lines.next()?.and_then(|line| parse_from_line(without_bom(line.octets))).is_none() {
         return Ok(None);
     }
     let mut header = Vec::new();
@@ -118,6 +143,7 @@ struct PartialEntry {
     /// `None` once the parser has reached the body.
     header: Option<Vec<u8>>,
     counter: WireSizeCounter,
+    fingerprint: blake3::Hasher,
     /// A buffered empty line. It belongs to the message only if more of the message follows.
     held: Vec<u8>,
     /// The earliest offset at which the message can end, from `Content-Length`.
@@ -131,6 +157,7 @@ impl PartialEntry {
             entry,
             header: Some(Vec::new()),
             counter: WireSizeCounter::default(),
+            fingerprint: blake3::Hasher::new(),
             held: Vec::new(),
             ends_at: 0,
         }
@@ -139,6 +166,7 @@ impl PartialEntry {
     fn push_line(&mut self, file: &dyn File, line: &Line<'_>) -> Result<()> {
         let is_blank = line.is_start && is_blank(line.octets);
         let Some(header) = &mut self.header else {
+            self.fingerprint.update(line.octets.trim_ascii_end());
             let held = std::mem::take(&mut self.held);
             self.count(&held);
             if is_blank && line.at >= self.ends_at {
@@ -172,6 +200,12 @@ impl PartialEntry {
         self.entry.stored += (header.len() - shown.len()) as u64;
         self.entry.notes = notes;
         self.count(&shown);
+
+        for line in shown.to_ascii_lowercase().split(|byte| *byte == b'\n') {
+            if !READER_FIELDS.iter().any(|name| line.starts_with(name)) {
+                self.fingerprint.update(line.trim_ascii_end());
+            }
+        }
     }
 
     fn count(&mut self, octets: &[u8]) {
@@ -182,6 +216,8 @@ impl PartialEntry {
 
     fn end(mut self) -> MboxEntry {
         self.end_header();
+        self.fingerprint.update(&self.entry.sent.unix_s.to_le_bytes());
+        self.fingerprint.finalize_xof().fill(&mut self.entry.fingerprint);
         MboxEntry { wire_size: self.counter.size(), ..self.entry }
     }
 }
@@ -201,16 +237,57 @@ fn is_blank(line: &[u8]) -> bool {
     matches!(line, b"\n" | b"\r\n")
 }
 
+fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix(BOM).unwrap_or(text)
+}
+
+/// The names of the header fields with which `text` starts.
+fn leading_fields(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let lines = text.split(|byte| *byte == b'\n').filter(|line| !matches!(line.first(), Some(b' ' | b'\t')));
+    lines.map_while(|line| {
+        let name = &line[..memchr::memchr(b':', line)?];
+        (!name.is_empty() && name.iter().all(u8::is_ascii_graphic)).then_some(name)
+    })
+}
+
+fn is_mail_header(text: &[u8]) -> bool {
+    const TYPICAL: [&[u8]; 6] = [b"from", b"to", b"subject", b"received", b"return-path", b"message-id"];
+    leading_fields(text).any(|name| TYPICAL.iter().any(|typical| name.eq_ignore_ascii_case(typical)))
+}
+
+pub(super) fn starts_like_mbox(start: &[u8]) -> bool {
+    without_bom(start).trim_ascii_start().starts_with(b"From ")
+}
+
+/// Whether the start of a file resembles a message or an mbox, even a damaged one.
+pub(super) fn resembles_mail(start: &[u8]) -> bool {
+    // Drop byte order marks, the zeros of UTF-16, and the separators of MMDF.
+    let text: Vec<u8> = start.iter().copied().filter(|byte| (2..0x80).contains(byte)).collect();
+    let is_separator =
+        |at: usize| text[at..].split(|byte| *byte == b'\n').next().and_then(parse_from_line).is_some();
+    starts_like_mbox(&text)
+        || is_mail_header(text.trim_ascii_start())
+        || memchr::memmem::find_iter(&text, b"From ").any(is_separator)
+}
+
 /// Parses a line such as `From ada@example.org Tue Nov 24 08:00:00 2026`. An optional zone may precede or
-/// follow the year.
+/// follow the year. Some exports write the date as in a header: `Tue, 24 Nov 2026 08:00:00 GMT`.
 fn parse_from_line(line: &[u8]) -> Option<FromLineDate> {
     // The sender of spam is not always valid UTF-8.
     let line = String::from_utf8_lossy(line.strip_prefix(b"From ")?);
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
-    let at = words.iter().rposition(|word| DAYS.contains(word))?;
-    let [month, day, time, rest @ ..] = &words[at + 1..] else { return None };
+    let is_weekday =
+        |word: &&str| DAYS.iter().any(|day| day.eq_ignore_ascii_case(word.trim_end_matches(',')));
+    let at = words.iter().rposition(is_weekday)?;
     let is_year = |word: &&&str| word.len() == 4 && word.bytes().all(|byte| byte.is_ascii_digit());
-    let year = rest.iter().find(is_year)?;
+    let (day, month, year, time, rest) = match &words[at + 1..] {
+        // Prose such as "From Mon 2 Mar 2026 10:00 on" has no sender.
+        [day, month, year, time, rest @ ..] if at == 1 && is_year(&year) && time.contains(':') => {
+            (day, month, year, time, rest)
+        }
+        [month, day, time, rest @ ..] => (day, month, rest.iter().find(is_year)?, time, rest),
+        _ => return None,
+    };
     let is_zone = |word: &&&str| word.starts_with(['+', '-']) || matches!(**word, "GMT" | "UTC" | "UT");
     let zone = rest.iter().find(is_zone);
     let text = format!("{day} {month} {year} {time} {}", zone.unwrap_or(&"+0000"));

@@ -22,9 +22,11 @@ use super::tree::NameAllocator;
 use crate::format::maildir::lists::parse_subscriptions;
 use file::{FromLineDate, ImapBase, MboxEntry};
 
+mod compressed;
 pub(super) mod file;
 mod served;
 
+pub use file::MboxFingerprint;
 pub use served::{MboxCursor, MboxFile, MboxScan, MboxStore};
 
 /// Deeper than any valid name. Stops symlink cycles.
@@ -53,6 +55,11 @@ pub fn read_mbox(fs: &dyn Fs, path: &Path, zone: Zone<'_>) -> Result<Option<Lega
     }
     let subscriptions = subscriptions(fs, path, &mailboxes)?;
     Ok(Some(LegacyStore { root: path.to_owned(), mailboxes, subscriptions, damage: damage.into_reports() }))
+}
+
+/// Whether a file resembles a message or an mbox, in any compression.
+pub(crate) fn may_be_mail(file: &Arc<dyn File>) -> Result<bool> {
+    Ok(file::resembles_mail(&compressed::plain_start(file)?))
 }
 
 /// An entry in a directory of mailboxes.
@@ -131,11 +138,15 @@ impl MboxReader<'_> {
 
     /// Returns `None` if the file is not an mbox. An empty file is an empty mailbox.
     fn mailbox(&mut self, name: MailboxName, below: &str) -> Result<Option<LegacyMailbox>> {
-        let file = self.fs.open(&at(self.root, below))?;
+        let file: Arc<dyn File> = self.fs.open(&at(self.root, below))?.into();
         let Some(letters) = file::scan_messages(&*file, 0)? else {
-            let mut first = [0; 5];
-            if file.read_at(&mut first, 0)? == 5 && &first == b"From " {
-                self.damage.report(below, "the first line is not a valid From line; left out");
+            if may_be_mail(&file)? {
+                let why = if compressed::is_compressed(&*file)? {
+                    "it has to be decompressed before it can be copied; left out"
+                } else {
+                    "the first line is not a valid From line; left out"
+                };
+                self.damage.report(below, why);
             }
             return Ok(None);
         };

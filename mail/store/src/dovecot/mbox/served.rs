@@ -4,6 +4,7 @@
 //! - A file is read under shared fcntl and flock locks, and not while it has a dot lock.
 //! - A new message is complete once an empty line follows it, or the file has not changed for a minute.
 
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -13,8 +14,8 @@ use nfs_compat::{EntryKind, File, Fs, Metadata, Result};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    DamageLog, LEVELS_MAX, LegacyMailbox, LegacyMessage, MboxMessage, MboxReader, NameAllocator, file,
-    is_mailbox_name,
+    DamageLog, LEVELS_MAX, LegacyMailbox, LegacyMessage, MboxFingerprint, MboxMessage, MboxReader,
+    NameAllocator, compressed, file, is_mailbox_name, may_be_mail,
 };
 use crate::body::Body;
 use crate::dovecot::dbox::read_at;
@@ -62,6 +63,8 @@ pub struct MboxScan {
     /// False if the scan started at the beginning of the file, because there was no valid cursor.
     pub is_continuation: bool,
     pub cursor: MboxCursor,
+    /// By the offset of the message.
+    pub fingerprints: BTreeMap<u64, MboxFingerprint>,
 }
 
 impl MboxStore {
@@ -108,7 +111,7 @@ impl MboxStore {
             .files(fs)?
             .into_iter()
             .map(|file| file.path)
-            .filter(|path| fs.read(path, 5).is_ok_and(|start| start == b"From "))
+            .filter(|path| fs.open(path).and_then(|file| is_mbox(&file.into())).unwrap_or(false))
             .collect())
     }
 
@@ -139,6 +142,9 @@ impl MboxStore {
         {
             return Err(locked(&at.path));
         }
+        if compressed::is_compressed(&*file)? {
+            return self.scan_compressed(fs, at, &file, before);
+        }
         let appended = match cursor {
             Some(cursor) if tail(&*file, cursor.offset)? == cursor.tail => {
                 file::scan_messages(&*file, cursor.offset)?
@@ -165,18 +171,95 @@ impl MboxStore {
         if file.metadata()?.length != before.length {
             return Err(locked(&at.path));
         }
-        let mut reader =
-            MboxReader { fs, root: &self.root, zone: &self.local_to_unix, damage: &mut DamageLog::default() };
         if cursor.is_some_and(|cursor| is_continuation && cursor.offset > 0) {
             // A sender can write the fields that hold flags and UIDs.
             entries.iter_mut().for_each(|entry| entry.notes = Default::default());
         }
-        Ok(Some(MboxScan {
-            mailbox: reader.with_uids(at.name.clone(), &at.below, &entries)?,
+        Ok(Some(MboxScan { is_continuation, ..self.assemble(fs, at, file, &entries, next)? }))
+    }
+
+    /// A compressed file is always read whole. Its cursor only shows whether it has changed.
+    fn scan_compressed(
+        &self,
+        fs: &dyn Fs,
+        at: &MboxFile,
+        stored: &Arc<dyn File>,
+        before: Metadata,
+    ) -> Result<Option<MboxScan>> {
+        // A damaged archive must not keep the account from opening. `MboxFile::left_out` reports it.
+        let Ok(true) = is_mbox(stored) else { return Ok(None) };
+        let Ok(plain) = compressed::decompress(stored) else { return Ok(None) };
+        let Some(entries) = file::scan_messages(&*plain, 0)? else { return Ok(None) };
+
+        let tail = tail(&**stored, before.length)?;
+        let cursor = MboxCursor { offset: before.length, modified: before.modified, tail, last: None };
+        self.assemble(fs, at, plain, &entries, cursor).map(Some)
+    }
+
+    fn assemble(
+        &self,
+        fs: &dyn Fs,
+        at: &MboxFile,
+        file: Arc<dyn File>,
+        entries: &[file::MboxEntry],
+        cursor: MboxCursor,
+    ) -> Result<MboxScan> {
+        let mut reader =
+            MboxReader { fs, root: &self.root, zone: &self.local_to_unix, damage: &mut DamageLog::default() };
+        Ok(MboxScan {
+            mailbox: reader.with_uids(at.name.clone(), &at.below, entries)?,
             file,
-            is_continuation,
-            cursor: next,
-        }))
+            is_continuation: false,
+            cursor,
+            fingerprints: entries.iter().map(|entry| (entry.at, entry.fingerprint)).collect(),
+        })
+    }
+}
+
+impl MboxFile {
+    /// The messages before a cursor, or `None` if the file has been rewritten or removed since.
+    pub fn fingerprints_before(
+        &self,
+        fs: &dyn Fs,
+        cursor: &MboxCursor,
+    ) -> Result<Option<Vec<MboxFingerprint>>> {
+        let file = match fs.open(&self.path) {
+            Err(error) if error.is_not_found() => return Ok(None),
+            file => file?,
+        };
+        let entries = file::scan_messages(&*file, 0)?.unwrap_or_default();
+        if tail(&*file, cursor.offset)? != cursor.tail {
+            return Ok(None);
+        }
+        Ok(Some(
+            entries.iter().filter(|entry| entry.at < cursor.offset).map(|entry| entry.fingerprint).collect(),
+        ))
+    }
+
+    /// Reads the whole file, and describes what may be mail and is not among the `taken` messages.
+    pub fn left_out(&self, fs: &dyn Fs, taken: &HashSet<MboxFingerprint>) -> Result<Option<String>> {
+        let mut file: Arc<dyn File> = match fs.open(&self.path) {
+            Err(error) if error.is_not_found() => return Ok(None),
+            file => file?.into(),
+        };
+        if !self.name.is_inbox() && !may_be_mail(&file)? {
+            return Ok(None);
+        }
+        if compressed::is_compressed(&*file)? {
+            file = compressed::decompress(&file)?;
+        }
+        let Some(entries) = file::scan_messages(&*file, 0)? else {
+            return Ok(Some("it does not start with a line `From SENDER DATE`".to_owned()));
+        };
+
+        let waiting = entries.iter().filter(|entry| !taken.contains(&entry.fingerprint)).count();
+        if waiting > 0 {
+            return Ok(Some(format!(
+                "{waiting} messages wait: the file is locked or being written, or the log has an error"
+            )));
+        }
+        let doubtful = entries.iter().find_map(|entry| entry.doubtful_line);
+        Ok(doubtful.map(|at| format!("the From line at byte {at} is no valid separator, so what follows is part of the message before it")))
     }
 }
 
@@ -190,6 +273,10 @@ impl MboxScan {
             false,
         ))
     }
+}
+
+fn is_mbox(file: &Arc<dyn File>) -> Result<bool> {
+    Ok(file::starts_like_mbox(&compressed::plain_start(file)?))
 }
 
 fn tail(file: &dyn File, end: u64) -> Result<ContentId> {

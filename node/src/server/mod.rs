@@ -268,6 +268,7 @@ impl Node {
 
         let balances = matches!(ownership, Ownership::OfMembers) && config.cluster.member.0.len() > 1;
         let router = Router::new(ownership.owners(&config, &locking), Some(channels), Arc::clone(&metrics));
+        time::trusted::resume(&*fs, &config.node.state_dir);
         let pool = Arc::new(Pool::start("account", workers(&config))?);
         let running = Arc::new(assemble(
             config,
@@ -330,7 +331,6 @@ fn assemble(
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = storage_options::site_storage(&config, &keys)?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
-    time::trusted::resume(&*fs, &config.node.state_dir);
     let caches = config.node.state_dir.join("cache");
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));

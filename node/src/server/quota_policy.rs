@@ -58,36 +58,30 @@ async fn decide<'a>(node: &'a Arc<NodeContext>, recipient: &str, size: u64) -> R
         }
         Err(RecipientRefused::Unavailable(why)) => return Err(why),
     };
-    let (quota, used) = usage(node, &record, size).await?;
-    if fits(&quota, used, size) {
+    // The size is 0 if the client has not announced it.
+    let more = QuotaAmount { bytes: size.max(1), messages: 1 };
+    let fits = |quota: &Quota, used| quota.check(Some(&MailboxName::inbox()), used, more, true).is_ok();
+
+    let (quota, used) = usage(node, &record).await?;
+    if fits(&quota, used) || fits(&quota, recount(node, &record).await?) {
         return Ok(&actions.policy_success);
     }
     let never_fits = quota.bytes.is_some_and(|limit| size > limit);
     Ok(actions.policy_toolarge.as_ref().filter(|_| never_fits).unwrap_or(&actions.policy_overquota))
 }
 
-fn fits(quota: &Quota, used: QuotaAmount, size: u64) -> bool {
-    // The size is 0 if the client has not announced it.
-    let more = QuotaAmount { bytes: size.max(1), messages: 1 };
-    quota.check(Some(&MailboxName::inbox()), used, more, true).is_ok()
+/// The usage after a scan, because another program may have removed files.
+async fn recount(node: &Arc<NodeContext>, record: &UserRecord) -> Result<QuotaAmount, String> {
+    node.runner.query(node, &["quota", "recalc", "--", record.user.as_str()]).await?;
+    let (_, used) = usage(node, record).await?;
+    Ok(used)
 }
 
-async fn usage(
-    node: &Arc<NodeContext>,
-    record: &UserRecord,
-    size: u64,
-) -> Result<(Arc<Quota>, QuotaAmount), String> {
+async fn usage(node: &Arc<NodeContext>, record: &UserRecord) -> Result<(Arc<Quota>, QuotaAmount), String> {
     if !node.services.is_moving_or_remote(account_id(&record.account)) {
         let account = node.services.open(record).await.map_err(|error| error.to_string())?;
-        let mut snapshot = account.snapshot().ok_or("the account was closed")?;
-        let quota = snapshot.quota.current();
-        if !fits(&quota, quota.used(&snapshot), size) {
-            // Another program may have removed files since the last scan.
-            let scanned = account.request(account::Request::Observe { mailbox: None }).await;
-            snapshot = scanned.map_err(|error| error.to_string())?.snapshot;
-        }
-        let used = quota.used(&snapshot);
-        return Ok((quota, used));
+        let snapshot = account.snapshot().ok_or("the account was closed")?;
+        return Ok((snapshot.quota.current(), snapshot.quota.current().used(&snapshot)));
     }
     let reply = node.runner.query(node, &["quota", "get", "--", record.user.as_str()]).await?;
     let numbers = |field| ["storage", "messages"].map(|resource| reply[resource][field].as_u64());

@@ -16,6 +16,10 @@ fn remove_files(node: &Node, subject: &str) {
     shell(node, &format!("grep -rl 'Subject: {subject}' {HOME}/Maildir | xargs rm"));
 }
 
+fn scan(node: &Node) {
+    Session::login(&imap(node)).request("SELECT INBOX");
+}
+
 fn wait_for_readable(node: &Node, count: usize) {
     eventually(&format!("{count} messages are readable"), || {
         let fetched = node.roost(&["fetch", ADA, "text", "all"]);
@@ -41,6 +45,7 @@ fn check_incomplete_backup(later: usize, after_copy: &str) {
 
     a.start_again();
     a.wait_for_peers(true);
+    scan(a);
     assert!(a.count_in("INBOX") >= 4, "{}", a.log());
     wait_for_readable(a, 4 + later);
     assert_eq!(b.count_in("INBOX"), 4 + later);
@@ -50,6 +55,7 @@ fn check_incomplete_backup(later: usize, after_copy: &str) {
     a.stop();
     remove_files(a, "copied");
     a.start_again();
+    scan(a);
     wait_for_readable(a, 3 + later);
 }
 
@@ -68,7 +74,7 @@ fn a_peer_retains_only_the_mail_that_was_expunged_for_a_vanished_file() {
     let standby = [("", "mode = \"standby\"\n"), ("standby = true\n", "")];
     for (settings, format) in [([("", ""); 2], "mdbox"), (standby, "maildir")] {
         let Pair { a, b, .. } = &mut pair(settings);
-        configure(b, &format!("format = \"{format}\""));
+        b.restart_with("mdbox", format);
         append(a, "vanishing", 7);
         append(a, "unwanted", 1);
         wait_for_readable(b, 8);
@@ -77,6 +83,7 @@ fn a_peer_retains_only_the_mail_that_was_expunged_for_a_vanished_file() {
         a.stop();
         remove_files(a, "vanishing");
         a.start_again();
+        scan(a);
         wait_for_readable(a, 0);
         wait_for_readable(b, 0);
         b.restart_adding("");
@@ -87,6 +94,20 @@ fn a_peer_retains_only_the_mail_that_was_expunged_for_a_vanished_file() {
         assert!(!b.roost(&["fetch", ADA, "flags", "all"]).ok().contains("Vanished"));
         wait_for_readable(a, 7);
     }
+}
+
+#[test]
+fn a_standby_fetches_a_vanished_file_from_the_primary() {
+    let Pair { a, b, .. } = &mut pair([("standby = true\n", ""), ("", "")]);
+    append(b, "vanishing", 2);
+    wait_for_readable(a, 2);
+
+    a.stop();
+    remove_files(a, "vanishing");
+    a.start_again();
+    a.roost(&["quota", "recalc", ADA]).ok();
+    assert_eq!(a.count_in("INBOX"), 2);
+    wait_for_readable(a, 2);
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub(super) struct Troubles {
     removals_since_us: Option<u64>,
     home_seen_at: Option<Instant>,
     is_home_gone: bool,
+    /// True if listed messages had no files when the account was last open.
+    pub(super) has_lost_bodies: bool,
 }
 
 impl Troubles {
@@ -52,9 +54,9 @@ impl Account {
         }
 
         let age = |since_us: u64| Duration::from_micros(time::unix_us().abs_diff(since_us));
-        if let Some(since_us) = self.pending_bodies_since_us()
-            && (age(since_us) > BODY_DELAY_MAX || !self.shared.replicator.replicates(&self.user))
-        {
+        let is_overdue =
+            self.pending_bodies_since_us().is_some_and(|since_us| age(since_us) > BODY_DELAY_MAX);
+        if troubles.has_lost_bodies || is_overdue {
             return Some("message files are missing".to_owned());
         }
         if troubles.removals_since_us.is_some_and(|since_us| age(since_us) < REMEMBER) {

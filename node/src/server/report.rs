@@ -213,6 +213,14 @@ impl NodeContext {
         }
         let can_store = failure.is_none() && is_volume_probed && bucket != BucketState::Unknown;
 
+        if time::trusted::clock_lead().is_some() {
+            findings.push(HealthFinding::new(
+                HealthLevel::Degraded,
+                format!("the clock of node {} has jumped ahead, so mail expires late", self.name),
+                "Correct the clock. If it is right, run `roost purge -A --trust-clock`.",
+            ));
+        }
+
         let sites = self.link_reports(&mut findings, &mut accounts);
         accounts.truncate(ACCOUNTS_MAX);
 

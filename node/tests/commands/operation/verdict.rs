@@ -180,6 +180,18 @@ fn both_sites_report_clocks_that_are_apart() {
 }
 
 #[test]
+fn a_lone_node_reports_a_jump_of_its_clock() {
+    let mut node = Node::start();
+    let Some(clock) = FakeWallClock::attach(&mut node) else { return };
+
+    clock.set_ahead(Duration::from_secs(200 * 86_400));
+    await_verdict(&node, DEGRADED, "has jumped ahead");
+
+    clock.set_ahead(Duration::ZERO);
+    await_verdict(&node, WELL, "well");
+}
+
+#[test]
 fn a_cut_link_fails_a_semi_require_site_and_makes_a_standby_name_the_promotion() {
     let Pair { a, b, _pki } = pair([("", "mode = \"semi-require\"\n"), ("standby = true\n", "")]);
     await_verdict(&b, WELL, "well");

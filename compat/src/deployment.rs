@@ -1,7 +1,7 @@
 //! Real `roost` processes on loopback: one or two sites of one or more nodes.
 //!
 //! Mail trees and state directories are under `data/`, which a fixture archives. The configuration, the users
-//! and the certificates are regenerated for each run, so a fixture holds no port, no secret and nothing that
+//! and the certificates are regenerated for each run, so a fixture holds no port and nothing that
 //! expires. The configuration uses released keys only.
 
 use std::fs::{self, File};
@@ -25,6 +25,8 @@ pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const GRACE: &str = "grace@example.org";
 /// The account that is large enough to be paged.
 pub(crate) const LARGE: &str = "large@example.org";
+/// The new name in a rename. It has no account before that.
+pub(crate) const LOVELACE: &str = "lovelace@example.org";
 pub(crate) const PASSWORD: &str = "secret";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
@@ -62,6 +64,16 @@ pub(crate) struct Node {
 impl Deployment {
     /// Starts all nodes, on the data in `archive` if there is one, and waits until they are ready.
     pub(crate) fn start(binary: &Path, layout: Layout, archive: Option<&Path>) -> Result<Self> {
+        Self::prepare(binary, layout, archive, "")?.launch()
+    }
+
+    /// Writes the files of the nodes. `settings` has more keys for `[mail]`, which further tables may follow.
+    pub(crate) fn prepare(
+        binary: &Path,
+        layout: Layout,
+        archive: Option<&Path>,
+        settings: &str,
+    ) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("roost-compat-").tempdir()?;
         let at = directory.path();
         fs::set_permissions(at, fs::Permissions::from_mode(0o755))?;
@@ -74,7 +86,7 @@ impl Deployment {
         }
         fs::write(
             at.join("users"),
-            [ADA, GRACE, LARGE].map(|user| format!("{user}:{{PLAIN}}{PASSWORD}\n")).concat(),
+            [ADA, GRACE, LARGE, LOVELACE].map(|user| format!("{user}:{{PLAIN}}{PASSWORD}\n")).concat(),
         )?;
         let ids = ('a'..).zip(layout.sites).flat_map(|(site, count)| (1..=*count).map(move |id| (site, id)));
         let nodes: Vec<Node> = ids.map(|(site, id)| Node::new(site, id, binary, at)).collect();
@@ -85,15 +97,24 @@ impl Deployment {
                 "cluster pki issue pki --site {} --node {} --address 127.0.0.1",
                 node.site, node.id
             ))?;
-            fs::write(node.file("toml"), node.configuration(layout, &nodes))?;
+            fs::write(node.file("toml"), node.configuration(layout, &nodes, settings))?;
         }
+        Ok(Self { nodes, directory })
+    }
+
+    /// Starts the prepared nodes, and waits until they are ready.
+    pub(crate) fn launch(mut self) -> Result<Self> {
         if is_root() {
-            tool("chown", ["-R".as_ref(), "nobody:".as_ref(), at])?;
+            tool("chown", ["-R".as_ref(), "nobody:".as_ref(), self.directory.path()])?;
         }
-        let mut deployment = Self { nodes, directory };
-        deployment.nodes.iter_mut().try_for_each(Node::start)?;
-        deployment.nodes.iter_mut().try_for_each(Node::wait_until_ready)?;
-        Ok(deployment)
+        self.nodes.iter_mut().try_for_each(Node::start)?;
+        self.nodes.iter_mut().try_for_each(Node::wait_until_ready)?;
+        Ok(self)
+    }
+
+    /// The nodes of two sites that have one each.
+    pub(crate) fn pair(&self) -> Result<&[Node; 2]> {
+        self.nodes.as_slice().try_into().context("the layout does not have two nodes")
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -131,14 +152,14 @@ impl Node {
         self.directory.join(format!("{}{}.{extension}", self.site, self.id))
     }
 
-    fn configuration(&self, layout: Layout, nodes: &[Self]) -> String {
+    fn configuration(&self, layout: Layout, nodes: &[Self], settings: &str) -> String {
         let Self { imap, pop3, lmtp, managesieve, http, peer, site, id, .. } = self;
         let (format, run_as) = (layout.format, if is_root() { "run_as = \"nobody\"" } else { "" });
         let mut text = format!(
             "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"data/state-{site}{id}\"\n\
              admin_socket = \"{site}{id}.sock\"\n{run_as}\n\
              [mail]\nroot = \"data/mail-{site}\"\nformat = \"{format}\"\nhold_expunged = \"7d\"\n\
-             alternative = \"data/alternative-{site}\"\n\
+             alternative = \"data/alternative-{site}\"\n{settings}\n\
              [listen]\nimap = [\"{imap}\"]\npop3 = [\"{pop3}\"]\nlmtp = [\"{lmtp}\"]\n\
              managesieve = [\"{managesieve}\"]\nadmin_http = [\"{http}\"]\npeer = \"{peer}\"\n\
              [tls]\ncertificate = \"pki/{site}-{id}.pem\"\nkey = \"pki/{site}-{id}.key\"\n\
@@ -207,9 +228,15 @@ impl Node {
 
     /// Runs `roost --json` against this node, in the deployment's directory. Spaces separate the words of `line`.
     pub(crate) fn run(&self, line: &str, input: &str) -> Result<ProgramOutput> {
+        self.run_plain(&format!("--json {line}"), input)
+    }
+
+    /// Like [`Self::run`], without `--json`. The word `''` is an empty argument.
+    pub(crate) fn run_plain(&self, line: &str, input: &str) -> Result<ProgramOutput> {
         let mut command = Command::new(&self.binary);
-        command.current_dir(&self.directory).arg("--json").arg("--config").arg(self.file("toml"));
-        run_with(command.args(line.split(' ')), input.as_bytes(), TIMEOUT)
+        command.current_dir(&self.directory).arg("--config").arg(self.file("toml"));
+        command.args(line.split(' ').map(|word| word.trim_matches('\'')));
+        run_with(&mut command, input.as_bytes(), TIMEOUT)
     }
 
     /// Runs a command that must succeed, and returns its output.

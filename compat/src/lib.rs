@@ -19,3 +19,16 @@ pub fn releases() -> Vec<PathBuf> {
     let commits = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     commits.map(|commit| Path::new(env!("CARGO_MANIFEST_DIR")).join("releases").join(commit)).collect()
 }
+
+/// The commit of version 0.1.0.
+const V0_1: &str = "91db72a";
+/// The commit of version 0.2.0.
+const V0_2: &str = "e406ce9";
+
+/// Whether `release` came before the commit `other`. One that is being recorded is not listed yet, and is the newest.
+fn is_before(release: &Path, other: &str) -> bool {
+    releases()
+        .iter()
+        .take_while(|known| !known.ends_with(other))
+        .any(|known| known.file_name() == release.file_name())
+}

@@ -6,8 +6,13 @@ use jepsen::server::roost_binary;
 
 fn opens(name: &str) -> Result<()> {
     let fixture = data::FIXTURES.iter().find(|fixture| fixture.name == name).context("no such fixture")?;
-    ensure!(!releases().is_empty(), "releases.txt names no release");
-    releases().iter().try_for_each(|release| fixture.check(&roost_binary()?, release))
+    if fixture.needs_bucket() && testkit::storage::minio_program().is_none() {
+        return Ok(());
+    }
+
+    let releases: Vec<_> = releases().into_iter().filter(|release| fixture.is_in(release)).collect();
+    ensure!(!releases.is_empty(), "releases.txt names no release with this fixture");
+    releases.iter().try_for_each(|release| fixture.check(&roost_binary()?, release))
 }
 
 fn keeps(name: &str) -> Result<()> {
@@ -40,8 +45,19 @@ guards! {
     a_killed_sdbox_opens_whole: opens("sdbox-killed"),
     a_killed_site_of_three_nodes_opens_whole: opens("three-nodes"),
     two_diverged_sites_open_whole_and_merge: opens("two-sites"),
+    an_encrypted_maildir_opens_whole: opens("maildir-encrypted"),
+    an_encrypted_mdbox_opens_whole: opens("mdbox-encrypted"),
+    compressed_and_converted_mail_opens_whole: opens("sdbox-compressed"),
+    mail_in_a_bucket_opens_whole: opens("objects"),
+    adopted_mbox_files_are_still_followed: opens("mbox"),
+    holds_still_keep_removed_mail: opens("holds"),
+    app_passwords_open_the_same_services: opens("app-passwords"),
+    virtual_mailboxes_keep_their_uids: opens("virtual-mailboxes"),
+    renamed_deleted_and_recreated_accounts_stay_so: opens("changed-accounts"),
     commands_and_flags_are_kept: keeps("commands"),
     configuration_keys_and_defaults_are_kept: keeps("configuration"),
     capabilities_are_kept: keeps("capabilities"),
     exit_codes_json_fields_routes_and_metrics_are_kept: keeps("outputs"),
+    the_management_api_is_kept: keeps("api"),
+    doveadm_output_is_kept: keeps("doveadm"),
 }

@@ -3,7 +3,10 @@
 //! A fixture is an archive `data/NAME.tar.gz` and the facts `data/NAME.txt`. The facts come from the released binary
 //! after it has opened that archive, by the same code that later observes the current build.
 
+mod accounts;
+mod bucket;
 mod populate;
+mod storage;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -12,28 +15,81 @@ use anyhow::{Context, Result, ensure};
 
 use crate::deployment::{ADA, Deployment, GRACE, LARGE, Layout, Node, eventually};
 use crate::facts::Facts;
+use crate::{V0_1, V0_2, is_before};
+use bucket::Bucket;
 
 pub struct Fixture {
     pub name: &'static str,
     layout: Layout,
-    /// The nodes ended with SIGKILL, so the journals hold changes that no other file has yet.
-    killed: bool,
+    ending: Ending,
+    contents: Contents,
 }
 
-pub const FIXTURES: [Fixture; 8] = [
-    Fixture::new("maildir-stopped", &[1], "maildir", false),
-    Fixture::new("maildir-killed", &[1], "maildir", true),
-    Fixture::new("mdbox-stopped", &[1], "mdbox", false),
-    Fixture::new("mdbox-killed", &[1], "mdbox", true),
-    Fixture::new("sdbox-stopped", &[1], "sdbox", false),
-    Fixture::new("sdbox-killed", &[1], "sdbox", true),
-    Fixture::new("three-nodes", &[3], "maildir", true),
-    Fixture::new("two-sites", &[1, 1], "maildir", false),
+#[derive(Clone, Copy)]
+enum Ending {
+    Stopped,
+    /// By SIGKILL, so the journals hold changes that no other file has yet.
+    Killed,
+}
+
+/// What a fixture holds, and how to see it.
+struct Contents {
+    /// The first release that can write it.
+    since: &'static str,
+    /// See [`Deployment::prepare`].
+    settings: &'static str,
+    /// Writes the files that must exist before the first start.
+    prepare: fn(&Deployment) -> Result<()>,
+    populate: fn(&Deployment) -> Result<()>,
+    observe: fn(&Deployment, &mut Facts) -> Result<()>,
+}
+
+/// Only the small accounts, which every fixture has.
+const SMALL: Contents =
+    Contents { since: V0_2, settings: "", prepare: |_| Ok(()), populate: |_| Ok(()), observe: observe_site };
+const PAGED: Contents = Contents { since: V0_1, populate: populate::paged_account, ..SMALL };
+const RAFT_SNAPSHOT: Contents = Contents { since: V0_1, populate: populate::raft_snapshot, ..SMALL };
+const DIVERGED: Contents =
+    Contents { since: V0_1, populate: populate::diverged_sites, observe: observe_sites, ..SMALL };
+
+pub const FIXTURES: [Fixture; 17] = [
+    Fixture::new("maildir-stopped", &[1], "maildir", Ending::Stopped, PAGED),
+    Fixture::new("maildir-killed", &[1], "maildir", Ending::Killed, PAGED),
+    Fixture::new("mdbox-stopped", &[1], "mdbox", Ending::Stopped, PAGED),
+    Fixture::new("mdbox-killed", &[1], "mdbox", Ending::Killed, PAGED),
+    Fixture::new("sdbox-stopped", &[1], "sdbox", Ending::Stopped, PAGED),
+    Fixture::new("sdbox-killed", &[1], "sdbox", Ending::Killed, PAGED),
+    Fixture::new("three-nodes", &[3], "maildir", Ending::Killed, RAFT_SNAPSHOT),
+    Fixture::new("two-sites", &[1, 1], "maildir", Ending::Stopped, DIVERGED),
+    Fixture::new("maildir-encrypted", &[1], "maildir", Ending::Stopped, storage::ENCRYPTED),
+    Fixture::new("mdbox-encrypted", &[1], "mdbox", Ending::Killed, storage::ENCRYPTED),
+    Fixture::new("sdbox-compressed", &[1], "sdbox", Ending::Stopped, storage::COMPRESSED),
+    Fixture::new("objects", &[1], "objects", Ending::Killed, storage::OBJECTS),
+    Fixture::new("mbox", &[1], "maildir", Ending::Stopped, storage::MBOX),
+    Fixture::new("holds", &[1], "maildir", Ending::Stopped, accounts::HOLDS),
+    Fixture::new("app-passwords", &[1], "maildir", Ending::Killed, accounts::APP_PASSWORDS),
+    Fixture::new("virtual-mailboxes", &[1], "maildir", Ending::Stopped, accounts::VIRTUAL_MAILBOXES),
+    Fixture::new("changed-accounts", &[1, 1], "maildir", Ending::Stopped, accounts::CHANGED),
 ];
 
 impl Fixture {
-    const fn new(name: &'static str, sites: &'static [u8], format: &'static str, killed: bool) -> Self {
-        Self { name, layout: Layout { sites, format, standby: false }, killed }
+    const fn new(
+        name: &'static str,
+        sites: &'static [u8],
+        format: &'static str,
+        ending: Ending,
+        contents: Contents,
+    ) -> Self {
+        Self { name, layout: Layout { sites, format, standby: false }, ending, contents }
+    }
+
+    /// Whether a release must have this fixture.
+    pub fn is_in(&self, release: &Path) -> bool {
+        !is_before(release, self.contents.since)
+    }
+
+    pub fn needs_bucket(&self) -> bool {
+        self.layout.format == "objects"
     }
 
     /// The file with the facts of this fixture.
@@ -56,16 +112,29 @@ impl Fixture {
         facts.write(&self.file(release))
     }
 
+    /// Prepares the nodes, and starts the S3 server if they need one.
+    fn prepare(&self, binary: &Path, archive: Option<&Path>) -> Result<(Deployment, Option<Bucket>)> {
+        let bucket = self.needs_bucket().then(Bucket::start).transpose()?;
+        let settings = bucket.as_ref().map(Bucket::settings).unwrap_or_default() + self.contents.settings;
+        Ok((Deployment::prepare(binary, self.layout, archive, &settings)?, bucket))
+    }
+
     fn write_data(&self, binary: &Path, release: &Path) -> Result<()> {
-        let mut deployment = Deployment::start(binary, self.layout, None)?;
+        let (deployment, bucket) = self.prepare(binary, None)?;
+        (self.contents.prepare)(&deployment)?;
+
+        let mut deployment = deployment.launch()?;
         populate::small_accounts(&deployment.nodes[0])?;
-        match self.layout.sites {
-            [1] => populate::paged_account(&deployment)?,
-            [_] => populate::raft_snapshot(&deployment)?,
-            _ => populate::diverged_sites(&deployment.nodes[0], &deployment.nodes[1])?,
-        }
+        (self.contents.populate)(&deployment)?;
+
         for node in &mut deployment.nodes {
-            if self.killed { node.kill() } else { node.stop()? }
+            match self.ending {
+                Ending::Stopped => node.stop()?,
+                Ending::Killed => node.kill(),
+            }
+        }
+        if let Some(bucket) = &bucket {
+            bucket.download(&deployment)?;
         }
         deployment.archive(&self.archive(release))
     }
@@ -79,12 +148,14 @@ impl Fixture {
     }
 
     fn observe(&self, binary: &Path, release: &Path) -> Result<Facts> {
-        let deployment = Deployment::start(binary, self.layout, Some(&self.archive(release)))?;
+        let (deployment, bucket) = self.prepare(binary, Some(&self.archive(release)))?;
+        if let Some(bucket) = &bucket {
+            bucket.upload(&deployment)?;
+        }
+        let deployment = deployment.launch()?;
+
         let mut facts = Facts::default();
-        let observed = match deployment.nodes.as_slice() {
-            [a, b] if self.layout.sites.len() == 2 => observe_sites(a, b, &mut facts),
-            nodes => observe_site(&nodes[0], &mut facts),
-        };
+        let observed = (self.contents.observe)(&deployment, &mut facts);
         let logs = || deployment.nodes.iter().map(Node::log).collect::<String>();
         observed.with_context(|| format!("the nodes logged:\n{}", logs()))?;
         // A build that cannot read a file may rebuild it and show the same mail. That must not pass.
@@ -96,7 +167,8 @@ impl Fixture {
     }
 }
 
-fn observe_site(node: &Node, facts: &mut Facts) -> Result<()> {
+fn observe_site(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+    let node = &deployment.nodes[0];
     for user in [ADA, GRACE, LARGE] {
         view::account(node, user, user, facts)?;
     }
@@ -115,7 +187,8 @@ fn observe_site(node: &Node, facts: &mut Facts) -> Result<()> {
 }
 
 /// The sites were stopped while replication was paused. Each must show its own changes, and then merge the other's.
-fn observe_sites(a: &Node, b: &Node, facts: &mut Facts) -> Result<()> {
+fn observe_sites(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+    let [a, b] = deployment.pair()?;
     for (site, node) in [("a", a), ("b", b)] {
         view::account(node, ADA, &format!("site {site}, paused"), facts)?;
         view::journal(node, ADA, &format!("site {site}, paused"), facts)?;

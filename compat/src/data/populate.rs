@@ -113,7 +113,8 @@ pub(super) fn raft_snapshot(deployment: &Deployment) -> Result<()> {
 }
 
 /// Replicates in both directions, pauses the link, and leaves changes at both sites that the other lacks.
-pub(super) fn diverged_sites(a: &Node, b: &Node) -> Result<()> {
+pub(super) fn diverged_sites(deployment: &Deployment) -> Result<()> {
+    let [a, b] = deployment.pair()?;
     a.wait_until_same(ADA, "b")?;
     b.deliver(ADA, "at-b")?;
     a.wait_until_same(ADA, "b")?;

@@ -3,9 +3,11 @@
 //! Each part observes a binary and states facts, which `interface/NAME.txt` keeps for a release. No fact contains
 //! help text or a message, so wording is free to change.
 
+mod api;
 mod capabilities;
 mod commands;
 mod configuration;
+mod doveadm;
 mod http;
 mod json;
 mod scenario;
@@ -16,20 +18,30 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::facts::Facts;
+use crate::{V0_1, V0_2, is_before};
 
 pub struct InterfacePart {
     pub name: &'static str,
+    /// The first release that has it.
+    since: &'static str,
     observe: fn(&Path) -> Result<Facts>,
 }
 
-pub const PARTS: [InterfacePart; 4] = [
-    InterfacePart { name: "commands", observe: commands::observe },
-    InterfacePart { name: "configuration", observe: configuration::observe },
-    InterfacePart { name: "capabilities", observe: capabilities::observe },
-    InterfacePart { name: "outputs", observe: scenario::observe },
+pub const PARTS: [InterfacePart; 6] = [
+    InterfacePart { name: "commands", since: V0_1, observe: commands::observe },
+    InterfacePart { name: "configuration", since: V0_1, observe: configuration::observe },
+    InterfacePart { name: "capabilities", since: V0_1, observe: capabilities::observe },
+    InterfacePart { name: "outputs", since: V0_1, observe: scenario::observe },
+    InterfacePart { name: "api", since: V0_2, observe: api::observe },
+    InterfacePart { name: "doveadm", since: V0_2, observe: doveadm::observe },
 ];
 
 impl InterfacePart {
+    /// Whether a release must have this part.
+    pub fn is_in(&self, release: &Path) -> bool {
+        !is_before(release, self.since)
+    }
+
     pub fn file(&self, release: &Path) -> PathBuf {
         release.join("interface").join(format!("{}.txt", self.name))
     }
@@ -43,10 +55,12 @@ impl InterfacePart {
     /// Checks that `binary` keeps this part of the interface of each release.
     pub fn check(&self, binary: &Path, releases: &[PathBuf]) -> Result<()> {
         let facts = (self.observe)(binary)?;
-        releases.iter().map(|release| self.file(release)).try_for_each(|file| {
-            let checked = facts.ensure_includes(&Facts::read(&file)?);
-            checked.with_context(|| format!("this build is incompatible with {}", file.display()))
-        })
+        releases.iter().filter(|release| self.is_in(release)).map(|release| self.file(release)).try_for_each(
+            |file| {
+                let checked = facts.ensure_includes(&Facts::read(&file)?);
+                checked.with_context(|| format!("this build is incompatible with {}", file.display()))
+            },
+        )
     }
 }
 

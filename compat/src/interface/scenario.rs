@@ -82,6 +82,17 @@ dsync plan GRACE --with DIRECTORY/released
 dsync sync GRACE --with DIRECTORY/released
 dsync mirror GRACE --with DIRECTORY/released
 adopt DIRECTORY/data/mail-a/example.org/grace/mdbox --user GRACE --dry-run
+account list
+password add ADA phone --services imap --expires 90d
+password list ADA
+password revoke ADA phone
+hold set GRACE --reason audit
+hold list
+account delete GRACE --yes
+export GRACE all --retained --to DIRECTORY/exported
+hold release GRACE
+index text ADA
+convert GRACE --to sdbox
 stats
 ";
 

@@ -4,8 +4,8 @@
 //! Mixed versions must keep the guarantees of a single version: no completely sent delivery fails, every node
 //! is ready soon after its restart, and all checkers pass.
 //!
-//! A node of the previous release is drained before it stops, as `docs/upgrades.md` instructs, because 0.1.0
-//! otherwise defers the deliveries that reach it while it exits. This build must manage without draining.
+//! Upgrades drain the node first, as `docs/upgrades.md` instructs. Rollbacks do not, so this build must also stop
+//! cleanly without draining.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

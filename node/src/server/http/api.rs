@@ -118,7 +118,6 @@ fn status_of(operation: &Operation, output: &CommandOutput) -> StatusCode {
         67 | 68 => StatusCode::NOT_FOUND,
         70 | 74 => StatusCode::INTERNAL_SERVER_ERROR,
         75 => StatusCode::SERVICE_UNAVAILABLE,
-        77 => StatusCode::FORBIDDEN,
         _ => StatusCode::CONFLICT,
     }
 }

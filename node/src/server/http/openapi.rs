@@ -8,9 +8,12 @@ use super::operations::{OPERATIONS, Operation, Parameter, ReplyShape, TEXT_CHARA
 const ERRORS: [(&str, &str); 7] = [
     ("400", "The request does not match this description"),
     ("401", "The token is missing or unknown"),
-    ("403", "The token's scope, a legal hold or a retention period forbids this"),
+    ("403", "The token's scope forbids this"),
     ("404", "There is no such user, mailbox, password or node"),
-    ("409", "The command refused these values, or the current state does not allow it"),
+    (
+        "409",
+        "The command refused these values, or the current state, such as a legal hold, does not allow it",
+    ),
     ("500", "A disk error or an internal error"),
     ("503", "A temporary failure; a change may have taken effect"),
 ];

@@ -115,7 +115,7 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
     assert_ne!(login(&api.node, ADA, password), "OK");
     send(r#"POST ~/hold {"reason": "case 7"}"#, 200);
     assert_eq!(send("GET /holds", 200)["items"][0]["reason"], "case 7");
-    send("DELETE ~", 403);
+    send("DELETE ~", 409);
     send("POST ~/hold/release", 200);
     send("DELETE ~", 200);
     assert_eq!(api.node.count_in("INBOX"), 0);

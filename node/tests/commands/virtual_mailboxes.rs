@@ -150,3 +150,25 @@ fn all_mail_is_the_same_after_a_restart_and_follows_changes_made_while_it_was_no
         known = all.2;
     }
 }
+
+#[test]
+fn the_first_use_succeeds_while_mail_arrives() {
+    const MAILBOXES: usize = 20;
+    let mut node = Node::start();
+    let sections: Vec<_> =
+        (0..MAILBOXES).map(|number| FLAGGED.replace("Flagged", &format!("V{number}"))).collect();
+    node.restart_adding(&sections.join("\n"));
+
+    let mut writer = session(&node);
+    let mut reader = session(&node);
+    let reading = std::thread::spawn(move || {
+        for number in (0..MAILBOXES).step_by(2) {
+            reader.request(&format!("EXAMINE V{number}"));
+            reader.request(&format!("STATUS V{} (MESSAGES)", number + 1));
+        }
+    });
+    while !reading.is_finished() {
+        append(&mut writer, "INBOX", 1);
+    }
+    reading.join().unwrap();
+}

@@ -30,7 +30,13 @@ impl Backend {
     }
 
     pub(crate) fn with_virtual(&self, mut snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
-        for mailbox in self.virtual_account().into_iter().flat_map(|account| &account.virtuals.all) {
+        let Some(account) = self.virtual_account() else { return snapshot };
+        // A change can overtake a reply. The session would then discard the reply's snapshot, and the views with it.
+        if let Some(latest) = account.snapshot().filter(|latest| latest.lsn > snapshot.lsn) {
+            snapshot = latest;
+        }
+
+        for mailbox in &account.virtuals.all {
             mailbox.add_to(Arc::make_mut(&mut snapshot));
         }
         snapshot

@@ -233,6 +233,12 @@ impl Imap {
         Ok(fullest.into_values().collect())
     }
 
+    /// Runs UID COPY. Returns the copy's UID if the server reports it.
+    pub fn uid_copy(&mut self, uid: u32, to: &str) -> Result<Option<UidPlusId>> {
+        let reply = self.command(&format!("UID COPY {uid} {}", quoted(to)))?;
+        Ok(reply.status.code_words("COPYUID").and_then(|words| parse_uidplus(&words, 2)))
+    }
+
     /// Runs UID MOVE (RFC 6851). Returns the destination UID if the server reports it.
     pub fn uid_move(&mut self, uid: u32, to: &str) -> Result<Option<UidPlusId>> {
         let reply = self.command(&format!("UID MOVE {uid} {}", quoted(to)))?;

@@ -41,7 +41,7 @@ pub(crate) fn chown_to_server(path: &Path) -> anyhow::Result<()> {
 
 /// Writes the users, certificates and configuration, and creates the mail roots.
 pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options, mail_keys: &str) -> anyhow::Result<()> {
-    let users: String = (0..super::new_accounts::numbers(options).end)
+    let users: String = (0..super::uid_replies::accounts(options).end)
         .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
         .collect();
     fs::write(dir.join("users"), users)?;

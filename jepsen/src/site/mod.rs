@@ -26,6 +26,7 @@ mod run;
 pub mod run_list;
 pub mod takeover;
 pub mod trees;
+mod uid_replies;
 pub mod versions;
 
 use std::path::Path;

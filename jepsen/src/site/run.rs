@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{MAILDIR, Options, Site, SiteWorkload, digests, final_read, new_accounts, paged};
+use super::{MAILDIR, Options, Site, SiteWorkload, digests, final_read, new_accounts, paged, uid_replies};
 use crate::checker::idle::{SETTLE_TIME, notify_limit};
 use crate::checker::{self, Violation};
 use crate::client::Failure;
@@ -92,7 +92,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
     }
     let struck = AtomicBool::new(false);
     let over = AtomicBool::new(false);
-    let mut violations = Vec::new();
+    let mut violations = uid_replies::check(&site, options, "before");
     let mut done = EpisodeCounts::new();
     let (mut recovered, mut level) = (Duration::ZERO, None);
     std::thread::scope(|scope| {
@@ -135,6 +135,7 @@ pub fn run(options: &Options) -> anyhow::Result<Report> {
         if options.sites > 1 {
             violations.extend(digests::compare(&site, options.accounts));
             violations.extend(new_accounts::read(&site, options, created.join().unwrap_or_default()));
+            violations.extend(uid_replies::check(&site, options, "after"));
         }
         if options.workloads.contains(&SiteWorkload::Cache) {
             violations.extend(site.arena.check_caches());

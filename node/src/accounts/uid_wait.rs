@@ -19,19 +19,23 @@ pub(super) fn waits_for_uids(request: &Request) -> bool {
 }
 
 impl Account {
-    /// Updates the response with a snapshot in which all messages have UIDs, if one arrives in time.
-    pub(super) async fn wait_for_uids(&self, response: AccountResponse) -> AccountResponse {
+    /// Adds the UIDs of the request's messages to the response, with a snapshot that shows them, if they arrive in
+    /// time. A rescan has no messages of its own, and waits for all.
+    pub(super) async fn wait_for_uids(&self, mut response: AccountResponse) -> AccountResponse {
         if response.snapshot.pending_uids == 0 {
             return response;
         }
+
+        let deadline = crate::time::now() + WAIT;
         let mut snapshots = self.watch();
-        let shown = snapshots.wait_for(|held| held.as_ref().is_none_or(|held| held.pending_uids == 0));
-        match tokio::time::timeout(WAIT, shown).await {
-            Ok(Ok(held)) => match held.as_ref() {
-                Some(snapshot) => AccountResponse { snapshot: std::sync::Arc::clone(snapshot), ..response },
-                None => response,
-            },
-            Ok(Err(_)) | Err(_) => response,
+        loop {
+            let Some(snapshot) = snapshots.borrow_and_update().clone() else { return response };
+            if response.learn_uids(&snapshot) || snapshot.pending_uids == 0 {
+                return AccountResponse { snapshot, ..response };
+            }
+            if !matches!(tokio::time::timeout_at(deadline.into(), snapshots.changed()).await, Ok(Ok(()))) {
+                return response;
+            }
         }
     }
 

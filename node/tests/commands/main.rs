@@ -90,6 +90,7 @@ mod text;
 mod text_index;
 mod traced;
 mod uid_home;
+mod uid_replies;
 mod user_databases;
 mod virtual_mailboxes;
 mod webhooks;

@@ -8,6 +8,7 @@ pub mod admin;
 pub mod fencing;
 pub(crate) mod high_water;
 pub mod import;
+mod late_uids;
 pub mod metadata;
 pub mod now;
 pub mod open_retry;
@@ -225,8 +226,11 @@ pub enum Reply {
     },
     /// The result of COPY or MOVE: the old and new UID of each message that has a new one, in request order.
     Copied {
+        mailbox: MailboxId,
         uid_validity: UidValidity,
         uids: Vec<(Uid, Uid)>,
+        /// The old UID and the destination entry of each message whose new UID has yet to be assigned.
+        awaited: Vec<(Uid, EntryId)>,
         /// The entries of the copies.
         entries: Vec<EntryId>,
     },

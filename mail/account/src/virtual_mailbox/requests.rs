@@ -204,10 +204,9 @@ impl VirtualMailbox {
             }
         }
         pairs.sort_unstable();
-        Ok(target.and_then(|target| target.uid_validity).map_or(Reply::Done, |uid_validity| Reply::Copied {
-            uid_validity,
-            uids: pairs,
-            entries: copies,
-        }))
+        let Some(MailboxRef { mailbox, uid_validity: Some(uid_validity) }) = target else {
+            return Ok(Reply::Done);
+        };
+        Ok(Reply::Copied { mailbox, uid_validity, uids: pairs, awaited: Vec::new(), entries: copies })
     }
 }

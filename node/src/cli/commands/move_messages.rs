@@ -70,8 +70,8 @@ async fn relocate(
         }
         for uids in found.uids().chunks(CHANGE_BATCH) {
             let request = Request::Move { from: (&*found.view).into(), uids: uids.to_vec(), to: to.clone() };
-            if let Reply::Copied { uids, .. } = one.account.request(request).await?.reply {
-                moved += uids.len();
+            if let Reply::Copied { uids, awaited, .. } = one.account.request(request).await?.reply {
+                moved += uids.len() + awaited.len();
             }
         }
     }

@@ -6,7 +6,7 @@
 //! Other servers give copies the same base name, so an adopted message can clash with a file in the
 //! destination. Such a message is copied and then expunged.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use model::op::{Append, EntryHeader, QualifiedUid};
@@ -44,13 +44,13 @@ impl Owner {
         self.check_space()?;
         let assigned = self.assign_uids(to, sources.len())?;
         let copies = self.stage_copies(now, from.mailbox, to, sources)?;
-        let pairs = pairs(copies.iter().map(|copy| copy.source.uid), &assigned);
+        let placed = copies.iter().map(|copy| (copy.source.uid, copy.entry)).collect();
         let entries = copies.iter().map(|copy| copy.entry).collect();
         let stamp = self.stamp(now);
         for (copy, uid) in copies.into_iter().zip(assigned.with_validity()) {
             self.issue_copy(now, stamp, to, copy, uid);
         }
-        Ok(Reply::Copied { uid_validity: assigned.uid_validity, uids: pairs, entries })
+        Ok(copied(to, &assigned, placed, entries))
     }
 
     pub(crate) fn move_messages(
@@ -80,7 +80,7 @@ impl Owner {
             self.check_message_limit(to, sources.len())?;
         }
         let assigned = self.assign_uids(to, sources.len())?;
-        let pairs = pairs(sources.iter().map(|source| source.uid), &assigned);
+        let mut placed: Vec<_> = sources.iter().map(|source| (source.uid, source.entry)).collect();
         let namesakes = self.clashing_bases(from, to, &sources);
         let (as_copies, plain): (Vec<_>, Vec<_>) = sources
             .into_iter()
@@ -88,6 +88,11 @@ impl Owner {
             .partition(|(source, _)| namesakes.contains(&*source.base));
         let (clashing, clashing_uids): (Vec<_>, Vec<_>) = as_copies.into_iter().unzip();
         let copies = self.stage_copies(now, from, to, clashing)?;
+        let replaced: HashMap<_, _> = copies.iter().map(|copy| (copy.source.entry, copy.entry)).collect();
+        for (_, entry) in &mut placed {
+            *entry = replaced.get(entry).copied().unwrap_or(*entry);
+        }
+
         let entries = copies.iter().map(|copy| copy.entry).collect();
         let stamp = self.stamp(now);
         // Issue the copies first, because their entry ids were derived from the next dots.
@@ -105,7 +110,7 @@ impl Owner {
             let observed = self.image.state.observed_tags(entry);
             self.issue(stamp, Op::Move { entry, observed, to, uid });
         }
-        Ok(Reply::Copied { uid_validity: assigned.uid_validity, uids: pairs, entries })
+        Ok(copied(to, &assigned, placed, entries))
     }
 
     /// The messages with these UIDs, in request order. Unknown and repeated UIDs are skipped.
@@ -189,9 +194,22 @@ impl Owner {
     }
 }
 
-/// Pairs each old UID with its new one, if that is assigned yet.
-fn pairs(sources: impl Iterator<Item = Uid>, assigned: &AssignedUids) -> Vec<(Uid, Uid)> {
-    sources.zip(&assigned.uids).filter_map(|(source, uid)| Some((source, (*uid)?))).collect()
+/// Builds the reply. `placed` has the old UID and the destination entry of each message, in request order.
+fn copied(
+    mailbox: MailboxId,
+    assigned: &AssignedUids,
+    placed: Vec<(Uid, EntryId)>,
+    entries: Vec<EntryId>,
+) -> Reply {
+    let mut uids = Vec::new();
+    let mut awaited = Vec::new();
+    for ((old, entry), new) in placed.into_iter().zip(&assigned.uids) {
+        match new {
+            Some(new) => uids.push((old, *new)),
+            None => awaited.push((old, entry)),
+        }
+    }
+    Reply::Copied { mailbox, uid_validity: assigned.uid_validity, uids, awaited, entries }
 }
 
 /// Every flag that a message carries.

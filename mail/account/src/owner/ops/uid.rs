@@ -197,6 +197,11 @@ impl Owner {
         })
     }
 
+    /// The messages that stay hidden until they get a UID.
+    pub fn entries_without_uid(&self) -> BTreeSet<EntryId> {
+        self.image.view_builder.pending.without_uid.iter().copied().collect()
+    }
+
     /// The tag stamp, entry, mailbox and tag of each message without a UID.
     fn pending_uids(&self) -> impl Iterator<Item = (Stamp, EntryId, MailboxId, Dot)> {
         let entries = self.image.view_builder.pending.without_uid.iter();
@@ -220,7 +225,8 @@ impl Owner {
             if !numbering.should_assign(waited_for) || self.awaits_bodies(mailbox) {
                 continue;
             }
-            messages.sort();
+            // The tags of one request ascend in its order. A moved message's entry says nothing about that.
+            messages.sort_by_key(|(stamp, entry, tag)| (*stamp, *tag, *entry));
             let uids = self.next_uids(mailbox, uid_validity, numbering, messages.len())?;
             let numbered = messages.into_iter().zip(uids);
             let numbered: Vec<_> =

@@ -687,7 +687,13 @@ impl World {
             let keywords = source.keywords.as_deref().unwrap_or_default();
             pairs.push((source.uid, self.put(to, &body, source.flags, keywords, source.internal_date)));
         }
-        Ok(Reply::Copied { uid_validity: self.boxes[to].uid_validity, uids: pairs, entries: Vec::new() })
+        Ok(Reply::Copied {
+            mailbox: self.boxes[to].id,
+            uid_validity: self.boxes[to].uid_validity,
+            uids: pairs,
+            awaited: Vec::new(),
+            entries: Vec::new(),
+        })
     }
 
     fn body(&self, message: &MessageView) -> Result<&[u8], ReadFailed> {

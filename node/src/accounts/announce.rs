@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering;
 
 use account::api::AccountResponse;
 use account::snapshot::quota::QuotaAmount;
-use account::{Owner, Refused, Reply, Request, Snapshot};
+use account::{MailboxView, Owner, Refused, Request, Snapshot};
 use config::EventKind;
-use model::EntryId;
+use model::{EntryId, Uid};
 use serde_json::json;
 
 use super::quota::reports::has_reached;
@@ -28,16 +28,29 @@ pub(super) struct Announcements {
     is_full: std::sync::atomic::AtomicBool,
 }
 
-/// Mail that is migrated from another server is not news either.
-fn is_local(request: &Request) -> bool {
-    !matches!(
-        request,
-        Request::Exchange(_)
-            | Request::Number
-            | Request::MoveHomes { .. }
-            | Request::Import(_)
-            | Request::RebuildIndex
-    )
+/// What has caused the difference between two snapshots.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// A client, a delivery or a command at this site.
+    Local,
+    /// The owner's timers. What they remove is this site's doing, but what they reveal can be a peer's mail.
+    Background,
+    /// Replication or migration, which are not news.
+    Elsewhere,
+}
+
+impl Cause {
+    fn of(request: &Request) -> Self {
+        let is_from_elsewhere = matches!(
+            request,
+            Request::Exchange(_)
+                | Request::Number
+                | Request::MoveHomes { .. }
+                | Request::Import(_)
+                | Request::RebuildIndex
+        );
+        if is_from_elsewhere { Self::Elsewhere } else { Self::Local }
+    }
 }
 
 impl Account {
@@ -46,18 +59,20 @@ impl Account {
         if !self.shared.events.is_active() {
             return owner.commit(now(), requests);
         }
+
         let mut answers = Vec::new();
-        while let Some(local) = requests.first().map(is_local) {
-            let count = requests.iter().take_while(|request| is_local(request) == local).count();
+        while let Some(cause) = requests.first().map(Cause::of) {
+            let count = requests.iter().take_while(|request| Cause::of(request) == cause).count();
+            let batch = requests.drain(..count).collect();
             let before = owner.snapshot();
-            let some = owner.commit(now(), requests.drain(..count).collect());
-            for reply in some.iter().flatten().map(|response| &response.reply) {
-                if let Reply::Appended { entries, .. } | Reply::Copied { entries, .. } = reply {
-                    self.announcements.awaited.lock().extend(entries);
-                }
-            }
-            self.announce(owner, &before, local);
-            if local && self.shared.events.wants(EventKind::Quota) {
+            let some = if cause == Cause::Local {
+                self.commit_local(owner, batch)
+            } else {
+                owner.commit(now(), batch)
+            };
+
+            self.announce(owner, &before, cause);
+            if cause == Cause::Local && self.shared.events.wants(EventKind::Quota) {
                 self.announce_quota([&before, &owner.snapshot()], &some);
             }
             answers.extend(some);
@@ -65,38 +80,55 @@ impl Account {
         answers
     }
 
-    pub(super) fn announce(&self, owner: &Owner, before: &Arc<Snapshot>, is_local: bool) {
-        let (after, events, mut awaited) =
-            (owner.snapshot(), &self.shared.events, self.announcements.awaited.lock());
-        let has_news = !Arc::ptr_eq(before, &after) && (is_local || !awaited.is_empty());
-        for change in has_news.then(|| after.mailboxes.changes_since(&before.mailboxes)).into_iter().flatten()
+    /// Commits this site's requests, and notes the messages that they leave without a UID.
+    fn commit_local(&self, owner: &mut Owner, requests: Vec<Request>) -> Answers {
+        let hidden = owner.entries_without_uid();
+        let answers = owner.commit(now(), requests);
+        self.announcements.awaited.lock().extend(owner.entries_without_uid().difference(&hidden));
+        answers
+    }
+
+    pub(super) fn announce(&self, owner: &Owner, before: &Arc<Snapshot>, cause: Cause) {
+        let after = owner.snapshot();
+        let events = &self.shared.events;
+        let mut awaited = self.announcements.awaited.lock();
+        if !events.is_active()
+            || Arc::ptr_eq(before, &after)
+            || (cause == Cause::Elsewhere && awaited.is_empty())
         {
+            return;
+        }
+
+        for change in after.mailboxes.changes_since(&before.mailboxes) {
             let [old_name, new_name] =
                 [change.old, change.new].map(|side| side.map(|(name, _)| name.as_str()));
-            if is_local && old_name != new_name {
+            if cause != Cause::Elsewhere && old_name != new_name {
                 events.publish(EventKind::MailboxChanged, &self.user, || match (old_name, new_name) {
                     (None, name) => json!({ "change": "created", "mailbox": name }),
                     (name, None) => json!({ "change": "deleted", "mailbox": name }),
                     (old, name) => json!({ "change": "renamed", "mailbox": name, "old_mailbox": old }),
                 });
             }
+
             let Some((name, new)) = change.new else { continue };
-            let empty =
-                || Arc::new(account::MailboxView::from_messages(new.id, new.uid_validity, Vec::new()));
+            let empty = || Arc::new(MailboxView::from_messages(new.id, new.uid_validity, Vec::new()));
             let old = change
                 .old
                 .map(|(_, old)| Arc::clone(old))
                 .filter(|old| old.uid_validity == new.uid_validity)
                 .unwrap_or_else(empty);
+
             let mut changes = new.changes_since(&old);
-            // A rescan adds messages without naming them. They are local unless hidden ones have just got their UIDs.
             changes.added.retain(|uid| {
                 new.by_uid(*uid).is_some_and(|message| awaited.remove(&message.entry))
-                    || (is_local && before.pending_uids == 0)
+                    || cause == Cause::Local
             });
-            if !is_local {
-                (changes.changed, changes.expunged) = Default::default();
+            if cause == Cause::Elsewhere {
+                changes.changed.clear();
+                changes.expunged.clear();
             }
+            changes.changed.retain(|uid| have_flags_changed(&old, new, *uid));
+
             events.publish_messages(
                 &self.user,
                 MessageChanges {
@@ -152,4 +184,11 @@ impl Account {
             publish(100, false);
         }
     }
+}
+
+/// A message also differs between two views when only its place in the store has changed.
+fn have_flags_changed(old: &MailboxView, new: &MailboxView, uid: Uid) -> bool {
+    old.flags_of(uid)
+        .zip(new.flags_of(uid))
+        .is_some_and(|(old, new)| old.flags != new.flags || old.keywords() != new.keywords())
 }

@@ -647,7 +647,7 @@ impl Account {
         self.assign_fallback_uids(owner);
         let before = owner.snapshot();
         owner.tick(now());
-        self.announce(owner, &before, false);
+        self.announce(owner, &before, announce::Cause::Background);
     }
 }
 

@@ -151,3 +151,48 @@ fn only_the_site_that_made_a_change_announces_it() {
         ["0 2 4", "1 3 5"]
     );
 }
+
+#[test]
+fn a_move_is_announced_although_another_site_assigns_the_uid() {
+    let Pair { a, mut b, _pki } = pair([("", ""); 2]);
+    let receiver = Receiver::start(200);
+    b.restart_adding(&receiver.section("message_new message_expunged"));
+    a.roost(&["mailbox", "create", ADA, "Paid"]).ok();
+    a.save(ADA, "INBOX", "Subject: invoice\r\n\r\n");
+    eventually("site b has the message", || (b.inbox_count(ADA) == 1).then_some(()));
+
+    b.roost(&["move", ADA, "Paid", "mailbox", "INBOX", "all"]).ok();
+    b.save(ADA, "Paid", "Subject: receipt\r\n\r\n");
+    let events = receiver.wait_for(200, 2);
+    assert_eq!(column(&events[..2], "event"), "message_expunged message_new");
+    assert_eq!(column(&events[..2], "subject"), "invoice invoice");
+}
+
+#[test]
+fn autoexpunge_is_announced() {
+    let receiver = Receiver::start(200);
+    let node = start(
+        receiver.section("message_new message_expunged")
+            + "[[mail.mailbox]]\nname = \"Junk\"\nautoexpunge = \"1s\"\n",
+    );
+    node.roost(&["mailbox", "create", ADA, "Junk"]).ok();
+    node.save(ADA, "Junk", "Subject: offer\r\n\r\n");
+    eventually("the message expires", || (node.count_in("Junk") == 0).then_some(()));
+
+    node.save(ADA, "INBOX", "Subject: later\r\n\r\n");
+    assert_eq!(column(&receiver.wait_for(200, 2)[..2], "event"), "message_new message_expunged");
+}
+
+#[test]
+fn a_change_of_storage_is_no_event() {
+    let receiver = Receiver::start(200);
+    let node = start(receiver.section("message_new message_expunged flags_changed"));
+    node.save(ADA, "INBOX", "Subject: stored\r\n\r\n");
+    for format in ["sdbox", "maildir"] {
+        node.roost(&["convert", ADA, "--to", format]).ok();
+    }
+
+    node.roost(&["flags", "add", ADA, "work", "mailbox", "INBOX", "all"]).ok();
+    node.save(ADA, "INBOX", "Subject: later\r\n\r\n");
+    assert_eq!(column(&receiver.wait_for(200, 3), "event"), "message_new flags_changed message_new");
+}

@@ -592,6 +592,14 @@ fn quirks(config: &Config, reader: &mut Reader<'_>) {
                       (UIDVALIDITY), such as \"%08Xu%08Xv\" or \"%v-%u\"; %m is not supported";
         reader.complain_at("quirks.pop3_uidl_format", advice);
     }
+
+    for name in &config.quirks.hidden_capabilities {
+        if codec::imap::capability::find(name).is_none() {
+            let known: Vec<&str> = codec::imap::capability::optional().collect();
+            let advice = format!("{name:?} cannot be hidden; choose from {}", known.join(", "));
+            reader.complain_at("quirks.hidden_capabilities", advice);
+        }
+    }
 }
 
 /// Whether the format yields UIDLs that are printable, at most 70 characters long (RFC 1939 §7), and

@@ -691,6 +691,10 @@ section! {
         imap_workarounds: Vec<ImapWorkaround> = Vec::new(),
         /// Dovecot's pop3_client_workarounds: "outlook-no-nuls" and "oe-ns-eoh".
         pop3_workarounds: Vec<Pop3Workaround> = Vec::new(),
+        /// IMAP capabilities that are neither offered nor enabled, such as ["UTF8=ACCEPT", "IMAP4rev2"]. These two
+        /// change how mailbox names are spelled, so hide them if the previous server lacked them. An edge hides
+        /// its own list and that of the full nodes.
+        hidden_capabilities: Vec<String> = Vec::new(),
     }
 }
 

@@ -61,7 +61,6 @@ impl Parser<'_> {
     fn parse(&mut self, file: &Path, text: &str, depth: usize) -> Result<(), ConfError> {
         let outer = self.open.len();
         let syntax = |line, why| Err(ConfError::Syntax { file: file.to_owned(), line, why });
-        let is_key = |key: &str| key.trim().chars().all(|c| c.is_alphanumeric() || "_-./:;+".contains(c));
         for (line, text) in logical_lines(text) {
             let (word, rest) = text.split_once([' ', '\t']).unwrap_or((&text, ""));
             if depth.max(self.open.len()) > DEPTH_MAX {
@@ -74,9 +73,7 @@ impl Parser<'_> {
                         text => self.parse(&included, &text?, depth + 1)?,
                     }
                 }
-            } else if let Some((key, value)) =
-                text.split_once('=').filter(|(key, _)| is_key(key.trim_start_matches('@')))
-            {
+            } else if let Some((key, value)) = split_setting(&text) {
                 let key = key.trim().to_ascii_lowercase();
                 let value = self.value(&key, value.trim(), file);
                 self.current().set(&key, value);
@@ -126,6 +123,17 @@ impl Parser<'_> {
             text.split(' ').map(|word| expand(word).unwrap_or_else(|| word.to_owned())).collect();
         words.join(" ").trim().to_owned()
     }
+}
+
+/// Splits `key = value`. Dovecot 2.4 allows quotes around a key, which may then contain `=`.
+fn split_setting(line: &str) -> Option<(&str, &str)> {
+    if let Some(quoted) = line.strip_prefix('"') {
+        let (key, rest) = quoted.split_once('"')?;
+        return Some((key, rest.trim_start().strip_prefix('=')?));
+    }
+
+    let is_key = |key: &str| key.trim().chars().all(|c| c.is_alphanumeric() || "_-./:;+".contains(c));
+    line.split_once('=').filter(|(key, _)| is_key(key.trim_start_matches('@')))
 }
 
 /// The files of an include, in order of their names. Without a match, the pattern is returned as a path.

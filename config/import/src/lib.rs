@@ -8,6 +8,7 @@
 //! - A finding names a setting, and never quotes a value that could be a password.
 #![expect(clippy::disallowed_methods, reason = "the import inspects local files and is not part of a node")]
 
+mod capabilities;
 mod connections;
 mod databases;
 mod dicts;
@@ -111,6 +112,7 @@ pub fn import(
     importer.logins();
     importer.databases();
     importer.mail();
+    importer.capabilities();
     importer.quota();
     importer.scripts();
     importer.search_and_push();

@@ -231,6 +231,7 @@ impl Client {
             may_forward: false,
             may_compress: false,
             may_unauthenticate: false,
+            hidden_capabilities: Default::default(),
             mechanisms_plain: Arc::new([]),
             mechanisms_tls: Arc::new(["PLAIN".to_owned()]),
             host: "localhost".into(),

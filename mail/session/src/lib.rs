@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use codec::imap::capability::HiddenCapabilities;
 
 use account::api;
 use account::reader::query::Query;
@@ -490,6 +491,8 @@ pub struct Connection {
     pub may_compress: bool,
     /// Whether that node offers UNAUTHENTICATE.
     pub may_unauthenticate: bool,
+    /// The IMAP capabilities that any node between the client and the account hides.
+    pub hidden_capabilities: HiddenCapabilities,
     pub tls: bool,
     /// STARTTLS or STLS can be offered.
     pub tls_available: bool,

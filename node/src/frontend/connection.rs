@@ -136,6 +136,7 @@ impl ClientConnection {
         let mut told_stopping = false;
         let mut last_input = time::now();
         self.backend.may_unauthenticate = self.resuming.connection.may_unauthenticate;
+        self.backend.hidden_capabilities = self.resuming.connection.hidden_capabilities;
         let taking_part = self.backend.joined.is_some();
         loop {
             if let Some(exit) = Box::pin(self.drain_output(&mut working, last_input)).await {

@@ -31,7 +31,8 @@ impl Frontend {
         client: EdgeClient,
         credentials: Credentials,
     ) -> io::Result<()> {
-        let (EdgeClient { protocol, remote, peer, forwarder, tls }, listeners) = (client, &self.listeners);
+        let EdgeClient { protocol, remote, peer, forwarder, tls, hidden_capabilities } = client;
+        let listeners = &self.listeners;
         let service = ["imap", "pop3", "managesieve"]
             .into_iter()
             .find(|name| *name == protocol)
@@ -50,10 +51,12 @@ impl Frontend {
         );
         let connection = Connection {
             may_unauthenticate: false,
+            hidden_capabilities: listeners.hidden_capabilities.with(&hidden_capabilities),
             may_forward: false,
             tls_available: false,
             ..connection(listeners, remote, tls)
         };
+        backend.hidden_capabilities = connection.hidden_capabilities;
         let login = Box::pin(self.log_in(&mut stream, &mut backend, service, &connection, credentials));
         let (session, upstream) =
             match tokio::time::timeout(listeners.login_timeout, login).instrument(span.clone()).await?? {

@@ -35,7 +35,7 @@ pub struct EdgeStatus {
     pub certificates: Vec<(String, i64)>,
 }
 
-/// The fields of a [`auth::LoginContext`].
+/// The fields of a [`auth::LoginContext`], and what the edge hides from the client.
 #[derive(Serialize, Deserialize)]
 pub struct EdgeClient {
     pub protocol: String,
@@ -43,6 +43,8 @@ pub struct EdgeClient {
     pub peer: IpAddr,
     pub forwarder: Option<IpAddr>,
     pub tls: bool,
+    #[serde(default)]
+    pub hidden_capabilities: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,6 +57,8 @@ pub enum Credentials {
 pub struct NodeOffer {
     pub is_ready: bool,
     pub mechanisms: Vec<String>,
+    #[serde(default)]
+    pub hidden_capabilities: Vec<String>,
     pub default_realm: Option<String>,
     /// The version of the ownership map.
     pub version: u64,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use auth::LoginContext;
+use codec::imap::capability::HiddenCapabilities;
 use nfs_compat::{DiskFs, Fs};
 use session::{CloseReason, Connection, Session};
 use tokio::net::{TcpListener, UnixListener};
@@ -51,6 +52,7 @@ pub struct ListenerContext {
     pub acceptor: Option<TlsAcceptor>,
     pub offers_starttls: bool,
     pub offers_unauthenticate: bool,
+    pub hidden_capabilities: HiddenCapabilities,
     pub host: Arc<str>,
     pub connections_max: usize,
     /// Maximum unauthenticated connections per client address.
@@ -92,6 +94,7 @@ impl ListenerContext {
             acceptor: Some(acceptor),
             offers_starttls: config.tls.starttls,
             offers_unauthenticate: config.auth.unauthenticate,
+            hidden_capabilities: HiddenCapabilities::default().with(&config.quirks.hidden_capabilities),
             host: host.into(),
             connections_max: crate::descriptors::FileLimit::current().connections(config.limits.connections),
             unauthenticated_max: config.limits.connections_unauthenticated as usize,
@@ -364,6 +367,7 @@ pub(crate) fn connection(front: &ListenerContext, remote: IpAddr, tls: bool) -> 
         may_compress: true,
         // A proxy has checked one login, and does not expect a second.
         may_unauthenticate: front.offers_unauthenticate && !auth.is_trusted(remote),
+        hidden_capabilities: front.hidden_capabilities,
         tls_available: front.offers_starttls && front.acceptor.is_some(),
         plaintext_without_tls: auth.plaintext_allowed(false, loopback),
         mechanisms_plain: mechanisms(false),

@@ -232,6 +232,7 @@ impl ProxySession<'_> {
             moves: true,
             may_compress,
             may_unauthenticate,
+            hidden_capabilities: self.resuming.connection.hidden_capabilities.names(),
             known: 0,
         };
         let why = match self.resuming.services.open_at_owner(open).await {

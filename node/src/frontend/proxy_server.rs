@@ -436,6 +436,7 @@ fn connection(front: &Frontend, open: &RelayOpen) -> Connection {
         may_forward: false,
         may_compress,
         may_unauthenticate,
+        hidden_capabilities: front.listeners.hidden_capabilities.with(&open.hidden_capabilities),
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
         host: Arc::clone(&front.listeners.host),

@@ -216,6 +216,7 @@ impl Services {
             moves: false,
             may_compress: false,
             may_unauthenticate: false,
+            hidden_capabilities: Vec::new(),
             known: 0,
         };
         let mut stream = self.open_shared_session(ActingUser::Owner(owner.to_owned()), open).await?;

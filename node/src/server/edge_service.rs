@@ -56,6 +56,7 @@ impl EdgeService {
         NodeOffer {
             is_ready: self.node.ready().is_ok() && !*self.front.listeners.stopping.borrow(),
             mechanisms: services.auth.mechanisms(true, false).into_iter().map(str::to_owned).collect(),
+            hidden_capabilities: self.front.listeners.hidden_capabilities.names(),
             default_realm: config.auth.default_realm.clone(),
             version: services.router.current_version(),
             owners: hex::encode((0..=u16::MAX).take_while(|_| wants_owners).map(owner).collect::<Vec<_>>()),

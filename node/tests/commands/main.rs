@@ -15,6 +15,7 @@ mod acl;
 mod adoption;
 mod alarms;
 mod bodies;
+mod capabilities;
 mod clock;
 mod cluster;
 mod configuration;

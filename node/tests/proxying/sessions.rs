@@ -1,12 +1,14 @@
 //! Sessions that an edge node proxies to the account's owner. They behave like direct connections (L-CN1,
 //! L-CN2).
 
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::time::Duration;
 
 use model::ownership::OwnerNode;
 use roost::cluster::sessions::ProxyLink;
 
-use crate::world::{ADA, BOB, EVE, eventually, message, world};
+use crate::world::{ADA, BOB, EVE, InProcessNode, SharedFixtures, eventually, message, world};
 
 #[test]
 fn proxied_imap_handles_large_messages_and_idle() {
@@ -120,12 +122,41 @@ fn a_locally_owned_account_is_not_proxied() {
 
 #[test]
 fn a_wrong_password_never_leaves_the_edge() {
+    // The test takes the owner's place, so it sees a call of any kind.
+    let owner = TcpListener::bind("127.0.0.1:0").unwrap();
+    owner.set_nonblocking(true).unwrap();
+    let site = SharedFixtures::new();
+    let edge = InProcessNode::start(&site, 1, &[(2, owner.local_addr().unwrap())]);
+    edge.owners.set(ADA, OwnerNode::Node(2));
+
+    let mut client = edge.client("imap");
+    client.command(&format!("a LOGIN {ADA} wrong"), "a NO [AUTHENTICATIONFAILED]");
+    assert_eq!(owner.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+
+    client.send_line(&format!("b LOGIN {ADA} secret"));
+    eventually("the call for the right password", || owner.accept().is_ok());
+}
+
+#[test]
+fn a_login_is_proxied_after_a_wrong_password() {
     let world = world();
     let mut client = world.edge.client("imap");
-    client.send_line(&format!("a LOGIN {ADA} wrong"));
-    client.read_reply("a NO [AUTHENTICATIONFAILED]");
-    client.send_line(&format!("b LOGIN {ADA} secret"));
-    client.read_reply("b OK ");
+    client.command(&format!("a LOGIN {ADA} wrong"), "a NO [AUTHENTICATIONFAILED]");
+    client.command(&format!("b LOGIN {ADA} secret"), "b OK ");
+}
+
+#[test]
+fn the_owner_hides_the_capabilities_that_the_front_end_hides() {
+    let site = SharedFixtures::new();
+    let owner = InProcessNode::start(&site, 2, &[]);
+    let front = InProcessNode::start_with(&site, 1, &[(2, owner.address("peer"))], |config| {
+        config.quirks.hidden_capabilities = vec!["QRESYNC".to_owned()];
+    });
+    front.owners.set(ADA, OwnerNode::Node(2));
+
+    let commands = "a CAPABILITY\r\nb ENABLE QRESYNC";
+    assert!(!front.imap(ADA).command(commands, "b OK").contains("QRESYNC"));
+    assert!(owner.imap(ADA).command(commands, "b OK").contains("QRESYNC"));
 }
 
 #[test]

@@ -103,10 +103,20 @@ impl Drop for InProcessNode {
 }
 
 impl InProcessNode {
-    fn start(site: &SharedFixtures, id: u8, peers: &[(u8, SocketAddr)]) -> Self {
+    pub(crate) fn start(site: &SharedFixtures, id: u8, peers: &[(u8, SocketAddr)]) -> Self {
+        Self::start_with(site, id, peers, |_| ())
+    }
+
+    pub(crate) fn start_with(
+        site: &SharedFixtures,
+        id: u8,
+        peers: &[(u8, SocketAddr)],
+        configure: impl FnOnce(&mut Config),
+    ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let at = directory.path();
         let mut config = configuration(&site.ca, id, at);
+        configure(&mut config);
         std::fs::create_dir_all(at.join("mail/.roost")).unwrap();
         std::os::unix::fs::symlink(site.spool.path(), at.join("mail/.roost/spool")).unwrap();
         let own = Member { id, peer: "127.0.0.1:1".into() };
@@ -271,13 +281,19 @@ pub(crate) struct World {
 
 /// The CA and spool that the nodes share. Each node has its own mail tree, so that a test can see which one
 /// stored a message.
-struct SharedFixtures {
+pub(crate) struct SharedFixtures {
     ca: CertificateAndKey,
     spool: TempDir,
 }
 
+impl SharedFixtures {
+    pub(crate) fn new() -> Self {
+        Self { ca: pki::make_ca().unwrap(), spool: tempfile::tempdir().unwrap() }
+    }
+}
+
 pub(crate) fn world() -> World {
-    let site = SharedFixtures { ca: pki::make_ca().unwrap(), spool: tempfile::tempdir().unwrap() };
+    let site = SharedFixtures::new();
     let (two, three) = (InProcessNode::start(&site, 2, &[]), InProcessNode::start(&site, 3, &[]));
     let edge = InProcessNode::start(&site, 1, &[(2, two.address("peer")), (3, three.address("peer"))]);
     edge.owners.set(ADA, OwnerNode::Node(2));

@@ -71,6 +71,8 @@ pub struct RelayOpen {
     /// True if the front end offers COMPRESS, and UNAUTHENTICATE.
     pub may_compress: bool,
     pub may_unauthenticate: bool,
+    /// The IMAP capabilities that the front end or its edge hides.
+    pub hidden_capabilities: Vec<String>,
     /// The front end's ownership version.
     pub known: u64,
 }
@@ -220,6 +222,7 @@ impl RelayOpen {
             moves: self.moves,
             may_compress: self.may_compress,
             may_unauthenticate: self.may_unauthenticate,
+            hidden_capabilities: self.hidden_capabilities.clone(),
             known: self.known,
         }
     }
@@ -236,6 +239,7 @@ impl RelayOpen {
             moves,
             may_compress,
             may_unauthenticate,
+            hidden_capabilities,
             known,
         } = open;
         let remote = remote.parse().map_err(|_| "an invalid client address")?;
@@ -263,7 +267,19 @@ impl RelayOpen {
         if session.len() > SESSION_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
             return Err("a field that is too long");
         }
-        Ok(Self { user, remote, tls, session, login, unread, moves, may_compress, may_unauthenticate, known })
+        Ok(Self {
+            user,
+            remote,
+            tls,
+            session,
+            login,
+            unread,
+            moves,
+            may_compress,
+            may_unauthenticate,
+            hidden_capabilities,
+            known,
+        })
     }
 }
 

@@ -183,6 +183,7 @@ async fn garbage_from_an_authenticated_peer_ends_its_connection_and_nothing_else
         moves: false,
         may_compress: false,
         may_unauthenticate: false,
+        hidden_capabilities: Vec::new(),
         known: 0,
     };
     let mut pipe = relay::proxy_session(channels.to(2).unwrap(), &open, WITHIN).await.unwrap();

@@ -168,6 +168,7 @@ fn open(user: &str) -> RelayOpen {
         moves: true,
         may_compress: false,
         may_unauthenticate: false,
+        hidden_capabilities: Vec::new(),
         known: 0,
     }
 }

@@ -10,6 +10,7 @@
 //! - APPEND message data is passed on as it arrives and is never accumulated.
 
 pub mod access;
+pub mod capability;
 pub mod command;
 pub mod command_encode;
 pub mod date;

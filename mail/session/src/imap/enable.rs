@@ -33,7 +33,11 @@ impl Imap {
             return Err(super::client_bug("Enable extensions before you select a mailbox"));
         }
         let Some(user) = &mut self.user else { return Err(super::client_bug("Log in first")) };
-        let wants = |name: &str| names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name));
+        // A client may remember a capability from before it was hidden.
+        let hidden = self.connection.hidden_capabilities;
+        let wants = |name: &str| {
+            !hidden.contains(name) && names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name))
+        };
         let mut enabled = Vec::new();
         let (condstore, qresync) = (wants("CONDSTORE"), wants("QRESYNC"));
         if condstore && !user.condstore {

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use codec::imap::command::{Authenticate, IdField, Login};
 use codec::imap::framer::Limits;
-use codec::imap::{Code, Frame, Status, Tag};
+use codec::imap::{Code, Frame, Status, Tag, capability};
 
 use super::updates::UpdateMode;
 use super::{AfterReply, CommandState, Imap, StartResult, TaggedReply, User, bad, no, ok};
@@ -18,60 +18,6 @@ use crate::{
     AuthSuccess, BackendReply, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Password,
     PendingLogin, Switch,
 };
-
-/// Capabilities offered in every state.
-const BASE_CAPABILITIES: [&str; 7] =
-    ["IMAP4rev1", "SASL-IR", "LITERAL+", "ENABLE", "ID", "IDLE", "IMAP4rev2"];
-/// Additional capabilities offered after login.
-const USER_CAPABILITIES: &[&str] = &[
-    "CHILDREN",
-    "NAMESPACE",
-    "UNSELECT",
-    "MULTIAPPEND",
-    "REPLACE",
-    "UIDPLUS",
-    "MOVE",
-    "CONDSTORE",
-    "QRESYNC",
-    "ESEARCH",
-    "WITHIN",
-    "SORT",
-    "SORT=DISPLAY",
-    "THREAD=ORDEREDSUBJECT",
-    "THREAD=REFERENCES",
-    "LIST-EXTENDED",
-    "LIST-STATUS",
-    "LIST-METADATA",
-    "METADATA",
-    "ACL",
-    "RIGHTS=kxte",
-    "LIST-MYRIGHTS",
-    "QUOTA",
-    "QUOTA=RES-STORAGE",
-    "QUOTA=RES-MESSAGE",
-    "SPECIAL-USE",
-    "CREATE-SPECIAL-USE",
-    "OBJECTID",
-    "STATUS=SIZE",
-    "INPROGRESS",
-    "SAVEDATE",
-    "UTF8=ACCEPT",
-    "BINARY",
-    "PREVIEW",
-    "SNIPPET=FUZZY",
-    "SEARCHRES",
-    "ESORT",
-    "CONTEXT=SEARCH",
-    "CONTEXT=SORT",
-    "PARTIAL",
-    "THREAD=REFS",
-    "I18NLEVEL=1",
-    "CATENATE",
-    "URL-PARTIAL",
-    "NOTIFY",
-    "MULTISEARCH",
-    "UIDONLY",
-];
 
 /// The state of an AUTHENTICATE exchange.
 pub(super) enum Sasl {
@@ -87,9 +33,16 @@ pub(super) enum Sasl {
 impl Imap {
     /// The capabilities for the session's current state.
     pub(super) fn capabilities(&self) -> Vec<String> {
-        let mut names: Vec<String> = BASE_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
+        let mut names = self.supported_capabilities();
+        names.retain(|name| !self.connection.hidden_capabilities.contains(name));
+        names
+    }
+
+    fn supported_capabilities(&self) -> Vec<String> {
+        let mut names = vec!["IMAP4rev1".to_owned()];
+        names.extend(capability::ALWAYS.iter().map(|name| (*name).to_owned()));
         if self.user.is_some() {
-            names.extend(USER_CAPABILITIES.iter().map(|name| (*name).to_owned()));
+            names.extend(capability::AFTER_LOGIN.iter().map(|name| (*name).to_owned()));
             names.extend(self.connection.may_compress.then(|| "COMPRESS=DEFLATE".to_owned()));
             names.extend(self.connection.may_unauthenticate.then(|| "UNAUTHENTICATE".to_owned()));
             // The same limit applies to all mailboxes (RFC 7889 §2).

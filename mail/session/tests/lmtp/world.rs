@@ -55,6 +55,7 @@ pub(crate) fn connection() -> Connection {
         may_forward: false,
         may_compress: false,
         may_unauthenticate: false,
+        hidden_capabilities: Default::default(),
         mechanisms_plain: [].into(),
         mechanisms_tls: [].into(),
         host: "mx.example.org".into(),

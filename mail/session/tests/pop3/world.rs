@@ -62,6 +62,7 @@ pub(crate) fn connection() -> Connection {
         may_forward: false,
         may_compress: false,
         may_unauthenticate: false,
+        hidden_capabilities: Default::default(),
         mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
         mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
         host: "mx.example.org".into(),

@@ -16,6 +16,7 @@ use account::reader::Reader;
 use account::{Refused, Request, Snapshot};
 use auth::{LoginContext, LoginOutcome, LoginVerdict, SaslExchange, SaslProgress, UserRecord};
 use bytes::Bytes;
+use codec::imap::capability::HiddenCapabilities;
 use futures::future::BoxFuture;
 use locking::LeaseState;
 use model::ownership::OwnerNode;
@@ -117,6 +118,7 @@ pub struct Backend {
     /// The authenticated user, if the session accesses another user's account.
     pub guest: Option<AclPrincipal>,
     pub may_unauthenticate: bool,
+    pub hidden_capabilities: HiddenCapabilities,
     pub(crate) virtual_use: virtual_mailboxes::VirtualUse,
 }
 
@@ -193,6 +195,7 @@ impl Backend {
             shared_sessions: SharedSessionLinks::default(),
             guest: None,
             may_unauthenticate: false,
+            hidden_capabilities: HiddenCapabilities::default(),
             virtual_use: Default::default(),
         }
     }
@@ -224,6 +227,7 @@ impl Backend {
             moves: true,
             may_compress: true,
             may_unauthenticate: self.may_unauthenticate,
+            hidden_capabilities: self.hidden_capabilities.names(),
             known: 0,
         }
     }

@@ -101,6 +101,7 @@ impl Edge {
         Connection {
             mechanisms_plain: offered(own.plaintext_without_tls),
             mechanisms_tls: offered(true),
+            hidden_capabilities: own.hidden_capabilities.with(&offer.hidden_capabilities),
             ..own
         }
     }
@@ -242,7 +243,14 @@ impl EdgeLogin<'_> {
     async fn submit(&mut self, user: &str, credentials: Credentials) -> io::Result<LoginReply> {
         let LoginContext { service, remote, peer, forwarder, tls } = self.client;
         let request = EdgeRequest::Login(
-            EdgeClient { protocol: service.to_owned(), remote, peer, forwarder, tls },
+            EdgeClient {
+                protocol: service.to_owned(),
+                remote,
+                peer,
+                forwarder,
+                tls,
+                hidden_capabilities: self.edge.listeners.hidden_capabilities.names(),
+            },
             credentials,
         );
         let mut reply = Err(io::ErrorKind::NotConnected.into());

@@ -84,6 +84,7 @@ fn the_certificate_of_an_edge_opens_no_account() {
             moves: false,
             may_compress: false,
             may_unauthenticate: false,
+            hidden_capabilities: Vec::new(),
             known: 0,
         };
         for (tls, is_node) in [(tls_of(demo.config(1)), true), (tls.clone(), false)] {
@@ -98,8 +99,14 @@ fn the_certificate_of_an_edge_opens_no_account() {
         for tries_password in [false, true] {
             let mut stream = EdgeDialer::new(&tls, 1, address.clone()).unwrap().connect().await.unwrap();
             if tries_password {
-                let client =
-                    EdgeClient { protocol: "pop3".into(), remote, peer: remote, forwarder: None, tls: true };
+                let client = EdgeClient {
+                    protocol: "pop3".into(),
+                    remote,
+                    peer: remote,
+                    forwarder: None,
+                    tls: true,
+                    hidden_capabilities: Vec::new(),
+                };
                 send(
                     &mut stream,
                     &EdgeRequest::Login(

@@ -100,6 +100,7 @@ pub(crate) fn connection() -> Connection {
         may_forward: false,
         may_compress: false,
         may_unauthenticate: false,
+        hidden_capabilities: Default::default(),
         mechanisms_plain: Arc::new([]),
         mechanisms_tls: Arc::new(["PLAIN".to_owned(), "SCRAM-SHA-256".to_owned()]),
         host: "mx.example.org".into(),

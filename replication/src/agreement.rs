@@ -75,6 +75,10 @@ impl Replicator {
             }
             pause = PAUSE_MAX.min(pause * 2);
         };
+        // What the removal guard holds back does not arrive by waiting.
+        if peer.guards.contains(account.id()) {
+            return None;
+        }
         if !peer.policy.accepts(account.user()) {
             return Some(());
         }

@@ -26,6 +26,10 @@ impl GuardedAccounts {
         Self { accounts: Mutex::default(), count }
     }
 
+    pub(crate) fn contains(&self, account: AccountId) -> bool {
+        self.accounts.lock().contains(&account)
+    }
+
     /// Returns `true` if the account was not already guarded.
     fn add(&self, account: AccountId) -> bool {
         let is_new = self.accounts.lock().insert(account);

@@ -284,6 +284,12 @@ fn a_copy_of_a_folder_is_a_second_folder() {
     shell(&node, &format!("cp -a backup/Maildir {HOME}/Maildir/.Old"));
     node.start_again();
     assert_eq!(contents(&imap(&node)), "Again: 3; Bills: 4 4; INBOX: 1 2; Old: 1 2");
+
+    // Maildir++ has no nested directories, so the copy's own folder has to be moved up.
+    let verified = node.roost(&["verify", ADA]);
+    assert!(verified.code == 65 && verified.stdout.contains(".Old/.Bills"), "{verified:?}");
+    shell(&node, &format!("cd {HOME}/Maildir && mv .Old/.Bills .Older"));
+    assert_eq!(contents(&imap(&node)), "Again: 3; Bills: 4 4; INBOX: 1 2; Old: 1 2; Older: 3 4");
     node.roost(&["verify", ADA]).ok();
 }
 

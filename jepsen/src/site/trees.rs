@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 
 use super::{Options, Site};
-use crate::lab::{self, DISK, Guest, MOUNT_POINT};
+use crate::lab::{self, DISK, Guest, GuestProcess, MOUNT_POINT};
 use crate::server::{roost_binary, user};
 use crate::wait;
 
@@ -66,7 +66,7 @@ fn beside_a_lone_node(site: &Site) -> anyhow::Result<()> {
     lab.server().shell("mkdir /srv/export/lone && chown nobody /srv/export/lone", TIMEOUT)?;
 
     configure_alone(site, original, "lone")?;
-    serve(original)?;
+    let _first_run = serve(original)?;
     original
         .shell(&format!("echo 'Subject: survivor' | {}", roost(&format!("save {}", user(0)))?), TIMEOUT)?;
 
@@ -78,7 +78,7 @@ fn beside_a_lone_node(site: &Site) -> anyhow::Result<()> {
     original.power_off()?;
     lab.boot(original)?;
     configure_alone(site, original, "lone")?;
-    serve(original)?;
+    let _second_run = serve(original)?;
     let subjects = original.shell(&roost(&format!("fetch {} hdr.subject all", user(0)))?, TIMEOUT)?;
     ensure!(subjects.contains("survivor"), "the message is gone after the power cut: {subjects}");
     Ok(())
@@ -99,11 +99,11 @@ fn roost(command: &str) -> anyhow::Result<String> {
     Ok(format!("{} --config {CONFIG} {command}", roost_binary()?.display()))
 }
 
-fn serve(guest: &Guest) -> anyhow::Result<()> {
-    let _process = guest.start(&["sh".into(), "-c".into(), roost("serve")?], Path::new("/run"), "a3.log")?;
+fn serve(guest: &Guest) -> anyhow::Result<GuestProcess> {
+    let process = guest.start(&["sh".into(), "-c".into(), roost("serve")?], Path::new("/run"), "a3.log")?;
     let status = roost("cluster status")?;
     wait::until(TIMEOUT, || guest.shell(&status, TIMEOUT).ok()).context("the lone node does not start")?;
-    Ok(())
+    Ok(process)
 }
 
 fn expect_refusal(guest: &Guest, command: &str, reason: &str) -> anyhow::Result<()> {

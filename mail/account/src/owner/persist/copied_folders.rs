@@ -8,6 +8,7 @@
 //! - A directory whose deletion may be unfinished is a copy only if the original is in the hold.
 //! - A directory that a stale owner may have renamed is a copy only if no live message needs its files.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use model::{MailboxId, MailboxName};
@@ -102,8 +103,11 @@ impl Owner {
         let kept = maildir.bases_in(original)?;
         let is_needed = |base: &str| copied.contains(base) && !kept.contains(base);
         let view = self.image.view_builder.view(&self.image.state, id);
-        Ok(copied.iter().any(|base| self.may_know(base))
-            && view.is_some_and(|view| !view.iter().any(|message| is_needed(&message.base))))
+        let is_spare = view.is_some_and(|view| !view.iter().any(|message| is_needed(&message.base)));
+        if !is_spare || !copied.iter().any(|base| self.may_know(base)) {
+            return Ok(false);
+        }
+        Ok(!copied.is_disjoint(&kept) || self.rules_out_stale_owner(maildir, copy, &copied)?)
     }
 
     fn is_copy_of_deleted(&self, maildir: &Maildir, copy: &MailboxName) -> Result<bool> {
@@ -111,8 +115,24 @@ impl Owner {
         if !self.has_settled_directories() {
             return Ok(!self.setup.format.in_hold(&copied)?.is_empty());
         }
-        // A stale owner can create the directory again, but without mail.
-        Ok(!self.is_shared() || copied.iter().any(|base| self.may_know(base)))
+        self.rules_out_stale_owner(maildir, copy, &copied)
+    }
+
+    /// A stale owner can create a directory again, and move removed mail into it from the hold. It neither duplicates
+    /// a file nor writes one with an old date.
+    fn rules_out_stale_owner(
+        &self,
+        maildir: &Maildir,
+        copy: &MailboxName,
+        copied: &HashSet<Arc<str>>,
+    ) -> Result<bool> {
+        if !self.is_shared() {
+            return Ok(true);
+        }
+        if !copied.iter().any(|base| self.may_know(base)) {
+            return Ok(false);
+        }
+        Ok(maildir.has_preserved_times(copy)? || !self.setup.format.in_hold(copied)?.is_empty())
     }
 
     /// False if a later owner wrote the file, so that this owner must be the stale one.

@@ -18,7 +18,8 @@ fn copy(world: &World, from: &Path, to: &Path) {
         if entry.kind == EntryKind::Directory {
             copy(world, &from, &to);
         } else {
-            world.sim.link(&from, &to).unwrap();
+            world.sim.create(&to).unwrap().write_at(&world.sim.read(&from, u64::MAX).unwrap(), 0).unwrap();
+            world.sim.set_modified(&to, world.sim.metadata(&from).unwrap().modified).unwrap();
         }
     }
 }
@@ -58,6 +59,18 @@ fn copies_of_live_and_deleted_mailboxes_are_adopted_on_any_volume() {
             assert_eq!(picture(&owner).texts(mailbox), before.texts("Box"), "{volume:?} {mailbox}");
         }
     }
+}
+
+#[test]
+fn a_copy_is_adopted_on_a_shared_volume_after_the_hold_has_ended() {
+    let (mut world, mut owner) = with_backup(Volume::Shared);
+    let before = picture(&owner);
+    world.run(&mut owner, Request::Delete { name: name("Box") });
+    nfs_compat::probe::remove_all(&world.sim, "/mail/ada/.roost/hold".as_ref()).unwrap();
+
+    copy_back(&mut world, BOX);
+    world.run(&mut owner, Request::Observe { mailbox: None });
+    assert_eq!(picture(&owner).texts("Box"), before.texts("Box"));
 }
 
 #[test]

@@ -18,6 +18,8 @@ use super::{Maildir, layout};
 use crate::format::optional;
 
 const MESSAGE_PARTS: [&str; 2] = ["new", "cur"];
+/// How far apart the two times of a file that Roost has written itself can be.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(2);
 /// Name prefixes of the files that hold the original's UIDs and access rights.
 const STATE_FILES: [&str; 5] =
     ["dovecot-uidlist", "dovecot.index", "dovecot-acl", "courierimapuiddb", "courierimapacl"];
@@ -44,6 +46,12 @@ impl Maildir {
             Ok(found.map(|found| found.inode))
         };
         Ok(inode(one)? == inode(other)?)
+    }
+
+    /// Whether the directory's id file came with an earlier modification time, as `cp -a`, rsync and tar give it.
+    pub fn has_preserved_times(&self, name: &MailboxName) -> Result<bool> {
+        let id_file = self.fs.metadata(&self.found_directory(name)?.join(layout::ID_FILE))?;
+        Ok(id_file.changed > id_file.modified + WRITE_TIME_MAX)
     }
 
     /// Removes all that ties the directory `name` to the mailbox `original`.

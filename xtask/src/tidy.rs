@@ -36,7 +36,7 @@ fn tracked(root: &Path) -> Result<Vec<String>> {
 }
 
 fn check_rust(file: &str, text: &str, complaints: &mut Vec<String>) {
-    let lines = text.lines().count();
+    let lines = count_nonblank(text.lines());
     if lines > FILE_LINES_MAX {
         complaints.push(format!("{file}: {lines} lines (at most {FILE_LINES_MAX}); split it by subject"));
     }
@@ -56,7 +56,7 @@ fn check_functions(file: &str, text: &str, complaints: &mut Vec<String>) {
         let code = line.trim_start();
         match open {
             Some((start, column, name)) if indent == column && code.starts_with('}') => {
-                let length = number - start + 1;
+                let length = count_nonblank(text.lines().take(number + 1).skip(start));
                 if length > FUNCTION_LINES_MAX {
                     let at = start + 1;
                     complaints.push(format!(
@@ -73,6 +73,11 @@ fn check_functions(file: &str, text: &str, complaints: &mut Vec<String>) {
             }
         }
     }
+}
+
+/// Blank lines are free, so that a length limit is never a reason to write dense code.
+fn count_nonblank<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
+    lines.filter(|line| !line.is_empty()).count()
 }
 
 fn function_name(code: &str) -> Option<&str> {
@@ -114,6 +119,14 @@ mod tests {
         );
         assert_eq!(complaints.len(), 1);
         assert!(complaints[0].contains("f.rs:1: fn long"));
+    }
+
+    #[test]
+    fn blank_lines_do_not_count() {
+        let body = "\n".repeat(FILE_LINES_MAX);
+        let mut complaints = Vec::new();
+        check_rust("f.rs", &format!("//! A header.\nfn airy() {{\n{body}}}\n"), &mut complaints);
+        assert_eq!(complaints, [""; 0]);
     }
 
     #[test]

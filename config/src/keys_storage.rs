@@ -98,7 +98,8 @@ impl crate::Mail {
 }
 
 pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
-    let (mail, objects) = (&config.mail, &config.mail.objects);
+    let mail = &config.mail;
+    let objects = &config.mail.objects;
     let lacks_scheme = |url: &Option<String>, schemes: &[&str]| {
         url.as_ref().is_some_and(|url| {
             !url.trim().split_once("://").is_some_and(|(scheme, rest)| {

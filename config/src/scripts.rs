@@ -55,7 +55,8 @@ impl PersonalScripts {
     /// Parses Dovecot's `sieve` setting: `file:DIRECTORY;active=LINK`, or only one of the two paths.
     pub fn parse(text: &str, defaults: Option<&Self>) -> Result<Self, String> {
         let mut parts = text.strip_prefix("file:").unwrap_or(text).split(';');
-        let (first, active) = (parts.next(), parts.find_map(|option| option.strip_prefix("active=")));
+        let first = parts.next();
+        let active = parts.find_map(|option| option.strip_prefix("active="));
         let is_link = active.is_none() && first.is_some_and(|path| path.ends_with(".sieve"));
         let (directory, active) = if is_link { (None, first) } else { (first, active) };
         let defaults =

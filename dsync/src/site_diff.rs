@@ -17,7 +17,8 @@ const INTERNAL_PREFIX: &str = "/private/vendor/roost";
 /// Reports the visible changes from `before` to `after`, which is `before` merged with the peer's state
 /// `other`.
 pub fn difference(before: &AccountState, other: &AccountState, after: &AccountState) -> Report {
-    let (old, new) = (VisibleAccount::of(before), VisibleAccount::of(after));
+    let old = VisibleAccount::of(before);
+    let new = VisibleAccount::of(after);
     let mailbox = |id, name: &str| mailbox((before, &old), (after, &new), other, id, name);
     let mut report = Report::default();
     for (id, name) in &new.names {
@@ -104,7 +105,8 @@ fn changed_settings(before: &AccountState, after: &AccountState, new: &VisibleAc
         state.scripts().into_iter().map(|script| (script.name, (script.text, script.active))).collect()
     };
     changed.extend(differing_keys(&scripts(before), &scripts(after)).map(|name| format!("script {name}")));
-    let (old, now) = (visible_metadata(before.metadata()), visible_metadata(after.metadata()));
+    let old = visible_metadata(before.metadata());
+    let now = visible_metadata(after.metadata());
     changed.extend(differing_keys(&old, &now).map(|key| format!("metadata {key}")));
     for (id, name) in &new.names {
         let (Some(before), Some(after)) = (before.mailbox(*id), after.mailbox(*id)) else { continue };
@@ -117,7 +119,8 @@ fn changed_settings(before: &AccountState, after: &AccountState, new: &VisibleAc
         if before.special_use() != after.special_use() {
             changed.push(format!("special use of {name}"));
         }
-        let (old, now) = (visible_metadata(before.metadata()), visible_metadata(after.metadata()));
+        let old = visible_metadata(before.metadata());
+        let now = visible_metadata(after.metadata());
         changed.extend(differing_keys(&old, &now).map(|key| format!("metadata {key} of {name}")));
     }
     changed

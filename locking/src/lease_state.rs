@@ -91,7 +91,8 @@ impl LeaseTracker {
         if now < valid_until {
             self.state = State::Held;
         } else if matches!(self.state, State::Held) {
-            (self.state, self.since) = (State::Probing, valid_until);
+            self.state = State::Probing;
+            self.since = valid_until;
         }
         match self.state {
             State::Probing | State::Frozen { .. } if now >= self.since + self.longest => {

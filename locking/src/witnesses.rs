@@ -65,7 +65,8 @@ impl Entry {
             place.copy_from_slice(bytes);
             length = bytes.len() as u8;
         }
-        let (epoch, counter) = (witness.epoch.get().to_le_bytes(), witness.counter.to_le_bytes());
+        let epoch = witness.epoch.get().to_le_bytes();
+        let counter = witness.counter.to_le_bytes();
         Self { key, epoch, counter, length, value }
     }
 
@@ -217,7 +218,8 @@ impl Witnesses {
 
     /// The first and the last bucket that has a witness.
     pub fn buckets(&self) -> Option<(Bucket, Bucket)> {
-        let (first, last) = (self.leaves.first()?, self.leaves.last()?.entries.last()?);
+        let first = self.leaves.first()?;
+        let last = self.leaves.last()?.entries.last()?;
         Some((parts_of(&first.first).0, parts_of(&last.key).0))
     }
 }
@@ -234,7 +236,8 @@ fn replace(entries: &mut Arc<[Entry]>, at: usize, entry: Entry) {
 impl PartialEq for Witnesses {
     /// Equality ignores how the entries are divided into leaves.
     fn eq(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.leaves.iter(), other.leaves.iter());
+        let ours = self.leaves.iter();
+        let theirs = other.leaves.iter();
         self.count == other.count
             && self.overflow == other.overflow
             && ours.flat_map(|leaf| leaf.entries.iter()).eq(theirs.flat_map(|leaf| leaf.entries.iter()))

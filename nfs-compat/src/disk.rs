@@ -246,7 +246,8 @@ impl Fs for DiskFs {
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<()> {
         // Use the path, because on NFS opening and closing the file would be extra requests.
-        let (read, modified) = (TimeSpec::UTIME_OMIT, time_spec(to));
+        let read = TimeSpec::UTIME_OMIT;
+        let modified = time_spec(to);
         let set = || utimensat(AT_FDCWD, path, &read, &modified, UtimensatFlags::FollowSymlink);
         with_retries(|| set().map_err(io::Error::from))
             .map_err(|error| Error::new("set the time of", path, error))
@@ -433,7 +434,8 @@ fn metadata(found: &fs::Metadata) -> Metadata {
 }
 
 fn changed(found: &fs::Metadata) -> SystemTime {
-    let (whole, rest) = (found.ctime(), found.ctime_nsec());
+    let whole = found.ctime();
+    let rest = found.ctime_nsec();
     let whole = UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(whole).unwrap_or(0)));
     whole.map_or(UNIX_EPOCH, |whole| whole + Duration::from_nanos(u64::try_from(rest).unwrap_or(0)))
 }

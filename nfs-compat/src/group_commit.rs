@@ -109,7 +109,8 @@ impl State {
         let members = std::mem::take(&mut self.members);
         self.thin = if members >= GROUP_SIZE { 0 } else { self.thin + 1 };
         if members <= BREAK_EVEN || self.thin == SMALL_ROUNDS_MAX {
-            (self.is_crowded, self.thin) = (false, 0);
+            self.is_crowded = false;
+            self.thin = 0;
         }
     }
 }
@@ -124,7 +125,8 @@ impl Shared {
         }
         self.ended[round % 2].wait_while_for(&mut state, |state| state.ended <= round, self.timeouts.slow);
         if state.ended <= round {
-            (state.is_paused, state.is_crowded) = (true, false);
+            state.is_paused = true;
+            state.is_crowded = false;
         }
         state.ended > round && !state.has_failed
     }

@@ -38,7 +38,8 @@ impl FileLimit {
 
     /// Returns the problem and its remedy if the configured connections do not all fit.
     pub fn shortage(self, configured: u32) -> Option<(String, String)> {
-        let (limit, fit) = (self.0, self.connections(configured));
+        let limit = self.0;
+        let fit = self.connections(configured);
         let needed = (configured as usize * 2).max(configured as usize + RESERVE_MIN);
         (fit < configured as usize).then(|| {
             let what = format!("the limit of {limit} open files allows {fit} connections, and limits.connections is {configured}");

@@ -53,7 +53,8 @@ impl QueuedDict {
 
     /// Reads a user's Sieve script. Pigeonhole's layout maps its name to an ID, and the ID to its text.
     pub async fn script(&self, user: DictUser, name: &str) -> Result<Option<String>, Unavailable> {
-        let (dict, key) = (Arc::clone(&self.dict), format!("priv/sieve/name/{name}"));
+        let dict = Arc::clone(&self.dict);
+        let key = format!("priv/sieve/name/{name}");
         let read = move || {
             dict.get(&user, &key)?.map_or(Ok(None), |id| dict.get(&user, &format!("priv/sieve/data/{id}")))
         };

@@ -29,8 +29,8 @@ pub struct Hooks {
 
 impl Hooks {
     pub fn start(script: Script, timeout: Duration) -> Result<Arc<Self>, ScriptError> {
-        let ((events, receiver), wants_events) =
-            (mpsc::channel(EVENTS_MAX), script.defines("on_event")?.into());
+        let (events, receiver) = mpsc::channel(EVENTS_MAX);
+        let wants_events = script.defines("on_event")?.into();
         let [logins, deliveries] = [LOGINS_MAX, DELIVERIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
         let hooks = Arc::new(Self {
             script: Arc::new(script),
@@ -47,7 +47,8 @@ impl Hooks {
 
     pub fn login_hook(self: Arc<Self>) -> LoginHook {
         Box::new(move |record, client| {
-            let (hooks, user) = (Arc::clone(&self), record.user.to_string());
+            let hooks = Arc::clone(&self);
+            let user = record.user.to_string();
             let login = json!({ "user": user, "service": client.service, "remote": client.remote, "tls": client.tls });
             Box::pin(async move {
                 match hooks.run(&hooks.logins, move |script| script.call("on_login", &login)).await? {
@@ -98,7 +99,8 @@ impl Hooks {
         work: impl FnOnce(&Script) -> Result<T, ScriptError> + Send + 'static,
     ) -> Result<T, Unavailable> {
         let call = async {
-            let (slot, script) = (Arc::clone(slots).acquire_owned().await, Arc::clone(&self.script));
+            let slot = Arc::clone(slots).acquire_owned().await;
+            let script = Arc::clone(&self.script);
             tokio::task::spawn_blocking(move || (work(&script), slot).0).await
         };
         match tokio::time::timeout(self.timeout * 2, call).await {

@@ -74,10 +74,8 @@ pub struct LastLogin {
 
 impl LastLogin {
     pub fn new(auth: &config::Auth, dicts: &Dicts) -> Option<Self> {
-        let (dict, key) = (
-            dicts.get(auth.last_login_to.as_ref()?)?,
-            Template::parse(&format!("shared/{}", auth.last_login_key)).ok()?,
-        );
+        let dict = dicts.get(auth.last_login_to.as_ref()?)?;
+        let key = Template::parse(&format!("shared/{}", auth.last_login_key)).ok()?;
         Some(Self { dict: Arc::clone(dict), key, services: auth.last_login_services.clone() })
     }
 }
@@ -132,7 +130,8 @@ impl Services {
     /// Returns the registry entry of a user's account without opening the account.
     pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         let location = self.homes.location(record)?;
-        let (id, user) = (account_id(&record.account), record.user.as_str());
+        let id = account_id(&record.account);
+        let user = record.user.as_str();
         if let Some(before) = self.registry.rename(id, user, &location).await {
             self.sessions.kick(&before, RENAMED);
         }

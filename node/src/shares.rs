@@ -129,7 +129,8 @@ impl SessionShare {
     /// Waits for the budget, then runs the read. Its memory stays reserved until the session's next read, because
     /// the result may be waiting for a slow client.
     pub async fn run<T>(&self, cost: ReadCost, read: impl Future<Output = T>) -> T {
-        let (shares, budget) = (&self.shares, &self.budget);
+        let shares = &self.shares;
+        let budget = &self.budget;
         shares.note_activity(self.account);
         *self.memory.lock() = None;
         let mut search = self.search.lock().take().filter(|_| cost.is_search);

@@ -83,7 +83,8 @@ impl PeerSite {
 
 /// Sends pending deletions whenever the peer comes back or a new deletion is recorded.
 pub(crate) async fn send_deletions_loop(host: &dyn Host, peer: &PeerSite) {
-    let (mut up, mut logged) = (peer.up.subscribe(), None);
+    let mut up = peer.up.subscribe();
+    let mut logged = None;
     while up.wait_for(|up| *up).await.is_ok() {
         let error = send_pending(host, peer).await.err().map(|error| error.to_string());
         if let Some(why) = error.as_ref().filter(|_| error != logged) {
@@ -122,10 +123,8 @@ impl ChangeReceiver {
         change: AccountChange,
     ) -> Result<(), Receipt> {
         let name = |text: &str| UserName::parse(text, None);
-        let (user, account) = (
-            name(&change.user).map_err(Receipt::unavailable)?,
-            name(&change.account).map_err(Receipt::unavailable)?,
-        );
+        let user = name(&change.user).map_err(Receipt::unavailable)?;
+        let account = name(&change.account).map_err(Receipt::unavailable)?;
         if from.is_paused() {
             return Err(Receipt::Unavailable(PAUSED.into()));
         }

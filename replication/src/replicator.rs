@@ -170,7 +170,9 @@ impl Replicator {
         let directory = superblock.parent().map_or_else(|| config.mail.root.clone(), PathBuf::from);
         for site in &config.replication.site.0 {
             let paused = fs.exists(&directory.join(format!("{PAUSED_FILE}{}", site.name)))?;
-            let (to, name, peers) = (tls.clone(), site.name.clone(), site.peers.clone());
+            let to = tls.clone();
+            let name = site.name.clone();
+            let peers = site.peers.clone();
             let dial = move || rpc::peer::site_channel(to.clone(), &name, peers.clone());
             let peer_metrics = metrics.for_peer(&site.name);
             let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
@@ -319,7 +321,8 @@ impl Replicator {
         };
         let requires = self.requires_ack(user);
         let there = |peer: &Arc<PeerSite>| {
-            let (peer, entries) = (Arc::clone(peer), entries.to_vec());
+            let peer = Arc::clone(peer);
+            let entries = entries.to_vec();
             Box::pin(async move { peer.acks.wait_for(account, until, entries).await })
         };
         // Only `semi-require` waits for a peer whose stream for this account is stalled.
@@ -428,7 +431,9 @@ impl Replicator {
         let _ = self.host.set(Arc::clone(&host));
         tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
         for peer in &self.peers {
-            let (replicator, peer, mut ended) = (Arc::clone(self), Arc::clone(peer), ended.clone());
+            let replicator = Arc::clone(self);
+            let peer = Arc::clone(peer);
+            let mut ended = ended.clone();
             let host = Arc::clone(&host);
             tokio::spawn(async move {
                 tokio::select! {
@@ -438,7 +443,8 @@ impl Replicator {
                 }
             });
         }
-        let (replicator, mut over) = (Arc::clone(self), ended.clone());
+        let replicator = Arc::clone(self);
+        let mut over = ended.clone();
         tokio::spawn(async move {
             loop {
                 let account = tokio::select! {
@@ -458,7 +464,8 @@ impl Replicator {
 
     /// Builds a heartbeat with this site's identity and current time.
     pub(crate) fn heartbeat(&self) -> SiteHeartbeat {
-        let (unix_ms, up_ms) = (Some(crate::time::unix_us() / 1000), self.now_ms());
+        let unix_ms = Some(crate::time::unix_us() / 1000);
+        let up_ms = self.now_ms();
         SiteHeartbeat { unix_ms, reaches: self.reachable_mask(), up_ms, ..self.own.clone() }
     }
 
@@ -531,7 +538,8 @@ impl PeerSite {
         if was_late == is_late {
             return;
         }
-        let (site, lag_s) = (&self.name, lag_ms / 1000);
+        let site = &self.name;
+        let lag_s = lag_ms / 1000;
         if is_late {
             tracing::warn!(
                 site,

@@ -94,7 +94,9 @@ impl Client {
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         let Envelope { site, from, to, group, kind, payload } = envelope;
-        let (from, to, group) = (from.into(), to.into(), group.into());
+        let from = from.into();
+        let to = to.into();
+        let group = group.into();
         let message = wire::Envelope { version, site, from, to, kind, payload, group };
         let mut request = Request::new(message);
         request.set_timeout(deadline);

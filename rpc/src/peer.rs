@@ -296,9 +296,13 @@ impl Channels {
     }
 
     fn dial_lazily(&self, node: u8, peer: &Peer) -> Channel {
-        let (channels, address, route) = (self.clone(), peer.address.clone(), Arc::clone(&peer.route));
+        let channels = self.clone();
+        let address = peer.address.clone();
+        let route = Arc::clone(&peer.route);
         let dial = move |_: Uri| {
-            let (channels, address, route) = (channels.clone(), address.clone(), Arc::clone(&route));
+            let channels = channels.clone();
+            let address = address.clone();
+            let route = Arc::clone(&route);
             async move { channels.dial(node, &address, &route).await }
         };
         endpoint().connect_with_connector_lazy(tower::service_fn(dial))
@@ -362,7 +366,9 @@ pub fn site_channel(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel
     let site: Arc<str> = site.into();
     let addresses: Arc<[String]> = addresses.into();
     let dial = move |_: Uri| {
-        let (tls, site, addresses) = (tls.clone(), Arc::clone(&site), Arc::clone(&addresses));
+        let tls = tls.clone();
+        let site = Arc::clone(&site);
+        let addresses = Arc::clone(&addresses);
         async move {
             let connector = tls.connector_to_site(&site).map_err(io::Error::other)?;
             dial_first(&Arc::new(connector), &addresses).await
@@ -374,7 +380,8 @@ pub fn site_channel(tls: NodeTls, site: &str, addresses: Vec<String>) -> Channel
 /// Dials the addresses with staggered starts and returns the first success. A powered-off host does not even
 /// refuse a connection, so sequential attempts would be slow.
 async fn dial_first(connector: &Arc<Handshaker<TlsConnector>>, addresses: &[String]) -> io::Result<Dialled> {
-    let (mut calls, mut next) = (JoinSet::new(), addresses.iter());
+    let mut calls = JoinSet::new();
+    let mut next = addresses.iter();
     let mut last = io::Error::other("it has no address");
     loop {
         let called = next.next().cloned();

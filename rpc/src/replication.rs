@@ -414,8 +414,10 @@ fn check_version(version: u32) -> Result<(), SiteCallError> {
 
 impl SiteHeartbeat {
     fn to_wire(&self) -> wire::Greeting {
-        let (site, slot) = (self.site.clone(), u32::from(self.slot));
-        let (unix_ms, hears) = (self.unix_ms.unwrap_or(0), u32::from(self.reaches));
+        let site = self.site.clone();
+        let slot = u32::from(self.slot);
+        let unix_ms = self.unix_ms.unwrap_or(0);
+        let hears = u32::from(self.reaches);
         wire::Greeting { version: VERSION, site, slot, unix_ms, hears, run: self.run, up_ms: self.up_ms }
     }
 

@@ -153,7 +153,8 @@ impl NodeTls {
 
     /// Whether both have the same certificate, and trust the same nodes.
     pub fn same_config(&self, other: &Self) -> bool {
-        let (current, other) = (self.current(), other.current());
+        let current = self.current();
+        let other = other.current();
         current.chain == other.chain
             && current.key.secret_der() == other.key.secret_der()
             && current.trust.texts == other.trust.texts
@@ -212,7 +213,8 @@ impl NodeTlsState {
         key: PrivateKeyDer<'static>,
         trust: Trust,
     ) -> Result<Self, TlsError> {
-        let (trust, provider) = (Arc::new(trust), Arc::new(rustls::crypto::ring::default_provider()));
+        let trust = Arc::new(trust);
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(PeerClientVerifier { trust: Arc::clone(&trust), algorithms });
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -432,10 +434,8 @@ fn refused(error: TlsError) -> Error {
 
 /// A certificate's `notAfter`, in UNIX seconds. webpki reveals it only in the error for a later time.
 pub fn expiry_of(certificate: &CertificateDer<'_>) -> Option<i64> {
-    let (parsed, never) = (
-        webpki::EndEntityCert::try_from(certificate).ok()?,
-        UnixTime::since_unix_epoch(std::time::Duration::MAX),
-    );
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+    let never = UnixTime::since_unix_epoch(std::time::Duration::MAX);
     let verified = parsed.verify_for_usage(&[], &[], &[], never, webpki::KeyUsage::server_auth(), None, None);
     let Err(webpki::Error::CertExpired { not_after, .. }) = verified else { return None };
     not_after.as_secs().try_into().ok()

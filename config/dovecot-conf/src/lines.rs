@@ -2,7 +2,8 @@
 
 /// Removes comments and joins continued lines. Returns each line with the number of its first part.
 pub(crate) fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let (mut lines, mut continues) = (Vec::<(usize, String)>::new(), false);
+    let mut lines = Vec::<(usize, String)>::new();
+    let mut continues = false;
     let physical =
         text.split(if text.contains('\n') { '\n' } else { '\r' }).map(|line| without_comment(line).trim());
     for (number, line) in (1..).zip(physical).filter(|(_, line)| !line.is_empty()) {
@@ -17,7 +18,8 @@ pub(crate) fn logical_lines(text: &str) -> Vec<(usize, String)> {
 }
 
 fn without_comment(line: &str) -> &str {
-    let (mut quote, mut characters) = (None, line.char_indices());
+    let mut quote = None;
+    let mut characters = line.char_indices();
     while let Some((at, character)) = characters.next() {
         match (quote, character) {
             (None, '#') => return &line[..at],

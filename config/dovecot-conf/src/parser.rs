@@ -92,7 +92,9 @@ impl Parser<'_> {
 
     fn open_block(&mut self, head: &str, line: usize) {
         let (kind, name) = head.split_once([' ', '\t']).unwrap_or((head, ""));
-        let (kind, name, parent) = (kind.to_ascii_lowercase(), unquote(name.trim()), self.current());
+        let kind = kind.to_ascii_lowercase();
+        let name = unquote(name.trim());
+        let parent = self.current();
         let merges = !name.is_empty() || !REPEATED.contains(&kind.as_str());
         let earlier =
             parent.blocks.iter().position(|block| merges && block.kind == kind && block.name == name);

@@ -40,8 +40,8 @@ impl Importer {
     }
 
     fn database(&mut self, block: &mut Block, has_next: bool) -> Result<Table, String> {
-        let (mut entry, args) =
-            (table([("driver", block.name.as_str())]), block.take("args").unwrap_or_default());
+        let mut entry = table([("driver", block.name.as_str())]);
+        let args = block.take("args").unwrap_or_default();
         let mut fields = Block { settings: block.take_pairs("fields"), ..Block::default() };
         if self.is_2_4
             && block.kind == "passdb"

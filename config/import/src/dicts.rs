@@ -35,7 +35,8 @@ impl Importer {
             ("redis", arguments) => redis(arguments.split(':').filter_map(|pair| pair.split_once('='))),
             ("proxy", rest) => {
                 let mut parts = rest.rsplit(':');
-                let (remote, socket) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+                let remote = parts.next().unwrap_or_default();
+                let socket = parts.next().unwrap_or_default();
                 Ok(self.socket(socket, remote))
             }
             _ => Err("it is not defined, or Roost lacks its driver".to_owned()),
@@ -44,10 +45,8 @@ impl Importer {
     }
 
     pub(crate) fn dict_of_block(&mut self, name: &str, mut block: Block) -> Option<String> {
-        let (remote, socket) = (
-            block.take_any(&["name", "proxy_name"]).unwrap_or_default(),
-            block.take_any(&["socket_path", "proxy_socket_path"]).unwrap_or_default(),
-        );
+        let remote = block.take_any(&["name", "proxy_name"]).unwrap_or_default();
+        let socket = block.take_any(&["socket_path", "proxy_socket_path"]).unwrap_or_default();
         if block.get("driver").unwrap_or(&block.name) == "proxy" && self.is_own_socket(&socket) {
             block = self.conf.child("dict_server", "").child("dict", &remote).clone();
         }

@@ -97,10 +97,8 @@ fn settings<'a>(block: &'a Block, outer: &str) -> Vec<(String, &'a str, &'a str)
 }
 
 fn classify(place: &str, key: &str, value: &str) -> (Impact, &'static str) {
-    let (full, value) = (
-        format!("{place}{key}").replace(": ", ":").replace(' ', "_"),
-        value.to_ascii_lowercase().replace(' ', "_"),
-    );
+    let full = format!("{place}{key}").replace(": ", ":").replace(' ', "_");
+    let value = value.to_ascii_lowercase().replace(' ', "_");
     let matches = |pattern: &str| {
         let (name, wanted) = pattern.split_once('=').unwrap_or((pattern, "*"));
         wildcard::matches(name, if name.contains(':') { &full } else { key })

@@ -131,8 +131,8 @@ impl Importer {
         let own = [listener.take_list("address"), listener.take_list("listen")].concat();
         let is_tls =
             listener.take_flag("ssl").unwrap_or(["imaps", "pop3s"].contains(&listener.name.as_str()));
-        let (has_header, label) =
-            (listener.take_flag("haproxy") == Some(true), format!("inet_listener on port {port}"));
+        let has_header = listener.take_flag("haproxy") == Some(true);
+        let label = format!("inet_listener on port {port}");
         if port == 0 || (is_tls && self.out.at("tls.starttls").is_some()) {
             return;
         }

@@ -51,8 +51,8 @@ impl Importer {
     }
 
     fn networks(&mut self) {
-        let (proxies, balancers) =
-            (self.conf.take_list("login_trusted_networks"), self.conf.take_list("haproxy_trusted_networks"));
+        let proxies = self.conf.take_list("login_trusted_networks");
+        let balancers = self.conf.take_list("haproxy_trusted_networks");
         proxies
             .iter()
             .chain(&balancers)

@@ -64,7 +64,8 @@ pub(crate) fn render(root: &Table) -> String {
 fn section(table: &Table, prefix: &str) -> String {
     let mut entries: Vec<_> = table.iter().collect();
     entries.sort_by_key(|(key, _)| ORDER.iter().position(|first| first == key).unwrap_or(ORDER.len()));
-    let (mut lines, mut inner) = (String::new(), String::new());
+    let mut lines = String::new();
+    let mut inner = String::new();
     for (key, value) in entries {
         let tables: Vec<&Table> =
             value.as_array().into_iter().flatten().filter_map(Value::as_table).collect();

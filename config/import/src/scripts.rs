@@ -38,7 +38,8 @@ impl Importer {
     }
 
     fn script_locations(&mut self) {
-        let (own, directory) = (self.conf.take("sieve"), self.conf.take_any(&["sieve_dir", "sieve_storage"]));
+        let own = self.conf.take("sieve");
+        let directory = self.conf.take_any(&["sieve_dir", "sieve_storage"]);
         let link = own.as_deref().unwrap_or("~/.dovecot.sieve").trim_start_matches("file:");
         let combined = directory
             .filter(|_| !link.contains(';'))
@@ -127,7 +128,8 @@ impl Importer {
     }
 
     pub(crate) fn script_block(&mut self, block: &mut Block) -> Option<String> {
-        let (key, name) = (format!("sieve_script {}", block.name), block.take("name"));
+        let key = format!("sieve_script {}", block.name);
+        let name = block.take("name");
         let name = name.map(|name| format!(";name={name}")).unwrap_or_default();
         if let Some(dict) = block.take_blocks("dict").pop() {
             block.remove("driver");
@@ -195,8 +197,8 @@ impl Importer {
                 self.note(key, "users can use all of Roost's standard extensions, not only the listed ones");
             }
             for name in names {
-                let (label, script) =
-                    (format!("{key}: {name}"), format!("require {:?};", name.trim_start_matches(['+', '-'])));
+                let label = format!("{key}: {name}");
+                let script = format!("require {:?};", name.trim_start_matches(['+', '-']));
                 match (
                     name.starts_with('-'),
                     sieve::check(script.as_bytes()).is_ok(),
@@ -218,7 +220,8 @@ impl Importer {
     }
 
     fn scanner(&mut self, test: &str) {
-        let (mut entry, key) = (Table::new(), |name: &str| format!("sieve_{test}_{name}"));
+        let mut entry = Table::new();
+        let key = |name: &str| format!("sieve_{test}_{name}");
         for (from, to) in [
             ("status_header", "header"),
             ("status_type", "kind"),

@@ -77,8 +77,8 @@ impl Importer {
             self.unsupported(label, format!("its virtual mailboxes are not shown, because no dovecot-virtual file can be read in {root}"));
         }
         found.sort();
-        let (prefix, mailboxes) =
-            (self.mailbox_name(block.get("prefix").unwrap_or_default()), block.take_blocks("mailbox"));
+        let prefix = self.mailbox_name(block.get("prefix").unwrap_or_default());
+        let mailboxes = block.take_blocks("mailbox");
         for (inner, text) in found {
             let name = format!("{prefix}{inner}");
             let Some(mut entry) = self.definition(&name, &text) else { continue };
@@ -106,8 +106,9 @@ impl Importer {
 
     /// Reads a `dovecot-virtual` file: lines of mailbox patterns, each group followed by its indented search.
     fn definition(&mut self, name: &str, text: &str) -> Option<Table> {
-        let (setting, mut mailboxes, mut searches) =
-            (format!("virtual mailbox {name}"), Vec::new(), vec![String::new()]);
+        let setting = format!("virtual mailbox {name}");
+        let mut mailboxes = Vec::new();
+        let mut searches = vec![String::new()];
         for line in text
             .trim_start_matches('\u{feff}')
             .split(['\r', '\n'])

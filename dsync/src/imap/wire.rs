@@ -192,7 +192,9 @@ fn status(line: &[u8]) -> Option<ResponseFrame> {
         return Some(ResponseFrame::Continue);
     }
     let mut words = line.splitn(3, |byte| *byte == b' ');
-    let (tag, word, text) = (words.next()?, words.next()?, words.next().unwrap_or_default());
+    let tag = words.next()?;
+    let word = words.next()?;
+    let text = words.next().unwrap_or_default();
     let is_status =
         [&b"OK"[..], b"NO", b"BAD", b"BYE", b"PREAUTH"].iter().any(|known| word.eq_ignore_ascii_case(known));
     is_status.then(|| ResponseFrame::Status {

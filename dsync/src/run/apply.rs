@@ -193,8 +193,10 @@ impl SyncRun<'_> {
     ) -> Result<UnfinishedWork, SyncError> {
         let mut left = UnfinishedWork::default();
         let mut waiting: VecDeque<SourceMessage> = task.work.to_copy.iter().cloned().collect();
-        (task.report.messages, task.report.bytes) = (0, 0);
-        let (mut limit, mut refusals) = (BATCH_MESSAGES_MAX, 0);
+        task.report.messages = 0;
+        task.report.bytes = 0;
+        let mut limit = BATCH_MESSAGES_MAX;
+        let mut refusals = 0;
         while !waiting.is_empty() {
             let now: Vec<SourceMessage> = waiting.drain(..batch_len(waiting.iter(), limit)).collect();
             let uids =
@@ -217,7 +219,8 @@ impl SyncRun<'_> {
                 }
                 Err(SyncError::Mailbox(why)) => {
                     task.report.troubles.push(why);
-                    (left.is_incomplete, left.rest) = (true, now.first().map(|message| message.uid));
+                    left.is_incomplete = true;
+                    left.rest = now.first().map(|message| message.uid);
                     return Ok(left);
                 }
                 Err(error) => return Err(error),
@@ -298,7 +301,8 @@ impl SyncRun<'_> {
             return Ok(());
         }
         sync_state.head.settled = None;
-        let (mailbox, notes) = (sync_state.head.here, sync_state.pending_entries());
+        let mailbox = sync_state.head.here;
+        let notes = sync_state.pending_entries();
         let (taken, _) = self.import(Import::Messages { mailbox, messages: imported, notes }).await?;
         sync_state.mark_written();
         if let ImportOutcome::Imported { renumbered: 1.., .. } = taken {

@@ -162,7 +162,8 @@ pub async fn run(
             Err(error) => run.back_off(error).await?,
         }
     };
-    let (removals, messages) = (planned.removals(), planned.messages);
+    let removals = planned.removals();
+    let messages = planned.messages;
     if !job.is_dry && !job.may_remove_many && is_mass_removal(removals, messages) {
         return Err(SyncError::MassRemoval { removals, messages });
     }

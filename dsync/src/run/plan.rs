@@ -255,7 +255,8 @@ impl SyncRun<'_> {
         if is_same && !whole {
             return Ok(None);
         }
-        let (sync_state, previous) = (open(pair.memory), open(pair.previous));
+        let sync_state = open(pair.memory);
+        let previous = open(pair.previous);
         let nowhere = MailboxId::from_bytes([0; MailboxId::BYTES]);
         let new = || {
             remembered.new_mailbox(&mailbox.path, mailbox.status.uid_validity, pair.local.unwrap_or(nowhere))
@@ -277,7 +278,8 @@ impl SyncRun<'_> {
         if is_view {
             self.drop_duplicates(&mailbox, &mut work.to_copy, originals).await?;
             // The local copy is partial, so it gets no special use and every run compares it in full.
-            (mailbox.special_use, status.modseq) = (None, None);
+            mailbox.special_use = None;
+            status.modseq = None;
         }
         let state = match (&pair.renamed_from, view, &sync_state) {
             (Some(old), ..) => MailboxDisposition::RenamedFrom(old.as_str().to_owned()),
@@ -342,7 +344,8 @@ impl SyncRun<'_> {
             names.get(path.as_str()).map(|name| (*name).clone()).or_else(|| MailboxName::new(path).ok())
         };
         let named = |paths: &BTreeSet<String>| paths.iter().filter_map(name).collect::<BTreeSet<_>>();
-        let (now, here) = (named(&at_source), &*snapshot.subscriptions);
+        let now = named(&at_source);
+        let here = &*snapshot.subscriptions;
         let before = match self.job.mode {
             DsyncMode::Sync => named(remembered.subscriptions.as_ref().unwrap_or(&BTreeSet::new())),
             DsyncMode::Mirror => here.clone(),
@@ -401,7 +404,8 @@ pub(super) fn report(
 impl VanishedMailbox {
     pub(super) fn report(&self) -> Option<MailboxReport> {
         let name = self.name.as_ref()?.as_str().to_owned();
-        let (removals, kept) = (self.removals, self.work.kept);
+        let removals = self.removals;
+        let kept = self.work.kept;
         Some(MailboxReport {
             name,
             state: MailboxDisposition::Deleted,

@@ -59,7 +59,9 @@ impl ImapSource {
 
     /// Drops the connection. The next request reconnects.
     pub(crate) fn disconnect(&mut self) {
-        (self.connection, self.open, self.prefetch) = (None, None, None);
+        self.connection = None;
+        self.open = None;
+        self.prefetch = None;
     }
 
     async fn connection(&mut self) -> Result<&mut Connection, SyncError> {
@@ -270,7 +272,8 @@ impl ImapSource {
     /// The UIDs that a mailbox has now.
     pub(crate) async fn present(&mut self, mailbox: &SourceMailbox) -> Result<BTreeSet<u32>, SyncError> {
         // A session can go on showing a message that another has expunged, until it opens the mailbox again.
-        (self.open, self.prefetch) = (None, None);
+        self.open = None;
+        self.prefetch = None;
         if self.examine(mailbox).await?.messages == 0 { Ok(BTreeSet::new()) } else { self.search().await }
     }
 

@@ -207,11 +207,14 @@ impl StoreSource {
         spooling: &ImportSpool,
     ) -> Result<(Vec<FetchedMessage>, Option<String>), SyncError> {
         let found = self.scanned().await?;
-        let (mut arrived, mut refused) = (Vec::with_capacity(uids.len()), None);
+        let mut arrived = Vec::with_capacity(uids.len());
+        let mut refused = None;
         for uid in uids.iter().copied() {
-            let (fs, found, incoming) =
-                (Arc::clone(&self.environment.fs), Arc::clone(&found), spooling.begin());
-            let (name, uidl_format) = (mailbox.path.clone(), Arc::clone(&self.environment.uidl_format));
+            let fs = Arc::clone(&self.environment.fs);
+            let found = Arc::clone(&found);
+            let incoming = spooling.begin();
+            let name = mailbox.path.clone();
+            let uidl_format = Arc::clone(&self.environment.uidl_format);
             let copy = move || found.copy(&*fs, &name, uid, (incoming, &uidl_format));
             match self.environment.volume.run(IoClass::Command, copy).await? {
                 None => {}
@@ -312,7 +315,8 @@ fn fill_wire_sizes(fs: &dyn Fs, location: &Location, encoding: &Encoding, store:
         }
         // An unreadable message is reported later, when it is copied.
         let Ok(mut plain) = DecodedMessage::open(fs, location, &message.extent, encoding) else { continue };
-        let (mut counter, mut buffer) = (WireSizeCounter::default(), vec![0; READ_BYTES]);
+        let mut counter = WireSizeCounter::default();
+        let mut buffer = vec![0; READ_BYTES];
         while let Ok(count @ 1..) = plain.read_at(&mut buffer, counter.stored()) {
             counter.push(buffer.get(..count).unwrap_or_default());
         }

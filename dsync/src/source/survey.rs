@@ -79,13 +79,16 @@ impl ServerLists {
                 }
             }
         }
-        let (mut given, mut paths) = (AssignedNames::default(), BTreeSet::new());
+        let mut given = AssignedNames::default();
+        let mut paths = BTreeSet::new();
         for ((levels, ..), SourceListEntry { wire, special_use, .. }) in own {
             let mut path = path(&levels);
             while !paths.insert(path.clone()) {
                 path = format!("{path} [{}]", wire.escape_ascii());
             }
-            let (wire, name, special_use) = (wire.clone(), given.assign(&levels), *special_use);
+            let wire = wire.clone();
+            let name = given.assign(&levels);
+            let special_use = *special_use;
             survey.mailboxes.push(SourceMailbox {
                 wire,
                 path,

@@ -209,7 +209,8 @@ impl Locking {
         buckets: Vec<Bucket>,
         to: NodeId,
     ) -> Result<BTreeSet<Bucket>, GrantError> {
-        let (holdings, reader) = (&self.0.holdings, shard.voter.reader());
+        let holdings = &self.0.holdings;
+        let reader = shard.voter.reader();
         let mut requests = shard.requests.lock().await;
         let given: Vec<(Bucket, Epoch)> = buckets
             .into_iter()

@@ -102,7 +102,8 @@ impl Holdings {
     }
 
     fn sync_bucket(&self, holder: &mut HoldingSession, bucket: Bucket, state: &State) {
-        let (found, known) = (state.bucket(bucket), self.load(bucket));
+        let found = state.bucket(bucket);
+        let known = self.load(bucket);
         match found.holder {
             Holder::Draining(owner, to) if owner == holder.session => holder.draining.insert(bucket, to),
             Holder::Draining(..) | Holder::Owned(_) | Holder::Free => holder.draining.remove(&bucket),

@@ -75,7 +75,8 @@ fn decode(slot: &[u8]) -> Option<Record> {
 impl LocalWitnesses {
     /// Loads any witnesses left by an earlier run. Blocking.
     pub(crate) fn open(fs: &Arc<dyn Fs>, state_dir: &Path) -> nfs_compat::Result<Self> {
-        let (path, mut slots) = (state_dir.join("raft").join("noted"), WitnessSlots::default());
+        let path = state_dir.join("raft").join("noted");
+        let mut slots = WitnessSlots::default();
         if fs.exists(&path)? {
             for (slot, octets) in (0..).zip(fs.read(&path, BYTES_MAX)?.chunks(SLOT_BYTES)) {
                 // After a power failure, an account can occupy two slots.
@@ -165,9 +166,11 @@ impl Locking {
 
     /// Records a witness locally without syncing. Calls for the same account must not overlap.
     pub fn witness_locally(&self, record: Record) {
-        let (noted, octets) = (&self.0.local_witnesses, encode(&record));
+        let noted = &self.0.local_witnesses;
+        let octets = encode(&record);
         let mut slots = noted.slots.lock();
-        let (slot, file) = (slots.insert(record.clone()), slots.file.clone());
+        let slot = slots.insert(record.clone());
+        let file = slots.file.clone();
         if slots.newest.len() >= RECORDS_MAX {
             noted.is_full.notify_one();
         }

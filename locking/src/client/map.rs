@@ -151,7 +151,8 @@ impl Locking {
         let load = |node: &NodeStatus| BucketLoad { buckets: node.buckets as usize, weight: node.weight };
         let able: BTreeMap<NodeId, BucketLoad> = able.map(|node| (node.id, load(node))).collect();
         // The total includes free buckets, because a starting site assigns them to one node after another.
-        let (total, weights) = (BUCKETS, able.values().map(|load| load.weight));
+        let total = BUCKETS;
+        let weights = able.values().map(|load| load.weight);
         let most_of =
             |buckets: usize| match buckets.saturating_sub(fair_share(own.weight, weights.clone(), total)) {
                 _ if own.draining => usize::MAX,
@@ -166,7 +167,8 @@ impl Locking {
         if receivers.is_empty() || most_of(own.buckets as usize) == 0 {
             return None;
         }
-        let (session, mut owned) = (self.session(), Vec::new());
+        let session = self.session();
+        let mut owned = Vec::new();
         self.0.each_bucket(|state, bucket| match state.bucket(bucket).holder {
             Holder::Owned(owner) if owner == session => owned.push(bucket),
             Holder::Draining(..) | Holder::Owned(_) | Holder::Free => {}

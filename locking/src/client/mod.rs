@@ -91,7 +91,8 @@ pub struct Options {
 
 impl Options {
     pub fn new(state_dir: PathBuf, fs: Arc<dyn Fs>, node_id: u8, site: u8, incarnation_floor: u32) -> Self {
-        let (lease, log) = (LeaseLength::DEFAULT, LogOptions::default());
+        let lease = LeaseLength::DEFAULT;
+        let log = LogOptions::default();
         Self {
             state_dir,
             fs,
@@ -213,8 +214,9 @@ impl Locking {
     /// the meantime.
     pub async fn start(options: Options) -> Result<Self, StartError> {
         let members = options.peers.as_ref().map(|site| site.members.clone()).unwrap_or_default();
-        let (weight, frozen_read_max, leaders_rest) =
-            (options.weight, options.frozen_read_max, options.leaders_rest);
+        let weight = options.weight;
+        let frozen_read_max = options.frozen_read_max;
+        let leaders_rest = options.leaders_rest;
         let voters = VoterOptions {
             copy: options.local_copy.then(|| options.state_dir.join("applied")),
             state_dir: options.state_dir,

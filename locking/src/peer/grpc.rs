@@ -71,7 +71,9 @@ impl Peers for GrpcPeers {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let client = self.client(to);
-        let (site, from, kind) = (self.site.clone(), self.node, kind.number());
+        let site = self.site.clone();
+        let from = self.node;
+        let kind = kind.number();
         Box::pin(
             async move { client?.call(Envelope { site, from, to, group, kind, payload }, deadline).await },
         )

@@ -135,7 +135,9 @@ impl Peers for SimPeerEndpoint {
         payload: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let (network, from, process) = (self.network.clone(), self.from, self.process.clone());
+        let network = self.network.clone();
+        let from = self.from;
+        let process = self.process.clone();
         let outcome = network.choose_faults(from, to);
         let way = async move {
             if !outcome.arrives || !network.is_running(from, process.as_ref()) {

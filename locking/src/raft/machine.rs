@@ -61,7 +61,8 @@ pub struct StateReader {
 
 impl Default for StateReader {
     fn default() -> Self {
-        let (applied, map) = (watch::Sender::new(None), watch::Sender::new(0));
+        let applied = watch::Sender::new(None);
+        let map = watch::Sender::new(0);
         Self { current: Arc::default(), follower: Arc::default(), applied, map }
     }
 }
@@ -214,7 +215,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
-        let (snapshots, meta) = (Arc::clone(&self.snapshots), meta.clone());
+        let snapshots = Arc::clone(&self.snapshots);
+        let meta = meta.clone();
         let (inside, state) = blocking(move || {
             let (inside, state) = snapshot.state()?;
             if inside != meta {

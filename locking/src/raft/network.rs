@@ -184,7 +184,8 @@ impl RaftPeerClient {
         snapshot: &Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, Unreachable<TypeConfig>> {
         let transfer = rand::random();
-        let (total, mut at) = (snapshot.snapshot.length(), 0);
+        let total = snapshot.snapshot.length();
+        let mut at = 0;
         loop {
             let file = snapshot.snapshot.clone();
             let part = tokio::task::spawn_blocking(move || file.read_chunk(at, CHUNK_BYTES)).await;

@@ -221,7 +221,8 @@ impl SledCache {
             Some((applied, totals)) => (Some(applied), totals),
             None => (None, Totals::default()),
         };
-        let (directory, witnesses_max) = (directory.to_owned(), WITNESSES_MAX);
+        let directory = directory.to_owned();
+        let witnesses_max = WITNESSES_MAX;
         Ok((Self { db, directory, store, totals, witnesses_max, is_disabled: false }, applied))
     }
 
@@ -268,7 +269,8 @@ impl SledCache {
         }
         if all.is_some() {
             self.db.clear().map_err(io::Error::other)?;
-            (self.totals, self.is_disabled) = (Totals::default(), false);
+            self.totals = Totals::default();
+            self.is_disabled = false;
         }
         let touched = all.as_ref().unwrap_or(touched);
         let mut batch = sled::Batch::default();
@@ -339,7 +341,8 @@ impl SledCache {
                  the snapshot and the log, which is faster"
             );
             self.db.clear().map_err(io::Error::other)?;
-            (self.totals, self.is_disabled) = (Totals::default(), true);
+            self.totals = Totals::default();
+            self.is_disabled = true;
             self.sync()?;
         }
         Ok(())

@@ -173,7 +173,8 @@ impl<'a> Sections<'a> {
                 .and_then(|bytes| bytes.first_chunk::<4>())
                 .map_or(0, |b| u32::from_le_bytes(*b))
         };
-        let (length, crc) = (number(0) as usize, number(4));
+        let length = number(0) as usize;
+        let crc = number(4);
         let start = self.at + SECTION_HEADER_BYTES as u64;
         if length > SECTION_BYTES_MAX || start + length as u64 > self.snapshot.length {
             return Err(coding::invalid("a section of the snapshot is too long".to_owned()));

@@ -280,7 +280,8 @@ impl VoterCore {
     }
 
     async fn receive_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Bytes, VoterError> {
-        let (vote, meta) = (chunk.vote, chunk.meta.clone());
+        let vote = chunk.vote;
+        let meta = chunk.meta.clone();
         let Some(whole) = self.store_chunk(from, chunk).await? else {
             return reply(&SnapshotChunkReply::More);
         };
@@ -290,7 +291,8 @@ impl VoterCore {
         if inside != meta {
             return Err(VoterError::WrongSnapshot { inside: Box::new(inside), meta: Box::new(meta) });
         }
-        let (raft, snapshot) = (self.raft.clone(), Snapshot { meta, snapshot: whole });
+        let raft = self.raft.clone();
+        let snapshot = Snapshot { meta, snapshot: whole };
         let installed =
             run_to_completion(async move { raft.install_full_snapshot(vote, snapshot).await }).await;
         let SnapshotResponse { vote } = installed.ok_or(VoterError::Stopped)?.map_err(VoterError::raft)?;

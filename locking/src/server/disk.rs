@@ -155,7 +155,8 @@ pub(super) async fn watch(core: Weak<VoterCore>, disk: Disk) {
             Ok(Ok((StateDiskLevel::Low, space))) => {
                 if looks_since_warning >= WARN_EVERY {
                     looks_since_warning = 0;
-                    let (free, total) = (mib(space.available_bytes), mib(space.total_bytes));
+                    let free = mib(space.available_bytes);
+                    let total = mib(space.total_bytes);
                     let path = disk.directory.display();
                     tracing::warn!(%path, free_mib = free, total_mib = total, "the disk of the state directory is running low on space");
                 }

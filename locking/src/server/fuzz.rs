@@ -60,7 +60,8 @@ fn read_snapshot(file: &[u8]) -> io::Result<()> {
 }
 
 fn disk_with(path: &str, data: &[u8]) -> Arc<dyn Fs> {
-    let (fs, path) = (SimFs::new(1), Path::new(path));
+    let fs = SimFs::new(1);
+    let path = Path::new(path);
     let put = path.parent().map_or(Ok(()), |parent| fs.create_dir_all(parent));
     put.and_then(|()| fs.create(path)?.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
     Arc::new(fs)

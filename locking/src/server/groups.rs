@@ -66,7 +66,8 @@ impl Voter {
         if options.groups <= 1 {
             return Ok(Vec::new());
         }
-        let (blocking, store) = (options.clone(), self.core.store);
+        let blocking = options.clone();
+        let store = self.core.store;
         let opened = tokio::task::spawn_blocking(move || open(&blocking, store));
         let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
         let mut voters = Vec::new();
@@ -96,7 +97,8 @@ impl Voter {
         opened: GroupStorage,
     ) -> Result<Self, StartError> {
         let core = &self.core;
-        let (nodes, peers) = (core.reader.clone(), Arc::clone(&core.peers));
+        let nodes = core.reader.clone();
+        let peers = Arc::clone(&core.peers);
         let context = VoterContext { group, id: core.id, store: core.store, nodes, peers };
         let voter = Self::run(options, opened, context).await?;
         let membership = core.reader.membership();

@@ -95,7 +95,9 @@ pub(super) async fn verify_with_peers(
     peers: &Arc<dyn Peers>,
 ) -> Result<(), StartError> {
     let Some(site) = &options.peers else { return Ok(()) };
-    let (node, store, voters) = (options.node_id, opened.store.store(), options.voters());
+    let node = options.node_id;
+    let store = opened.store.store();
+    let voters = options.voters();
     let log = opened.store.reader();
     let last = log.last_index().max(*opened.machine.reader().applied().borrow());
     let last = last.max(opened.snapshot).unwrap_or(0);

@@ -101,7 +101,8 @@ impl VoterCore {
             if after.is_none_or(|after| last.is_some_and(|last| last >= after)) {
                 let (responder, pending): (WriteResponderOf<TypeConfig>, _) =
                     ProgressResponder::complete_only();
-                let (raft, proposal) = (self.raft.clone(), Proposal(Arc::clone(request)));
+                let raft = self.raft.clone();
+                let proposal = Proposal(Arc::clone(request));
                 let write =
                     async move { raft.write(proposal).responder(responder).with_leader(term).await.is_ok() };
                 run_to_completion(write).await.filter(|begun| *begun).ok_or(LeaderUnavailable::Running)?;

@@ -140,8 +140,8 @@ impl VoterCore {
             None if self.is_stopped() => return failed(ProposalFailure::Stopped),
             None => return failed(ProposalFailure::Retry("no leader is known".to_owned())),
         };
-        let (core, sync_request) =
-            (Arc::clone(self), VoterRequest::Propose { request: Arc::clone(request), after });
+        let core = Arc::clone(self);
+        let sync_request = VoterRequest::Propose { request: Arc::clone(request), after };
         let sent = tokio::spawn(async move { core.send(leader, &sync_request, ATTEMPT_MAX).await });
         async move {
             match sent.await {

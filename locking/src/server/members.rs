@@ -163,7 +163,8 @@ impl VoterCore {
         let of_node = |ids: &[RaftId]| -> BTreeSet<RaftId> {
             ids.iter().copied().filter(|id| node_of(*id) == node).collect()
         };
-        let (old_voters, old_learners) = (of_node(&voters), of_node(&learners));
+        let old_voters = of_node(&voters);
+        let old_learners = of_node(&learners);
         let left: Vec<RaftId> = voters.iter().copied().filter(|id| !old_voters.contains(id)).collect();
         if left.is_empty() {
             return Ok(Err(format!("node {node} is the last voter: add another one first")));

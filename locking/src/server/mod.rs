@@ -310,7 +310,9 @@ impl Voter {
         context: VoterContext,
     ) -> Result<Self, StartError> {
         let GroupStorage { store, machine, threads, mark_file, rebuilt_at, .. } = opened;
-        let (reader, log, snapshots) = (machine.reader(), store.reader(), machine.snapshots());
+        let reader = machine.reader();
+        let log = store.reader();
+        let snapshots = machine.snapshots();
         let VoterContext { group, id, store: number, nodes, peers } = context;
         let ways = Arc::clone(&peers);
         let network = Network { peers: ways, me: id, store: number, group, nodes: nodes.clone() };
@@ -383,7 +385,8 @@ impl Voter {
             return Err(StartError::OtherSite { found: config.site, wanted: options.site });
         }
         if config.incarnation < options.incarnation_floor {
-            let (found, floor) = (config.incarnation, options.incarnation_floor);
+            let found = config.incarnation;
+            let floor = options.incarnation_floor;
             return Err(StartError::OldIncarnation { found, floor });
         }
         if found != options.groups {
@@ -434,7 +437,8 @@ impl Voter {
 
     async fn found(&self, options: &VoterOptions) -> Result<(), StartError> {
         let incarnation = options.incarnation_floor.checked_add(1).ok_or(StartError::IncarnationsUsedUp)?;
-        let (site, groups) = (options.site, options.groups);
+        let site = options.site;
+        let groups = options.groups;
         let command = match groups {
             1 => Command::Found { site, incarnation },
             _ => Command::FoundGroups { site, incarnation, groups },
@@ -701,7 +705,8 @@ async fn resolve_role(
         let founder = identity.id == raft_id(options.node_id, 0);
         return Ok(if founder { StartRole::Founder } else { StartRole::Member(identity.id) });
     }
-    let (voters, store) = (options.voters(), opened.store.store());
+    let voters = options.voters();
+    let store = opened.store.store();
     let part = if voters == [options.node_id] {
         if options.incarnation_floor > 0 && !options.may_reinitialize {
             return Err(StartError::StateLost);
@@ -715,7 +720,8 @@ async fn resolve_role(
         StartRole::Member(id) => id,
     };
     let identity = Identity { node: options.node_id, id, store, shards: Vec::new() };
-    let (fs, directory) = (Arc::clone(&options.fs), options.state_dir.clone());
+    let fs = Arc::clone(&options.fs);
+    let directory = options.state_dir.clone();
     let written = tokio::task::spawn_blocking(move || bootstrap::write(&*fs, &directory, &identity));
     written.await.map_err(|error| StartError::Raft(error.to_string()))??;
     Ok(part)
@@ -760,7 +766,8 @@ async fn housekeep(raft: Raft, log: LogReader, snapshots: Arc<Snapshots>) {
             let metrics = metrics.borrow_watched();
             (metrics.last_applied.map_or(0, |id| id.index), metrics.snapshot.map_or(0, |id| id.index))
         };
-        let (bytes, entries) = (log.bytes() as u64, applied.saturating_sub(covered));
+        let bytes = log.bytes() as u64;
+        let entries = applied.saturating_sub(covered);
         let long = entries >= SNAPSHOT_ENTRIES || bytes >= SNAPSHOT_BYTES;
         if !long || bytes < snapshots.length() / SNAPSHOT_DIVISOR || tried_at == Some(applied) {
             continue;

@@ -61,7 +61,8 @@ enum Filter {
 
 impl Template {
     pub fn parse(text: &str) -> Result<Self, UnknownVariable> {
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('%') {
             parts.push(TemplatePart::Text(before.to_owned()));
             let (part, after) = TemplatePart::after_percent(after)?;

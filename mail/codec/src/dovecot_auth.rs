@@ -94,7 +94,8 @@ impl Request {
                 auth(id, mechanism, minor, words).map_or(Self::Undecodable { id }, Self::Auth)
             }
             b"CONT" => {
-                let (id, response) = (number(&next("no id")?)?, next("no response")?);
+                let id = number(&next("no id")?)?;
+                let response = next("no response")?;
                 decoded(&response)
                     .map_or(Self::Undecodable { id }, |response| Self::Continue { id, response })
             }

@@ -136,7 +136,8 @@ fn assert_one_line(encode: impl FnOnce(&mut BytesMut)) {
 }
 
 fn stuffed(wire: &[u8], size: usize) -> BytesMut {
-    let (mut out, mut stuffer) = (BytesMut::new(), DotStuffer::new());
+    let mut out = BytesMut::new();
+    let mut stuffer = DotStuffer::new();
     wire.chunks(size.max(1)).for_each(|chunk| stuffer.push(chunk, &mut out));
     stuffer.finish(&mut out);
     out
@@ -149,7 +150,9 @@ fn top(wire: &[u8], wanted: u64, size: usize) -> Vec<u8> {
 
 /// Returns the unstuffed text and, if the terminator was found, the number of input bytes consumed.
 fn unstuffed(data: &[u8], size: usize) -> (BytesMut, Option<usize>) {
-    let (mut out, mut reader, mut before) = (BytesMut::new(), DataReader::new(), 0);
+    let mut out = BytesMut::new();
+    let mut reader = DataReader::new();
+    let mut before = 0;
     for chunk in data.chunks(size.max(1)) {
         if let Some(consumed) = reader.push(chunk, &mut out) {
             return (out, Some(before + consumed));

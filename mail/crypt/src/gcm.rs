@@ -39,7 +39,8 @@ impl MessageKey {
     }
 
     pub fn authenticator(&self) -> Authenticator {
-        let (mut hash_key, mut mask) = ([0; BLOCK_BYTES], [0; BLOCK_BYTES]);
+        let mut hash_key = [0; BLOCK_BYTES];
+        let mut mask = [0; BLOCK_BYTES];
         self.keystream(&[], &mut hash_key, 0);
         self.keystream(&self.0[32..44], &mut mask, BLOCK_BYTES as u64);
         let mut hash = GHash::new(&hash_key.into());

@@ -57,10 +57,12 @@ impl Header {
         input.expect(ALGORITHMS)?;
         let rounds =
             Some(input.number()?).filter(|rounds| *rounds <= ROUNDS_MAX).ok_or(CryptError::Damaged)?;
-        let (mut input, mut error) = (HeaderInput(input.field()?), CryptError::Damaged);
+        let mut input = HeaderInput(input.field()?);
+        let mut error = CryptError::Damaged;
         for _ in 0..input.take(1)?[0] {
             let id = KeyId::try_from(&input.take(33)?[1..]).map_err(|_| CryptError::Damaged)?;
-            let (point, wrapped) = (input.field()?, input.field()?);
+            let point = input.field()?;
+            let wrapped = input.field()?;
             if let Some(private) = keys.iter().find(|key| key.public().has_id(id)) {
                 let material =
                     private.unwrap_secret(point, wrapped, rounds).and_then(|secret| secret.try_into().ok());

@@ -126,7 +126,8 @@ impl AccountIndex {
         let keys = mailboxes.entry(view.id).or_insert(
             known.map_or_else(|| MailboxKeys::of(view, indexed), |known| known.updated(view, indexed)),
         );
-        let (mut earlier, mut count) = (std::mem::take(lookups), 0);
+        let mut earlier = std::mem::take(lookups);
+        let mut count = 0;
         let narrowed = narrow_keys(query, &mut |text, regions| {
             let mut uids: Vec<Uid> = Vec::new();
             for terms in regions.iter().map(|region| terms_of(*region, text)) {
@@ -150,7 +151,8 @@ impl AccountIndex {
 
     pub fn backlog(&self, snapshot: &Snapshot) -> Backlog {
         let mut stale = self.state.lock().indexed.clone();
-        let (mut missing, mut live) = (Vec::new(), HashSet::new());
+        let mut missing = Vec::new();
+        let mut live = HashSet::new();
         for (_, view) in snapshot.mailboxes.views() {
             for message in view.scan() {
                 let key = key_of(&message);
@@ -178,7 +180,9 @@ impl AccountIndex {
             stale.iter().for_each(|key| _ = state.indexed.remove(key));
             state.mailboxes.clear();
         }
-        let (mut set, mut added, mut space) = (TermSet::default(), Vec::new(), self.documents.batch_terms());
+        let mut set = TermSet::default();
+        let mut added = Vec::new();
+        let mut space = self.documents.batch_terms();
         let mut documents = std::iter::from_fn(|| {
             while space > 0 && added.len() < BATCH_MESSAGES_MAX && may_continue() {
                 let (view, uid) = backlog.missing.pop()?;

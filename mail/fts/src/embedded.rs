@@ -184,7 +184,8 @@ impl Documents for EmbeddedDocuments {
         }
         writer.commit()?;
         writer.wait_merging_threads()?;
-        let (next, live) = (searcher_of(&index)?, index.load_metas()?.list_segment_files());
+        let next = searcher_of(&index)?;
+        let live = index.load_metas()?.list_segment_files();
         let mut searcher = self.searcher.write();
         *searcher = Some(next);
         let is_unused =

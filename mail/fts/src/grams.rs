@@ -39,7 +39,8 @@ impl GramWindow {
             }
             let is_wide = letter >= WIDE_FROM;
             self.len = if is_wide == self.is_wide { self.len.saturating_add(1) } else { 1 };
-            (self.chars, self.is_wide) = (self.chars << CHAR_BITS | u128::from(letter), is_wide);
+            self.chars = self.chars << CHAR_BITS | u128::from(letter);
+            self.is_wide = is_wide;
             let (short, long) = if is_wide { (1, 2) } else { (3, 5) };
             if self.len >= short {
                 emit(self.hash(region, short) >> (64 - TERM_BITS));
@@ -88,7 +89,8 @@ impl Default for TermSet {
 impl TermSet {
     pub fn push(&mut self, region: Region, folded: &str) {
         self.window.push(region, folded, |term| {
-            let (word, bit) = (&mut self.seen[term as usize / 64], 1 << (term % 64));
+            let word = &mut self.seen[term as usize / 64];
+            let bit = 1 << (term % 64);
             if *word & bit == 0 {
                 *word |= bit;
                 self.terms.push(term);

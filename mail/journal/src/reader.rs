@@ -345,7 +345,8 @@ impl Chain<'_> {
         tail: &mut Tail,
     ) -> Result<Vec<SegmentName>, ReadError> {
         let checkpoint = last.header.checkpoint;
-        let (length, lsn) = (scan.length, scan.lsn);
+        let length = scan.length;
+        let lsn = scan.lsn;
         match scan.end {
             SegmentEnd::Clean => {}
             SegmentEnd::Torn(_) => {

@@ -82,7 +82,8 @@ impl Scan {
                 behind.extend(known);
             }
             self.end = SegmentEnd::Torn(behind);
-            (self.length, self.lsn) = (length, lsn);
+            self.length = length;
+            self.lsn = lsn;
         }
         self
     }
@@ -94,7 +95,8 @@ impl Scan {
         if matches!(self.end, SegmentEnd::Clean | SegmentEnd::Torn(_)) {
             let (entries, length, lsn) = self.before_last;
             self.entries.truncate(entries);
-            (self.length, self.lsn) = (length, lsn);
+            self.length = length;
+            self.lsn = lsn;
         }
         if !matches!(self.end, SegmentEnd::Foreign { .. }) {
             self.end = SegmentEnd::Clean;
@@ -127,7 +129,8 @@ pub(crate) fn load(
 
 fn salvage(name: SegmentName, bytes: &[u8]) -> Headless {
     let mut found = Headless { bytes: narrow(bytes.len()), entries: Vec::new(), was_synced: false };
-    let (mut from, mut lsn) = (0, None);
+    let mut from = 0;
+    let mut lsn = None;
     while let Some((position, framed)) = record::find(bytes, from, lsn) {
         found.was_synced |= framed.synced > 0;
         from = position + framed.length;
@@ -217,7 +220,8 @@ impl LoadedSegment {
     fn torn_or_corrupt(&self, bytes: &[u8], damaged: usize, lsn: u64) -> SegmentEnd {
         let mut behind = Vec::new();
         let mut was_synced = false;
-        let (mut from, mut lsn) = (damaged, lsn);
+        let mut from = damaged;
+        let mut lsn = lsn;
         while let Some((position, framed)) = record::find(bytes, from, Some(lsn)) {
             was_synced |= framed.synced as usize > damaged;
             from = position + framed.length;

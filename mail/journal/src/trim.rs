@@ -57,7 +57,8 @@ pub fn plan(
     // the floor. All earlier segments are then obsolete too.
     let spare = newest.lsn.min(retention.spare_lsn);
     let mut in_chain = vec![last.name];
-    let (mut passed, mut is_old) = (Vec::new(), false);
+    let mut passed = Vec::new();
+    let mut is_old = false;
     let mut header = last;
     while let Some(pin) = header.previous.filter(|pin| pin.name < header.name) {
         let SegmentFile::Segment(previous) = load(fs, journal, account, pin.name)? else { break };

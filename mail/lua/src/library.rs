@@ -12,13 +12,16 @@ use crate::script::{ScriptHost, time_left};
 pub(crate) const LOG_LEVELS: [&str; 4] = ["debug", "info", "warning", "error"];
 
 pub(crate) fn install(lua: &Lua, path: &Path) -> Result<()> {
-    let (globals, log, dovecot) = (lua.globals(), lua.create_table()?, lua.create_table()?);
+    let globals = lua.globals();
+    let log = lua.create_table()?;
+    let dovecot = lua.create_table()?;
     for level in LOG_LEVELS {
         log.set(level, logger(lua, level, 0)?)?;
         dovecot.set(format!("i_{level}"), logger(lua, level, 0)?)?;
     }
     dovecot.set("auth", lua.create_table_from(crate::users::RESULTS)?)?;
-    let (json, http) = (json(lua)?, lua.create_table_from([("request", lua.create_function(request)?)])?);
+    let json = json(lua)?;
+    let http = lua.create_table_from([("request", lua.create_function(request)?)])?;
     ["json", "cjson"].iter().try_for_each(|name| lua.register_module(name, &json))?;
     globals.set("roost", lua.create_table_from([("log", log), ("json", json), ("http", http)])?)?;
     globals.set("dovecot", dovecot)?;
@@ -74,7 +77,8 @@ fn json(lua: &Lua) -> Result<Table> {
 }
 
 pub(crate) fn dict(lua: &Lua, host: &Arc<dyn ScriptHost>) -> Result<Table> {
-    let (reader, writer) = (Arc::clone(host), Arc::clone(host));
+    let reader = Arc::clone(host);
+    let writer = Arc::clone(host);
     let get = lua.create_function(move |lua, (dict, key, user): (String, String, Option<String>)| {
         time_left(lua)?;
         reader.dict_get(&dict, &key, &user.unwrap_or_default()).into_lua_err()
@@ -94,8 +98,8 @@ fn request(lua: &Lua, options: Table) -> Result<(u16, String)> {
     let endpoint = HttpEndpoint::new(&options.get::<String>("url")?, &TLS)
         .ok_or("url must be an http:// or https:// address")
         .into_lua_err()?;
-    let (method, headers): (Option<String>, Option<BTreeMap<String, String>>) =
-        (options.get("method")?, options.get("headers")?);
+    let method: Option<String> = options.get("method")?;
+    let headers: Option<BTreeMap<String, String>> = options.get("headers")?;
     let (kinds, headers): (Vec<_>, Vec<_>) = headers
         .iter()
         .flatten()

@@ -122,8 +122,8 @@ impl Script {
 
     /// Returns an interpreter with the file's current text, and starts its time limit.
     fn prepare(&self, known: Option<Interpreter>) -> mlua::Result<Interpreter> {
-        let (source, deadline) =
-            (self.options.host.read(&self.path)?, Deadline(Instant::now() + self.options.timeout));
+        let source = self.options.host.read(&self.path)?;
+        let deadline = Deadline(Instant::now() + self.options.timeout);
         if let Some(known) = known.filter(|known| known.source == source) {
             known.lua.set_app_data(deadline);
             return Ok(known);

@@ -148,7 +148,8 @@ fn fields(details: &Value) -> Result<UserFields> {
 
 /// The request's fields are Dovecot's variables. An unknown one is an error, because nil could skip a restriction.
 fn request(lua: &Lua, lookup: &Lookup) -> Result<Table> {
-    let (request, lookup) = (lua.create_table()?, lookup.clone());
+    let request = lua.create_table()?;
+    let lookup = lookup.clone();
     let peer = lookup.peer.map(|peer| peer.to_string()).unwrap_or_default();
     ["real_rip", "real_remote_ip"].into_iter().try_for_each(|name| request.set(name, &*peer))?;
     ["mech", "mechanism"].into_iter().try_for_each(|name| request.set(name, lookup.mechanism.name()))?;

@@ -34,7 +34,8 @@ impl Address {
 
     /// Returns the local part and the domain, or `None` for a group marker or a malformed address.
     pub fn parts(&self) -> Option<(&[u8], &[u8])> {
-        let (mailbox, host) = (self.mailbox.as_deref()?, self.host.as_deref()?);
+        let mailbox = self.mailbox.as_deref()?;
+        let host = self.host.as_deref()?;
         (!self.is_malformed() && host != MISSING_HOST).then_some((mailbox, host))
     }
 

@@ -45,7 +45,8 @@ impl EncodedPiece {
 impl DecodedLayout {
     /// Measures `span` with every part in it decoded.
     pub fn of(root: &MimePart, span: Span, source: &mut dyn Source) -> Self {
-        let (mut layout, mut at) = (Self::default(), span.offset);
+        let mut layout = Self::default();
+        let mut at = span.offset;
         let is_inside = |part: &&MimePart| {
             matches!(part.content, Content::Leaf)
                 && span.offset <= part.body.offset

@@ -125,7 +125,8 @@ fn zone(cursor: &mut Cursor<'_>) -> i32 {
     };
     cursor.bump();
     let Some(digits) = number(cursor, 4).and_then(|digits| i32::try_from(digits).ok()) else { return 0 };
-    let (hours, minutes) = (digits / 100, digits % 100);
+    let hours = digits / 100;
+    let minutes = digits % 100;
     if hours > 23 || minutes > 59 { 0 } else { sign * (hours * 60 + minutes) }
 }
 

@@ -63,7 +63,8 @@ impl TransferEncoding {
         mut body: Span,
         take: &mut dyn FnMut(&[u8]) -> bool,
     ) {
-        let (mut pieces, mut group) = (ChunkSink::new(take), (0, 0));
+        let mut pieces = ChunkSink::new(take);
+        let mut group = (0, 0);
         while let mut input @ [_, ..] = source.piece_of(body) {
             if self == Self::QuotedPrintable && (input.len() as u64) < body.len {
                 input = &input[..self.independent_len(input)];
@@ -134,7 +135,8 @@ fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut ChunkSink<'_>) -> bo
     for &byte in body {
         if byte == b'=' {
             // Padding ends a group. Keep going, because the body may be several encodings concatenated.
-            (bits, count) = (0, 0);
+            bits = 0;
+            count = 0;
             continue;
         }
         let Some(value) = base64_value(byte) else { continue };

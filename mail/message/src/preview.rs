@@ -53,7 +53,8 @@ fn first_words<'a>(lines: impl Iterator<Item = &'a str>) -> String {
 }
 
 fn without_tags(mut html: &str) -> String {
-    let (mut text, mut hidden) = (String::new(), 0_usize);
+    let mut text = String::new();
+    let mut hidden = 0_usize;
     while !html.is_empty() {
         let (before, tag) = html.split_once('<').unwrap_or((html, ""));
         if hidden == 0 {

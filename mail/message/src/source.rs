@@ -20,7 +20,8 @@ pub trait Source {
 
     /// Copies the octets of `span`, but at most `bytes_max`.
     fn copy(&mut self, span: Span, bytes_max: usize) -> Vec<u8> {
-        let (mut octets, mut rest) = (Vec::new(), Span { len: span.len.min(bytes_max as u64), ..span });
+        let mut octets = Vec::new();
+        let mut rest = Span { len: span.len.min(bytes_max as u64), ..span };
         while let piece @ [_, ..] = self.piece_of(rest) {
             octets.extend_from_slice(piece);
             rest = rest.after(piece.len());

@@ -44,7 +44,8 @@ impl SubjectStripper<'_> {
             // Step 6: unwrap `[fwd: ...]`.
             let forwarded = self.rest.strip_prefix("[FWD:").and_then(|rest| rest.strip_suffix(']'));
             let Some(inner) = forwarded else { return };
-            (self.rest, self.is_reply) = (inner.trim(), true);
+            self.rest = inner.trim();
+            self.is_reply = true;
         }
     }
 
@@ -52,7 +53,8 @@ impl SubjectStripper<'_> {
     fn trailers(&mut self) {
         self.rest = self.rest.trim_end();
         while let Some(rest) = self.rest.strip_suffix("(FWD)") {
-            (self.rest, self.is_reply) = (rest.trim_end(), true);
+            self.rest = rest.trim_end();
+            self.is_reply = true;
         }
     }
 
@@ -67,7 +69,8 @@ impl SubjectStripper<'_> {
         let Some(after) = word.map(str::trim_start) else { return false };
         let after = after_blob(after).unwrap_or(after);
         let Some(after) = after.strip_prefix(':') else { return false };
-        (self.rest, self.is_reply) = (after.trim_start(), true);
+        self.rest = after.trim_start();
+        self.is_reply = true;
         true
     }
 

@@ -44,7 +44,8 @@ pub struct PackedReader<'a>(pub &'a [u8]);
 impl<'a> PackedReader<'a> {
     #[inline]
     pub fn number(&mut self) -> u64 {
-        let (mut number, mut shift) = (0, 0);
+        let mut number = 0;
+        let mut shift = 0;
         loop {
             let [octet] = self.array();
             number |= u64::from(octet & 0x7f) << shift;
@@ -135,7 +136,8 @@ impl FileNameFields {
             }
             return room;
         }
-        let (mut number, mut from) = (if mark == SIZE { self.size } else { self.wire_size }, room.len());
+        let mut number = if mark == SIZE { self.size } else { self.wire_size };
+        let mut from = room.len();
         while number > 0 || from == room.len() {
             from -= 1;
             room[from] = b'0' + (number % 10) as u8;

@@ -71,7 +71,8 @@ impl<const N: usize> MapPage<N> {
     }
 
     fn insert(&mut self, at: usize, key: [u8; N], value: &[u8]) {
-        let (start, end) = (self.start(at), self.values.len());
+        let start = self.start(at);
+        let end = self.values.len();
         // Grow by an eighth, so that reallocation is infrequent and little capacity is wasted.
         if self.values.capacity() < end + value.len() {
             self.values.reserve_exact(value.len() + end / 8);

@@ -56,7 +56,8 @@ impl UidAuthority {
 pub fn next_own(after: u32, site: SiteId) -> Option<u32> {
     let least = after.checked_add(1)?.max(STRIPE + 1);
     let block = (least - 1) / BLOCK;
-    let (slots, slot) = (u32::from(SITES_MAX), u32::from(site.slot()));
+    let slots = u32::from(SITES_MAX);
+    let slot = u32::from(site.slot());
     let ahead = (slot + slots - block % slots) % slots;
     if ahead == 0 { Some(least) } else { (block + ahead).checked_mul(BLOCK)?.checked_add(1) }
 }

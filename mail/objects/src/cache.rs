@@ -107,7 +107,9 @@ impl BlockCache {
         if self.used.swap(BUSY, Ordering::Relaxed) >= BUSY {
             return;
         }
-        let (fs, directory, used) = (Arc::clone(&self.fs), self.directory.clone(), Arc::clone(&self.used));
+        let fs = Arc::clone(&self.fs);
+        let directory = self.directory.clone();
+        let used = Arc::clone(&self.used);
         std::thread::spawn(move || match work(&*fs, &directory) {
             Ok(bytes) => used.store(bytes, Ordering::Relaxed),
             Err(error) => {

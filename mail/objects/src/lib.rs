@@ -109,7 +109,8 @@ impl SiteBucket {
         T: Send + 'static,
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let (site, path) = (Arc::clone(self), self.path(key));
+        let site = Arc::clone(self);
+        let path = self.path(key);
         let probe =
             self.is_failing.load(Ordering::Relaxed).then(|| Arc::clone(&self.probes).try_acquire_owned());
         let probe = probe
@@ -159,7 +160,9 @@ impl AccountBucket {
 
 impl Bucket for AccountBucket {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<Upload> {
-        let (key, bytes, site) = (self.key(name), Bytes::from(bytes), Arc::clone(&self.site));
+        let key = self.key(name);
+        let bytes = Bytes::from(bytes);
+        let site = Arc::clone(&self.site);
         let store = site
             .client
             .store_for_upload(&bytes)
@@ -185,7 +188,8 @@ impl Bucket for AccountBucket {
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>> {
-        let (prefix, mut all) = (self.key(""), Vec::new());
+        let prefix = self.key("");
+        let mut all = Vec::new();
         let mut pages = self.site.store.list(Some(&prefix)).chunks(PAGE_KEYS).boxed();
         loop {
             let next = async move {

@@ -58,8 +58,9 @@ impl ObjectReader {
         {
             return Ok(cached);
         }
-        let (store, key, start) =
-            (Arc::clone(&self.site.store), self.key.clone(), number * BLOCK_BYTES as u64);
+        let store = Arc::clone(&self.site.store);
+        let key = self.key.clone();
+        let start = number * BLOCK_BYTES as u64;
         let request = async move {
             // The server may have closed a response that a slow client left unread.
             if let Some(download) = running

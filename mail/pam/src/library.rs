@@ -51,15 +51,17 @@ pub(crate) fn authenticate(
     password: &str,
     remote: &str,
 ) -> Result<bool, Box<dyn Error>> {
-    let (service, user) = (CString::new(service)?, CString::new(user)?);
-    let (password, remote) = (CString::new(password)?, CString::new(remote)?);
+    let service = CString::new(service)?;
+    let user = CString::new(user)?;
+    let password = CString::new(password)?;
+    let remote = CString::new(remote)?;
     let conversation = Conversation { callback: converse, password: password.as_ptr() };
     // SAFETY: The types match <security/pam_appl.h>. The library, the strings and the conversation outlive the
     // handle, which is used only between a successful `pam_start` and `pam_end`.
     let status = unsafe {
         let library = Library::open(Some("libpam.so.0"), RTLD_NOW | RTLD_GLOBAL)?;
-        let (start, set_item) =
-            (library.get::<StartFunction>(b"pam_start")?, library.get::<SetItemFunction>(b"pam_set_item")?);
+        let start = library.get::<StartFunction>(b"pam_start")?;
+        let set_item = library.get::<SetItemFunction>(b"pam_set_item")?;
         let mut handle = std::ptr::null_mut();
         let mut status = start(service.as_ptr(), user.as_ptr(), &conversation, &mut handle);
         if status != SUCCESS {

@@ -55,7 +55,8 @@ pub(crate) fn sendable(text: &str) -> Option<String> {
     let text = Some(text.trim()).filter(|text| !text.contains(char::is_control))?;
     let address = message::Address::single(text.as_bytes())?;
     let (local, domain) = address.parts()?;
-    let (local, domain) = (std::str::from_utf8(local).ok()?, std::str::from_utf8(domain).ok()?);
+    let local = std::str::from_utf8(local).ok()?;
+    let domain = std::str::from_utf8(domain).ok()?;
     let is_plain = |part: &str, marks: &str| part.chars().all(|c| c.is_alphanumeric() || marks.contains(c));
     if local.is_empty() || domain.is_empty() || !is_plain(domain, ".-_[]:") {
         return None;

@@ -36,7 +36,9 @@ pub(crate) struct BodyTest {
 pub(crate) fn body(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<BodyTest, SieveError> {
     checker.needs("body", "'body'", a.line)?;
     checker.reads_body = true;
-    let (raw, text, content) = (a.tag("raw"), a.tag("text"), a.tag_texts("content")?);
+    let raw = a.tag("raw");
+    let text = a.tag("text");
+    let content = a.tag_texts("content")?;
     let what = match (raw, text, content) {
         (true, false, None) => BodyTransform::Raw,
         (false, _, None) => BodyTransform::Text,

@@ -402,7 +402,8 @@ fn ensure_leaf(node: &Node) -> Result<(), SieveError> {
 }
 
 fn size(a: &mut Arguments<'_>) -> Result<Test, SieveError> {
-    let (over, under) = (a.tag("over"), a.tag("under"));
+    let over = a.tag("over");
+    let under = a.tag("under");
     let limit = a.number("the size")?;
     match (over, under) {
         (true, false) => Ok(Test::Over(limit)),

@@ -88,7 +88,8 @@ fn is_name(name: &str) -> bool {
 
 impl AddHeader {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
-        let (name, value) = (run.text(&self.name)?, run.text(&self.value)?);
+        let name = run.text(&self.name)?;
+        let value = run.text(&self.value)?;
         if !is_name(&name) {
             return Err(run.failure(invalid_name(&name)));
         }
@@ -121,7 +122,8 @@ fn fold_value(value: &str, before: usize) -> String {
     if !value.is_ascii() || value.split(' ').any(|word| word.len() > LINE_BYTES_MAX) {
         return reply::encoded_words(value);
     }
-    let (mut folded, mut at) = (String::with_capacity(value.len()), before);
+    let mut folded = String::with_capacity(value.len());
+    let mut at = before;
     for (index, word) in value.split(' ').enumerate() {
         // Never create a line of only spaces, which some parsers treat as the end of the field.
         let is_over = index > 0 && !word.is_empty() && at + 1 + word.len() > LINE_BYTES;

@@ -33,7 +33,8 @@ pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ExtractTe
 
 impl ExtractText {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<(), SieveError> {
-        let (parts, octets) = (run.parts()?, run.mail.octets);
+        let parts = run.parts()?;
+        let octets = run.mail.octets;
         let part = run.part.and_then(|at| parts.get(at)).filter(|part| is_readable(part));
         let text = match part {
             Some(part) => {

@@ -18,7 +18,8 @@ const ENTITY_BYTES_MAX: usize = 12;
 
 /// Removes tags, comments and hidden elements, and decodes entities.
 pub(crate) fn visible_text(html: &str) -> String {
-    let (mut text, mut rest) = (String::with_capacity(html.len()), html);
+    let mut text = String::with_capacity(html.len());
+    let mut rest = html;
     while let Some(at) = rest.find(['<', '&']) {
         text.push_str(rest.get(..at).unwrap_or_default());
         rest = rest.get(at..).unwrap_or_default();

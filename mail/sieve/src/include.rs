@@ -39,11 +39,13 @@ pub(crate) fn include(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<In
     checker.needs("include", "'include'", a.line)?;
     // The included script may read the body.
     checker.reads_body = true;
-    let (personal, global) = (a.tag("personal"), a.tag("global"));
+    let personal = a.tag("personal");
+    let global = a.tag("global");
     if personal && global {
         return Err(a.error("only one of :personal and :global can be used"));
     }
-    let (once, optional) = (a.tag("once"), a.tag("optional"));
+    let once = a.tag("once");
+    let optional = a.tag("optional");
     let name = checker.text(a.text("the name of a script")?, a.line)?;
     Ok(Include { global, once, optional, name })
 }
@@ -89,7 +91,8 @@ impl Include {
             return Err(run.failure(format!("there is no {named}")));
         };
         run.within.push(named.clone());
-        let (line, outer) = (run.line, run.scope.enter());
+        let line = run.line;
+        let outer = run.scope.enter();
         let ended = run.block(script.block());
         run.scope.leave(outer);
         run.within.pop();

@@ -23,7 +23,8 @@ impl Index {
 
     /// Parses `:index` and `:last` without requiring the extension, as `deleteheader` allows.
     pub(crate) fn tagged(a: &mut Arguments<'_>) -> Result<Option<Self>, SieveError> {
-        let (number, from_end) = (a.tag_number("index")?, a.tag("last"));
+        let number = a.tag_number("index")?;
+        let from_end = a.tag("last");
         let Some(number) = number else {
             return if from_end { Err(a.error("':last' needs an ':index' before it")) } else { Ok(None) };
         };

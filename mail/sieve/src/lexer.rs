@@ -187,7 +187,8 @@ impl<'a> Lexer<'a> {
     /// Consumes and trims the rest of a comment or `text:` line. A bare CR is an error, because in a script
     /// with CR line endings the following lines would be skipped silently.
     fn rest_of_line(&mut self) -> Result<&'a [u8], SieveError> {
-        let (line, text) = (self.line, self.take_line().trim_ascii_end());
+        let line = self.line;
+        let text = self.take_line().trim_ascii_end();
         if text.contains(&b'\r') {
             return Err(SieveError::new(
                 line,

@@ -41,7 +41,8 @@ impl<'a> Run<'a> {
         if at == 0 && !any_child {
             return Ok(vec![self.header()]);
         }
-        let (parts, octets) = (self.parts()?, self.mail.octets);
+        let parts = self.parts()?;
+        let octets = self.mail.octets;
         let end = if any_child { parts.get(at).map_or(at, |part| part.end) } else { at + 1 };
         let within = parts.get(at..end).unwrap_or_default();
         self.charge_memory(within.len())?;

@@ -31,7 +31,9 @@ pub(crate) fn notify(checker: &Checker, a: &mut Arguments<'_>) -> Result<Notify,
         Some(text) => checker.text(text, a.line).map(Some),
         None => Ok(None),
     };
-    let (from, message, importance) = (tagged("from")?, tagged("message")?, tagged("importance")?);
+    let from = tagged("from")?;
+    let message = tagged("message")?;
+    let importance = tagged("importance")?;
     if importance.as_ref().and_then(Text::constant).is_some_and(|one| !["1", "2", "3"].contains(&one)) {
         return Err(a.error("':importance' is \"1\" (high), \"2\" or \"3\" (low)"));
     }
@@ -85,7 +87,8 @@ impl Mailto {
 
 /// Decodes percent encoding.
 fn decoded(text: &str) -> String {
-    let (mut octets, mut rest) = (Vec::new(), text);
+    let mut octets = Vec::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('%') {
         octets.extend_from_slice(before.as_bytes());
         let digits = after.get(..2).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
@@ -131,7 +134,9 @@ impl Notify {
             let fields = run.field(name)?;
             Ok::<_, SieveError>(words::decode(fields.first().map_or(b"", Vec::as_slice)))
         };
-        let (sender, subject, id) = (first("From")?, first("Subject")?, first("Message-ID")?);
+        let sender = first("From")?;
+        let subject = first("Subject")?;
+        let id = first("Message-ID")?;
         let recipient = run.delivery.recipient;
         // The notification must identify the script's owner (RFC 5436 §2.7.1).
         let owner = match sendable(recipient) {
@@ -195,7 +200,8 @@ pub(crate) fn capability(checker: &mut Checker, a: &mut Arguments<'_>) -> Result
 
 impl Capability {
     pub(crate) fn run(&self, run: &mut Run<'_>) -> Result<bool, SieveError> {
-        let (method, capability) = (run.text(&self.method)?, run.text(&self.capability)?);
+        let method = run.text(&self.method)?;
+        let capability = run.text(&self.capability)?;
         if Mailto::read(&method).is_none() || !capability.eq_ignore_ascii_case("online") {
             return Ok(false);
         }

@@ -42,7 +42,8 @@ pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<OldNotify
 
 pub(crate) fn read_denotify(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<Denotify, SieveError> {
     checker.needs("notify", "'denotify'", a.line)?;
-    let (priority, matcher) = (priority(a), checker.matcher(a)?);
+    let priority = priority(a);
+    let matcher = checker.matcher(a)?;
     Ok(Denotify {
         priority,
         id: if a.count() > 0 { Some((matcher, checker.keys(matcher, a)?)) } else { None },

@@ -17,7 +17,8 @@ impl TranslatedRegex {
     pub(crate) fn read(key: &str) -> Result<Self, &'static str> {
         let mut source = Self { text: String::with_capacity(key.len()), positions: 0, characters: 0 };
         // The position count before each open group, and that of the item a repetition would apply to.
-        let (mut outer, mut last) = (Vec::new(), 0_usize);
+        let mut outer = Vec::new();
+        let mut last = 0_usize;
         let mut rest = key;
         while let Some(first) = take(&mut rest) {
             last = match first {

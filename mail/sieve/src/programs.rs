@@ -71,7 +71,9 @@ pub(crate) struct ProgramCommand {
 
 pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ProgramCommand, SieveError> {
     checker.needs(&format!("vnd.dovecot.{}", a.name), &format!("'{}'", a.name), a.line)?;
-    let (mut copy, mut input, mut output_variable) = (false, None, None);
+    let mut copy = false;
+    let mut input = None;
+    let mut output_variable = None;
     let kind = match a.name {
         "pipe" => {
             copy = crate::mailbox::copy(checker, a)?;

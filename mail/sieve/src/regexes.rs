@@ -110,7 +110,8 @@ impl Pattern {
     pub(crate) fn find(&self, value: &str, steps: &mut Steps) -> Result<Option<MatchCaptures>, Exhausted> {
         steps.take((1 + value.len()) * (1 + self.positions / POSITIONS_PER_STEP))?;
         // The search has its own scratch space. The library's pool would keep megabytes with each pattern.
-        let (mut scratch, mut groups) = (self.regex.create_cache(), self.regex.create_captures());
+        let mut scratch = self.regex.create_cache();
+        let mut groups = self.regex.create_captures();
         self.regex.search_captures_with(&mut scratch, &Input::new(value), &mut groups);
         if !groups.is_match() {
             return Ok(None);

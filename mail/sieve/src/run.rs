@@ -238,7 +238,9 @@ impl<'a> Run<'a> {
     /// actions too.
     pub(crate) fn replace_message(&mut self, octets: &'a [u8]) {
         self.mail = Mail { octets, size: octets.len() as u64 };
-        (self.size, self.changed_header, self.parts) = (self.mail.size, None, None);
+        self.size = self.mail.size;
+        self.changed_header = None;
+        self.parts = None;
         for action in &mut self.actions {
             if let Action::Store(Store { header, .. }) | Action::Redirect { header, .. } = action {
                 *header = None;

@@ -35,7 +35,9 @@ impl Text {
 
     /// Parses `${name}` references. A malformed reference is literal text.
     pub(crate) fn with_variables(text: &str) -> Result<Self, String> {
-        let (mut pieces, mut plain, mut rest) = (Vec::new(), String::new(), text);
+        let mut pieces = Vec::new();
+        let mut plain = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once("${") {
             plain.push_str(before);
             let is_part = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.');
@@ -83,7 +85,8 @@ impl Text {
 
     /// Returns the string with its variables replaced by their values.
     pub(crate) fn expand(&self, values: &impl Values) -> String {
-        let (mut text, mut added) = (String::new(), 0);
+        let mut text = String::new();
+        let mut added = 0;
         for piece in &self.0 {
             let value = match piece {
                 Piece::Plain(plain) => {
@@ -142,7 +145,8 @@ fn reference(name: &str) -> Result<Piece, String> {
 
 /// Decodes `${hex: 40}` and `${unicode: 40}`. A malformed sequence is literal text.
 pub(crate) fn decode_characters(text: &str) -> Result<String, String> {
-    let (mut octets, mut rest) = (Vec::new(), text);
+    let mut octets = Vec::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once("${") {
         octets.extend_from_slice(before.as_bytes());
         let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte.is_ascii_whitespace() || byte == b':';

@@ -49,7 +49,9 @@ pub(crate) fn vacation(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vacat
         Some(text) => checker.text(text, a.line).map(Some),
         None => Ok(None),
     };
-    let (subject, from, handle) = (tagged("subject")?, tagged("from")?, tagged("handle")?);
+    let subject = tagged("subject")?;
+    let from = tagged("from")?;
+    let handle = tagged("handle")?;
     if let Some(bad) = from.as_ref().and_then(Text::constant).filter(|from| sendable(from).is_none()) {
         return Err(a.error(format!("\":from\" must be an address, not \"{}\"", text::cut(bad, 200))));
     }
@@ -87,8 +89,9 @@ impl Vacation {
         }
         let mut first =
             |name: &str| Ok::<_, SieveError>(run.field(name)?.into_iter().next().unwrap_or_default());
-        let (their_subject, message_id, references) =
-            (first("Subject")?, first("Message-ID")?, first("References")?);
+        let their_subject = first("Subject")?;
+        let message_id = first("Message-ID")?;
+        let references = first("References")?;
         let subject = subject.unwrap_or_else(|| format!("Auto: {}", words::decode(&their_subject)));
         let draft = Draft {
             // If the user name has no domain, fall back to an address from `:addresses`.

@@ -135,7 +135,8 @@ pub(crate) fn set(checker: &Checker, a: &mut Arguments<'_>) -> Result<Set, Sieve
 
 /// Parses modifiers such as `:lower`.
 pub(crate) fn modifiers(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<Modifier>, SieveError> {
-    let (mut modifiers, mut before) = (Vec::new(), 0);
+    let mut modifiers = Vec::new();
+    let mut before = 0;
     for (tag, modifier, precedence) in MODIFIERS {
         if !a.tag(tag) {
             continue;

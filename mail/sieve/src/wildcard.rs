@@ -47,7 +47,8 @@ impl Pattern {
     /// already have their shortest match.
     fn spans(&self, value: &[u8], steps: &mut Steps) -> Result<Option<Vec<(usize, usize)>>, Exhausted> {
         let mut spans = Vec::new();
-        let (mut element, mut at) = (0, 0);
+        let mut element = 0;
+        let mut at = 0;
         // Backtracking state: the element after the latest `*`, and the number of spans up to and including
         // it.
         let mut last: Option<(usize, usize)> = None;
@@ -65,11 +66,13 @@ impl Pattern {
                 (Some(Element::One), Some(_)) => {
                     let end = after_character(value, at);
                     spans.push((at, end));
-                    (element, at) = (element + 1, end);
+                    element = element + 1;
+                    at = end;
                     continue;
                 }
                 (Some(Element::Octet(wanted)), Some(byte)) if self.is_same(wanted, byte) => {
-                    (element, at) = (element + 1, at + 1);
+                    element = element + 1;
+                    at = at + 1;
                     continue;
                 }
                 (Some(Element::One | Element::Octet(_)), _) | (None, Some(_)) => {}
@@ -78,7 +81,8 @@ impl Pattern {
             spans.truncate(count);
             let Some(span) = spans.last_mut().filter(|span| span.1 < value.len()) else { return Ok(None) };
             span.1 = after_character(value, span.1);
-            (element, at) = (after, span.1);
+            element = after;
+            at = span.1;
         }
     }
 

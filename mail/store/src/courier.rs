@@ -63,13 +63,15 @@ fn merge_pop3(uidlist: &mut Uidlist, text: &str) {
     if uidlist.uid_validity.is_none() {
         let mut header =
             text.lines().next().unwrap_or_default().split(' ').skip(1).map(|word| word.parse().ok());
-        let (last, validity): (Option<u32>, Option<u32>) = (header.next().flatten(), header.next().flatten());
+        let last: Option<u32> = header.next().flatten();
+        let validity: Option<u32> = header.next().flatten();
         uidlist.uid_validity = validity.filter(|validity| *validity != 0);
         uidlist.uid_next = last.map(|last| last.saturating_add(1));
     }
     for line in &mut uidlist.lines {
         if let Some((order, uidl)) = uidls.remove(&*line.base) {
-            (line.pop3_order, line.pop3_uidl) = (order, Some(uidl.into()));
+            line.pop3_order = order;
+            line.pop3_uidl = Some(uidl.into());
         }
     }
     let mut unseen: Vec<_> = uidls.into_iter().collect();
@@ -155,10 +157,13 @@ fn parse_pop3(text: &str) -> HashMap<&str, (Option<u32>, String)> {
 /// `NAME:2,FLAGS SIZE UID:UIDVALIDITY:UTF8`
 fn parse_pop3_line(line: &str) -> Option<(&str, (Option<u32>, String))> {
     let mut fields = line.split(' ');
-    let (name, _size, numbers) = (fields.next()?, fields.next()?, fields.next()?);
+    let name = fields.next()?;
+    let _size = fields.next()?;
+    let numbers = fields.next()?;
     let base = name.split_once(':').map_or(name, |(base, _)| base);
     let mut numbers = numbers.split(':').map(|number| number.parse::<u32>().ok());
-    let (uid, validity) = (numbers.next()??, numbers.next().flatten().unwrap_or(0));
+    let uid = numbers.next()??;
+    let validity = numbers.next().flatten().unwrap_or(0);
     let uidl = match (uid, validity) {
         (0, _) => escaped(base),
         (uid, 0) => format!("UID{uid}"),

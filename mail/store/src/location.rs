@@ -102,7 +102,8 @@ impl ConfiguredLocation {
 /// Claims the store for `account`. Returns false if another account has it, such as a user with the same
 /// local part or a previous holder of the name.
 pub fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<bool> {
-    let (name, text) = (blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex(), format!("{account}\n"));
+    let name = blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex();
+    let text = format!("{account}\n");
     fs.create_dir_all(claims)?;
     let file = claims.join(name.as_str());
     match publish_new(fs, claims, &name, text.as_bytes()) {
@@ -111,7 +112,8 @@ pub fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Res
     }
     let is_ours = fs.read(&file, NOTE_BYTES_MAX)? == text.as_bytes();
     if !is_ours {
-        let (store, claim) = (root.display(), file.display());
+        let store = root.display();
+        let claim = file.display();
         tracing::warn!(%account, %store, %claim, "mail.location names the store of another account; this account starts without it");
     }
     Ok(is_ours)
@@ -140,7 +142,8 @@ pub(crate) fn read_location(fs: &dyn Fs, home: &Path, note: &Path) -> Result<Opt
 
 fn parse(home: &Path, text: &[u8]) -> Option<Location> {
     let mut lines = std::str::from_utf8(text).ok()?.strip_suffix('\n')?.split('\n');
-    let (kind, layout) = (lines.next()?, lines.next()?);
+    let kind = lines.next()?;
+    let layout = lines.next()?;
     let (kind, _) = KINDS.into_iter().find(|(_, name)| *name == kind)?;
     let (layout, _) = LAYOUTS.into_iter().find(|(_, name)| *name == layout)?;
     let mut paths = lines.map(|path| home.join(path).components().collect());

@@ -50,7 +50,8 @@ impl File for ReadOnlyFile {
     }
 
     fn metadata(&self) -> Result<Metadata> {
-        let (kind, modified) = (EntryKind::File, self.modified);
+        let kind = EntryKind::File;
+        let modified = self.modified;
         Ok(Metadata { kind, length: self.size, modified, changed: modified, inode: 0, links: 1 })
     }
 

@@ -413,7 +413,8 @@ impl Spool {
         let mut path = self.directory.clone();
         path.set_file_name(node.to_string());
         path.push(name);
-        let (fs, held) = (Arc::clone(&self.fs), Mutex::new(SpoolState::Stable));
+        let fs = Arc::clone(&self.fs);
+        let held = Mutex::new(SpoolState::Stable);
         Spooled {
             fs,
             removal: None,
@@ -539,8 +540,9 @@ impl Incoming {
         let (size, wire_size, content) = std::mem::take(&mut self.measure).finish();
         let own = self.after_prefix.take().map(|measure| measure.finish());
         let (prefix_size, received) = own.map_or((0, content), |(own, _, id)| (size - own, id));
-        let (fs, path, removal) =
-            (Arc::clone(&self.fs), std::mem::take(&mut self.path), self.removal.clone());
+        let fs = Arc::clone(&self.fs);
+        let path = std::mem::take(&mut self.path);
+        let removal = self.removal.clone();
         Ok(Spooled {
             fs,
             removal: Some(removal),

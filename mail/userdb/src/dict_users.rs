@@ -30,10 +30,8 @@ impl DictUsers {
             }
             Template::parse(&format!("shared/{text}")).map_err(|error| SettingsError::invalid(setting, error))
         };
-        let (password_key, user_key) = (
-            key("password_key", "passdb_objects", "passdb/%u")?,
-            key("user_key", "userdb_objects", "userdb/%u")?,
-        );
+        let password_key = key("password_key", "passdb_objects", "passdb/%u")?;
+        let user_key = key("user_key", "userdb_objects", "userdb/%u")?;
         settings.choice("value_format", &[("json", ())])?;
         let can_list = !settings.flag("iterate_disable")? && uri.starts_with("proxy:");
         let iterate_prefix =
@@ -54,8 +52,8 @@ impl DictUsers {
 
 impl UserSource for DictUsers {
     fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
-        let (key, user) =
-            (self.key(lookup), DictUser { name: lookup.user.to_string(), ..DictUser::default() });
+        let key = self.key(lookup);
+        let user = DictUser { name: lookup.user.to_string(), ..DictUser::default() };
         if key.uses_password() && lookup.password().is_empty() {
             return Ok(None);
         }

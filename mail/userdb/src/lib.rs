@@ -69,8 +69,8 @@ pub fn open(
         ExternalDriver::Oauth2 => Arc::new(oauth2::TokenUsers::new(&mut settings, read)?),
         ExternalDriver::Http => Arc::new(http_users::HttpUsers::new(&mut settings, options.purposes, read)?),
         ExternalDriver::Lua => {
-            let (file, scheme) =
-                (settings.take("file").ok_or(SettingsError::Missing("path"))?, settings.scheme("PLAIN")?);
+            let file = settings.take("file").ok_or(SettingsError::Missing("path"))?;
+            let scheme = settings.scheme("PLAIN")?;
             let script = lua::Script::open(
                 file.into(),
                 settings.take_all(),

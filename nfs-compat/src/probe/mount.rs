@@ -32,9 +32,11 @@ impl Mount {
     fn parse(line: &str) -> Option<Self> {
         let (ours, filesystem) = line.split_once(" - ")?;
         let mut ours = ours.split(' ').skip(4);
-        let (point, options) = (ours.next()?, ours.next()?);
+        let point = ours.next()?;
+        let options = ours.next()?;
         let mut filesystem = filesystem.split(' ');
-        let (kind, source) = (filesystem.next()?, filesystem.next()?);
+        let kind = filesystem.next()?;
+        let source = filesystem.next()?;
         let all = options.split(',').chain(filesystem.next().unwrap_or_default().split(','));
         Some(Self {
             point: unescaped(point),

@@ -118,7 +118,8 @@ impl Trial<'_> {
     }
 
     fn link(&mut self) -> Result<()> {
-        let (one, other) = (self.write("one", b"one")?, self.write("other", b"other")?);
+        let one = self.write("one", b"one")?;
+        let other = self.write("other", b"other")?;
         let [from, second, to] = ["one", "other", "linked"].map(|name| self.directory.join(name));
         match self.fs.link(&from, &to) {
             Ok(()) => {}
@@ -220,7 +221,8 @@ impl Trial<'_> {
         self.write("synced", b"")?;
         let path = self.directory.join("synced");
         let file = self.fs.open_write(&path)?;
-        let (mut sync, mut question) = (Duration::MAX, Duration::MAX);
+        let mut sync = Duration::MAX;
+        let mut question = Duration::MAX;
         let mut ahead_ms = None;
         for number in 0..SYNCS {
             let started = (self.now)();

@@ -59,7 +59,8 @@ fn check_replace(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<(
         let byte = if toggle.fetch_xor(true, Ordering::AcqRel) { b'a' } else { b'b' };
         publish(fs, directory, "replaced", &[byte; 512])
     };
-    let (mut missing, mut mixed) = (false, false);
+    let mut missing = false;
+    let mut mixed = false;
     let read = || {
         match fs.read(&path, 1024) {
             Err(error) if error.is_not_found() => missing = true,
@@ -98,7 +99,9 @@ fn check_listing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<(
         let (from, to) = if at.fetch_xor(true, Ordering::AcqRel) { (1, 0) } else { (0, 1) };
         fs.rename(&names[from], &names[to])
     };
-    let (mut lists, mut short, mut odd) = (0_u64, 0_u64, 0_u64);
+    let mut lists = 0_u64;
+    let mut short = 0_u64;
+    let mut odd = 0_u64;
     let read = || {
         let entries = fs.read_dir(&listed)?;
         let is_moving = |name: &OsStr| name.to_string_lossy().starts_with("moving");

@@ -358,7 +358,8 @@ impl World {
         for (from, to, inode) in
             self.moved.extract_if(.., |(from, to, _)| from.0 == directory || to.0 == directory)
         {
-            let (shows_old, shows_new) = (self.rng.random_bool(0.5), self.rng.random_bool(0.5));
+            let shows_old = self.rng.random_bool(0.5);
+            let shows_new = self.rng.random_bool(0.5);
             if from.0 == directory && shows_old {
                 names.entry(from.1).or_insert(inode);
             }
@@ -410,7 +411,8 @@ impl World {
     pub(super) fn set_modified(&mut self, inode: InodeNumber, to: SystemTime) -> Result<(), Errno> {
         let now = self.now;
         let inode = self.inode_mut(inode)?;
-        (inode.modified, inode.changed) = (to, now);
+        inode.modified = to;
+        inode.changed = now;
         inode.change += 1;
         Ok(())
     }

@@ -37,8 +37,8 @@ const DELETED: &str = "the account was deleted";
 
 /// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
 pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, AccountAdminError> {
-    let (fs, path) =
-        (Arc::clone(&services.directory.fs), services.directory.deleted().join(account.to_string()));
+    let fs = Arc::clone(&services.directory.fs);
+    let path = services.directory.deleted().join(account.to_string());
     let note = on_volume(&services.threads, move || read_note(&*fs, &path)).await?;
     note.first().map_or(Ok(0), |line| line.parse().map_err(|_| AccountAdminError::CorruptRecord { account }))
 }
@@ -59,8 +59,12 @@ pub async fn delete(
     } else {
         LateMail::None
     };
-    let (user, at_us, from) = (record.user.as_str(), deletion.at_us, deletion.from.clone());
-    let (fs, notes, of) = (Arc::clone(&services.directory.fs), services.directory.deleted(), record.clone());
+    let user = record.user.as_str();
+    let at_us = deletion.at_us;
+    let from = deletion.from.clone();
+    let fs = Arc::clone(&services.directory.fs);
+    let notes = services.directory.deleted();
+    let of = record.clone();
     if late == LateMail::All {
         return on_volume(&services.threads, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
     }
@@ -68,7 +72,8 @@ pub async fn delete(
     let alternative = services.directory.alternative.as_ref();
     let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
     services.sessions.kick(user, DELETED);
-    let (closed, shared) = (Arc::clone(&account), Arc::clone(services));
+    let closed = Arc::clone(&account);
+    let shared = Arc::clone(services);
     let work = services.threads.run_to_completion(move || {
         let uid_validity = closed.greatest_uid_validity()?;
         // List first, so that an outage stops the deletion before it has changed anything.
@@ -110,7 +115,8 @@ pub async fn delete(
 
 /// An account without a listed hold or a retention rule is not opened, so that a damaged one can be deleted.
 async fn check_unprotected(services: &Services, account: &Account) -> Result<(), AccountAdminError> {
-    let (fs, file) = (Arc::clone(&services.directory.fs), account.hold_file());
+    let fs = Arc::clone(&services.directory.fs);
+    let file = account.hold_file();
     let is_listed = !on_volume(&services.threads, move || read_note(&*fs, &file)).await?.is_empty();
     if !is_listed && account.retention().is_zero() && account.snapshot().is_none() {
         return Ok(());
@@ -159,7 +165,8 @@ async fn late_mail(
     record: &UserRecord,
     at_us: u64,
 ) -> Result<LateMail, AccountAdminError> {
-    let (fs, home) = (Arc::clone(&services.directory.fs), services.homes.home(record)?);
+    let fs = Arc::clone(&services.directory.fs);
+    let home = services.homes.home(record)?;
     if !on_volume(&services.threads, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
         return Ok(LateMail::None);
     }
@@ -220,7 +227,8 @@ pub async fn queue_for_site(
     record: UserRecord,
     at_us: u64,
 ) -> Result<(), AccountAdminError> {
-    let (fs, notes) = (Arc::clone(&services.directory.fs), services.directory.deleted());
+    let fs = Arc::clone(&services.directory.fs);
+    let notes = services.directory.deleted();
     on_volume(&services.threads, move || write_unconfirmed(&*fs, notes, &site, &record, at_us)).await
 }
 
@@ -229,8 +237,8 @@ pub async fn list_unconfirmed(
     services: &Services,
     site: &str,
 ) -> Result<Vec<(PathBuf, AccountChange)>, AccountAdminError> {
-    let (fs, notes) =
-        (Arc::clone(&services.directory.fs), services.directory.deleted().join(format!("owed-{site}")));
+    let fs = Arc::clone(&services.directory.fs);
+    let notes = services.directory.deleted().join(format!("owed-{site}"));
     let read = move || {
         let mut owed = Vec::new();
         for note in list_notes(&*fs, &notes)? {

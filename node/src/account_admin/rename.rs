@@ -37,11 +37,10 @@ impl Rename {
             return Err(AccountAdminError::NameInUse { to });
         }
         let home = |record: &UserRecord| services.homes.home(record).map_err(AccountAdminError::from);
-        let (from, into) = (home(&old)?, home(&UserRecord { account: old.account.clone(), ..new })?);
-        let (fs, paths) = (
-            Arc::clone(&services.directory.fs),
-            [Home::journal_in(&from), Home::journal_in(&into), into.clone()],
-        );
+        let from = home(&old)?;
+        let into = home(&UserRecord { account: old.account.clone(), ..new })?;
+        let fs = Arc::clone(&services.directory.fs);
+        let paths = [Home::journal_in(&from), Home::journal_in(&into), into.clone()];
         let exist = on_volume(&services.threads, move || {
             paths.iter().map(|path| fs.exists(path)).collect::<Result<Vec<_>, _>>()
         });
@@ -69,7 +68,8 @@ impl Rename {
         let accounts = [(to.clone(), old.account.clone()), (old.user.clone(), successor)];
         let work = services.threads.run_to_completion(move || {
             if let Some((from, into)) = homes {
-                let (fs, parent) = (&*directory.fs, into.parent().unwrap_or(&into));
+                let fs = &*directory.fs;
+                let parent = into.parent().unwrap_or(&into);
                 fs.create_dir_all(parent)?;
                 fs.rename(&from, &into)?;
                 fs.sync_dir(parent)?;

@@ -146,7 +146,8 @@ impl Account {
     }
 
     fn announce_quota(&self, snapshots: [&Snapshot; 2], answers: &Answers) {
-        let (quota, events) = (self.quota.limits.current(), &self.shared.events);
+        let quota = self.quota.limits.current();
+        let events = &self.shared.events;
         let [before, used] = snapshots.map(|snapshot| quota.used(snapshot));
         let publish = |percent: u32, below: bool| {
             events.publish(EventKind::Quota, &self.user, || {

@@ -40,7 +40,8 @@ struct CacheFileUsage {
 /// Prunes the cache directory hourly until shutdown.
 pub async fn prune_periodically(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: watch::Receiver<bool>) {
     loop {
-        let (fs, at) = (Arc::clone(&fs), directory.clone());
+        let fs = Arc::clone(&fs);
+        let at = directory.clone();
         let looked = tokio::task::spawn_blocking(move || prune(&*fs, &at, now())).await;
         match looked {
             Ok(Ok(0)) => {}
@@ -62,7 +63,8 @@ pub fn of_account(
     directory: &Path,
     account: AccountId,
 ) -> (Arc<FieldCache>, PagingOptions) {
-    let (fields, path) = (directory.join(format!("{account}.cache")), pages(directory, account));
+    let fields = directory.join(format!("{account}.cache"));
+    let path = pages(directory, account);
     // Mark the files as used. A failure only causes early eviction.
     [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
     let paging = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };

@@ -55,8 +55,8 @@ impl AccountDirectory {
     pub fn open(config: &Config, fs: Arc<dyn Fs>, monitor: Arc<VolumeMonitor>) -> nfs_compat::Result<Self> {
         let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
         let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
-        let (location, alternative) =
-            (config.mail.location.clone(), config.mail.alternative_volume().cloned());
+        let location = config.mail.location.clone();
+        let alternative = config.mail.alternative_volume().cloned();
         let (renamed, renames, seen, deletions, is_recording) = Default::default();
         let directory = Self {
             fs,
@@ -76,7 +76,8 @@ impl AccountDirectory {
 
     /// Reads the renames again if another node has changed them. Blocking.
     pub fn refresh(&self) -> nfs_compat::Result<()> {
-        let (fs, path) = (&*self.fs, store::paths::renamed(self.homes.root()));
+        let fs = &*self.fs;
+        let path = store::paths::renamed(self.homes.root());
         let mut seen = self.seen.lock();
         fs.revalidate(&path)?;
         let now = match fs.fresh_dir_metadata(&path) {
@@ -112,7 +113,8 @@ impl AccountDirectory {
         if !self.is_recording.load(Ordering::Acquire) {
             return Ok(());
         }
-        let (directory, name) = (store::paths::recorded_users(self.homes.root()), account.to_string());
+        let directory = store::paths::recorded_users(self.homes.root());
+        let name = account.to_string();
         if read_note(&*self.fs, &directory.join(&name))? == [user] {
             return Ok(());
         }

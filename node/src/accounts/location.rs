@@ -59,7 +59,8 @@ impl Account {
             let parsed = config::PersonalScripts::parse(text, configured);
             parsed.inspect_err(|why| tracing::warn!(user = self.user, "ignoring the field sieve: {why}")).ok()
         });
-        let (scripts, home) = (own.as_ref().or(configured)?, &self.location.home);
+        let scripts = own.as_ref().or(configured)?;
+        let home = &self.location.home;
         Some(ScriptPaths {
             directory: scripts.directory.expand(home, &self.user)?,
             active: scripts.active.expand(home, &self.user)?,
@@ -96,7 +97,8 @@ impl Account {
         if home.configured_store().is_some() || !is_unused(owner) {
             return false;
         }
-        let (fs, claims) = (&*self.shared.fs, &self.shared.claims);
+        let fs = &*self.shared.fs;
+        let claims = &self.shared.claims;
         match self.configured_location() {
             Ok(Some(configured)) if configured.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
                 // Another program may have delivered into the old store.
@@ -111,7 +113,8 @@ impl Account {
     }
 
     fn warn_of_nearby_store(&self) {
-        let (fs, home) = (&*self.shared.fs, &self.location.home);
+        let fs = &*self.shared.fs;
+        let home = &self.location.home;
         let is_known = |name: &std::ffi::OsStr| {
             ROOST_DIRS.iter().chain(&["mail", "sieve", "cur", "new", "tmp"]).any(|known| name == *known)
         };
@@ -167,7 +170,8 @@ impl Account {
 
     /// The home of an account that is to be deleted. Its store may be gone. Blocking.
     pub fn home_for_removal(&self) -> Result<Home, AccountError> {
-        let (fs, home) = (&*self.shared.fs, &self.location.home);
+        let fs = &*self.shared.fs;
+        let home = &self.location.home;
         let account = journal::account_of(fs, &Home::journal_in(home))?;
         if let Some(other) = account.filter(|account| *account != self.id) {
             return Err(AccountError::ForeignHome { home: home.clone(), other });

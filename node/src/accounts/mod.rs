@@ -385,7 +385,9 @@ impl Account {
     fn mark_moved(&self) {
         let (waiting, opening) = {
             let mut queue = self.queue.lock();
-            (queue.closed, queue.left, queue.held) = (true, true, true);
+            queue.closed = true;
+            queue.left = true;
+            queue.held = true;
             (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.opening))
         };
         for (_, sender) in waiting {

@@ -16,13 +16,17 @@ impl Account {
         metrics.replication_renumbered.inc_by(renumbered.late);
         metrics.replication_uid_fallback.inc_by(renumbered.fallback);
         if renumbered.late > 0 {
-            let (user, account, messages) = (&self.user, self.id, renumbered.late);
+            let user = &self.user;
+            let account = self.id;
+            let messages = renumbered.late;
             tracing::info!(user, %account, messages, "messages from a peer site arrived late and got new UIDs, above those that clients \
              have seen (R-U5)");
         }
         if renumbered.fallback > 0 {
             // Debug level, because this happens for every delivery during a partition.
-            let (user, account, messages) = (&self.user, self.id, renumbered.fallback);
+            let user = &self.user;
+            let account = self.id;
+            let messages = renumbered.fallback;
             tracing::debug!(user, %account, messages, "UIDs were assigned without the mailbox's home site (R-U3)");
         }
         let roamed = owner.take_translation_counts();

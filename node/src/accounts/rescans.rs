@@ -45,7 +45,8 @@ impl Account {
             return;
         }
         self.times.last_scan_us.store(time::unix_us(), Ordering::Relaxed);
-        let (snapshot, selected) = (owner.snapshot(), self.activity.selected());
+        let snapshot = owner.snapshot();
+        let selected = self.activity.selected();
         let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));
         let rescans = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
         for refused in self.commit_announced(owner, rescans).into_iter().filter_map(Result::err) {

@@ -86,7 +86,8 @@ impl Account {
     /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
     /// new ones, which the peers acknowledge before a client sees them.
     pub async fn agree_on_mailboxes(self: &Arc<Self>, if_arriving: IfArriving) -> Result<(), AccountError> {
-        let (known, replicator) = (&self.rollback_check.known, &self.shared.replicator);
+        let known = &self.rollback_check.known;
+        let replicator = &self.shared.replicator;
         let until = time::now() + AGREEMENT_WAIT;
         let _agreeing = self.rollback_check.agreeing.lock().await;
         let is_refilling = if_arriving == IfArriving::Refuse

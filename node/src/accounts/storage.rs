@@ -36,7 +36,8 @@ impl SiteStorage {
 impl Account {
     /// Blocking.
     pub fn storage_options(&self) -> Result<StorageOptions> {
-        let (shared, storage) = (&self.shared, &self.shared.storage);
+        let shared = &self.shared;
+        let storage = &self.shared.storage;
         // Users of different domains can have the same `/var/mail/%n`.
         let is_own = |path: &Path| -> Result<bool> {
             Ok(path.starts_with(&self.location.home)

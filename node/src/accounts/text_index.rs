@@ -97,7 +97,8 @@ impl Account {
         let (indexer, snapshot) =
             self.shared.indexer.as_ref().zip(self.snapshot()).ok_or(IndexError::Interrupted)?;
         // This keeps the account open.
-        let (_session, this) = (self.activity.join(), Arc::clone(self));
+        let _session = self.activity.join();
+        let this = Arc::clone(self);
         let mut backlog = indexer
             .run(move || this.with_index(|index| index.check().map(|()| index.backlog(&snapshot))))
             .await?;
@@ -111,8 +112,8 @@ impl Account {
 
     fn index_batch(&self, mut backlog: Backlog) -> Result<Backlog, IndexError> {
         let may_continue = || self.reader.lock().is_some() && !self.shared.monitor.is_suspended();
-        let (reader, before) =
-            (self.reader().filter(|_| may_continue()).ok_or(IndexError::Interrupted)?, backlog.indexed);
+        let reader = self.reader().filter(|_| may_continue()).ok_or(IndexError::Interrupted)?;
+        let before = backlog.indexed;
         self.with_index(|index| index.index_batch(&reader, &mut backlog, may_continue))?;
         self.shared.metrics.indexed_messages.inc_by((backlog.indexed - before) as u64);
         Ok(backlog)

@@ -113,7 +113,8 @@ impl Witness for RaftWitness {
     fn accept(&self, account: AccountId, epoch: Epoch, witnessed: Witnessed) -> Result<(), WitnessError> {
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::AckBeforeWitness) {
-            let (record, locking) = (self.record(account, epoch, witnessed)?, self.locking.clone());
+            let record = self.record(account, epoch, witnessed)?;
+            let locking = self.locking.clone();
             self.runtime.spawn(async move {
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 drop(locking.submit(record));

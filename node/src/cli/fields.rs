@@ -244,7 +244,8 @@ impl FetchSource<'_> {
         if let Some(header) = described.header(Fields::named([name])) {
             return Ok(header);
         }
-        let (span, mut octets) = (described.header_span(), Vec::new());
+        let span = described.header_span();
+        let mut octets = Vec::new();
         while (octets.len() as u64) < span.len {
             let more = self.read(span.offset + octets.len() as u64, span.len - octets.len() as u64)?;
             if more.is_empty() {

@@ -121,7 +121,8 @@ enum CommandPlacement {
 /// Finds the account's owner and has it admit the command. Retries if ownership changes or the owner is
 /// unreachable.
 async fn begin(running: &NodeContext, record: &UserRecord, call: &Call) -> Result<CommandPlacement, Failure> {
-    let (router, account) = (&running.services.router, account_id(&record.account));
+    let router = &running.services.router;
+    let account = account_id(&record.account);
     let user = record.user.as_str();
     let until: Instant = time::now() + OWNER_WAIT;
     let mut not_owners = 0;
@@ -232,7 +233,8 @@ async fn run_per_user(
     brackets: Option<(char, char)>,
 ) -> Result<Exit, Failure> {
     let mut pieces = brackets.map(|(open, close)| JsonMerger::new(open, close));
-    let (mut exit, total) = (Exit::Ok, chosen.users.len() as u64);
+    let mut exit = Exit::Ok;
+    let total = chosen.users.len() as u64;
     let mut printed = false;
     for (done, record) in (1..).zip(chosen.users) {
         let user = record.user.as_str().to_owned();
@@ -351,7 +353,8 @@ async fn collect_reply(channel: rpc::peer::Channel, call: &Call) -> Result<serde
         | CommandForwardError::Refused(_) => error.to_string(),
     })?;
     let mut replies = started.run(None);
-    let (mut text, mut wrong) = (Vec::new(), String::new());
+    let mut text = Vec::new();
+    let mut wrong = String::new();
     while let Some(event) = replies.next().await.map_err(|error| error.to_string())? {
         match event {
             Event::Stdout(bytes) => text.extend_from_slice(&bytes),

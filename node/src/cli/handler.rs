@@ -33,8 +33,9 @@ impl CommandRunner for AdminCommands {
     async fn execute(&self, node: &Arc<NodeContext>, words: &[&str]) -> CommandOutput {
         let words: Vec<String> = ["--json"].iter().chain(words).map(|word| (*word).to_owned()).collect();
         let cli = Cli::from_arguments(&words);
-        let ((events, mut captured), mut stdout, mut stderr) =
-            (rpc::admin::captured(), Vec::new(), String::new());
+        let (events, mut captured) = rpc::admin::captured();
+        let mut stdout = Vec::new();
+        let mut stderr = String::new();
         let context = Context {
             running: Arc::clone(node),
             out: Output::new(events),
@@ -73,7 +74,8 @@ async fn run(running: Arc<NodeContext>, call: Call, input: Input, events: Events
     let outcome = match Cli::from_arguments(&arguments) {
         Ok(cli) => {
             let out = Output::new(events.clone());
-            let (json, input) = (cli.globals.json, Some(input));
+            let json = cli.globals.json;
+            let input = Some(input);
             if forwarded.is_none() {
                 audit(&cli.command, &arguments);
             }

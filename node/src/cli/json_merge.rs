@@ -50,7 +50,8 @@ impl JsonMerger {
 
     /// Ends the current step and discards its closing bracket.
     pub(crate) fn end_step(&mut self) {
-        (self.opened, self.entered) = (false, false);
+        self.opened = false;
+        self.entered = false;
         self.held.clear();
     }
 

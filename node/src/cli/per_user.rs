@@ -24,8 +24,10 @@ pub(crate) async fn for_each_user<'a>(
     label: &str,
     turn: impl Fn(UserRecord) -> BoxFuture<'a, Result<Option<UserOutcome>, Failure>>,
 ) -> Result<Exit, Failure> {
-    let (many, total) = (chosen.many, chosen.users.len() as u64);
-    let (mut values, mut exit) = (Map::new(), Exit::Ok);
+    let many = chosen.many;
+    let total = chosen.users.len() as u64;
+    let mut values = Map::new();
+    let mut exit = Exit::Ok;
     for (done, record) in chosen.users.into_iter().enumerate() {
         let user = record.user.as_str().to_owned();
         match turn(record).await {

@@ -34,7 +34,8 @@ pub(super) struct PreflightReport {
 
 /// Runs all checks. If the process runs as root, it permanently switches to the user in `node.run_as`.
 pub(super) fn examine(config: &Config) -> PreflightReport {
-    let (mut report, fs) = (PreflightReport::default(), DiskFs::new());
+    let mut report = PreflightReport::default();
+    let fs = DiskFs::new();
     if config.listen.all().next().is_none()
         && config.listen.peer.is_none()
         && config.listen.admin_http.is_empty()
@@ -169,7 +170,8 @@ impl PreflightReport {
                 Err(error) => self.errors.push(format!("auth.passdb: {error}")),
             }
         }
-        let (users, locked_out) = (self.users, self.locked_out);
+        let users = self.users;
+        let locked_out = self.locked_out;
         if locked_out > 0 {
             self.warnings.push(format!(
                 "{locked_out} of {users} users cannot log in because of a mistake in their line"
@@ -179,7 +181,8 @@ impl PreflightReport {
         if self.weak_hashes > 0 {
             let schemes: Vec<String> =
                 weak.iter().map(|(scheme, count)| format!("{count} {scheme}")).collect();
-            let (count, schemes) = (self.weak_hashes, schemes.join(", "));
+            let count = self.weak_hashes;
+            let schemes = schemes.join(", ");
             self.warnings.push(format!("{count} of {users} users have a weak password hash ({schemes}); `roost pw` makes a strong one"));
         }
     }

@@ -129,7 +129,9 @@ pub(crate) async fn search_in(
     mailboxes: SearchedMailboxes,
     typed: &ParsedQuery,
 ) -> Result<Vec<MailboxMatches>, Failure> {
-    let (account, reader, typed) = (Arc::clone(&one.account), one.reader()?, typed.clone());
+    let account = Arc::clone(&one.account);
+    let reader = one.reader()?;
+    let typed = typed.clone();
     one.services.threads.run_command(move || search(&account, &mailboxes, &reader, &typed)).await?
 }
 

@@ -154,8 +154,9 @@ impl OwnershipMap for BucketOwners {
         if !self.has_lease() || self.locking.has_zero_weight() || !self.requested.lock().insert(bucket) {
             return;
         }
-        let (locking, version, requested) =
-            (self.locking.clone(), self.version.clone(), Arc::clone(&self.requested));
+        let locking = self.locking.clone();
+        let version = self.version.clone();
+        let requested = Arc::clone(&self.requested);
         self.runtime.spawn(async move {
             let granted = locking.grant(bucket).await;
             if let Err(error) = &granted

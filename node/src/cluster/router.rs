@@ -299,7 +299,8 @@ impl Router {
     /// Opens a session at the account's owner, retrying if ownership changes.
     pub async fn proxy(&self, account: AccountId, open: &RelayOpen) -> Result<Proxied, RoutingError> {
         let until = time::now() + OWNER_WAIT;
-        let (mut not_owners, mut last) = (0, None);
+        let mut not_owners = 0;
+        let mut last = None;
         loop {
             let AccountRoute::Node(node) = self.wait_for_owner(account, until).await? else {
                 return Ok(Proxied::Local);
@@ -387,7 +388,8 @@ impl Router {
 
 /// Signals the sessions whose account changes owner, for the life of the node.
 pub async fn end_moved(router: Router, live: Arc<SessionTable>) {
-    let (mut version, mut standings) = (router.version(), router.lease_changes());
+    let mut version = router.version();
+    let mut standings = router.lease_changes();
     loop {
         // Scan before the first wait too, or changes from before the subscription would be missed.
         version.borrow_and_update();

@@ -46,7 +46,9 @@ impl Filter {
         if let Some(made) = arrival.changed.get(header) {
             return Ok(made);
         }
-        let (spool, received, new) = (Arc::clone(&self.spool), Arc::clone(received), Arc::clone(header));
+        let spool = Arc::clone(&self.spool);
+        let received = Arc::clone(received);
+        let new = Arc::clone(header);
         let made = match self.threads.run(move || write(&spool, &received, &new)).await {
             Ok(Ok(made)) => Arc::new(made),
             Ok(Err(error)) if error.is_full() => return Err(Refused::NoSpace(error.to_string())),
@@ -66,8 +68,8 @@ impl Filter {
         header: Option<&Arc<[u8]>>,
     ) -> Result<Arc<Spooled>, Refused> {
         let Some(header) = header else { return Ok(Arc::clone(received)) };
-        let (message, size) =
-            (Arc::clone(received), usize::try_from(received.prefix_size).unwrap_or(usize::MAX));
+        let message = Arc::clone(received);
+        let size = usize::try_from(received.prefix_size).unwrap_or(usize::MAX);
         let prefix = self.threads.run(move || message.read(0, size)).await;
         let prefix = prefix.map_err(|why| Refused::Unavailable(why.to_string()))?;
         let prefix = prefix.map_err(|error| Refused::NotStored(error.to_string()))?;
@@ -97,7 +99,8 @@ fn write(spool: &Spool, received: &Spooled, header: &[u8]) -> Result<Spooled> {
 /// message and are kept.
 fn without_prefix(header: &[u8], prefix: &[u8]) -> Arc<[u8]> {
     let mut added: Vec<&[u8]> = header::fields(prefix).map(|field| field.raw).collect();
-    let (mut fields, mut kept) = (header::fields(header), Vec::new());
+    let mut fields = header::fields(header);
+    let mut kept = Vec::new();
     for field in fields.by_ref() {
         match added.iter().position(|raw| *raw == field.raw) {
             Some(at) => _ = added.remove(at),

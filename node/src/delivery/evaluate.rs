@@ -137,7 +137,8 @@ impl SieveEvaluation {
 impl SieveInput {
     /// Loads the scripts with their paths. One that cannot be used is skipped, which keeps the message.
     fn load(&self, warnings: &mut Vec<ScriptWarning>) -> nfs_compat::Result<Vec<(Script, Option<PathBuf>)>> {
-        let (mut all, named) = (Vec::new(), |GlobalScript { script, path }| (script, Some(path)));
+        let mut all = Vec::new();
+        let named = |GlobalScript { script, path }| (script, Some(path));
         for step in &self.scripts {
             match step {
                 ScriptStep::Required(path) => all.extend(self.global.required(path).into_iter().map(named)),

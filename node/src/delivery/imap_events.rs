@@ -112,7 +112,8 @@ impl Filter {
             let source = before.by_id(from.mailbox)?.1.view.as_ref()?;
             entries.extend(uids.iter().filter_map(|uid| Some(source.by_uid(*uid)?.entry)));
         }
-        let (mailbox, after) = (mailbox.clone(), Arc::clone(&before));
+        let mailbox = mailbox.clone();
+        let after = Arc::clone(&before);
         (!rules.is_empty() || own_script.is_some()).then(|| ImapTrigger {
             cause,
             mailbox,
@@ -158,7 +159,8 @@ impl Filter {
             return Ok(());
         }
         let body = Arc::new(self.spool_stored(account, view, message.clone()).await?);
-        let (mut scripts, mut after) = (Vec::new(), Vec::new());
+        let mut scripts = Vec::new();
+        let mut after = Vec::new();
         for rule in &trigger.rules {
             if !rule.command.is_empty() {
                 self.programs
@@ -183,10 +185,8 @@ impl Filter {
             ignores_quota: false,
         };
         let user: Arc<str> = account.user.as_str().into();
-        let (envelope, report) = (
-            Envelope { sender: Arc::clone(&user), recipient: user, message_id: "".into() },
-            DeliveryReport::default(),
-        );
+        let envelope = Envelope { sender: Arc::clone(&user), recipient: user, message_id: "".into() };
+        let report = DeliveryReport::default();
         let mut arrival =
             DeliveryContext::new(account, append, &envelope, trigger.own_script.clone(), &report);
         arrival.is_stored = true;
@@ -210,7 +210,8 @@ impl Filter {
         self.apply_actions(&arrival, evaluation, None).await?;
         for (edit, flags) in [(FlagEdit::Add, &wanted - &flags), (FlagEdit::Remove, &flags - &wanted)] {
             if !flags.is_empty() {
-                let (uids, flags) = (vec![message.uid], flags.into_iter().collect());
+                let uids = vec![message.uid];
+                let flags = flags.into_iter().collect();
                 account
                     .request(Request::EditFlags(EditFlags {
                         mailbox: view.into(),
@@ -232,7 +233,8 @@ impl Filter {
         view: &MailboxView,
         message: MessageView,
     ) -> Result<Spooled, Refused> {
-        let (reader, mailbox) = (account.reader().ok_or(Refused::NotOwner)?, view.id);
+        let reader = account.reader().ok_or(Refused::NotOwner)?;
+        let mailbox = view.id;
         let mut body =
             self.on_volume(move || Ok(reader.open(mailbox, &message))).await?.map_err(unavailable)?;
         let mut incoming = self.spool.begin();

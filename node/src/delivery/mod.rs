@@ -391,7 +391,9 @@ impl Filter {
                 None => self.warn_active_script(arrival, &text),
             }
         }
-        let (mut stores, mut redirects, mut generated) = (Vec::new(), Vec::new(), Vec::new());
+        let mut stores = Vec::new();
+        let mut redirects = Vec::new();
+        let mut generated = Vec::new();
         for action in actions {
             match action {
                 Action::Store(store) => {
@@ -447,7 +449,8 @@ impl Filter {
         arrival: &DeliveryContext<'_>,
         stores: &[Store],
     ) -> Result<Vec<SieveHistoryKey>, Refused> {
-        let (mut stored, mut is_there) = (Vec::new(), false);
+        let mut stored = Vec::new();
+        let mut is_there = false;
         for store in stores {
             let step = arrival.steps.stored(store);
             if arrival.is_done(step) {
@@ -516,7 +519,8 @@ impl Filter {
         let (Some(submission), Some(message)) = (&self.submission, arrival.append.messages.first()) else {
             return Ok(None);
         };
-        let (mut stays, mut last) = (false, None);
+        let mut stays = false;
+        let mut last = None;
         let until = time::now() + REDIRECTS_TIMEOUT;
         for (index, RedirectTarget { to, header }) in redirects.iter().enumerate() {
             let step = arrival.steps.redirected(to);

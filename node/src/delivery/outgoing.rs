@@ -47,7 +47,8 @@ impl<'a> Outgoing<'a> {
             return Ok(Some(head));
         }
         let Some((body, at)) = &mut self.body else { return Ok(None) };
-        let (message, offset) = (Arc::clone(body), *at);
+        let message = Arc::clone(body);
+        let offset = *at;
         let read = move || message.read(offset, CHUNK_BYTES);
         let piece = self.threads.run(read).await?;
         let piece = piece?;

@@ -31,7 +31,8 @@ impl DeliveryReport {
             let list = list.into_inner();
             (!list.is_empty()).then(|| list.join(", "))
         };
-        let (mailbox, sieve) = (joined(self.mailboxes), joined(self.actions));
+        let mailbox = joined(self.mailboxes);
+        let sieve = joined(self.actions);
         let (from, message_id) = envelope.map(|envelope| (&*envelope.sender, &*envelope.message_id)).unzip();
         let Err(why) = outcome else {
             return tracing::info!(user, from, message_id, mailbox, sieve, "message delivered");

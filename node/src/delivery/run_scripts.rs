@@ -146,7 +146,8 @@ impl Filter {
                 octets
             }
         };
-        let (user, envelope) = (arrival.account.dict_user(), arrival.envelope);
+        let user = arrival.account.dict_user();
+        let envelope = arrival.envelope;
         let program = crate::programs::Program::Sieve {
             path: directory.join(&call.name),
             arguments: call.arguments.clone(),

@@ -189,11 +189,13 @@ impl SmtpConnection {
 
     /// Sends the message and the terminating dot.
     async fn send(&mut self, mut message: Outgoing<'_>) -> Result<(), SubmissionError> {
-        let (mut converter, mut stuffer) = (Converter::default(), DotStuffer::new());
+        let mut converter = Converter::default();
+        let mut stuffer = DotStuffer::new();
         while let Some(piece) =
             message.next().await.map_err(|error| SubmissionError::Later(error.to_string()))?
         {
-            let (mut wire, mut out) = (Vec::with_capacity(piece.len()), BytesMut::new());
+            let mut wire = Vec::with_capacity(piece.len());
+            let mut out = BytesMut::new();
             converter.push(&piece, &mut wire);
             stuffer.push(&wire, &mut out);
             self.0.write_all(&out).await.map_err(connection_lost)?;

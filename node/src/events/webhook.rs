@@ -107,7 +107,8 @@ impl Webhook {
     }
 
     fn resize(&self, queue: &mut PendingEvents, by: isize) {
-        (queue.len, queue.is_unsaved) = (queue.len.saturating_add_signed(by), true);
+        queue.len = queue.len.saturating_add_signed(by);
+        queue.is_unsaved = true;
         self.metrics
             .webhook_queue
             .get_or_create(&[("receiver", self.options.endpoint.host.clone())])
@@ -144,7 +145,8 @@ impl Webhook {
                     delay = RETRY_MIN;
                 } else {
                     tokio::time::sleep(delay).await;
-                    (event, delay) = (None, RETRY_MAX.min(delay * 2));
+                    event = None;
+                    delay = RETRY_MAX.min(delay * 2);
                 }
             }
             self.end_turn(user, event);

@@ -69,10 +69,8 @@ impl ClientHandler for Frontend {
         protocol: &Protocol,
     ) -> impl Future<Output = CloseReason> + Send {
         let connection = connection(&self.listeners, client.remote, client.tls);
-        let (session, backend) = (
-            (protocol.begin)(connection.clone()),
-            Backend::new(Arc::clone(&self.services), client, registration.id()),
-        );
+        let session = (protocol.begin)(connection.clone());
+        let backend = Backend::new(Arc::clone(&self.services), client, registration.id());
         Box::new(self.connect(
             stream,
             protocol.name,

@@ -283,7 +283,8 @@ impl ClientConnection {
         if self.end_read_only().await.is_err() {
             return Some(SessionExit::Closed(CloseReason::ClientHungUp));
         }
-        let (user, export) = (self.session.activity().user, self.session.export(time::now()));
+        let user = self.session.activity().user;
+        let export = self.session.export(time::now());
         if let (Some(user), Some(export)) = (user, export) {
             return self.follow_account(user, export).await;
         }
@@ -356,7 +357,8 @@ impl ClientConnection {
     /// Installs a resumed session, which this node serves from now on.
     pub(super) fn replace(&mut self, resumed: ResumedSession) {
         let ResumedSession { session, backend } = resumed;
-        (self.session, self.backend) = (session, backend);
+        self.session = session;
+        self.backend = backend;
         self.published = SessionActivity::default();
         self.handover = None;
         self.lease.reset();
@@ -530,7 +532,8 @@ impl ClientConnection {
         let reads = self.session.wants_input();
         let leaving =
             self.handover.as_ref().filter(|_| working.is_empty()).map(HandoverNotice::clients_until);
-        let (session, stream) = (&mut self.session, &mut self.stream);
+        let session = &mut self.session;
+        let stream = &mut self.stream;
         tokio::select! {
             biased;
             // A lease change takes priority over client input and over notice that the account has moved.

@@ -68,8 +68,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Deflate<S> {
             let before = (inflater.total_in(), inflater.total_out());
             let status =
                 inflater.decompress(&this.input, buffer.initialize_unfilled(), FlushDecompress::None)?;
-            let (taken, produced) =
-                ((inflater.total_in() - before.0) as usize, (inflater.total_out() - before.1) as usize);
+            let taken = (inflater.total_in() - before.0) as usize;
+            let produced = (inflater.total_out() - before.1) as usize;
             this.input.advance(taken);
             buffer.advance(produced);
             if status == Status::StreamEnd {

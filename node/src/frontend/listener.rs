@@ -224,7 +224,8 @@ pub async fn serve_mtas<F>(
         };
         match accepted {
             Ok((stream, _)) => {
-                let (conversation, mut stopping) = (converse(stream), stopping.clone());
+                let conversation = converse(stream);
+                let mut stopping = stopping.clone();
                 tokio::spawn(async move {
                     let ended = tokio::select! {
                         ended = conversation => ended,
@@ -277,7 +278,8 @@ fn admit_connection(
     protocol: &Protocol,
     handler: &Arc<impl ClientHandler>,
 ) {
-    let (remote, front) = (client.remote, handler.listeners());
+    let remote = client.remote;
+    let front = handler.listeners();
     let label = ByProtocol { protocol: protocol.name };
     // An MTA never logs in and opens many connections. It gets extra capacity, so that clients cannot lock it
     // out.
@@ -301,7 +303,8 @@ fn admit_connection(
     front.metrics.connections.get_or_create(&label).inc();
     // Register now, so that the per-address limit also covers the TLS handshake.
     let registration = front.sessions.register(front.run, protocol.name, remote, client.tls);
-    let (protocol, handler) = (protocol.clone(), Arc::clone(handler));
+    let protocol = protocol.clone();
+    let handler = Arc::clone(handler);
     tokio::spawn(async move {
         serve_connection(stream, client, registration, &protocol, &*handler).await;
         let front = handler.listeners();
@@ -339,7 +342,8 @@ async fn serve_connection(
     protocol: &Protocol,
     handler: &impl ClientHandler,
 ) {
-    let (remote, front) = (client.remote, handler.listeners());
+    let remote = client.remote;
+    let front = handler.listeners();
     if protocol.implicit_tls {
         let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
         let encrypted = tokio::select! {

@@ -55,11 +55,14 @@ impl SessionAdmitter {
     ) -> Box<dyn Session> {
         match login {
             PendingLogin::Imap { tag } => {
-                let (now, unix_s) = (time::now(), time::unix_s());
+                let now = time::now();
+                let unix_s = time::unix_s();
                 Box::new(Imap::handed_over(connection, self.imap.current(), now, unix_s, logged_in, tag))
             }
             PendingLogin::Visitor(visitor) => {
-                let (now, unix_s, visitor) = (time::now(), time::unix_s(), visitor.clone());
+                let now = time::now();
+                let unix_s = time::unix_s();
+                let visitor = visitor.clone();
                 Box::new(Imap::for_guest(connection, self.imap.current(), now, unix_s, logged_in, visitor))
             }
             PendingLogin::Pop3 => {
@@ -81,14 +84,16 @@ impl SessionAdmitter {
     ) -> Result<Box<dyn Session>, ResumeError> {
         Ok(match export.protocol()? {
             Protocol::Imap => {
-                let (now, unix_s) = (time::now(), time::unix_s());
+                let now = time::now();
+                let unix_s = time::unix_s();
                 Box::new(Imap::resumed(connection, self.imap.current(), now, unix_s, logged_in, export)?)
             }
             Protocol::Pop3 => {
                 Box::new(Pop3::resumed(time::now(), connection, self.pop3.clone(), logged_in, export)?)
             }
             Protocol::ManageSieve => {
-                let (now, options) = (time::now(), self.managesieve);
+                let now = time::now();
+                let options = self.managesieve;
                 Box::new(ManageSieve::resumed(now, connection, options, logged_in, export)?)
             }
         })

@@ -180,7 +180,8 @@ impl ProxySession<'_> {
     }
 
     async fn event(&mut self, flows: &mut ProxyFlows, told_stopping: bool, end: Option<Instant>) -> Event {
-        let (stream, pipe) = (&mut *self.stream, &mut self.upstream.pipe);
+        let stream = &mut *self.stream;
+        let pipe = &mut self.upstream.pipe;
         let stall = self.output_stall;
         tokio::select! {
             biased;

@@ -225,7 +225,8 @@ impl ProxyServer {
     /// Returns the local ownership version if this node does not own the account, even after catching up to
     /// the front end's version `known`.
     async fn not_owner(&self, record: &UserRecord, known: u64) -> Option<u64> {
-        let (services, id) = (&self.front.services, account_id(&record.account));
+        let services = &self.front.services;
+        let id = account_id(&record.account);
         services.wait_for_handover(id).await;
         if services.router.owner(id) != OwnerNode::Local {
             services.router.catch_up(known).await;
@@ -242,7 +243,8 @@ impl ProxyServer {
     ) {
         let Admitted { edge, open, protocol, admitted } = admitted;
         let front = &self.front;
-        let (remote, tls) = (open.remote, open.tls);
+        let remote = open.remote;
+        let tls = open.tls;
         let via = ProxyLink::From { node: edge, session: open.session.clone() };
         let registration =
             front.services.sessions.register_via(front.listeners.run, protocol, remote, tls, Some(via));
@@ -284,7 +286,8 @@ impl ProxyServer {
         let sender: Option<Arc<str>> = envelope.sender.map(Into::into);
         let message_id: Arc<str> = envelope.message_id.into();
         let stored = stream::iter(recipients).map(|(recipient, found)| {
-            let (spooled, message_id) = (Arc::clone(&spooled), Arc::clone(&message_id));
+            let spooled = Arc::clone(&spooled);
+            let message_id = Arc::clone(&message_id);
             // A front end on the previous release does not send the envelope sender.
             let envelope = sender.clone().map(|sender| session::Envelope {
                 sender,
@@ -316,7 +319,8 @@ impl ProxyServer {
         if size.saturating_sub(*prefix_size) > self.message_bytes_max {
             return Err("the message is larger than limits.message_size of the node that owns the account: set the same limits on all nodes".into());
         }
-        let (spool, content) = (&self.front.services.spool, ContentId::from_bytes(*content));
+        let spool = &self.front.services.spool;
+        let content = ContentId::from_bytes(*content);
         let mut spooled = match inline {
             None => spool.on_other_node(edge.node, name, *size, *wire_size, content),
             Some(octets) => spool
@@ -324,7 +328,8 @@ impl ProxyServer {
                 .filter(|message| (message.size, message.content) == (*size, content))
                 .ok_or("an inline message is too long, or does not match its checksum")?,
         };
-        (spooled.prefix_size, spooled.received) = (*prefix_size, ContentId::from_bytes(*received));
+        spooled.prefix_size = *prefix_size;
+        spooled.received = ContentId::from_bytes(*received);
         Ok(spooled)
     }
 

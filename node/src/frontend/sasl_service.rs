@@ -49,7 +49,8 @@ pub struct SaslService {
 /// Accepts connections until the node stops.
 pub async fn serve(bound: BoundListener, sasl: Arc<SaslService>, stopping: watch::Receiver<bool>) {
     serve_mtas(bound, stopping, |stream| {
-        let (sasl, number) = (Arc::clone(&sasl), CONNECTIONS.fetch_add(1, Ordering::Relaxed));
+        let sasl = Arc::clone(&sasl);
+        let number = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         async move { serve_connection(stream, &sasl, number).await }
             .instrument(tracing::info_span!("mta", number))
     })

@@ -204,7 +204,8 @@ impl Services {
         let name = |text: String| {
             MailboxName::new(&text).map_err(|error| SharedSessionError::NotStarted(error.to_string()))
         };
-        let (root, seen) = (name(format!("{prefix}/{to}"))?, name(format!("{prefix}/{owner}/{mailbox}"))?);
+        let root = name(format!("{prefix}/{to}"))?;
+        let seen = name(format!("{prefix}/{owner}/{mailbox}"))?;
         let visitor = SharedLogin { root: root.as_str().to_owned(), ..SharedLogin::default() };
         let open = RelayOpen {
             user: to.to_owned(),
@@ -262,7 +263,8 @@ impl Services {
         };
         open.user = record.user.as_str().to_owned();
         if let Login::Visitor(visitor) = &mut open.login {
-            (visitor.user, visitor.groups) = (who.user, who.groups);
+            visitor.user = who.user;
+            visitor.groups = who.groups;
         }
         match self.open_at_owner(open.clone()).await {
             BackendStep::Proxied(upstream) => Ok(Stream::Proxied(Box::new(upstream.pipe))),

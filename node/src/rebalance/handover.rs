@@ -142,7 +142,8 @@ impl Services {
             return None;
         }
         let (sender, outcome) = watch::channel(None);
-        let (services, account) = (Arc::clone(self), Arc::clone(account));
+        let services = Arc::clone(self);
+        let account = Arc::clone(account);
         tokio::spawn(async move {
             services.departures.wait_for_handover(account.id.bucket()).await;
             // The account may have moved away and returned as a new instance.
@@ -170,7 +171,8 @@ impl Services {
             tracing::warn!(bucket, to, %why, "cannot start a bucket handover");
             return;
         }
-        let (until, account) = (time::now() + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT, any_account(bucket));
+        let until = time::now() + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT;
+        let account = any_account(bucket);
         let mut version = self.router.version();
         while self.router.owner(account) == OwnerNode::Local {
             version.borrow_and_update();

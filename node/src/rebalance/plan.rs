@@ -166,7 +166,8 @@ impl Loads<'_> {
 /// groups of at most [`ASSIGN_MAX`].
 pub fn distribute(buckets: &[Bucket], loads: &BTreeMap<NodeId, BucketLoad>) -> Vec<(NodeId, Vec<Bucket>)> {
     let total = loads.values().map(|load| load.buckets).sum::<usize>() + buckets.len();
-    let (mut left, mut given) = (buckets, Vec::new());
+    let mut left = buckets;
+    let mut given = Vec::new();
     for (node, load) in loads {
         let share = fair_share(load.weight, loads.values().map(|load| load.weight), total);
         let (next, rest) = left.split_at(share.saturating_sub(load.buckets).min(left.len()));
@@ -389,7 +390,8 @@ impl Balancer {
         }
         let total = loads.total();
         for member in &loads.eligible {
-            let (load, share) = (loads.of(member.node), loads.share(member, total));
+            let load = loads.of(member.node);
+            let share = loads.share(member, total);
             if load <= share {
                 self.overloaded.remove(&member.node);
             } else if load > share + EXCESS_MIN.max(share / 20) {

@@ -27,7 +27,8 @@ fn around(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 impl AllowedPaths {
     pub(super) fn of(config: &Config, config_file: &Path, read: &dyn Fn(&Path) -> String) -> Result<Self> {
-        let (tls, peers) = (&config.tls, &config.cluster.tls);
+        let tls = &config.tls;
+        let peers = &config.cluster.tls;
         for path in &config.node.sandbox_paths {
             ensure!(path.exists(), "node.sandbox_paths: {} does not exist", path.display());
         }

@@ -51,7 +51,8 @@ impl ClaimFileOwnership {
             tracing::error!(%error, "cannot create the claims directory");
         }
         let version = watch::Sender::new(0);
-        let (claimed, requested) = (Arc::default(), Arc::default());
+        let claimed = Arc::default();
+        let requested = Arc::default();
         Arc::new(Self { node: config.node.id, directory, claimed, requested, version })
     }
 }
@@ -88,8 +89,10 @@ impl OwnershipMap for ClaimFileOwnership {
         if self.claimed.lock().contains_key(&account) || !self.requested.lock().insert(account) {
             return;
         }
-        let (node, path) = (self.node, self.directory.join(account.to_string()));
-        let (claimed, requested) = (Arc::clone(&self.claimed), Arc::clone(&self.requested));
+        let node = self.node;
+        let path = self.directory.join(account.to_string());
+        let claimed = Arc::clone(&self.claimed);
+        let requested = Arc::clone(&self.requested);
         let version = self.version.clone();
         let work = move || {
             match claim(&path, node) {

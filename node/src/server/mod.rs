@@ -367,7 +367,8 @@ fn assemble(
         events: Arc::clone(&events),
         storage,
     };
-    let (name, names) = (options::node_name(&config), protocols::names(&config));
+    let name = options::node_name(&config);
+    let names = protocols::names(&config);
     let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
     let volume = (fs.clone(), spool.clone(), threads.clone());
     let programs = programs(config.sieve.program_timeout);
@@ -493,10 +494,12 @@ fn listen(
     if running.balances {
         let Services { directory, threads, .. } = &*running.services;
         tokio::spawn(directory::poll_renames(Arc::clone(directory), Arc::clone(threads), ended.clone()));
-        let (locking, metrics) = (running.locking.clone(), Arc::clone(&running.metrics));
+        let locking = running.locking.clone();
+        let metrics = Arc::clone(&running.metrics);
         tokio::spawn(rebalance::run(locking, metrics, ended.clone()));
         tokio::spawn(cluster_log::run(running.locking.clone(), ended.clone()));
-        let (locking, volume) = (running.locking.clone(), Arc::clone(&running.volume));
+        let locking = running.locking.clone();
+        let volume = Arc::clone(&running.volume);
         tokio::spawn(evacuate::run(locking, volume, config.node.weight));
     }
     let looker = VolumeProber {

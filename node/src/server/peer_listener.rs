@@ -62,8 +62,9 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
             "[cluster.tls] takes ca, certificate and key together; `roost cluster pki` makes them"
         ),
     };
-    let (ca, certificate, key) =
-        (read(fs, keys, &files.0)?, read(fs, keys, &files.1)?, read(fs, keys, &files.2)?);
+    let ca = read(fs, keys, &files.0)?;
+    let certificate = read(fs, keys, &files.1)?;
+    let key = read(fs, keys, &files.2)?;
     let pems = Pems { ca: &ca, certificate: &certificate, key: &key };
     let mut node = NodeTls::new(identity, pems)
         .with_context(|| format!("cluster.tls.certificate {}", files.1.display()))?;
@@ -84,7 +85,8 @@ pub fn renewed(config: &Config, fs: &dyn Fs, keys: &KeyFiles, in_use: &NodeTls) 
         return Ok(None);
     }
     let renewed = tls(config, fs, keys)?;
-    let (new, own) = (renewed.identity(), in_use.identity());
+    let new = renewed.identity();
+    let own = in_use.identity();
     anyhow::ensure!(
         new == own,
         "cluster.tls.certificate is for {new}, and this is {own} until it is restarted"
@@ -260,7 +262,8 @@ async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (handshakes, sender) = (handshakes.clone(), sender.clone());
+                let handshakes = handshakes.clone();
+                let sender = sender.clone();
                 tokio::spawn(async move {
                     let shaken = handshakes.handshake(stream).await;
                     drop(permit);

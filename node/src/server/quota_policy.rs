@@ -17,8 +17,11 @@ use crate::frontend::sasl_service::next_line;
 use crate::frontend::stream::Stream;
 
 pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> std::io::Result<()> {
-    let (mut stream, mut line) = (BufReader::new(stream), Vec::new());
-    let (mut recipient, mut size, mut is_rcpt) = (String::new(), 0, true);
+    let mut stream = BufReader::new(stream);
+    let mut line = Vec::new();
+    let mut recipient = String::new();
+    let mut size = 0;
+    let mut is_rcpt = true;
     while next_line(&mut stream, &mut line).await? {
         let text = String::from_utf8_lossy(&line);
         match text.trim_end().split_once('=') {
@@ -40,7 +43,9 @@ pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> 
                     "DEFER_IF_PERMIT The mailbox cannot be checked now, try again"
                 });
                 stream.write_all(format!("action={action}\n\n").as_bytes()).await?;
-                (recipient, size, is_rcpt) = (String::new(), 0, true);
+                recipient = String::new();
+                size = 0;
+                is_rcpt = true;
             }
             Some(_) | None => {}
         }

@@ -50,7 +50,8 @@ pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterReb
     }
     let _lock = DirectoryLock::acquire(&config.node.state_dir).context("stop this node first")?;
     let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
-    let (root, site) = (&config.mail.root, &config.cluster.site);
+    let root = &config.mail.root;
+    let site = &config.cluster.site;
     let Some(block) = volume::read(&*fs, root, site)? else {
         bail!("{} was never served: start the nodes, there is nothing to rebuild", root.display());
     };

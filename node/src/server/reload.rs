@@ -85,7 +85,8 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
 /// Names of the keys that differ.
 fn changed(old: &Config, new: &Config) -> Vec<String> {
     let auth_differs = old.auth != new.auth;
-    let (old, new) = (keys(old), keys(new));
+    let old = keys(old);
+    let new = keys(new);
     let mut names: Vec<_> =
         old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).cloned().collect();
     // Secrets are hidden in the compared text.

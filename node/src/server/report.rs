@@ -256,7 +256,8 @@ impl NodeContext {
     /// Returns a report for each member of the site, including those that did not reply.
     pub fn site_reports(&self, mut replies: BTreeMap<u8, Result<NodeReport, String>>) -> Vec<NodeReport> {
         let complete = |node: locking::NodeStatus| {
-            let (id, reply) = (node.id.0, replies.remove(&node.id.0)?);
+            let id = node.id.0;
+            let reply = replies.remove(&node.id.0)?;
             let role = match node.role {
                 Role::Outside if id != self.config.node.id => return None,
                 _ if node.draining => "drained",
@@ -286,7 +287,8 @@ pub(super) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bo
                 .get(&ByResult { protocol: "lmtp", result })
                 .map_or(0, |counter| counter.get())
         };
-        let (total, mut lag_seconds) = (count("stored") + count("forwarded"), 0.0);
+        let total = count("stored") + count("forwarded");
+        let mut lag_seconds = 0.0;
         for (site, is_up, lag) in node.replicator.links() {
             node.monitoring.observe(format!("site {site}"), is_up);
             lag_seconds = lag.max(lag_seconds);

@@ -45,8 +45,8 @@ pub fn search_engine(
     keys: &KeyFiles,
     fs: Arc<dyn Fs>,
 ) -> Result<Option<Box<dyn fts::Engine>>> {
-    let (search, clock) =
-        (&config.search, || SystemTime::UNIX_EPOCH + Duration::from_micros(crate::time::unix_us()));
+    let search = &config.search;
+    let clock = || SystemTime::UNIX_EPOCH + Duration::from_micros(crate::time::unix_us());
     Ok(match search.engine {
         SearchEngine::None => None,
         SearchEngine::Embedded => Some(Box::new(fts::Embedded::new(
@@ -110,10 +110,9 @@ pub(super) fn events(
 pub(super) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> {
     let define = |mailbox: &config::VirtualMailbox| {
         // The keys that need a view are not allowed here.
-        let (key, view) = (
-            mailbox.key().ok()?,
-            MailboxView::from_messages(MailboxId::from_bytes([0; 16]), UidValidity::new(1)?, Vec::new()),
-        );
+        let key = mailbox.key().ok()?;
+        let view =
+            MailboxView::from_messages(MailboxId::from_bytes([0; 16]), UidValidity::new(1)?, Vec::new());
         let query = move |now_unix_s| {
             Criteria { view: &view, recent: Vec::new(), saved: &[], now_unix_s, site: None, translated: None }
                 .query(&key)

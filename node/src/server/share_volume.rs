@@ -45,7 +45,9 @@ pub async fn prepare(running: &NodeContext) -> Result<()> {
         tracing::info!(
             "the mail volume is no longer private to this node; updating each witness from its journal"
         );
-        let (homes, fs, root) = (homes(running).await?, Arc::clone(&running.fs), config.mail.root.clone());
+        let homes = homes(running).await?;
+        let fs = Arc::clone(&running.fs);
+        let root = config.mail.root.clone();
         let witness = RaftWitness::new(locking.clone(), Handle::current());
         tokio::task::spawn_blocking(move || update_witnesses(&witness, &*fs, &root, homes)).await??;
         locking.flush_local_witnesses().await?;
@@ -56,7 +58,8 @@ pub async fn prepare(running: &NodeContext) -> Result<()> {
 /// The homes of all listable users. A tree scan would miss those outside the mail tree or behind symbolic
 /// links.
 async fn homes(running: &NodeContext) -> Result<BTreeSet<PathBuf>> {
-    let (services, mut homes) = (&running.services, BTreeSet::new());
+    let services = &running.services;
+    let mut homes = BTreeSet::new();
     for listed in services.auth.users().await? {
         let record = services.auth.lookup(listed.user.as_str()).await?;
         homes.extend(record.and_then(|record| services.homes.home(&record).ok()));

@@ -121,8 +121,8 @@ fn bind(
 pub fn owner(listener: &Listener) -> Result<(Option<Uid>, Option<Gid>)> {
     let user = |name: &str| User::from_name(name)?.with_context(|| format!("there is no user {name}"));
     let group = |name: &str| Group::from_name(name)?.with_context(|| format!("there is no group {name}"));
-    let (user, group) =
-        (listener.user.as_deref().map(user).transpose()?, listener.group.as_deref().map(group).transpose()?);
+    let user = listener.user.as_deref().map(user).transpose()?;
+    let group = listener.group.as_deref().map(group).transpose()?;
     Ok((user.map(|user| user.uid), group.map(|group| group.gid)))
 }
 

@@ -124,7 +124,8 @@ pub(super) fn since(unix_s: i64) -> String {
 
 fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel, String, &str)) {
     let voters = || nodes.iter().filter(|node| node.role != "learner");
-    let (all, up) = (voters().count(), voters().filter(|node| node.down_since.is_none()).count());
+    let all = voters().count();
+    let up = voters().filter(|node| node.down_since.is_none()).count();
     if up * 2 <= all {
         add(
             HealthLevel::Failing,

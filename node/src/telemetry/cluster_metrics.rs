@@ -139,7 +139,8 @@ impl ClusterMetrics {
 
     pub(crate) fn update(&self, status: &Status, lease: bool, lease_state: LeaseState, ready: bool) {
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let (group, counters) = (&status.group, &status.counters);
+        let group = &status.group;
+        let counters = &status.counters;
         self.ready.set(i64::from(ready));
         self.lease_held.set(i64::from(lease));
         self.frozen.set(i64::from(lease_state == LeaseState::Frozen));

@@ -57,7 +57,9 @@ pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
 pub(crate) fn parse_date(typed: &str) -> Option<Date> {
     Date::parse(typed.as_bytes()).or_else(|| {
         let mut parts = typed.splitn(3, '-');
-        let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
+        let year = parts.next()?;
+        let month = parts.next()?;
+        let day = parts.next()?;
         let fits = year.len() == 4 && month.len() == 2 && day.len() == 2;
         fits.then(|| Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?)).flatten()
     })

@@ -82,8 +82,8 @@ pub async fn watch_for_steps(mut ended: watch::Receiver<bool>) {
             _ = ended.wait_for(|ended| *ended) => return,
         }
         if let Some(step_us) = steps.check(unix_us(), boot_us()) {
-            let (seconds, which) =
-                (step_us.unsigned_abs() / 1_000_000, if step_us > 0 { "forward" } else { "back" });
+            let seconds = step_us.unsigned_abs() / 1_000_000;
+            let which = if step_us > 0 { "forward" } else { "back" };
             tracing::warn!(
                 seconds,
                 "ALARM: this host's clock was set {which}. If it is now correct, no action is \

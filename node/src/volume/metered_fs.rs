@@ -39,7 +39,8 @@ impl MeteredFs {
     }
 
     fn file(&self, file: Box<dyn File>) -> Box<dyn File> {
-        let (metrics, closer) = (Arc::clone(&self.metrics), self.closer.clone());
+        let metrics = Arc::clone(&self.metrics);
+        let closer = self.closer.clone();
         Box::new(MeteredFile { file: Some(file), volume: self.volume, metrics, closer })
     }
 

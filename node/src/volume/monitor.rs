@@ -197,8 +197,10 @@ pub struct VolumeProber {
 
 impl VolumeProber {
     fn start_probe(&self, writes: bool) -> oneshot::Receiver<VolumeProbeResult> {
-        let (fs, root) = (Arc::clone(&self.fs), self.root.clone());
-        let (spool, ballast) = (Arc::clone(&self.spool), Arc::clone(&self.ballast));
+        let fs = Arc::clone(&self.fs);
+        let root = self.root.clone();
+        let spool = Arc::clone(&self.spool);
+        let ballast = Arc::clone(&self.ballast);
         let counts = self.mount_stats.clone();
         self.thread.once(move || {
             let space = fs.space(&root);

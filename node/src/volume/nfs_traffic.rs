@@ -56,10 +56,12 @@ impl ProbeSchedule {
         self.probed += 1;
         self.wrote = self.wrote.map(|turns| turns + 1);
         if turn != VolumeProbeKind::Rest {
-            (self.probed, self.at_last_probe) = (0, now);
+            self.probed = 0;
+            self.at_last_probe = now;
         }
         if turn == VolumeProbeKind::Write {
-            (self.wrote, self.at_write) = (Some(0), now);
+            self.wrote = Some(0);
+            self.at_write = now;
         }
         turn
     }
@@ -80,8 +82,8 @@ impl ProbeSchedule {
             return VolumeProbeKind::Write;
         }
         let answers = traffic.is_some_and(|now| {
-            let (sent, answered) =
-                (now.sent.wrapping_sub(self.before.sent), now.answered.wrapping_sub(self.before.answered));
+            let sent = now.sent.wrapping_sub(self.before.sent);
+            let answered = now.answered.wrapping_sub(self.before.answered);
             sent == answered && now.connections == self.before.connections
         });
         let looks = !answers || self.probed + 1 >= PROBES_EVERY || used_since(&self.at_last_probe);

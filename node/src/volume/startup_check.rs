@@ -94,7 +94,8 @@ fn report(config: &Config) -> Report {
 
 fn log_findings(config: &Config, report: &Report) {
     for finding in &report.findings {
-        let (code, root) = (finding.code, config.mail.root.display());
+        let code = finding.code;
+        let root = config.mail.root.display();
         match finding.severity {
             // Fatal findings are reported in the startup error.
             Severity::Refuse if !finding.is_transient => {}

@@ -71,7 +71,8 @@ async fn find_differences(
     call: &mut ReplicationCall,
     state: AccountState,
 ) -> Result<(RangeComparison, u32, usize), StreamEnd> {
-    let (mut questions, mut said) = (0, 0);
+    let mut questions = 0;
+    let mut said = 0;
     let (mut comparison, mut query) = compute(move || next_query(RangeComparison::new(state))).await??;
     while let Some(next) = query {
         questions += 1;

@@ -71,7 +71,8 @@ impl Replicator {
             return Err(ReplicationError::UnexpectedReply);
         };
         if believe && !blocked.is_empty() {
-            let (user, site) = (account.user(), self.site_name(site));
+            let user = account.user();
+            let site = self.site_name(site);
             tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
              be removed here");
         }

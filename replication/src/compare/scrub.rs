@@ -34,7 +34,8 @@ impl ScrubSchedule {
         let hour = unix_ms / HOUR_MS;
         let mut checked = self.0.lock();
         if checked.hour != hour {
-            (checked.hour, checked.done) = (hour, HashSet::new());
+            checked.hour = hour;
+            checked.done = HashSet::new();
         }
         if is_its_hour(account, hour) && checked.done.insert(account) {
             checked.wanted.insert(account, ATTEMPTS);

@@ -70,7 +70,8 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
             }
             let is_first = in_flight.is_empty();
             if is_first {
-                (started, better) = (time::now(), None);
+                started = time::now();
+                better = None;
             }
             in_flight.push(greet((!up || !is_first).then(|| (peer.dial)())));
             continue;
@@ -137,7 +138,8 @@ impl PeerSite {
         if self.is_ahead.swap(is_ahead, Ordering::Relaxed) == is_ahead {
             return has_gone_on;
         }
-        let (site, ahead_s) = (&self.name, ahead_ms as f64 / 1000.0);
+        let site = &self.name;
+        let ahead_s = ahead_ms as f64 / 1000.0;
         if is_ahead {
             tracing::warn!(
                 site,

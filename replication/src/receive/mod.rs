@@ -612,7 +612,8 @@ impl InboundStream<'_> {
         act: impl Fn(T) -> nfs_compat::Result<U> + Copy + Send + 'static,
     ) -> Result<Vec<U>, ReplicationError> {
         let share = all.len().div_ceil(IO_JOBS_MAX).max(1);
-        let (mut all, mut shares) = (all.into_iter(), Vec::new());
+        let mut all = all.into_iter();
+        let mut shares = Vec::new();
         while all.len() > 0 {
             let some: Vec<T> = all.by_ref().take(share).collect();
             shares.push(
@@ -649,7 +650,8 @@ impl InboundStream<'_> {
         let reported = shown.map(|shown| shown.modseq.0);
         let seen = wire::encode_version(&version).map_err(|error| Receipt::Unavailable(error.to_string()))?;
         let pending_bodies = pending_bodies.iter().map(|entry| *entry.as_bytes()).collect();
-        let (full, bodiless) = (self.receiver.host.volume().is_full(), !self.accepts_bodies());
+        let full = self.receiver.host.volume().is_full();
+        let bodiless = !self.accepts_bodies();
         Ok(BatchAck { seen: seen.into(), pending_bodies, reported, full, bodiless, ..BatchAck::default() })
     }
 

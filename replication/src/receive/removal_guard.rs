@@ -65,7 +65,9 @@ impl Replicator {
     pub fn record_guarded(&self, account: &dyn Replica, guarded: BlockedMerge) {
         let Some(peer) = self.peers.iter().find(|peer| peer.slot == guarded.site) else { return };
         if peer.guards.add(account.id()) {
-            let (user, site, removals) = (account.user(), &peer.name, guarded.removals);
+            let user = account.user();
+            let site = &peer.name;
+            let removals = guarded.removals;
             tracing::warn!(
                 target: AUDIT,
                 user,

@@ -119,7 +119,9 @@ impl StreamProgress {
     /// Records an acknowledgement and resets the backoff. Returns `true` if this unparks the account.
     pub fn record_ack(&mut self, now_ms: u64) -> bool {
         let was_parked = self.parked().is_some();
-        (self.refusals, self.put_off, self.why) = (0, 0, None);
+        self.refusals = 0;
+        self.put_off = 0;
+        self.why = None;
         self.silent_since_ms = self.silent_since_ms.map(|_| now_ms);
         was_parked
     }

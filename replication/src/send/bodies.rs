@@ -44,7 +44,8 @@ impl StreamSender {
             for (held, reading) in held.iter().zip(self.read(held.to_vec(), in_flight).await?) {
                 in_flight.bodies.insert(held.entry);
                 let Some(reading) = reading else { continue };
-                let (entry, offset) = (*held.entry.as_bytes(), reading.offset);
+                let entry = *held.entry.as_bytes();
+                let offset = reading.offset;
                 call.send(ReplicationFrame::Body { entry, octets: reading.size, offset }).await?;
                 self.send_body(call, reading, permit.class).await?;
                 any = true;
@@ -78,7 +79,8 @@ impl StreamSender {
         };
         let held: Vec<_> = held.into_iter().map(offset).collect();
         let read = move |(held, offset): &(BodyRef, u64)| {
-            let (size, offset) = (held.size, *offset);
+            let size = held.size;
+            let offset = *offset;
             let body = reader.open_body_ref(held).ok()?;
             let first = body.read_stored(offset, READ_BYTES).ok()?;
             let is_whole =

@@ -97,7 +97,9 @@ impl Replicator {
         let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
             return CatchUpStatus { trouble: error, ..CatchUpStatus::default() };
         };
-        let (mut of, mut done, mut is_any_unowned) = (0, 0, false);
+        let mut of = 0;
+        let mut done = 0;
+        let mut is_any_unowned = false;
         for (bucket, account, users) in buckets {
             match host.owner(*account) {
                 OwnerNode::Local => {
@@ -148,8 +150,11 @@ fn is_still_owned(held: &BucketEpochs, bucket: u16, epoch: Option<Epoch>) -> boo
 impl CatchUpScan {
     async fn scan_loop(&self) {
         let mut version = self.host.ownership_version();
-        let (mut users, mut listed) = (UsersByBucket::new(), None::<Instant>);
-        let (mut queue, mut round, mut again) = (CatchUpQueue::default(), time::now(), USER_LIST_TTL);
+        let mut users = UsersByBucket::new();
+        let mut listed = None::<Instant>;
+        let mut queue = CatchUpQueue::default();
+        let mut round = time::now();
+        let mut again = USER_LIST_TTL;
         let mut began = None::<Instant>;
         let mut list = UserList::default();
         // True if buckets were acquired since the users were listed. They may have users that the list lacks.
@@ -173,7 +178,8 @@ impl CatchUpScan {
             }
             if looked >= round {
                 queue.begin_round();
-                (began, round) = (Some(looked), looked + ROUND_INTERVAL);
+                began = Some(looked);
+                round = looked + ROUND_INTERVAL;
             }
             let taken = self.queue_acquired(&users, &mut queue);
             if !taken.is_empty() {
@@ -328,7 +334,8 @@ impl CatchUpScan {
     async fn spawn_check(&self, user: UserName) {
         // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&self.concurrency).acquire_owned().await else { return };
-        let (replicator, host) = (Arc::clone(&self.replicator), Arc::clone(&self.host));
+        let replicator = Arc::clone(&self.replicator);
+        let host = Arc::clone(&self.host);
         tokio::spawn(async move {
             let looked = check_account(&replicator, &*host, &user).await;
             let mut progress = replicator.progress.lock();

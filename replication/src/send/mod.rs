@@ -233,7 +233,8 @@ impl StreamSender {
                     self.stream.record_transient(why)
                 }
                 StreamEnd::Refused(why) if why.starts_with(NO_USER) && self.has_no_user().await => {
-                    let (user, site) = (&self.stream.user, &self.peer.name);
+                    let user = &self.stream.user;
+                    let site = &self.peer.name;
                     tracing::info!(
                         user,
                         site,
@@ -247,7 +248,8 @@ impl StreamSender {
                     let wait = self.stream.record_refusal(why.clone());
                     // Log only once: thousands of accounts can be parked, each retrying every minute.
                     if self.stream.is_parked() && !was_parked {
-                        let (user, site) = (&self.stream.user, &self.peer.name);
+                        let user = &self.stream.user;
+                        let site = &self.peer.name;
                         tracing::warn!(
                             target: AUDIT,
                             user,
@@ -272,7 +274,8 @@ impl StreamSender {
 
     fn log_if_unparked(&self, was_parked: bool) {
         if was_parked {
-            let (user, site) = (&self.stream.user, &self.peer.name);
+            let user = &self.stream.user;
+            let site = &self.peer.name;
             tracing::info!(target: AUDIT, user, site, "an account that was parked is replicated again");
         }
     }
@@ -321,7 +324,8 @@ impl StreamSender {
         self.record_state(&there.acked);
         self.stream.set_catch_up(Some(CatchUp::Incremental));
         let mut had = Some(self.await_lost_ops(had, &there.acked.seen).await?);
-        let (mut in_flight, mut relaying) = (InFlightBatches::new(resume_offsets), RelayBackoff::default());
+        let mut in_flight = InFlightBatches::new(resume_offsets);
+        let mut relaying = RelayBackoff::default();
         // An inconclusive comparison is repeated only after the next change.
         let mut has_checked = false;
         loop {
@@ -492,7 +496,9 @@ impl StreamSender {
         in_flight: &InFlightBatches,
         had: Option<VersionVector>,
     ) -> Result<PeerBacklog, StreamEnd> {
-        let (site, seen, reported) = (self.peer.slot, there.acked.seen.clone(), there.reported.take());
+        let site = self.peer.slot;
+        let seen = there.acked.seen.clone();
+        let reported = there.reported.take();
         let asked = SyncRequest::Missing { site, seen, reported, had, in_flight: in_flight.sent() };
         let SyncReply::Missing(missing) = self.exchange(asked).await? else {
             return Err(StreamEnd::Refused("unexpected reply from the account".into()));
@@ -600,7 +606,8 @@ impl StreamSender {
             return Ok(there);
         }
         self.peer.peer_metrics.differing.inc();
-        let (user, site) = (&self.stream.user, &self.peer.name);
+        let user = &self.stream.user;
+        let site = &self.peer.name;
         tracing::error!(
             target: AUDIT,
             user,
@@ -622,7 +629,8 @@ impl StreamSender {
 
     /// Logs and counts a state transfer, which is rare and can be large.
     fn report(&self, compare::CompareStats { octets, rounds: questions }: compare::CompareStats) {
-        let (user, site) = (&self.stream.user, &self.peer.name);
+        let user = &self.stream.user;
+        let site = &self.peer.name;
         self.peer.peer_metrics.compared.inc();
         self.peer.peer_metrics.sent(TrafficClass::Compare, octets as u64);
         match questions {
@@ -643,7 +651,8 @@ impl StreamSender {
 
     async fn open(&self, seen: &VersionVector) -> Result<OpenedStream, StreamEnd> {
         let seen = wire::encode_version(seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
-        let (user, slot) = (self.stream.user.clone(), self.replicator.own.slot);
+        let user = self.stream.user.clone();
+        let slot = self.replicator.own.slot;
         let account = Bytes::copy_from_slice(self.stream.account.id().as_bytes());
         let host = self.replicator.host.get().ok_or(StreamEnd::NotOurs)?;
         let deleted_us = host

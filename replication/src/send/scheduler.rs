@@ -100,7 +100,8 @@ impl SendScheduler {
     /// Waits until the rate limits allow `octets` bytes to be sent.
     pub(crate) async fn throttle(&self, class: TrafficClass, octets: usize) {
         let elapsed = time::now().saturating_duration_since(self.started);
-        let (now_us, octets) = (elapsed.as_micros().try_into().unwrap_or(u64::MAX), octets as u64);
+        let now_us = elapsed.as_micros().try_into().unwrap_or(u64::MAX);
+        let octets = octets as u64;
         let wait = self.all.lock().spend(now_us, octets);
         let wait = match class {
             TrafficClass::Fresh => return,

@@ -69,7 +69,8 @@ impl From<Status> for CallError {
 }
 
 fn connect_error(path: &Path, error: &io::Error) -> ConnectError {
-    let (kind, path) = (error.kind(), path.to_owned());
+    let kind = error.kind();
+    let path = path.to_owned();
     if kind == io::ErrorKind::NotFound {
         ConnectError::NoSocket(path)
     } else if kind == io::ErrorKind::ConnectionRefused {

@@ -125,7 +125,8 @@ impl Owner {
             .for_each(|left| setup.format.record_retired(&left.base, now.unix_s()));
         let is_settled = found.is_settled;
         let home = setup.home.clone();
-        let (fs, fencing) = (Arc::clone(&setup.fs), setup.fencing.clone());
+        let fs = Arc::clone(&setup.fs);
+        let fencing = setup.fencing.clone();
         let log = CommitLog::new(fs, &home, setup.account, setup.node, fencing, found, (high_water, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, high_water), now);
         owner.recovery.uncommitted = uncounted;
@@ -324,7 +325,8 @@ impl LoadedAccount {
     /// Starts from the checkpoint alone, if the witnessed segment is lost and had no record after that checkpoint. This is how a clean
     /// stop leaves an account. The owner that wrote the segment named the checkpoint after its own epoch and the last record.
     fn from_checkpoint_at(setup: &Setup, mark: &Mark) -> Result<Option<Self>, OpenError> {
-        let (fs, journal) = (&*setup.fs, setup.home.journal());
+        let fs = &*setup.fs;
+        let journal = setup.home.journal();
         let name = CheckpointName { epoch: mark.epoch, lsn: mark.lsn };
         let chain = match checkpoint::read_unpinned(fs, &setup.home.checkpoints(), &name.to_string()) {
             Ok(chain) => chain,
@@ -357,7 +359,9 @@ impl LoadedAccount {
 
     fn from_tail(setup: &Setup, tail: Tail) -> Result<Self, OpenError> {
         for orphan in tail.orphans.iter().filter(|orphan| orphan.records > 0) {
-            let (account, segment, records) = (setup.account, orphan.name, orphan.records);
+            let account = setup.account;
+            let segment = orphan.name;
+            let records = orphan.records;
             tracing::warn!(%account, %segment, records, "ignoring an orphaned journal segment that no later segment continues");
         }
         let Some(mark) = tail.mark else {

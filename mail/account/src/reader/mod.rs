@@ -226,7 +226,8 @@ impl Reader {
         let read = parallel::map(all, whole.map(|one| one.message.wire_size).sum(), |one| {
             let ToRead { message, fields, body } = one;
             let (header, parsed, preview) = if fields.intersects(Fields::OF_BODY) {
-                let (mut window, limits) = (self.window(mailbox, message)?, Limits::default());
+                let mut window = self.window(mailbox, message)?;
+                let limits = Limits::default();
                 let parsed = message::parse_source(&mut window, &limits);
                 let header = window.copy(parsed.root.header, limits.header_bytes_max);
                 let preview = cache::record::preview_if_wanted(Some(&parsed), *fields, &mut window);
@@ -295,8 +296,8 @@ impl Reader {
         if let Some(known) = self.cached_sort_values(messages, sort_spec) {
             return known.into_iter().map(Ok).collect();
         }
-        let (names, references) =
-            (sort_spec.fields(), sort_spec.needs_references().then_some(&b"references"[..]));
+        let names = sort_spec.fields();
+        let references = sort_spec.needs_references().then_some(&b"references"[..]);
         let headers = self.headers(now, mailbox, messages, Fields::named(names.iter().chain(&references)));
         let place = |(header, message): (Result<Bytes, ReadError>, &MessageView)| {
             let header = header?;

@@ -38,7 +38,8 @@ impl Window {
     fn slide(&mut self, offset: usize) {
         let kept = offset.checked_sub(self.start).and_then(|skip| self.octets.get(skip..));
         let kept = kept.unwrap_or_default().to_vec();
-        (self.start, self.octets) = (offset, Vec::new());
+        self.start = offset;
+        self.octets = Vec::new();
         let from = offset + kept.len();
         let wanted = WINDOW_BYTES.min(self.len.saturating_sub(from));
         self.octets = self.body.read_wire(from as u64, wanted).unwrap_or_else(|error| {

@@ -72,14 +72,14 @@ pub(crate) struct ChunkSummary {
 
 impl ChunkSummary {
     fn of(marks: &MessageFlags) -> Self {
-        let (has_unseen, has_deleted) =
-            (!marks.flags.contains(SystemFlag::Seen), marks.flags.contains(SystemFlag::Deleted));
+        let has_unseen = !marks.flags.contains(SystemFlag::Seen);
+        let has_deleted = marks.flags.contains(SystemFlag::Deleted);
         Self { first: marks.uid, last: marks.uid, has_unseen, has_deleted, modseq: marks.modseq }
     }
 
     fn combine(self, next: Self) -> Self {
-        let (has_unseen, has_deleted) =
-            (self.has_unseen || next.has_unseen, self.has_deleted || next.has_deleted);
+        let has_unseen = self.has_unseen || next.has_unseen;
+        let has_deleted = self.has_deleted || next.has_deleted;
         Self {
             first: self.first,
             last: next.last,
@@ -148,7 +148,8 @@ impl Chunk {
 impl MessageList {
     /// Builds the list from messages in ascending UID order.
     pub(crate) fn from_ascending(mut messages: impl Iterator<Item = MessageView>) -> Self {
-        let (mut all, mut some) = (Self::default(), Vec::new());
+        let mut all = Self::default();
+        let mut some = Vec::new();
         let chunks = std::iter::from_fn(|| {
             some.clear();
             some.extend(messages.by_ref().take(CHUNK_MESSAGES_MAX));

@@ -109,8 +109,8 @@ impl Columns {
     /// Packs between 1 and [`ROWS_MAX`] messages.
     pub(crate) fn of(messages: &[MessageView]) -> Self {
         let last = messages.last().map_or(0, |last| last.uid.get()).to_be_bytes();
-        let (facts, contents) =
-            (PageSlot::of(PackedRows::of(messages)), PageSlot::of(ChecksumColumn::of(messages)));
+        let facts = PageSlot::of(PackedRows::of(messages));
+        let contents = PageSlot::of(ChecksumColumn::of(messages));
         let marks: Vec<_> = messages.iter().map(MessageView::flag_state).collect();
         let fixed = Arc::new(FixedColumns { last, count: messages.len() as u8, facts, contents });
         Self { marks: PageSlot::of(FlagColumns::of(&marks)), fixed }
@@ -165,8 +165,10 @@ impl Columns {
 
     /// All messages. A page that is not in memory is read for this call only.
     pub(crate) fn scan(&self) -> impl Iterator<Item = MessageView> + use<> {
-        let (fixed, rows) = (Arc::clone(&self.fixed), self.fixed.rows());
-        let (contents, facts) = (fixed.contents.get_uncached(rows), fixed.facts.get_uncached(rows));
+        let fixed = Arc::clone(&self.fixed);
+        let rows = self.fixed.rows();
+        let contents = fixed.contents.get_uncached(rows);
+        let facts = fixed.facts.get_uncached(rows);
         let loaded = LoadedColumns { marks: self.marks.get_uncached(rows), facts, fixed };
         (0..rows.count).map(move |at| MessageView { content: contents.0[at].into(), ..loaded.message(at) })
     }
@@ -190,7 +192,8 @@ impl Columns {
         last: Uid,
         count: u8,
     ) -> Self {
-        let (facts, contents) = (PageSlot::from_spill(spill, facts), PageSlot::from_spill(spill, contents));
+        let facts = PageSlot::from_spill(spill, facts);
+        let contents = PageSlot::from_spill(spill, contents);
         Self {
             marks: PageSlot::from_spill(spill, marks),
             fixed: Arc::new(FixedColumns { last: last.get().to_be_bytes(), count, facts, contents }),
@@ -296,12 +299,13 @@ impl LoadedColumns {
     }
 
     pub(crate) fn message(&self, at: usize) -> MessageView {
-        let (MessageFlags { uid, flags, keywords, modseq }, mut from) =
-            (self.marks.at(at), self.facts.row(at));
+        let MessageFlags { uid, flags, keywords, modseq } = self.marks.at(at);
+        let mut from = self.facts.row(at);
         let FileNameFields { entry, size, wire_size } = repeated(&mut from);
         from.prefixed();
         let [internal_date, save_date] = self.facts.dates.map(|first| from.number().cast_signed() ^ first);
-        let ([has], at) = (from.array(), at as u8);
+        let [has] = from.array();
+        let at = at as u8;
         MessageView {
             uid,
             flags,
@@ -366,17 +370,21 @@ impl Page for PackedRows {
 
 #[inline]
 fn repeated(from: &mut PackedReader<'_>) -> FileNameFields {
-    let (entry, size) = (EntryId::from_bytes(from.array()), from.number());
+    let entry = EntryId::from_bytes(from.array());
+    let size = from.number();
     FileNameFields { entry, size, wire_size: from.number() ^ size }
 }
 
 impl PackedRows {
     fn of(messages: &[MessageView]) -> Self {
         let dates = messages.first().map_or([0; 2], |first| [first.internal_date, first.save_date]);
-        let (mut octets, mut name, mut first) = (Vec::with_capacity(messages.len() * 128), Vec::new(), None);
+        let mut octets = Vec::with_capacity(messages.len() * 128);
+        let mut name = Vec::new();
+        let mut first = None;
         let starts = messages.iter().map(|message| {
             let MessageView { entry, size, wire_size, .. } = *message;
-            let (start, mut out) = (octets.len() as u32, PackedWriter(&mut octets));
+            let start = octets.len() as u32;
+            let mut out = PackedWriter(&mut octets);
             out.array(entry.as_bytes());
             out.number(size);
             out.number(wire_size ^ size);

@@ -33,7 +33,8 @@ impl Mailboxes {
 
     /// The mailboxes that were deleted, then those that were created, renamed or changed.
     pub fn changes_since<'a>(&'a self, old: &'a Self) -> Vec<MailboxChange<'a>> {
-        let (mut changes, mut before) = (Vec::new(), old.views().peekable());
+        let mut changes = Vec::new();
+        let mut before = old.views().peekable();
         if !self.by_id.ptr_eq(&old.by_id) {
             changes.extend(
                 old.views()
@@ -76,7 +77,8 @@ impl Mailboxes {
     /// Replaces the entry of a name, or removes it.
     pub(crate) fn set(&mut self, name: MailboxName, entry: Option<MailboxEntry>) {
         let id_of = |entry: &MailboxEntry| entry.view.as_ref().map(|view| view.id);
-        let (old, new) = (self.by_name.get(&name).and_then(id_of), entry.as_ref().and_then(id_of));
+        let old = self.by_name.get(&name).and_then(id_of);
+        let new = entry.as_ref().and_then(id_of);
         if old != new {
             // A renamed mailbox may be set under its new name first.
             if let Some(old) = old.filter(|old| self.by_id.get(old) == Some(&name)) {

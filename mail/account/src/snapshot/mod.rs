@@ -363,7 +363,8 @@ impl MailboxView {
     pub fn changes_since(&self, old: &Self) -> Changes {
         let mut changes = Changes::default();
         let [before, after] = self.messages.unshared(&old.messages);
-        let (mut before, mut after) = (before.peekable(), after.peekable());
+        let mut before = before.peekable();
+        let mut after = after.peekable();
         loop {
             match (before.peek(), after.peek()) {
                 (None, None) => return changes,
@@ -448,7 +449,8 @@ impl MailboxView {
     /// UID.
     pub fn as_known(&self, uid_next: Uid, highest_modseq: ModSeq, messages: Vec<MessageView>) -> Self {
         let known = Self::from_messages(self.id, self.uid_validity, messages);
-        let (recent, vanished) = (Arc::clone(&self.recent), self.vanished.clone());
+        let recent = Arc::clone(&self.recent);
+        let vanished = self.vanished.clone();
         Self { uid_next, highest_modseq, recent, vanished, kind: self.kind, ..known }
     }
 

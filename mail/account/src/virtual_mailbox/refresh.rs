@@ -134,7 +134,8 @@ impl LoadedMailbox {
         let is_first = self.snapshot.ptr_eq(&Weak::new());
         // A concurrent refresh may have used a later snapshot.
         if context.snapshot.lsn >= self.lsn {
-            (self.lsn, self.snapshot) = (context.snapshot.lsn, Arc::downgrade(&context.snapshot));
+            self.lsn = context.snapshot.lsn;
+            self.snapshot = Arc::downgrade(&context.snapshot);
             for (source, view) in self.current_sources(definition, context).into_iter().enumerate() {
                 match &view {
                     Some(view) => self.examine(source, view, (&query, has_aged), context, &mut plan)?,
@@ -203,8 +204,8 @@ impl LoadedMailbox {
         context: &RefreshContext<'_>,
         plan: &mut RefreshPlan,
     ) -> Result<(), ReadError> {
-        let (LoadedSource { view: old, rows }, seen) =
-            (&self.sources[source], self.map.head.sources[source].seen);
+        let LoadedSource { view: old, rows } = &self.sources[source];
+        let seen = self.map.head.sources[source].seen;
         let messages: Box<dyn Iterator<Item = MessageView>> = match old.as_ref().filter(|_| !has_aged) {
             Some(old) if Arc::ptr_eq(old, view) => return Ok(()),
             Some(old) => {
@@ -226,7 +227,8 @@ impl LoadedMailbox {
             }
         };
         for message in messages {
-            let (row, has_changed) = (rows.get(&message.uid).copied(), Some(message.modseq) > seen);
+            let row = rows.get(&message.uid).copied();
+            let has_changed = Some(message.modseq) > seen;
             let matches = match query.decide(&message) {
                 Some(matches) => matches,
                 // The stored map spares a second scan of the messages that did not match.
@@ -308,7 +310,8 @@ impl LoadedMailbox {
 
     /// Fills the empty view with all rows.
     fn build_view(&mut self) {
-        let (view, rows) = (Arc::make_mut(&mut self.view), &self.map.rows);
+        let view = Arc::make_mut(&mut self.view);
+        let rows = &self.map.rows;
         let mut found: Vec<Option<MessageFlags>> = vec![None; rows.len()];
         for source in &self.sources {
             view.size_bytes += source.size_bytes();
@@ -339,7 +342,8 @@ impl LoadedMailbox {
 
     /// Reads these rows again from their sources.
     fn update_view(&mut self, mut changed: Vec<usize>) {
-        let (view, rows) = (Arc::make_mut(&mut self.view), &self.map.rows);
+        let view = Arc::make_mut(&mut self.view);
+        let rows = &self.map.rows;
         changed.sort_unstable();
         changed.dedup();
         let mut finders = HashMap::new();

@@ -174,7 +174,9 @@ impl VirtualMailbox {
         moves: bool,
         send: impl Fn(Request) -> F,
     ) -> Result<Reply, Refused> {
-        let (mut target, mut pairs, mut copies) = (None, Vec::new(), Vec::new());
+        let mut target = None;
+        let mut pairs = Vec::new();
+        let mut copies = Vec::new();
         for (from, group) in self.by_source(uids) {
             let uids = group.keys().copied().collect();
             match (

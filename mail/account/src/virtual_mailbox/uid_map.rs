@@ -84,7 +84,8 @@ impl UidMap {
             .filter_map(|entry| entry.name.to_string_lossy().parse().ok())
             .max()
             .unwrap_or(0);
-        let (mut newest, mut rows) = (None, Vec::new());
+        let mut newest = None;
+        let mut rows = Vec::new();
         for number in (1..=last_file).rev() {
             let Some(file) = read_file(context.fs, &directory.join(number.to_string()))? else {
                 tracing::warn!(directory = %directory.display(), "the UID map of a virtual mailbox is damaged; it gets a new UIDVALIDITY");

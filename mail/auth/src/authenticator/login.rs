@@ -163,7 +163,8 @@ impl Authenticator {
             Some(Secret::Never) | None => None,
         };
         let stored = own.cloned().unwrap_or_else(|| self.decoy.lock().clone());
-        let (is_instant, verify) = (stored.scheme().is_instant(), move || stored.verify(&password.0));
+        let is_instant = stored.scheme().is_instant();
+        let verify = move || stored.verify(&password.0);
         let verified = if is_instant { verify() } else { self.run_hash(verify).await? };
         let matches = verified.unwrap_or_else(|error| {
             let user = entry.map(|entry| entry.user.as_str());
@@ -187,7 +188,8 @@ impl Authenticator {
         }
         let user = lookup.login_user.as_ref().or(entry.alias_of.as_ref()).unwrap_or(&entry.user).clone();
         if !self.users.denied.is_empty() {
-            let (login, user) = (lookup.clone(), user.clone());
+            let login = lookup.clone();
+            let user = user.clone();
             if self
                 .resolve(move |users| {
                     Ok(users.is_denied(&login, &login.user)? || users.is_denied(&login, &user)?)

@@ -404,7 +404,8 @@ impl Authenticator {
         &self,
         query: impl FnOnce(&UserResolver) -> Result<T, Unavailable> + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let (users, permit) = (self.users.clone(), self.lookups.clone().acquire_owned().await);
+        let users = self.users.clone();
+        let permit = self.lookups.clone().acquire_owned().await;
         blocking(move || {
             let _permit = permit;
             query(&users)
@@ -446,7 +447,8 @@ impl Authenticator {
         now: Instant,
     ) -> LoginVerdict {
         let name = self.name(user);
-        let (remote, is_trusted) = (facts.remote, self.is_trusted(facts.remote));
+        let remote = facts.remote;
+        let is_trusted = self.is_trusted(facts.remote);
         let attempt = Attempt { user: name.as_ref().map_or(user, UserName::as_str), remote, is_trusted };
         let (count, delay) = match &outcome {
             LoginOutcome::Ok(_) | LoginOutcome::Disabled => {
@@ -516,7 +518,8 @@ fn record(entry: PassdbEntry) -> UserRecord {
 /// Logs a login attempt. The user name is untrusted input, so it is quoted and truncated.
 fn log(outcome: &LoginOutcome, user: &str, facts: &LoginContext) {
     let user: String = user.chars().take(80).collect();
-    let (service, remote) = (facts.service, facts.remote);
+    let service = facts.service;
+    let remote = facts.remote;
     match outcome {
         LoginOutcome::Ok(_) => tracing::info!(?user, service, %remote, tls = facts.tls, "login"),
         LoginOutcome::BadCredentials => tracing::info!(?user, service, %remote, "login failed"),

@@ -27,7 +27,8 @@ pub(super) struct Attempt<'a> {
 
 impl Throttle {
     pub(super) fn new(options: PenaltyOptions) -> Self {
-        let (addresses, users) = (Penalties::new(options), Penalties::new(options));
+        let addresses = Penalties::new(options);
+        let users = Penalties::new(options);
         Self { addresses, users, hasher: RandomState::new(), bystander_max: options.first * 2 }
     }
 

@@ -177,7 +177,8 @@ impl ExternalDatabase {
 impl Passdb for ExternalDatabase {
     fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let Some(UserRow { fields: mut extra, is_verified }) = self.row(lookup)? else { return Ok(None) };
-        let (user, hash) = (&lookup.user, extra.remove("password").unwrap_or_default());
+        let user = &lookup.user;
+        let hash = extra.remove("password").unwrap_or_default();
         let invalid = |why: &str| Unavailable(format!("the database entry of {user} is unusable: {why}"));
         // Without a view of all claims, a new user of the old name would get the same account.
         if extra.contains_key("userdb_account") {

@@ -16,7 +16,8 @@ use crate::scheme::{ScramDigest, ScramKeys};
 /// # Panics
 /// If the valid user is not listed. Parsing must terminate, and a broken line must not affect other users.
 pub fn passwd_file(data: &[u8]) {
-    let (fs, path) = (SimFs::new(1), PathBuf::from("/users"));
+    let fs = SimFs::new(1);
+    let path = PathBuf::from("/users");
     let text = [b"first@example.org:{PLAIN}secret\n", data].concat();
     fs.create(&path).and_then(|file| file.write_at(&text, 0)).unwrap_or_else(|error| panic!("{error}"));
     let options = PasswdFileOptions { path, default_scheme: Scheme::Crypt };

@@ -49,7 +49,8 @@ impl Lookup {
             false if context.sender().to_canonical().is_loopback() => "secured",
             false => "",
         };
-        let (purpose, remote) = (LookupPurpose::Password, Some(context.remote));
+        let purpose = LookupPurpose::Password;
+        let remote = Some(context.remote);
         Self {
             user,
             purpose,

@@ -69,7 +69,8 @@ pub(crate) fn decoy() -> String {
 }
 
 fn encode(name: &str, salt: &[u8], output: &[u8]) -> String {
-    let (salt, output) = (STANDARD_NO_PAD.encode(salt), STANDARD_NO_PAD.encode(output));
+    let salt = STANDARD_NO_PAD.encode(salt);
+    let output = STANDARD_NO_PAD.encode(output);
     format!("${name}$v=19$m={MEMORY_KIB},t={PASSES},p={LANES}${salt}${output}")
 }
 
@@ -89,7 +90,9 @@ fn parse(text: &str) -> Option<ArgonHash> {
     if field.starts_with("v=") {
         field = fields.next()?;
     }
-    let (mut memory_kib, mut passes, mut lanes) = (None, None, None);
+    let mut memory_kib = None;
+    let mut passes = None;
+    let mut lanes = None;
     for (name, value) in field.split(',').map(|pair| pair.split_once('=')).collect::<Option<Vec<_>>>()? {
         let value = value.parse().ok()?;
         match name {

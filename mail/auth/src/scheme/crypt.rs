@@ -50,7 +50,8 @@ fn is_digits(text: &str, count: usize) -> bool {
 /// Checks the length and the cost parameters of a recognised hash.
 pub(super) fn check(scheme: Scheme, text: &str) -> Result<(), SchemeError> {
     let malformed = || SchemeError::Malformed(scheme.name());
-    let (prefix, cost) = (text.get(..2), text.split('$').nth(2).unwrap_or_default());
+    let prefix = text.get(..2);
+    let cost = text.split('$').nth(2).unwrap_or_default();
     let (digits, is_cheap) = match prefix {
         Some("$1") => (22, true),
         Some("$2") => (53, cost.parse::<u32>().map_err(|_| malformed())? <= BCRYPT_COST_MAX),

@@ -96,7 +96,9 @@ impl ScramKeys {
             return Err(SchemeError::TooCostly("SCRAM"));
         }
         let decode = |field: &str| STANDARD.decode(field).map_err(|_| MALFORMED);
-        let (salt, stored_key, server_key) = (decode(salt)?, decode(stored_key)?, decode(server_key)?);
+        let salt = decode(salt)?;
+        let stored_key = decode(stored_key)?;
+        let server_key = decode(server_key)?;
         let length = digest.length();
         if stored_key.len() != length
             || server_key.len() != length

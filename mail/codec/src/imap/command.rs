@@ -425,7 +425,8 @@ pub struct PartialRange {
 impl PartialRange {
     /// The indexes that the page covers in a result of this length.
     pub fn within(self, len: usize) -> std::ops::Range<usize> {
-        let (start, end) = ((self.first as usize).saturating_sub(1).min(len), (self.last as usize).min(len));
+        let start = (self.first as usize).saturating_sub(1).min(len);
+        let end = (self.last as usize).min(len);
         if self.from_end { len - end..len - start } else { start..end }
     }
 }

@@ -31,7 +31,9 @@ impl Date {
     /// Parses `1-Feb-1994` or `01-Feb-1994`, without quotes.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut parts = text.split(|byte| *byte == b'-');
-        let (day, month, year) = (parts.next()?, parts.next()?, parts.next()?);
+        let day = parts.next()?;
+        let month = parts.next()?;
+        let year = parts.next()?;
         if parts.next().is_some() || !(1..=2).contains(&day.len()) || year.len() != 4 {
             return None;
         }
@@ -96,7 +98,9 @@ impl DateTime {
     /// an unpadded day is accepted for old clients.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let mut words = text.trim_ascii_start().split(|byte| *byte == b' ');
-        let (date, time, zone) = (words.next()?, words.next()?, words.next()?);
+        let date = words.next()?;
+        let time = words.next()?;
+        let zone = words.next()?;
         if words.next().is_some() {
             return None;
         }
@@ -150,7 +154,9 @@ fn parse_time(text: &[u8]) -> Option<i64> {
         let digits = parts.next().filter(|digits| digits.len() == 2)?;
         number(digits).filter(|value| *value <= max).map(i64::from)
     };
-    let (hour, minute, second) = (part(23)?, part(59)?, part(60)?);
+    let hour = part(23)?;
+    let minute = part(59)?;
+    let second = part(60)?;
     parts.next().is_none().then_some(hour * 3600 + minute * 60 + second)
 }
 
@@ -161,7 +167,8 @@ fn parse_zone(text: &[u8]) -> Option<i16> {
         return None;
     }
     let value = i16::try_from(number(digits)?).ok()?;
-    let (hours, minutes) = (value / 100, value % 100);
+    let hours = value / 100;
+    let minutes = value % 100;
     if hours > 23 || minutes > 59 {
         return None;
     }

@@ -390,7 +390,9 @@ pub(super) fn put(out: &mut BytesMut, text: impl fmt::Display) {
 /// Writes a decimal number. Large responses are mostly numbers, so this avoids the formatting overhead of
 /// `put`.
 pub fn number(out: &mut BytesMut, number: u64) {
-    let (mut digits, mut at, mut left) = ([b'0'; 20], 20, number);
+    let mut digits = [b'0'; 20];
+    let mut at = 20;
+    let mut left = number;
     while left > 0 || at == digits.len() {
         at -= 1;
         digits[at] = b'0' + (left % 10) as u8;

@@ -115,7 +115,8 @@ impl FetchWriter {
     pub fn binary_begin(&mut self, out: &mut BytesMut, item: &FetchItem, length: u64) {
         self.item(out, "");
         put(out, format_args!("{} ~{{{length}}}\r\n", ResponseName(item)));
-        (self.remaining, self.is_binary) = (length, true);
+        self.remaining = length;
+        self.is_binary = true;
     }
 
     /// Writes NIL for a section that the message does not have.
@@ -129,7 +130,8 @@ impl FetchWriter {
     pub fn octets_begin(&mut self, out: &mut BytesMut, item: &FetchItem, length: u64) {
         self.item(out, "");
         put(out, format_args!("{} {{{length}}}\r\n", ResponseName(item)));
-        (self.remaining, self.is_binary) = (length, false);
+        self.remaining = length;
+        self.is_binary = false;
     }
 
     /// Writes a chunk of the current literal. Data beyond the announced length is dropped.

@@ -609,7 +609,8 @@ impl Framer {
 
     fn reset_command(&mut self) {
         self.command = Vec::new();
-        (self.literals, self.further) = (0, 0);
+        self.literals = 0;
+        self.further = 0;
     }
 
     fn fatal(&mut self, bad: BadCommand) -> Step {

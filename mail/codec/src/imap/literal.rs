@@ -16,7 +16,8 @@ pub(super) fn trailing_literal(line: &[u8]) -> Option<Result<AppendLiteral, Lite
     let inner = line.strip_suffix(b"}")?;
     let (inner, non_sync) = inner.strip_suffix(b"+").map_or((inner, false), |inner| (inner, true));
     let start = inner.iter().rposition(|byte| !byte.is_ascii_digit())?;
-    let (brace, digits) = (inner.get(start)?, inner.get(start + 1..)?);
+    let brace = inner.get(start)?;
+    let digits = inner.get(start + 1..)?;
     if *brace != b'{' || digits.is_empty() {
         return None;
     }

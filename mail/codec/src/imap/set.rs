@@ -135,7 +135,8 @@ impl SequenceSet {
     /// Returns whether `number` is in the set. For repeated lookups, call `resolve` once instead.
     pub fn contains(&self, number: u32, max: u32) -> bool {
         self.0.iter().any(|(first, last)| {
-            let (first, last) = (first.resolve(max), last.resolve(max));
+            let first = first.resolve(max);
+            let last = last.resolve(max);
             first.min(last) <= number && number <= first.max(last)
         })
     }

@@ -109,7 +109,8 @@ impl Address {
         let mut domain = None;
         if let Some(after) = rest.strip_prefix('@') {
             let (name, after) = domain_part(after)?;
-            (domain, rest) = (Some(name.to_owned()), after);
+            domain = Some(name.to_owned());
+            rest = after;
         }
         let rest = rest.strip_prefix('>').ok_or(BadAddress)?;
         Ok((Some(Self { local, domain }), rest))

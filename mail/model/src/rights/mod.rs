@@ -219,7 +219,8 @@ pub struct AccessList(Vec<(String, Rights)>);
 impl AccessList {
     /// Returns the effective rights of a user to whom the account does not belong.
     pub fn rights_of(&self, who: &AclPrincipal) -> Rights {
-        let (mut granted, mut taken) = (Rights::NONE, Rights::NONE);
+        let mut granted = Rights::NONE;
+        let mut taken = Rights::NONE;
         for (identifier, rights) in &self.0 {
             match identifier.strip_prefix('-') {
                 Some(identifier) if who.is_matched_by(identifier) => taken = taken | *rights,

@@ -54,7 +54,9 @@ impl AccountState {
                 self.report_late(*mailbox, tags, *exposed_next, effects)
             }
             Op::Horizon { mailbox, uid_validity, horizon, lineage } => {
-                let (uid_validity, lineage, horizon) = (*uid_validity, *lineage, *horizon);
+                let uid_validity = *uid_validity;
+                let lineage = *lineage;
+                let horizon = *horizon;
                 let horizon = Horizon { uid_validity, lineage, horizon, dot: by.dot };
                 self.mailbox_changed(*mailbox, effects).join_horizon(horizon);
             }
@@ -302,7 +304,8 @@ impl AccountState {
 impl AccountState {
     fn claim(&mut self, kind: ClaimKind, claim: &MailboxClaim, by: OpOrigin, effects: &mut Effects) {
         let mailbox = self.mailbox_changed(claim.mailbox, effects);
-        let (deletes, uid_validity) = (mailbox.deletes_in_force(), mailbox.uid_validity());
+        let deletes = mailbox.deletes_in_force();
+        let uid_validity = mailbox.uid_validity();
         mailbox.join_claim(kind, claim, by.dot, by.stamp);
         let renumbered = mailbox.uid_validity() != uid_validity;
         if let Some(left) = &claim.left {

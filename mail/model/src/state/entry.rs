@@ -140,7 +140,8 @@ impl Entry {
         if order(created, creation) < order(self.created, self.creation) {
             let base = std::sync::Arc::clone(&self.header.base);
             self.header = EntryHeader { base, ..header.clone() };
-            (self.created, self.creation) = (created, creation);
+            self.created = created;
+            self.creation = creation;
         }
     }
 

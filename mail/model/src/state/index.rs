@@ -46,7 +46,8 @@ fn pair(key: DeliveryKey, entry: EntryId) -> [u8; KEYED_BYTES] {
 impl EntryIndex {
     /// Builds the index. Keys are inserted in order, which produces full pages.
     pub(super) fn of(entries: &EntryPages) -> Self {
-        let (mut index, mut keys) = (Self::default(), Vec::new());
+        let mut index = Self::default();
+        let mut keys = Vec::new();
         for (id, (tags, delivery)) in entries.prefixes() {
             tags.iter().for_each(|tag| index.add_tag(tag.mailbox, id));
             keys.extend(delivery.map(|key| (key.short(), id)));
@@ -148,7 +149,8 @@ impl EntryIndex {
 
     pub(super) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledEntryIndex> {
         let tagged = self.tagged.iter().map(|(mailbox, tagged)| Some((*mailbox, tagged.copy_to(spill)?)));
-        let (tagged, keyed) = (tagged.collect::<Option<_>>()?, self.keyed.copy_to(spill)?);
+        let tagged = tagged.collect::<Option<_>>()?;
+        let keyed = self.keyed.copy_to(spill)?;
         Some(SpilledEntryIndex { tagged, keyed, twinned: self.duplicated.clone(), found: self.found.clone() })
     }
 

@@ -88,8 +88,8 @@ impl AccountState {
         if !theirs.applies_to(&seen) {
             return Err(StateMergeError::Behind);
         }
-        let (unseen_there, unseen_here) =
-            (theirs.version().forked_from(&seen), seen.forked_from(theirs.version()));
+        let unseen_there = theirs.version().forked_from(&seen);
+        let unseen_here = seen.forked_from(theirs.version());
         let sight = MergeVersions {
             ours: &seen,
             theirs: theirs.version(),
@@ -182,7 +182,8 @@ impl AccountState {
         // it has garbage-collected.
         let mut gone = Vec::new();
         for id in self.facts.entries.ids().filter(|id| parts.covers(id.as_bytes())) {
-            let (here, there) = (self.tags(id), theirs.tags(id));
+            let here = self.tags(id);
+            let there = theirs.tags(id);
             let is_there = |tag: &EntryTag| there.iter().any(|known| known.dot == tag.dot);
             let removed = here.iter().filter(|tag| !is_there(tag) && !sight.keeps(tag.dot));
             gone.extend(removed.map(|tag| (id, *tag)));
@@ -206,7 +207,8 @@ impl AccountState {
     /// Merges an entry that both sides hold. Returns true if its visible state may have changed.
     fn merge_entry(&mut self, id: EntryId, other: &Entry, theirs: &Self, sight: MergeVersions<'_>) -> bool {
         let Some(ours) = self.facts.entries.get_mut(id) else { return false };
-        let (before, (created, creation)) = (ours.creation(), other.creation());
+        let before = ours.creation();
+        let (created, creation) = other.creation();
         ours.join_header(other.header(), created, creation);
         let mut changed = ours.creation() != before;
         for tag in other.tags() {
@@ -256,7 +258,8 @@ impl AccountState {
     }
 
     fn merge_registers(&mut self, parts: &PartialState, sight: MergeVersions<'_>) {
-        let (ours, theirs) = (&mut self.facts, &parts.state.facts);
+        let ours = &mut self.facts;
+        let theirs = &parts.state.facts;
         for (path, left) in &theirs.left {
             ours.left.entry(path.clone()).or_default().extend(left);
         }

@@ -26,7 +26,9 @@ pub(super) struct EntryPrefix {
 /// Replaces the contents of `into` with the packed entry. `name` is a scratch buffer.
 pub(super) fn pack(id: EntryId, entry: &Entry, name: &mut Vec<u8>, into: &mut Vec<u8>) {
     into.clear();
-    let (mut out, (created, creation), header) = (PackedWriter(into), entry.creation(), entry.header());
+    let mut out = PackedWriter(into);
+    let (created, creation) = entry.creation();
+    let header = entry.header();
     let own = Some(header.message.as_bytes()).filter(|own| *own != id.as_bytes());
     let uidl = header.uidl.as_deref();
     out.array(&[header.delivery.map_or(0, |_| HAS_DELIVERY)
@@ -63,13 +65,15 @@ pub(super) fn unpack(id: EntryId, packed: &[u8]) -> Entry {
     let mut from = PackedReader(packed);
     let EntryPrefix { tags, delivery, creation: (created, creation), has } = unpack_prefix(id, &mut from);
     let flags = collect_exact((0..from.number()).map(|_| {
-        let (flag, stamp) = (from.number(), Stamp(from.number() ^ created.0));
+        let flag = from.number();
+        let stamp = Stamp(from.number() ^ created.0);
         FlagRegister { id: FlagId((flag >> 1) as u32), on: flag & 1 == 1, stamp }
     }));
     let message =
         MessageId::from_bytes(if has & HAS_OWN_MESSAGE == 0 { *id.as_bytes() } else { from.array() });
     let uidl = (has & HAS_UIDL != 0).then(|| from.text());
-    let (content, size) = (ContentId::from_bytes(from.array()), from.number());
+    let content = ContentId::from_bytes(from.array());
+    let size = from.number();
     let wire_size = from.number() ^ size;
     let [internal_date, save_date] = [(); 2].map(|()| (from.number() ^ seconds(created)).cast_signed());
     let base = FileNameFields { entry: id, size, wire_size }.expand(&[from.0]);
@@ -81,10 +85,11 @@ pub(super) fn unpack(id: EntryId, packed: &[u8]) -> Entry {
 pub(super) fn unpack_prefix(id: EntryId, from: &mut PackedReader<'_>) -> EntryPrefix {
     let [has] = from.array();
     let delivery = (has & HAS_DELIVERY != 0).then(|| DeliveryKey(u64::from_le_bytes(from.array())));
-    let (created, creation) = (Stamp(from.number()), unpack_dot(from, id.creation()));
+    let created = Stamp(from.number());
+    let creation = unpack_dot(from, id.creation());
     let tags = collect_exact((0..from.number()).map(|_| {
-        let (mailbox, validity) =
-            (MailboxId::from_bytes(from.array()), UidValidity::new(from.number() as u32));
+        let mailbox = MailboxId::from_bytes(from.array());
+        let validity = UidValidity::new(from.number() as u32);
         let uid = validity.zip(Uid::new(from.number() as u32));
         EntryTag { mailbox, uid, dot: unpack_dot(from, creation), stamp: Stamp(from.number() ^ created.0) }
     }));
@@ -103,7 +108,8 @@ fn seconds(stamp: Stamp) -> u64 {
 }
 
 fn pack_dot(out: &mut PackedWriter<'_>, dot: Dot, near: Dot) {
-    let (ours, theirs) = (dot.parts(), near.parts());
+    let ours = dot.parts();
+    let theirs = near.parts();
     out.number((ours.0 ^ theirs.0).into());
     out.number(ours.1 ^ theirs.1);
 }

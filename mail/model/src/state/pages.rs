@@ -63,7 +63,8 @@ fn overlaid<T>(
     older: impl Iterator<Item = (EntryId, T)>,
     newer: impl Iterator<Item = (EntryId, Option<T>)>,
 ) -> impl Iterator<Item = (EntryId, T)> {
-    let (mut older, mut newer) = (older.peekable(), newer.peekable());
+    let mut older = older.peekable();
+    let mut newer = newer.peekable();
     std::iter::from_fn(move || {
         loop {
             let is_next = |(id, _): &(EntryId, Option<T>)| older.peek().is_none_or(|(old, _)| id <= old);
@@ -171,7 +172,8 @@ impl EntryPages {
 
     /// Packs all loose entries into the pages.
     pub(super) fn pack(&mut self) {
-        let (mut octets, mut name) = (Vec::new(), Vec::new());
+        let mut octets = Vec::new();
+        let mut name = Vec::new();
         for (id, entry) in std::mem::take(&mut self.loose) {
             match entry {
                 Some(entry) => {

@@ -73,7 +73,9 @@ impl PartialState {
         // With an empty version vector, the merge accepts every item. Fields that are always sent must come
         // from the sender alone.
         let facts = &mut theirs.facts;
-        (facts.seen, facts.newest, facts.home) = (VersionVector::default(), Stamp::ZERO, None);
+        facts.seen = VersionVector::default();
+        facts.newest = Stamp::ZERO;
+        facts.home = None;
         facts.removed_total.clear();
         theirs.merge(self, &VersionVector::default(), &mut |_, header| Arc::clone(&header.base))?;
         Ok(theirs)

@@ -91,7 +91,8 @@ impl Tree {
             let cycle = path.iter().skip_while(|id| **id != meeting);
             let lowest = cycle.min_by_key(|id| self.nodes.get(id).map(|node| (node.rank.stamp, **id)));
             if let Some(node) = lowest.and_then(|id| self.nodes.get_mut(id)) {
-                (node.parent, node.uprooted) = (None, true);
+                node.parent = None;
+                node.uprooted = true;
             }
         }
     }

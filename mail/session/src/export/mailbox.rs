@@ -75,7 +75,8 @@ pub(crate) fn write_runs(out: &mut Writer, runs: &[(u32, u32)]) {
 pub(crate) fn read_runs(from: &mut Reader<'_>) -> Result<Vec<(u32, u32)>, ResumeError> {
     let mut next = 0u32;
     from.list(|from| {
-        let (gap, more) = (from.number_32()?, from.number_32()?);
+        let gap = from.number_32()?;
+        let more = from.number_32()?;
         let first = next.checked_add(gap).filter(|first| *first > next);
         let run = first.and_then(|first| Some((first, first.checked_add(more)?)));
         let run = run.ok_or(ResumeError::Corrupt("ranges are not ascending"))?;
@@ -153,8 +154,10 @@ fn read_message(from: &mut Reader<'_>) -> Result<MessageView, ResumeError> {
     let keywords = from.list(read_keyword)?;
     let keywords = (!keywords.is_empty()).then(|| keywords.into());
     let modseq = ModSeq(from.number()?);
-    let (internal_date, save_date) = (from.signed()?, from.signed()?);
-    let (wire_size, size) = (from.number()?, from.number()?);
+    let internal_date = from.signed()?;
+    let save_date = from.signed()?;
+    let wire_size = from.number()?;
+    let size = from.number()?;
     let entry = EntryId::from_bytes(from.array()?);
     let message = MessageId::from_bytes(from.array()?);
     let content = ContentId::from_bytes(from.array()?);
@@ -201,7 +204,8 @@ fn decode(from: &mut Reader<'_>) -> Result<DecodedView, ResumeError> {
     let id = MailboxId::from_bytes(from.array()?);
     let uid_validity = UidValidity::new(from.number_32()?);
     let uid_validity = uid_validity.ok_or(ResumeError::Corrupt("invalid UIDVALIDITY"))?;
-    let (uid_next, highest_modseq) = (read_uid(from)?, ModSeq(from.number()?));
+    let uid_next = read_uid(from)?;
+    let highest_modseq = ModSeq(from.number()?);
     let uids = read_runs(from)?;
     let words = from.list(read_keyword)?;
     let mut sets: Vec<Keywords> = vec![None];
@@ -213,7 +217,8 @@ fn decode(from: &mut Reader<'_>) -> Result<DecodedView, ResumeError> {
         Ok(Some(set?.into()))
     })?);
     let flags = from.list(|from| {
-        let (count, flags) = (from.number()?, from.byte()?);
+        let count = from.number()?;
+        let flags = from.byte()?;
         let set = usize::try_from(from.number()?).ok().filter(|set| *set < sets.len());
         Ok((count, flags, set.ok_or(ResumeError::Corrupt("keyword set index out of range"))?))
     })?;
@@ -247,8 +252,10 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
     }
     let mut present = latest.iter().peekable();
     let mut flags = std::mem::take(&mut told.flags).into_iter().peekable();
-    let (mut messages, mut same) = (Vec::new(), true);
-    let (mut gone, mut unknown) = (0, 0);
+    let mut messages = Vec::new();
+    let mut same = true;
+    let mut gone = 0;
+    let mut unknown = 0;
     for (first, last) in std::mem::take(&mut told.uids) {
         for number in first..=last {
             let uid = Uid::new(number).ok_or(ResumeError::Corrupt("invalid UID"))?;
@@ -264,7 +271,8 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
                     messages.push(known.apply_to(message, told.highest_modseq));
                 }
                 None => {
-                    (same, gone) = (false, gone + 1);
+                    same = false;
+                    gone = gone + 1;
                     if gone > EXPUNGED_MAX {
                         return Err(ResumeError::Changed("too many unreported expunges"));
                     }

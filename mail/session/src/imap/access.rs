@@ -73,11 +73,14 @@ impl Imap {
             AclQueryKind::List => {
                 let mailbox = self.permitted(&name, Right::Administer.into())?;
                 let entries = self.entries(mailbox);
-                let (last, names) = (entries.len().saturating_sub(1), self.options.names);
+                let last = entries.len().saturating_sub(1);
+                let names = self.options.names;
                 self.out.lines(
                     entries.into_iter().enumerate().collect(),
                     move |out, (index, (identifier, rights)): (usize, (String, Rights))| {
-                        let (identifier, is_first, is_last) = (&identifier, index == 0, index == last);
+                        let identifier = &identifier;
+                        let is_first = index == 0;
+                        let is_last = index == last;
                         Encoder::new(out, names)
                             .acl(&name, AclEntry { identifier, rights, is_first, is_last });
                     },
@@ -121,7 +124,8 @@ impl Imap {
         (change, rights): (RightsUpdate, Rights),
         done: &'static str,
     ) -> StartResult {
-        let (mailbox, identifier) = (self.name(mailbox)?, self.identifier(identifier)?);
+        let mailbox = self.name(mailbox)?;
+        let identifier = self.identifier(identifier)?;
         self.permitted(&mailbox, Right::Administer.into())?;
         if identifier.subject == AclSubject::Owner {
             return Err(no(Code::Cannot, "The owner of a mailbox always has all rights in it"));

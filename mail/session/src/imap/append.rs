@@ -52,7 +52,8 @@ pub(super) struct AppendTotals {
 impl AppendTotals {
     /// Checks that another message of `size` bytes fits. `most` is the size limit for a single message.
     pub(super) fn check_limits(&self, size: u64, most: u64) -> Result<(), TaggedReply> {
-        let (space, together) = (most.saturating_mul(TOTAL_SIZE_FACTOR), self.octets.saturating_add(size));
+        let space = most.saturating_mul(TOTAL_SIZE_FACTOR);
+        let together = self.octets.saturating_add(size);
         if self.messages >= MESSAGES_MAX {
             let text = format!("At most {MESSAGES_MAX} messages in one APPEND, send fewer");
             return Err(no(Code::Limit, text));
@@ -380,7 +381,8 @@ impl Imap {
                 if let Some(next) = next {
                     return self.append_message(tag, name, to, whole, next);
                 }
-                let (Target { mailbox, replaced }, messages) = (to, whole.messages);
+                let Target { mailbox, replaced } = to;
+                let messages = whole.messages;
                 let append =
                     api::Append { mailbox, create: false, messages, delivery: None, ignores_quota: false };
                 let (request, then) = match replaced {

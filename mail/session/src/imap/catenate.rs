@@ -28,7 +28,8 @@ pub(super) struct UrlPart {
 impl UrlPart {
     /// Returns `None` when the part is complete.
     pub(super) fn next_read(&self) -> Option<Read> {
-        let (mailbox, message) = (self.mailbox, self.message.clone());
+        let mailbox = self.mailbox;
+        let message = self.message.clone();
         let Some(rest) = self.rest else {
             return Some(Read::Describe { mailbox, messages: vec![message], fields: Fields::PARTS });
         };

@@ -50,8 +50,8 @@ impl SearchContext {
     }
 
     fn replace(&mut self, matches: Vec<Uid>, held: &MailboxView, encoder: &mut Encoder<'_>) {
-        let (mut removed, added) =
-            (self.missing(&self.matches, &matches, held), self.missing(&matches, &self.matches, held));
+        let mut removed = self.missing(&self.matches, &matches, held);
+        let added = self.missing(&matches, &self.matches, held);
         // A removal shifts all later positions, so the last one goes first.
         removed.reverse();
         self.matches = matches;
@@ -143,8 +143,9 @@ impl Imap {
             .iter_mut()
             .enumerate()
             .find(|(_, context)| !context.changed.is_empty())?;
-        let (command, sort_spec, mut changed) =
-            (context.command.clone(), context.sort_spec.clone(), std::mem::take(&mut context.changed));
+        let command = context.command.clone();
+        let sort_spec = context.sort_spec.clone();
+        let mut changed = std::mem::take(&mut context.changed);
         changed.sort_unstable();
         Some(self.new_search(command, sort_spec, None).map(|mut search| {
             search.restrict(&changed);

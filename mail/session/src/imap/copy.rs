@@ -26,7 +26,8 @@ impl Imap {
         moves: bool,
     ) -> StartResult {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
-        let (held, read_only) = (Arc::clone(&selected.held), selected.read_only);
+        let held = Arc::clone(&selected.held);
+        let read_only = selected.read_only;
         let from = (&*held).into();
         let chosen = selected.ranks(set, uid)?;
         let uids = uids(&chosen, &held);

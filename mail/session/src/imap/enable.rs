@@ -39,7 +39,8 @@ impl Imap {
             !hidden.contains(name) && names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name))
         };
         let mut enabled = Vec::new();
-        let (condstore, qresync) = (wants("CONDSTORE"), wants("QRESYNC"));
+        let condstore = wants("CONDSTORE");
+        let qresync = wants("QRESYNC");
         if condstore && !user.condstore {
             enabled.push("CONDSTORE");
         }

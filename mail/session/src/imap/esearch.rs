@@ -22,9 +22,10 @@ impl Search {
 impl Imap {
     /// `mailbox` is set for the ESEARCH command, which is silent about a mailbox without matches.
     pub(super) fn send_esearch(&mut self, tag: &Tag, search: &Search, mailbox: Option<MailboxName>) {
-        let (found, returns) = (&search.found, search.command.returns.unwrap_or_default());
-        let (min, max) =
-            (found.first().copied().filter(|_| returns.min), found.last().copied().filter(|_| returns.max));
+        let found = &search.found;
+        let returns = search.command.returns.unwrap_or_default();
+        let min = found.first().copied().filter(|_| returns.min);
+        let max = found.last().copied().filter(|_| returns.max);
         let page = returns.partial.and_then(|range| found.get(range.within(found.len()))).unwrap_or_default();
         // If only some of the matches are returned, SAVE and MODSEQ cover only those.
         let some = [min.as_slice(), max.as_slice(), page].concat();

@@ -133,7 +133,8 @@ impl Imap {
             imap.suspend(tag, IDLE_NAME, CommandState::Idle(Idle { keepalive_at }));
         }
         let mut user = User::new(name, snapshot);
-        (user.condstore, user.qresync) = (has(CONDSTORE), has(QRESYNC));
+        user.condstore = has(CONDSTORE);
+        user.qresync = has(QRESYNC);
         if has(SELECTED) {
             let selected = Selected::read(&mut from, &user, has(READ_ONLY), has(IDLING))?;
             user.selected = Some(Box::new(selected));

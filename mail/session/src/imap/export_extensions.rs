@@ -100,7 +100,8 @@ fn write_known(out: &mut Writer, known: &Snapshot) {
 fn read_known(from: &mut Reader<'_>, latest: &Snapshot) -> Result<Snapshot, ResumeError> {
     let name = |from: &mut Reader<'_>| MailboxName::new(from.text()?).or(Err(INVALID));
     let mailboxes = from.list(|from| {
-        let (name, id) = (name(from)?, MailboxId::from_bytes(from.array()?));
+        let name = name(from)?;
+        let id = MailboxId::from_bytes(from.array()?);
         let mut view =
             MailboxView::from_messages(id, UidValidity::new(from.number_32()?).ok_or(INVALID)?, Vec::new());
         (view.uid_next, view.highest_modseq) = (read_uid(from)?, ModSeq(from.number()?));

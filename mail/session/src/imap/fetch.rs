@@ -110,7 +110,8 @@ impl Fetch {
                 range.start += 1;
                 let current = if is_latest { None } else { latest.by_uid(known.uid) };
                 let is_gone = !is_latest && current.is_none();
-                let (held_modseq, view) = (known.modseq, current.unwrap_or(known));
+                let held_modseq = known.modseq;
+                let view = current.unwrap_or(known);
                 if self.changed_since.is_some_and(|since| is_gone || view.modseq <= since) {
                     continue;
                 }
@@ -170,7 +171,8 @@ impl Fetch {
 
 /// Restricts ranges of ranks to the PARTIAL modifier's page (RFC 9394 §3.3).
 fn page(ranges: Vec<Range<u32>>, partial: PartialRange) -> Vec<Range<u32>> {
-    let (wanted, mut before) = (partial.within(ranges.iter().map(ExactSizeIterator::len).sum()), 0);
+    let wanted = partial.within(ranges.iter().map(ExactSizeIterator::len).sum());
+    let mut before = 0;
     let cut = |range: Range<u32>| {
         let [start, end] = [wanted.start, wanted.end]
             .map(|at| range.start + at.saturating_sub(before).min(range.len()) as u32);
@@ -211,7 +213,8 @@ impl Imap {
         changed_since: Option<ClientModSeq>,
     ) -> StartResult {
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
-        let (held, read_only) = (Arc::clone(&selected.held), selected.read_only);
+        let held = Arc::clone(&selected.held);
+        let read_only = selected.read_only;
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
         let may_set_seen = !read_only && self.rights_in(held.id).contains(Right::Seen);
         let sets_seen = may_set_seen && items.iter().any(FetchItem::sets_seen);
@@ -258,7 +261,8 @@ impl Imap {
                     FetchLine::begin(message, recent, fetch.plan.uid_only, std::mem::take(&mut fetch.buffer));
                 self.write_line(&mut fetch, line);
             } else if fetch.todo.is_empty() {
-                let (ending, moment) = (fetch.tagged_reply(), fetch.sync_mode());
+                let ending = fetch.tagged_reply();
+                let moment = fetch.sync_mode();
                 self.finish(&tag, ending, moment);
                 return true;
             } else if fetch.plan.marks.is_some() {
@@ -341,7 +345,8 @@ impl Imap {
         if fetch.plan.fields != Fields::NONE && !fetch.batch.is_empty() {
             fetch.wait = FetchWait::Descriptions;
             let messages = fetch.batch.iter().map(|message| message.view.clone()).collect();
-            let (mailbox, fields) = (fetch.held.id, fetch.plan.fields);
+            let mailbox = fetch.held.id;
+            let fields = fetch.plan.fields;
             self.request(BackendRequest::Read(Read::Describe { mailbox, messages, fields }));
         }
     }
@@ -402,7 +407,8 @@ impl Imap {
     /// Records that flags newer than the held view were sent, so that `sync` does not repeat them.
     fn record_fetched(&mut self, fetch: &Fetch, line: &FetchLine) {
         let message = line.message();
-        let (uid, modseq) = (message.view.uid, message.view.modseq);
+        let uid = message.view.uid;
+        let modseq = message.view.modseq;
         let is_news = message.held_modseq != modseq;
         let Some(selected) = self.selected().filter(|_| is_news) else { return };
         if fetch.plan.sends_flags(message.seen_now) {

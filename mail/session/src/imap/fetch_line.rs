@@ -298,7 +298,8 @@ impl FetchLine {
 
     fn item(&mut self, place: usize, item: &Item) {
         let Some(writer) = &mut self.writer else { return };
-        let (out, view) = (&mut self.text, &self.message.view);
+        let out = &mut self.text;
+        let view = &self.message.view;
         let description = self.message.description.as_ref();
         match &item.requested {
             FetchItem::Uid => writer.uid(out, view.uid),

@@ -52,7 +52,8 @@ impl Imap {
         if items.as_ref().is_some_and(|items| items.contains(&StatusItem::HighestModSeq)) {
             self.enable_condstore();
         }
-        let (selection, returns) = (list.selection, list.returns.clone());
+        let selection = list.selection;
+        let returns = list.returns.clone();
         let listing = PendingList {
             patterns,
             selection,
@@ -87,8 +88,10 @@ impl Imap {
         rows.retain(|row| {
             row.view.as_ref().is_none_or(|view| self.rights_in(view.id).contains(Right::Lookup))
         });
-        let (items, entries) = (returns.status.clone(), returns.metadata.clone());
-        let (snapshot, options) = (Arc::clone(&user.snapshot), self.options.clone());
+        let items = returns.status.clone();
+        let entries = returns.metadata.clone();
+        let snapshot = Arc::clone(&user.snapshot);
+        let options = self.options.clone();
         self.out.lines(rows, move |out, row: Row| {
             let mut encoder = Encoder::new(out, options.names);
             encoder.list(&row.entry);

@@ -307,7 +307,8 @@ fn privacy_required() -> TaggedReply {
 /// Input limits after login: the defaults, overridden by the configuration.
 pub(super) fn limits(options: &super::Options) -> Limits {
     let preset = Limits::AFTER_LOGIN;
-    let (line_bytes_max, literal_bytes_max) = (options.line_bytes_max, options.literal_bytes_max);
+    let line_bytes_max = options.line_bytes_max;
+    let literal_bytes_max = options.literal_bytes_max;
     Limits {
         line_bytes_max,
         literal_bytes_max,

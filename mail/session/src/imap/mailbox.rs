@@ -77,7 +77,8 @@ impl Imap {
     }
 
     pub(super) fn rename(&mut self, from: &WireMailbox, to: &WireMailbox) -> StartResult {
-        let (from, to) = (self.name(from)?, self.name(to)?);
+        let from = self.name(from)?;
+        let to = self.name(to)?;
         if self.is_shared_prefix(&to) {
             return Err(reserved_name());
         }

@@ -50,10 +50,13 @@ impl Imap {
                 !is_long
             });
         }
-        let (name, last) = (name.clone(), found.len().saturating_sub(1));
-        let (values, names) = (found.into_iter().enumerate().collect(), self.options.names);
+        let name = name.clone();
+        let last = found.len().saturating_sub(1);
+        let values = found.into_iter().enumerate().collect();
+        let names = self.options.names;
         self.out.lines(values, move |out, (index, (entry, value)): (usize, EntryValue)| {
-            let (entry, value) = (entry.as_str(), value.as_deref());
+            let entry = entry.as_str();
+            let value = value.as_deref();
             let value = MetadataValue { entry, value, is_first: index == 0, is_last: index == last };
             Encoder::new(out, names).metadata(name.as_ref(), value);
         });

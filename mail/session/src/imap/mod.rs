@@ -353,7 +353,8 @@ impl Imap {
         imap.visitor = Some(visitor.who.user.clone());
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         let mut user = User::new(name, Arc::clone(&snapshot));
-        (user.condstore, user.qresync) = (visitor.condstore, visitor.qresync);
+        user.condstore = visitor.condstore;
+        user.qresync = visitor.qresync;
         let modes = visitor.modes;
         user.guest = Guest::new(visitor).map(Box::new);
         user.set_snapshot(&snapshot);

@@ -244,7 +244,8 @@ impl EventWriter<'_> {
     }
 
     fn metadata(&mut self, known: &Snapshot, name: Option<&MailboxName>, id: Option<MailboxId>) {
-        let (old, new) = (&known.metadata, &self.user.snapshot.metadata);
+        let old = &known.metadata;
+        let new = &self.user.snapshot.metadata;
         let keys: BTreeSet<_> = old
             .values(id)
             .chain(new.values(id))

@@ -39,7 +39,8 @@ impl Message {
     /// Returns the given byte range if it was prefetched.
     pub(super) fn prefetched(&self, offset: u64, length: u64) -> Option<Bytes> {
         let whole = self.ahead.as_ref()?;
-        let (from, to) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);
+        let from = usize::try_from(offset).ok()?;
+        let to = usize::try_from(offset.checked_add(length)?).ok()?;
         (from < to && to <= whole.len()).then(|| whole.slice(from..to))
     }
 }

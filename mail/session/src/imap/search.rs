@@ -88,7 +88,8 @@ impl Search {
     /// Tests messages until a batch of those that need their content is full or none remain.
     fn next_batch(&mut self) -> Vec<MessageView> {
         let is_held = Arc::ptr_eq(&self.latest, &self.held);
-        let (mut messages, mut octets) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut octets = 0;
         while let Some(range) = self.todo.front_mut() {
             for message in self.latest.iter_from(range.start).take(range.len()) {
                 range.start += 1;
@@ -152,7 +153,9 @@ impl Imap {
             command.key.edit_leaves(&|key| convert_to_utf8(key, charset.as_bytes()));
         }
         let latest = other.clone().or_else(|| self.latest());
-        let (now_unix_s, site, translated) = (self.unix_s(), self.options.site, self.translated());
+        let now_unix_s = self.unix_s();
+        let site = self.options.site;
+        let translated = self.translated();
         let (held, recent, saved) = match (other, self.selected()) {
             (Some(view), _) => (view, Vec::new(), &[][..]),
             (None, Some(selected)) => {
@@ -255,7 +258,8 @@ impl Imap {
 
     /// Reports `found`, which is complete and in its final order.
     pub(super) fn send_result(&mut self, tag: &Tag, mut search: Search) {
-        let (uid, is_sort) = (search.command.uid, search.sort_spec.is_some());
+        let uid = search.command.uid;
+        let is_sort = search.sort_spec.is_some();
         match (std::mem::replace(&mut search.purpose, SearchPurpose::Command), search.command.returns) {
             (SearchPurpose::Update { context, .. }, _) => return self.set_matches(context, search.found),
             (SearchPurpose::Multi(name, multi), _) => return self.mailbox_searched(tag, name, multi, search),

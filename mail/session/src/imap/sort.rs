@@ -54,7 +54,8 @@ impl Imap {
 
     /// Requests the next batch of sort values, or the final order once all are known.
     pub(super) fn sort_step(&mut self, tag: Tag, name: &'static str, mut arrange: Box<SortState>) -> bool {
-        let (held, latest) = (Arc::clone(&arrange.search.held), Arc::clone(&arrange.search.latest));
+        let held = Arc::clone(&arrange.search.held);
+        let latest = Arc::clone(&arrange.search.latest);
         let done = arrange.values.len();
         self.send_progress(&tag, &mut arrange.search.progress, done, done + arrange.found.len());
         let mut find = latest.finder();
@@ -111,7 +112,8 @@ impl Imap {
             }
             SortOutput::Threads(forest) => forest,
         };
-        let (uid, held) = (search.command.uid, search.held);
+        let uid = search.command.uid;
+        let held = search.held;
         // The held view is fixed while a command runs, so every match has a sequence number.
         let number =
             move |found: Uid| if uid { found.get() } else { held.rank_of(found).map_or(0, |rank| rank + 1) };

@@ -57,7 +57,8 @@ impl Imap {
         if selected.read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
-        let (mailbox, uids) = ((&*selected.held).into(), uids(&chosen, &selected.held));
+        let mailbox = (&*selected.held).into();
+        let uids = uids(&chosen, &selected.held);
         // A value that equals a message's mod-sequence is local, whatever its site bits. Values adopted from
         // a legacy server do not encode a site.
         let has = |told: u64| {
@@ -131,11 +132,13 @@ impl Imap {
     fn send_stored(&mut self, store: &PendingStore, modified: &[Uid]) -> bool {
         let Some(latest) = self.latest() else { return true };
         let Some(user) = self.user.as_mut() else { return false };
-        let (condstore, qresync) = (user.condstore, user.qresync);
+        let condstore = user.condstore;
+        let qresync = user.qresync;
         let Some(selected) = user.selected.as_deref_mut() else { return false };
         let held = Arc::clone(&selected.held);
         let modified: HashSet<Uid> = modified.iter().copied().collect();
-        let (mut missing, mut new_keyword) = (false, false);
+        let mut missing = false;
+        let mut new_keyword = false;
         let mut stored = Vec::new();
         for uid in &store.uids {
             let Some(after) = latest.by_uid(*uid) else {

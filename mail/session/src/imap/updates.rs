@@ -130,7 +130,8 @@ impl Imap {
             return self.send_vanished(expunged.iter().map(|uid| (uid.get(), uid.get())).collect(), false);
         }
         // Each EXPUNGE decrements all higher sequence numbers.
-        let (mut before, names) = (0, self.options.names);
+        let mut before = 0;
+        let names = self.options.names;
         self.out.lines(expunged, move |out, uid| {
             if let Ok(rank) = held.rank_of(uid) {
                 Encoder::new(out, names).expunge(rank + 1 - before);
@@ -183,7 +184,8 @@ impl Imap {
         let recent = selected.recent.clone();
         let uid_only = self.has_mode(Modes::UID_ONLY);
         let form = FetchForm { uid: form.uid && !uid_only, ..form };
-        let (numbers, view) = (Arc::clone(numbers), Arc::clone(view));
+        let numbers = Arc::clone(numbers);
+        let view = Arc::clone(view);
         self.out.lines(changed, move |out, uid| {
             if let (Ok(rank), Some(message)) = (numbers.rank_of(uid), view.flags_of(uid)) {
                 let line = begin_fetch(out, rank, uid, uid_only);
@@ -195,7 +197,9 @@ impl Imap {
     /// Sends FLAGS and PERMANENTFLAGS for the selected mailbox (RFC 3501 §7.2.6, §7.1).
     pub(super) fn send_flags(&mut self) {
         let Some(selected) = self.selected() else { return };
-        let (flags, read_only, mailbox) = (selected.flags(), selected.read_only, selected.held.id);
+        let flags = selected.flags();
+        let read_only = selected.read_only;
+        let mailbox = selected.held.id;
         let rights = self.rights_in(mailbox);
         let may_set = |flag: &&Flag| !read_only && rights.contains(Right::to_change(flag));
         let permanent: Vec<Flag> = flags.iter().filter(may_set).cloned().collect();
@@ -299,7 +303,8 @@ pub(super) fn put(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
 pub(super) fn absent(view: &MailboxView, runs: &[(u32, u32)], last: u32) -> Vec<(u32, u32)> {
     let mut absent = Vec::new();
     for (first, end) in runs {
-        let (mut next, end) = ((*first).max(1), (*end).min(last));
+        let mut next = (*first).max(1);
+        let end = (*end).min(last);
         let Some(start) = Uid::new(next) else { continue };
         let rank = view.rank_of(start).unwrap_or_else(|rank| rank);
         for message in view.flags_from(rank).take_while(|message| message.uid.get() <= end) {

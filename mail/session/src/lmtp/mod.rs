@@ -399,7 +399,8 @@ impl Lmtp {
             Mode::Chunk { left, last } => {
                 let take = usize::try_from(*left).unwrap_or(usize::MAX).min(bytes.len());
                 *left -= take as u64;
-                let (done, last) = (*left == 0, *last);
+                let done = *left == 0;
+                let last = *last;
                 let chunk = bytes.split_to(take).freeze();
                 self.spool_octets(chunk);
                 if done {

@@ -71,7 +71,8 @@ impl ManageSieve {
                 self.check(text.into(), AfterCheck::RespondOk);
             }
             Command::PutScript { name: script, text } => {
-                let (name, text): (_, Arc<[u8]>) = (name(&script)?, text.into());
+                let name = name(&script)?;
+                let text: Arc<[u8]> = text.into();
                 let edit = EditScript::Put { name, text: Arc::clone(&text) };
                 if text.len() as u64 > self.options.script_bytes_max {
                     self.too_large();

@@ -153,7 +153,9 @@ impl Pop3 {
         if sending.pending_read.is_some() || !self.out.has_capacity(CHUNK_RESERVE) {
             return false;
         }
-        let (number, offset, length) = (sending.number, sending.offset, sending.read_len());
+        let number = sending.number;
+        let offset = sending.offset;
+        let length = sending.read_len();
         let (Some(mailbox), Ok(message)) = (self.maildrop.mailbox(), self.maildrop.message(number)) else {
             self.close(CloseReason::Failed(format!("message {number} is not in its maildrop")));
             return false;

@@ -48,7 +48,8 @@ impl BodyExtent {
     /// Returns the file name without its flag suffix, if the file is in a Maildir.
     pub fn maildir_base(&self) -> Option<&str> {
         let mut levels = self.file.rsplit('/');
-        let (name, directory) = (levels.next()?, levels.next()?);
+        let name = levels.next()?;
+        let directory = levels.next()?;
         matches!(directory, "cur" | "new").then(|| name.split(':').next())?
     }
 }
@@ -84,7 +85,8 @@ impl Attachment {
     fn parse(group: &[&str]) -> Option<Self> {
         let [start, length, options, path] = *group else { return None };
         let is_below = path.split('/').all(|part| !matches!(part, "" | "." | ".."));
-        let (start, length) = (start.parse().ok()?, length.parse().ok()?);
+        let start = start.parse().ok()?;
+        let length = length.parse().ok()?;
         let base64 = match options.strip_prefix('B') {
             None => None,
             Some(lines) => {

@@ -47,7 +47,8 @@ impl Guids {
 
     /// Loads all stored GUIDs of the account at `home`.
     pub fn read(fs: &dyn Fs, home: &Path) -> Result<Self> {
-        let (directory, mut guids) = (Home::recognise(fs, home)?.guids(), HashMap::new());
+        let directory = Home::recognise(fs, home)?.guids();
+        let mut guids = HashMap::new();
         for name in names(fs, &directory)?.into_iter().filter(|name| ContentId::parse_hex(name).is_some()) {
             let path = directory.join(&name);
             let bytes = fs.read(&path, FILE_BYTES_MAX)?;

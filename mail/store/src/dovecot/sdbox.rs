@@ -68,7 +68,8 @@ fn mailbox(
     }
     // Even an unreadable file has used up its UID.
     if let Some((last, _)) = files.last_key_value().filter(|(last, _)| **last >= mailbox.uid_next) {
-        (mailbox.uid_next, mailbox.is_vouched_for) = (last.saturating_add(1), false);
+        mailbox.uid_next = last.saturating_add(1);
+        mailbox.is_vouched_for = false;
     }
     expunged.raise_modseq(&mut mailbox);
     if let Some(read) = &read {

@@ -75,10 +75,13 @@ impl Reference {
         let mut words = base.strip_prefix(REFERENCE_PREFIX)?.splitn(7, ' ').skip(1);
         let flags = words.next()?;
         let mut number = || words.next()?.parse().ok();
-        let (offset, stored, plain) = (number()?, number()?, number()?);
+        let offset = number()?;
+        let stored = number()?;
+        let plain = number()?;
         let attached = words.next()?.split(',').filter(|word| !word.is_empty());
         let attachments = attached.map(|word| word.parse().ok()).collect::<Option<_>>()?;
-        let (is_alternative, file) = (flags.contains('a'), words.next()?.into());
+        let is_alternative = flags.contains('a');
+        let file = words.next()?.into();
         let extent = BodyExtent { file, is_alternative, offset, stored, plain, attachments };
         Some(Self { extent, is_wire: flags.contains('w') })
     }

@@ -204,7 +204,8 @@ impl Hold {
     /// were removed.
     pub(super) fn sweep(&self, before_unix_s: i64, may_go: &dyn Fn(&str) -> bool) -> Result<u64> {
         self.known.lock().clear();
-        let (mut removed, mut space) = (0, MOVES_MAX);
+        let mut removed = 0;
+        let mut space = MOVES_MAX;
         for (slot, path) in self.slots()? {
             if (slot + 1).saturating_mul(SLOT_S) <= before_unix_s {
                 let swept = self.remove_tree(&path, may_go)?;

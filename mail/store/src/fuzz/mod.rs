@@ -116,8 +116,9 @@ pub fn store(data: &[u8]) {
 
 /// Reads a decoded message, up to [`READ_BYTES_MAX`].
 fn octets(fs: &dyn Fs, at: &Location, extent: &dovecot::BodyExtent) -> nfs_compat::Result<Vec<u8>> {
-    let (mut plain, mut octets, mut piece) =
-        (dovecot::DecodedMessage::open(fs, at, extent, &Default::default())?, Vec::new(), [0; 4096]);
+    let mut plain = dovecot::DecodedMessage::open(fs, at, extent, &Default::default())?;
+    let mut octets = Vec::new();
+    let mut piece = [0; 4096];
     while octets.len() < READ_BYTES_MAX
         && let count @ 1.. = plain.read_at(&mut piece, octets.len() as u64)?
     {
@@ -129,7 +130,8 @@ fn octets(fs: &dyn Fs, at: &Location, extent: &dovecot::BodyExtent) -> nfs_compa
 /// Reads a store whose files are concatenated in `data`. This lets the fuzzer mutate one of the index, log
 /// and map while the others stay consistent. Returns the number of readable messages if there is no damage.
 pub fn whole(data: &[u8]) -> Option<usize> {
-    let (fs, root) = (SimFs::new(1), Path::new("/mail/store"));
+    let fs = SimFs::new(1);
+    let root = Path::new("/mail/store");
     let begins: Vec<_> = memchr::memmem::find_iter(data, NEXT_FILE).chain([data.len()]).collect();
     for (begin, end) in begins.iter().zip(begins.iter().skip(1)) {
         let (name, octets) = split_name(data.get(begin + NEXT_FILE.len()..*end)?)?;

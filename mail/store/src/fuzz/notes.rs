@@ -32,7 +32,8 @@ pub fn notes(data: &[u8]) {
 /// Uses `list` to purge an adopted mdbox with three messages, of which only the first is live. Returns the
 /// bytes freed.
 pub fn expunged(list: &[u8]) -> Result<u64> {
-    let (fs, root) = (volume_with("mdbox.roost/expunged", list), Path::new(HOME).join("mdbox"));
+    let fs = volume_with("mdbox.roost/expunged", list);
+    let root = Path::new(HOME).join("mdbox");
     for (name, texts) in [("storage/m.1", &["stays", "left"][..]), ("storage/m.2", &["alone"])] {
         let record =
             |text: &&str| format!("\x01\x02N          {:016X}\n{text}\n\x01\x03\nG{text}\n\n", text.len());
@@ -64,7 +65,9 @@ fn location(note: &[u8]) -> Result<()> {
 }
 
 fn claim(claim: &[u8]) -> Result<()> {
-    let (fs, root, account) = (SimFs::new(1), "/var/mail/ada", AccountId::from_bytes([7; 16]));
+    let fs = SimFs::new(1);
+    let root = "/var/mail/ada";
+    let account = AccountId::from_bytes([7; 16]);
     fs.create_dir_all(&Path::new(root).join("cur"))?;
     put(&fs, &Path::new("/claims").join(blake3::hash(root.as_bytes()).to_hex().as_str()), claim);
     let configured =
@@ -79,7 +82,9 @@ fn claim(claim: &[u8]) -> Result<()> {
 }
 
 fn volume(mark: &[u8]) -> Result<()> {
-    let (fs, root, alternative) = (SimFs::new(1), Path::new("/mail"), Path::new("/alt"));
+    let fs = SimFs::new(1);
+    let root = Path::new("/mail");
+    let alternative = Path::new("/alt");
     put(&fs, &paths::alternative_used(root), mark);
     put(&fs, &paths::alternative_mark(alternative), mark);
     assert_eq!(altmove::recognise_volume(&fs, root, alternative, "a").is_ok(), mark == b"a");

@@ -127,7 +127,8 @@ impl Cache {
     /// Stores values with one write, and returns true if all were stored. A failure is harmless, because the
     /// values can be parsed again.
     pub fn put_all<'a>(&self, values: impl IntoIterator<Item = (EntryId, &'a [u8])>) -> bool {
-        let (mut records, mut is_all) = (Records::default(), true);
+        let mut records = Records::default();
+        let mut is_all = true;
         values.into_iter().for_each(|(entry, value)| is_all &= records.push(entry, value));
         if records.octets.is_empty() {
             return is_all;
@@ -166,7 +167,8 @@ impl Cache {
         let mut entries: Vec<_> = inner.at.iter().map(|(entry, at)| (*at, *entry)).collect();
         entries.sort_unstable();
         let path = self.path.with_extension("new");
-        let (mut new, mut records) = (Inner::begin(&*self.fs, &path, &self.magic)?, Records::default());
+        let mut new = Inner::begin(&*self.fs, &path, &self.magic)?;
+        let mut records = Records::default();
         for (at, entry) in entries {
             if let Some(value) = inner.get((entry, at)).and_then(|value| kept(entry, value)) {
                 records.push(entry, &value);
@@ -307,7 +309,8 @@ impl Inner {
             let Some(head) = chunk.get(within..within.saturating_add(ENTRY_BYTES)) else {
                 let want = CHUNK_BYTES.min(usize::try_from(length - self.end).unwrap_or(CHUNK_BYTES));
                 let Some(next) = self.read(self.end, want, BytesMut::new())? else { break };
-                (chunk, chunk_at) = (next, self.end);
+                chunk = next;
+                chunk_at = self.end;
                 continue;
             };
             let mut id = [0; 16];

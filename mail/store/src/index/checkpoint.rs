@@ -89,7 +89,8 @@ pub fn write(
     if !fs.exists(directory)? {
         fs.create_dir_all(directory)?;
     }
-    let (name, bytes) = (name(epoch, lsn), encode(new));
+    let name = name(epoch, lsn);
+    let bytes = encode(new);
     let paths = [Some(directory.join(&name)), new.bears.then(|| mirror_path(directory, &name))];
     let mut made = Vec::new();
     let written = paths.iter().flatten().try_for_each(|path| {
@@ -273,7 +274,9 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
     if bytes.split_to(MAGIC.len()) != MAGIC[..] {
         return Err(corrupt("its magic number is wrong"));
     }
-    let (version, length, crc) = (bytes.get_u32_le(), bytes.get_u64_le(), bytes.get_u32_le());
+    let version = bytes.get_u32_le();
+    let length = bytes.get_u64_le();
+    let crc = bytes.get_u32_le();
     match version {
         VERSION_FULL | VERSION_INCREMENTAL => {}
         0 => return Err(corrupt("it has no version")),

@@ -104,8 +104,8 @@ impl SpillFile {
     }
 
     pub fn set_root(&self, root: Root, octets: &[u8]) -> Result<()> {
-        let (Extent { offset, length, checksum }, mut head) =
-            (self.append(octets)?, Vec::with_capacity(ROOT_BYTES));
+        let Extent { offset, length, checksum } = self.append(octets)?;
+        let mut head = Vec::with_capacity(ROOT_BYTES);
         head.put_u64_le(offset);
         head.put_u32_le(length);
         head.put_u32_le(checksum);
@@ -128,7 +128,8 @@ impl SpillFile {
         if offset.checked_add(length as u64)? > self.length() {
             return None;
         }
-        let (mut octets, mut filled) = (vec![0; length], 0);
+        let mut octets = vec![0; length];
+        let mut filled = 0;
         while filled < length {
             filled += self
                 .file

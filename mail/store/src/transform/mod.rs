@@ -59,8 +59,8 @@ impl Encoding {
         if let Some(recipient) = &self.public_key {
             let key = MessageKey::random();
             encoder.header = Header::write(&key, recipient).map_err(io::Error::other)?;
-            (encoder.overhead, encoder.encryptor) =
-                ((encoder.header.len() + TAG_BYTES) as u64, Some(Encryptor::new(key)));
+            encoder.overhead = (encoder.header.len() + TAG_BYTES) as u64;
+            encoder.encryptor = Some(Encryptor::new(key));
         }
         Ok(encoder)
     }
@@ -86,7 +86,8 @@ impl Encoding {
 
     fn stream(&self, body: &Body, mut write: impl FnMut(&[u8], u64) -> Result<()>) -> Result<u64> {
         let failed = |error| Error::new("copy the message in", body.file().path(), error);
-        let (size, mut written) = (body.size()?, 0);
+        let size = body.size()?;
+        let mut written = 0;
         let mut encoder = self.encoder(Some(size)).map_err(failed)?;
         loop {
             let piece = body.read_stored(encoder.consumed, COPY_BYTES)?;

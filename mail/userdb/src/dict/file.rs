@@ -41,8 +41,8 @@ impl Dict for FileDict {
         all.extend(pairs.iter().cloned());
         let text: String =
             all.iter().map(|(key, value)| format!("{}\n{}\n", escape(key), escape(value))).collect();
-        let (directory, name) =
-            (path.with_file_name("."), path.file_name().unwrap_or_default().to_string_lossy());
+        let directory = path.with_file_name(".");
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
         nfs_compat::publish(&DiskFs::new(), &directory, &name, text.as_bytes()).map_err(unavailable)
     }
 }

@@ -22,8 +22,10 @@ pub fn redis_url<'a>(
 ) -> Result<(String, String), SettingsError> {
     let mut arguments: BTreeMap<_, _> = arguments.filter(|(key, _)| !key.contains("timeout")).collect();
     let mut take = |key, default| arguments.remove(key).unwrap_or(default);
-    let (host, port, db, prefix) =
-        (take("host", "127.0.0.1"), take("port", "6379"), take("db", "0"), take("prefix", ""));
+    let host = take("host", "127.0.0.1");
+    let port = take("port", "6379");
+    let db = take("db", "0");
+    let prefix = take("prefix", "");
     let password = utf8_percent_encode(take("password", ""), NON_ALPHANUMERIC).to_string();
     let url = match (take("path", ""), password.is_empty()) {
         ("", true) => format!("redis://{host}:{port}/{db}"),

@@ -57,7 +57,8 @@ impl LdapUsers {
         let anyone = Lookup::internal(
             UserName::parse("user@domain", None).map_err(|error| SettingsError::invalid("base", error))?,
         );
-        let (pass_filter, user_filter) = (settings.take("pass_filter"), settings.take("user_filter"));
+        let pass_filter = settings.take("pass_filter");
+        let user_filter = settings.take("user_filter");
         let iterate_filter = settings.take("iterate_filter");
         let mut search = |key, filter: Option<&String>, attributes_key, default| {
             let filter = template(key, &without_spaces(filter.map_or(POSIX_FILTER, String::as_str)))?;
@@ -124,8 +125,8 @@ impl LdapUsers {
         if is_paged {
             adapters.push(Box::new(PagedResults::new(PAGE_ENTRIES)));
         }
-        let (ldap, base) =
-            (ldap.with_search_options(SearchOptions::new().deref(self.deref)), dn(&self.base, lookup));
+        let ldap = ldap.with_search_options(SearchOptions::new().deref(self.deref));
+        let base = dn(&self.base, lookup);
         let mut stream = ldap
             .streaming_search_with(adapters, &base, self.scope, &filter, search.attributes.names())
             .await?;

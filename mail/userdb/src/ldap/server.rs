@@ -30,7 +30,8 @@ impl LdapServer {
             return Err(SettingsError::Missing("uris"));
         }
         settings.choice("sasl_bind", &[("no", ())])?;
-        let (dn, password) = (settings.take("dn"), settings.take("dnpass"));
+        let dn = settings.take("dn");
+        let password = settings.take("dnpass");
         let credentials = match dn {
             // Without its password the bind would be anonymous, and hidden users would seem not to exist.
             Some(dn) => Some((dn, password.ok_or(SettingsError::Missing("dnpass"))?)),

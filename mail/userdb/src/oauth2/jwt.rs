@@ -73,8 +73,9 @@ impl SigningKeys {
         };
         let mut validation = Validation::new(header.alg);
         // The caller checks the audience.
-        (validation.validate_aud, validation.validate_nbf, validation.leeway) =
-            (false, true, CLOCK_TOLERANCE_S);
+        validation.validate_aud = false;
+        validation.validate_nbf = true;
+        validation.leeway = CLOCK_TOLERANCE_S;
         let claims = keys
             .iter()
             .find_map(|key| jsonwebtoken::decode::<JsonObject>(token, key, &validation).ok())

@@ -65,7 +65,9 @@ fn mysql(hosts: &[String], mut parameters: Parameters<'_>) -> Vec<String> {
 
 /// Splits `key=value` pairs into the hosts and the other parameters. A value can be in single quotes.
 fn split<'a>(connect: &'a str, default_host: &str) -> Result<(Vec<String>, Parameters<'a>), SettingsError> {
-    let (mut hosts, mut parameters, mut rest) = (Vec::new(), Parameters::new(), connect.trim());
+    let mut hosts = Vec::new();
+    let mut parameters = Parameters::new();
+    let mut rest = connect.trim();
     while !rest.is_empty() {
         let pair = rest.split_once('=').filter(|(key, _)| !key.contains(char::is_whitespace));
         let (key, after) = pair.ok_or_else(|| {

@@ -119,9 +119,11 @@ fn equations(columns: &Columns<'_>, separator: &str) -> String {
 
 fn read_map(mut block: Block) -> Result<DictMap, SettingsError> {
     let mut required = |key| block.take(key).ok_or(SettingsError::Missing(key));
-    let (pattern, table, value_field) = (required("pattern")?, required("table")?, required("value_field")?);
-    let (username_field, fields) =
-        (block.take("username_field"), block.take_pairs("fields").into_iter().collect());
+    let pattern = required("pattern")?;
+    let table = required("table")?;
+    let value_field = required("value_field")?;
+    let username_field = block.take("username_field");
+    let fields = block.take_pairs("fields").into_iter().collect();
     // The server converts a literal to the type of its column.
     match block.settings.into_iter().find(|(key, value)| key != "value_type" || value == "hexblob") {
         Some((key, _)) => Err(SettingsError::Unsupported(key)),

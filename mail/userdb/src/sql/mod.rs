@@ -83,7 +83,8 @@ impl SqlUsers {
             let parsed = settings.take(key).map(|text| SqlQuery::parse(&text, dialect));
             parsed.transpose().map_err(|error| SettingsError::invalid(key, error))
         };
-        let (password_query, user_query) = (query("password_query")?, query("user_query")?);
+        let password_query = query("password_query")?;
+        let user_query = query("user_query")?;
         if user_query.as_ref().is_some_and(SqlQuery::uses_password) {
             return Err(SettingsError::invalid(
                 "user_query",

@@ -34,7 +34,8 @@ pub(super) struct SqlQuery {
 
 impl SqlQuery {
     pub(super) fn parse(mut text: &str, dialect: Dialect) -> Result<Self, QueryError> {
-        let (mut pieces, mut code) = (Vec::new(), String::new());
+        let mut pieces = Vec::new();
+        let mut code = String::new();
         while let Some(first) = text.chars().next() {
             if let Some(rest) = after_comment(text, dialect)? {
                 code.push(' ');

@@ -76,7 +76,8 @@ impl NfsClient {
     /// Resolves a name through the host's caches.
     pub fn look_up(&self, at: NameInDir<'_>) -> Result<Attributes> {
         let mut host = self.host();
-        let (name, missing) = (at.name.to_owned(), || Error::new("look up", at.path, Errno::ENOENT.into()));
+        let name = at.name.to_owned();
+        let missing = || Error::new("look up", at.path, Errno::ENOENT.into());
         let file = self.lookup(&mut host, at.directory, &name, at.path)?.ok_or_else(missing)?;
         let found = match self.attributes(&mut host, file, at.path) {
             // Another host removed the file, and the name may now refer to a different one.
@@ -234,7 +235,8 @@ impl NfsClient {
             Ok(())
         })?;
         *host.opens.entry(inode).or_default() += 1;
-        let (client, path) = (self.clone(), path.to_owned());
+        let client = self.clone();
+        let path = path.to_owned();
         Ok(OpenFile { client, path, inode, boot: host.boot, has_written: AtomicBool::new(false) })
     }
 

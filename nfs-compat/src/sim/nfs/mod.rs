@@ -350,7 +350,8 @@ impl NfsClient {
         if dirty.is_empty() {
             return Ok(());
         }
-        let (bytes, under) = (pages.bytes.clone(), pages.under);
+        let bytes = pages.bytes.clone();
+        let under = pages.under;
         let flushed = self.rpc(host, Operation::Sync, path, |world| {
             let before = self.server_attributes(world, inode)?.stamp;
             for range in dirty {

@@ -73,7 +73,8 @@ impl Quotas {
     /// for use.
     pub fn apply(&self, account: &Account, user: &str, fields: &BTreeMap<String, String>) {
         let legacy = account.snapshot().and_then(|snapshot| snapshot.metadata.legacy.quota());
-        let (own, (quota, errors)) = (&account.quota, self.resolve(fields, legacy));
+        let own = &account.quota;
+        let (quota, errors) = self.resolve(fields, legacy);
         if *own.limits.current() != quota {
             own.limits.set(quota);
             account.report_usage();
@@ -93,9 +94,11 @@ impl Quotas {
         fields: &BTreeMap<String, String>,
         legacy: Option<MaildirQuota>,
     ) -> (Quota, Vec<String>) {
-        let (mut quota, mut errors) = (self.all.clone(), Vec::new());
+        let mut quota = self.all.clone();
+        let mut errors = Vec::new();
         if let Some(legacy) = legacy.filter(|_| !quota.is_limited()) {
-            (quota.bytes, quota.messages) = (limit(legacy.bytes), limit(legacy.messages));
+            quota.bytes = limit(legacy.bytes);
+            quota.messages = limit(legacy.messages);
         }
         let mut shares: BTreeMap<MailboxName, Vec<Limit>> = BTreeMap::new();
         for (key, text) in quota_fields(fields, &self.rules) {

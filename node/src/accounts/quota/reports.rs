@@ -97,8 +97,9 @@ impl Account {
                 below = warning.below,
                 "quota warning"
             );
-            let (programs, command, user) =
-                (Arc::clone(&reports.programs), warning.command.clone(), self.dict_user());
+            let programs = Arc::clone(&reports.programs);
+            let command = warning.command.clone();
+            let user = self.dict_user();
             reports.runtime.spawn(async move { programs.run_configured(&command, &user, b"").await });
         }
     }

@@ -124,7 +124,8 @@ impl AclMailbox {
 
     /// The mailbox's ACL entries, by identifier.
     fn entries(&self) -> Result<BTreeMap<AclSubject, EntryRights>, Failure> {
-        let (mailbox, snapshot) = (self.mailbox()?, self.one.snapshot()?);
+        let mailbox = self.mailbox()?;
+        let snapshot = self.one.snapshot()?;
         let mut entries: BTreeMap<AclSubject, EntryRights> = BTreeMap::new();
         for (identifier, rights) in snapshot.access.get(mailbox).into_iter().flat_map(|list| list.iter()) {
             let Identifier { subject, is_negative } = Identifier::of_stored(identifier);

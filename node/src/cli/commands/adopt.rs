@@ -62,14 +62,17 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
         place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
     let home = place.home;
     let configured = configured.map_err(|error| Failure::usage(error.to_string()))?;
-    let (fs, path, place) = (Arc::clone(&context.running.fs), args.path.clone(), home.clone());
+    let fs = Arc::clone(&context.running.fs);
+    let path = args.path.clone();
+    let place = home.clone();
     let read = services.threads.run_command(move || inspect_store(&*fs, &place, &path, configured)).await?;
     let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
     let Some(kind) = kind else { return mbox(context, args, &store).await };
     if !args.dry_run && !is_served {
         if !is_in_place {
             let to = home.join(name(kind));
-            let (from, to) = (args.path.display(), to.display());
+            let from = args.path.display();
+            let to = to.display();
             let message = format!(
                 "{from} is not in the account's home: move it to {to} and adopt it there, or name it in mail.location"
             );
@@ -89,7 +92,8 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
 /// Performs a dry run without a server. The user database is not consulted: the store or its parent directory
 /// is assumed to be the home.
 pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exit, Failure> {
-    let (fs, path) = (DiskFs::new(), PathBuf::from(absolute_argument(&args.path)?));
+    let fs = DiskFs::new();
+    let path = PathBuf::from(absolute_argument(&args.path)?);
     let home = if fs.exists(&Home::journal_in(&path)).unwrap_or(false) {
         &path
     } else {
@@ -131,7 +135,8 @@ fn describe(
 
 /// Opens the account, which adopts the store, and reports progress.
 async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -> Result<(), Failure> {
-    let (account, user) = (context.running.services.unopened(&record).await, record.user.as_str());
+    let account = context.running.services.unopened(&record).await;
+    let user = record.user.as_str();
     let account = account.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
     let mut opening = pin!(open(context, record, false));
     loop {

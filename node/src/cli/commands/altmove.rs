@@ -63,7 +63,8 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
             ))
         })
     });
-    let (before, many) = (before.transpose()?, chosen.many);
+    let before = before.transpose()?;
+    let many = chosen.many;
     let turn = |record: UserRecord| {
         async move {
             let user = record.user.as_str().to_owned();
@@ -98,15 +99,17 @@ async fn move_direction(
     before: Option<i64>,
 ) -> Result<AltMoveDirection, Failure> {
     let Some(before_unix_s) = before else { return Ok(AltMoveDirection::Back) };
-    let (config, services) = (&context.running.config, &context.running.services);
+    let config = &context.running.config;
+    let services = &context.running.services;
     // Stores record this path, so it must not depend on the working directory.
     let Some(Ok(alternative)) = config.mail.alternative_volume().map(std::path::absolute) else {
         return Err(Failure::new(Exit::Config, "there is no alternative storage: set mail.alternative"));
     };
     let home = services.homes.home_below(&alternative, record);
     let home = home.map_err(|error| Failure::usage(error.to_string()))?;
-    let (fs, root, site) =
-        (Arc::clone(&context.running.fs), config.mail.root.clone(), config.cluster.site.clone());
+    let fs = Arc::clone(&context.running.fs);
+    let root = config.mail.root.clone();
+    let site = config.cluster.site.clone();
     let recognise = move || recognise_volume(&*fs, &root, &alternative, &site);
     services.threads.run_command(recognise).await?.map_err(failed)?;
     Ok(AltMoveDirection::Out { home, before_unix_s })

@@ -87,7 +87,8 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure>
 }
 
 pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> {
-    let (json, file) = (globals.json, args.file.clone().unwrap_or_else(|| globals.config_file()));
+    let json = globals.json;
+    let file = args.file.clone().unwrap_or_else(|| globals.config_file());
     let config = if args.defaults { Ok(Config::default()) } else { load_config(&file) };
     let config = config.map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
     let text = config::show(&config, args.defaults);

@@ -41,12 +41,14 @@ pub(crate) struct DoctorArgs {
 type VisibilityDelays = Vec<(&'static str, Option<Duration>)>;
 
 pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Exit, Failure> {
-    let (fs, as_json) = (DiskFs::new(), globals.json);
+    let fs = DiskFs::new();
+    let as_json = globals.json;
     let name = format!("{:016x}", rand::rng().random::<u64>());
     let mut report = startup_check::run_probe(&fs, &args.path, &name, true);
     descriptors::raise_limit();
     let config = crate::server::load_config(&globals.config_file()).unwrap_or_default();
-    let (limits, sandbox) = (&config.limits, crate::sandbox::Confinement::of(&config));
+    let limits = &config.limits;
+    let sandbox = crate::sandbox::Confinement::of(&config);
     if let Some((what, change)) = descriptors::FileLimit::current().shortage(limits.connections) {
         report.add(nfs_compat::probe::Finding::new(
             nfs_compat::probe::Severity::Warn,

@@ -235,7 +235,8 @@ async fn with_site(
         replicator.guarded_removals(&one.account.replica(), site, false).await.map_err(unreachable)?;
     if let Some(yes) = may_remove_many {
         replicator.retry(&one.account.replica());
-        let (total, mut moved) = (level.missing(), time::now());
+        let total = level.missing();
+        let mut moved = time::now();
         while level.missing() > 0 {
             blocked =
                 replicator.guarded_removals(&one.account.replica(), site, yes).await.map_err(unreachable)?;
@@ -411,7 +412,8 @@ fn job(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Resu
         SourceAddress::Imap(server) => SourceSpec::Server(source_endpoint(source, server)?),
         SourceAddress::Path(path) => SourceSpec::Store { path, throttle: throttle(source) },
     };
-    let (only, skipped) = (source.only.clone(), source.skipped.clone());
+    let only = source.only.clone();
+    let skipped = source.skipped.clone();
     Ok(SyncJob { mode, restore, is_dry, may_remove_many, origin, label, only, skipped })
 }
 

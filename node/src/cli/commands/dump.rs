@@ -36,7 +36,8 @@ impl DumpArgs {
 pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, Failure> {
     let words: Vec<String> = args.user.iter().cloned().collect();
     let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
-    let (many, total) = (chosen.many, chosen.users.len() as u64);
+    let many = chosen.many;
+    let total = chosen.users.len() as u64;
     let mut exit = Exit::Ok;
     let mut separator = "{";
     for (done, record) in chosen.users.into_iter().enumerate() {
@@ -47,7 +48,8 @@ pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, Fail
         };
         let dumped = match opened.await {
             Ok((one, guids)) => {
-                let (snapshot, reader) = (one.snapshot()?, one.reader()?);
+                let snapshot = one.snapshot()?;
+                let reader = one.reader()?;
                 let format = UidlFormat::read(&context.running.config.quirks.pop3_uidl_format);
                 let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, &guids, &format));
                 let text = context.running.services.threads.run_command(task).await?;

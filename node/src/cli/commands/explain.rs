@@ -70,7 +70,8 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
         directory.display(),
     );
     if let Some(snapshot) = &snapshot {
-        let (messages, mailboxes) = (snapshot.messages, snapshot.mailboxes.len());
+        let messages = snapshot.messages;
+        let mailboxes = snapshot.mailboxes.len();
         text.push_str(&format!(
             "records {}\nmessages {messages} in {mailboxes} mailboxes, {} bytes\n",
             snapshot.lsn, snapshot.used_bytes
@@ -83,7 +84,8 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
         text.push_str(&format!("draining to node {to}\n"));
     }
     for takeover in &takeovers {
-        let (when, ms) = (format::text(takeover.unix_s), takeover.took.as_millis());
+        let when = format::text(takeover.unix_s);
+        let ms = takeover.took.as_millis();
         text.push_str(&format!("taken over {when} under epoch {} in {ms} ms\n", takeover.epoch));
     }
     for (name, bytes) in &files {

@@ -80,7 +80,9 @@ fn text(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
         let hidden = if tag.hidden { ", hidden by a deletion of the mailbox" } else { "" };
         let least =
             tag.least_uid.map_or_else(String::new, |least| format!(", shown from UID {least} on only"));
-        let (when, by, dot) = (format_stamp(tag.stamp), site(tag.dot.rid().site()), tag.dot);
+        let when = format_stamp(tag.stamp);
+        let by = site(tag.dot.rid().site());
+        let dot = tag.dot;
         lines.push(format!("placed in {name} {when} by site {by}, operation {dot}: {uid}{hidden}{least}"));
     }
     for (tag, by) in &state.removed {

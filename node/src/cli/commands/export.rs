@@ -65,8 +65,10 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Fa
         };
         found[1] = search_in(&one, mailboxes.into_iter().collect(), &query).await?;
     }
-    let (fs, reader, to, out) =
-        (Arc::clone(&context.running.fs), one.reader()?, args.to.clone(), context.out.blocking());
+    let fs = Arc::clone(&context.running.fs);
+    let reader = one.reader()?;
+    let to = args.to.clone();
+    let out = context.out.blocking();
     let (messages, missing) = context
         .running
         .services
@@ -111,7 +113,9 @@ fn export(
         ));
     }
     let total: u64 = found.iter().flatten().map(|mailbox| mailbox.messages.len() as u64).sum();
-    let (mut manifest, mut sums, mut written) = (String::new(), String::new(), 0);
+    let mut manifest = String::new();
+    let mut sums = String::new();
+    let mut written = 0;
     for (mailbox, is_retained) in found
         .iter()
         .zip([false, true])
@@ -154,7 +158,8 @@ fn write_message(
     if store::format::examine(&body, 0)?.content != message.content.id() {
         return Ok(None);
     }
-    let (file, mut hash) = (fs.create(path)?, Sha256::new());
+    let file = fs.create(path)?;
+    let mut hash = Sha256::new();
     for offset in (0..message.wire_size).step_by(COPY_BYTES) {
         let piece = body.read_wire(offset, COPY_BYTES)?;
         hash.update(&piece);

@@ -67,7 +67,8 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
     }
     let typed = ParsedQuery::parse(query, time::unix_s())?;
     for_each_account(context, chosen, |one| {
-        let (typed, flags) = (typed.clone(), flags.clone());
+        let typed = typed.clone();
+        let flags = flags.clone();
         async move { change(&one, &typed, edit, &flags).await }.boxed()
     })
     .await

@@ -56,7 +56,8 @@ pub(crate) async fn run(context: &Context, command: &HoldCommand) -> Result<Exit
 }
 
 async fn change(context: &Context, user: &str, reason: Option<&str>) -> Result<Exit, Failure> {
-    let (services, fs) = (&context.running.services, Arc::clone(&context.running.fs));
+    let services = &context.running.services;
+    let fs = Arc::clone(&context.running.fs);
     let _no_deletion = services.registry.changing.lock().await;
     let one = open(context, find_even_if_removed(&context.running, user).await?, false).await?;
     let value =
@@ -72,7 +73,8 @@ async fn change(context: &Context, user: &str, reason: Option<&str>) -> Result<E
         let file = one.account.hold_file();
         services.threads.run_command(move || drop(fs.unlink(&file))).await?;
     }
-    let (user, action) = (one.name(), if reason.is_some() { "set" } else { "released" });
+    let user = one.name();
+    let action = if reason.is_some() { "set" } else { "released" };
     tracing::info!(target: AUDIT, user, reason, "legal hold {action}");
     context
         .respond(
@@ -83,8 +85,8 @@ async fn change(context: &Context, user: &str, reason: Option<&str>) -> Result<E
 }
 
 async fn list(context: &Context) -> Result<Exit, Failure> {
-    let (fs, directory) =
-        (Arc::clone(&context.running.fs), store::paths::holds(&context.running.config.mail.root));
+    let fs = Arc::clone(&context.running.fs);
+    let directory = store::paths::holds(&context.running.config.mail.root);
     let read = move || {
         list_notes(&*fs, &directory)?
             .iter()

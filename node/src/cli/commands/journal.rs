@@ -83,8 +83,10 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Fai
         let incarnation = from.incarnation.unwrap_or_else(|| running.locking.incarnation());
         (Epoch::new(incarnation, from.counter), from.lsn)
     });
-    let (fs, account) = (Arc::clone(&running.fs), account_id(&record.account));
-    let (out, json) = (context.out.blocking(), context.json);
+    let fs = Arc::clone(&running.fs);
+    let account = account_id(&record.account);
+    let out = context.out.blocking();
+    let json = context.json;
     running.services.threads.run_command(move || print(&*fs, home, account, from, &out, json)).await?
 }
 
@@ -103,7 +105,9 @@ fn print(
         Err(_) if !fs.exists(&directory)? => None,
         show => Some(show.map_err(damaged)?),
     };
-    let (mut exit, mut text, mut lines) = (Exit::Ok, String::new(), 0);
+    let mut exit = Exit::Ok;
+    let mut text = String::new();
+    let mut lines = 0;
     let mut separator = "[";
     for shown in show.into_iter().flatten() {
         let shown = shown.map_err(damaged)?;

@@ -62,7 +62,8 @@ pub(crate) async fn run(context: &Context, args: &KickArgs) -> Result<Exit, Fail
 /// A proxied session exists on two nodes, and either end may close first. Both ends return the ID from the
 /// client's node, so that the session is counted once.
 async fn kick_local(context: &Context, args: &KickArgs) -> BTreeSet<String> {
-    let (live, me) = (&context.running.services.sessions, context.running.config.node.id);
+    let live = &context.running.services.sessions;
+    let me = context.running.config.node.id;
     let sessions = live.list();
     let mut users = BTreeSet::new();
     if args.user.contains(['*', '?']) {

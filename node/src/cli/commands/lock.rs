@@ -42,8 +42,8 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Fai
 async fn show_bucket(context: &Context, bucket: Bucket, account: Option<AccountId>) -> Result<Exit, Failure> {
     let running = &context.running;
     let status = running.locking.bucket(bucket);
-    let (mut text, mut value) =
-        (format!("bucket {bucket} {}\n", status_text(running, &status)), value(running, &status));
+    let mut text = format!("bucket {bucket} {}\n", status_text(running, &status));
+    let mut value = value(running, &status);
     value["bucket"] = json!(bucket);
     if let Some(account) = account {
         let witness = witness(running, account).await?;
@@ -66,7 +66,8 @@ async fn show_all(context: &Context) -> Result<Exit, Failure> {
         }
     }
     runs.retain(|(_, _, status)| status.epoch.is_some());
-    let (mut text, mut values) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut values = Vec::new();
     for (first, last, status) in &runs {
         let buckets =
             if first == last { format!("bucket {first}") } else { format!("buckets {first} to {last}") };

@@ -143,7 +143,8 @@ async fn selected_users(context: &Context, args: &UserAndOperands) -> Result<Sel
 
 async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
     let chosen = selected_users(context, &args.words).await?;
-    let (patterns, subscribed) = (chosen.rest.clone(), args.subscribed);
+    let patterns = chosen.rest.clone();
+    let subscribed = args.subscribed;
     for_each_account(context, chosen, |one| {
         let patterns = patterns.clone();
         async move {
@@ -183,7 +184,8 @@ async fn status(context: &Context, args: &UserAndOperands) -> Result<Exit, Failu
     }
     let patterns = chosen.rest.clone();
     for_each_account(context, chosen, |one| {
-        let (patterns, items) = (patterns.clone(), items.clone());
+        let patterns = patterns.clone();
+        let items = items.clone();
         async move { status_of(&one, &patterns, &items) }.boxed()
     })
     .await
@@ -199,7 +201,8 @@ fn status_of(one: &SelectedAccount, patterns: &[String], items: &[String]) -> Re
             return Err(Failure::no_mailbox(pattern));
         }
     }
-    let (mut text, mut value) = (String::new(), Map::new());
+    let mut text = String::new();
+    let mut value = Map::new();
     for (name, entry) in snapshot.mailboxes.iter().filter(|(name, _)| matches_patterns(patterns, name)) {
         let Some(view) = &entry.view else { continue };
         let values: Map<String, Value> =
@@ -287,7 +290,8 @@ async fn rename(context: &Context, args: &UserAndOperands) -> Result<Exit, Failu
         return Err(Failure::usage("specify the OLD and NEW mailbox names"));
     };
     for_each_account(context, chosen, |one| {
-        let (from, to) = (from.clone(), to.clone());
+        let from = from.clone();
+        let to = to.clone();
         async move {
             one.account.request(Request::Rename { from: from.clone(), to: to.clone() }).await?;
             let text = one.line(&format!("{from} is {to} now"));

@@ -48,7 +48,8 @@ pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Fail
     let to = MailboxName::new(mailbox).map_err(|error| Failure::usage(format!("{mailbox}: {error}")))?;
     let typed = ParsedQuery::parse(query, time::unix_s())?;
     for_each_account(context, chosen, |one| {
-        let (typed, to) = (typed.clone(), to.clone());
+        let typed = typed.clone();
+        let to = to.clone();
         async move { relocate(&one, &typed, &to).await }.boxed()
     })
     .await

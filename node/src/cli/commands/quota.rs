@@ -65,10 +65,8 @@ fn usage_report(one: &SelectedAccount) -> Result<UserOutput, Failure> {
     let snapshot = one.snapshot()?;
     let quota = snapshot.quota.current();
     let QuotaAmount { bytes, messages } = quota.used(&snapshot);
-    let (storage, count) = (
-        ResourceUsage { used: bytes, limit: quota.bytes },
-        ResourceUsage { used: messages, limit: quota.messages },
-    );
+    let storage = ResourceUsage { used: bytes, limit: quota.bytes };
+    let count = ResourceUsage { used: messages, limit: quota.messages };
     let text = one.line(&storage.text("storage", " bytes")) + &one.line(&count.text("messages", ""));
     Ok(UserOutput { text, value: json!({ "storage": storage.json(), "messages": count.json() }) })
 }

@@ -68,7 +68,8 @@ impl ReleaseArgs {
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
     pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
-        let (format, dir) = (self.format(), absolute_argument(&self.dir)?);
+        let format = self.format();
+        let dir = absolute_argument(&self.dir)?;
         Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
     }
 
@@ -87,13 +88,16 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         return Err(Failure::usage(message));
     }
     let one = open(context, record.clone(), false).await?;
-    let (snapshot, reader) = (one.snapshot()?, one.reader()?);
+    let snapshot = one.snapshot()?;
+    let reader = one.reader()?;
     if snapshot.pending_uids > 0 {
         let message =
             format!("{} messages are still waiting for their UIDs from another site", snapshot.pending_uids);
         return Err(Failure::try_again(message));
     }
-    let (fs, root, to) = (Arc::clone(&context.running.fs), args.dir.clone(), args.to.into());
+    let fs = Arc::clone(&context.running.fs);
+    let root = args.dir.clone();
+    let to = args.to.into();
     let account = Arc::clone(&one.account);
     let guids = legacy_guids(context, &record).await?;
     let all = ReleaseSource {
@@ -151,7 +155,8 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
     if left_out.lost.is_empty() {
         return Ok(said);
     }
-    let (count, mut lost) = (left_out.lost.len(), left_out.lost);
+    let count = left_out.lost.len();
+    let mut lost = left_out.lost;
     if count > LISTED_MAX {
         lost.truncate(LISTED_MAX);
         lost.push("and more: --json lists them all".to_owned());
@@ -165,7 +170,8 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
 
 /// Reads the GUIDs that the legacy server gave to the user's messages. The account must be open.
 pub(crate) async fn legacy_guids(context: &Context, record: &UserRecord) -> Result<Guids, Failure> {
-    let (services, fs) = (&context.running.services, Arc::clone(&context.running.fs));
+    let services = &context.running.services;
+    let fs = Arc::clone(&context.running.fs);
     let home = services.homes.home(record).map_err(|error| Failure::usage(error.to_string()))?;
     let guids = services.threads.run_command(move || Guids::read(&*fs, &home)).await?;
     guids.map_err(|error| Failure::new(Exit::Disk, error.to_string()))
@@ -250,7 +256,9 @@ fn write_contents(
     all: &ReleaseSource,
     out: &BlockingOutput,
 ) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
-    let (mut left_out, mut done, mut used) = (SkippedMessages::default(), 0, (0, 0));
+    let mut left_out = SkippedMessages::default();
+    let mut done = 0;
+    let mut used = (0, 0);
     let snapshot = &all.snapshot;
     for (name, view) in views(snapshot) {
         let orders = snapshot.metadata.legacy.pop3_orders(view);
@@ -258,7 +266,8 @@ fn write_contents(
         for message in view.iter() {
             match all.open(view.id, &message) {
                 Ok(Some(body)) => {
-                    let (guid, order) = (all.guids.of(message.message), orders.get(&message.uid).copied());
+                    let guid = all.guids.of(message.message);
+                    let order = orders.get(&message.uid).copied();
                     mailbox.push(&export_message(&message, &guid, order), &body)?;
                     used = (used.0 + message.size, used.1 + 1);
                 }

@@ -89,7 +89,8 @@ async fn collect_status(context: &Context, user: Option<&str>) -> Result<(Vec<(u
     if let Some(user) = user {
         words.extend(["--", user]);
     }
-    let (mut nodes, mut is_complete) = (vec![(running.config.node.id, here)], true);
+    let mut nodes = vec![(running.config.node.id, here)];
+    let mut is_complete = true;
     for NodeReply { node, result } in forward::query_other_nodes(context, &words).await {
         match result {
             Ok(theirs) => nodes.push((node, theirs)),
@@ -109,7 +110,9 @@ fn status_text(nodes: &[(u8, Value)], user: Option<&str>, is_complete: bool) -> 
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let lag = |value: &Value| format!("{:.1} s", value["lag_seconds"].as_f64().unwrap_or(0.0));
     let changes = |value: &Value| value["changes"].as_u64().map_or_else(|| "?".to_owned(), |n| n.to_string());
-    let (mut sites, mut levels, mut accounts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut sites = Vec::new();
+    let mut levels = Vec::new();
+    let mut accounts = Vec::new();
     for (node, site) in
         nodes.iter().flat_map(|(node, all)| all.as_array().into_iter().flatten().map(move |s| (node, s)))
     {
@@ -207,7 +210,8 @@ fn has_checked_all(site: &Value) -> bool {
 /// Promotes or demotes this site, at all its nodes at once.
 pub(crate) async fn set_role(context: &Context, args: &RoleArgs, promote: bool) -> Result<Exit, Failure> {
     let running = &context.running;
-    let (own, standby) = (&running.config.cluster.site, Arc::clone(&running.services.standby));
+    let own = &running.config.cluster.site;
+    let standby = Arc::clone(&running.services.standby);
     if args.site != *own {
         let message = format!("this node belongs to site {own}: run this at a node of site {}", args.site);
         return Err(Failure::usage(message));
@@ -323,7 +327,8 @@ impl PeerSiteSummary {
 
 /// Pauses or resumes replication with a peer on all nodes of this site.
 pub(crate) async fn pause(context: &Context, args: &SiteArgs, pause: bool) -> Result<Exit, Failure> {
-    let (replicator, site) = (Arc::clone(&context.running.replicator), args.site.clone());
+    let replicator = Arc::clone(&context.running.replicator);
+    let site = args.site.clone();
     let known = context.running.services.threads.run_command(move || replicator.pause(&site, pause)).await?;
     if !known.map_err(Failure::try_again)? {
         let message = format!("there is no site {} among [[replication.site]]", args.site);

@@ -50,9 +50,11 @@ pub(crate) async fn run(context: &Context, args: &SearchArgs) -> Result<Exit, Fa
         for mailbox in &found {
             let mut text = String::new();
             for message in &mailbox.messages {
-                let (guid, uid) = (mailbox.view.id.to_string(), message.uid.get());
+                let guid = mailbox.view.id.to_string();
+                let uid = message.uid.get();
                 if context.json {
-                    let (user, name) = (one.name(), mailbox.name.as_str());
+                    let user = one.name();
+                    let name = mailbox.name.as_str();
                     let value = json!({ "user": user, "mailbox": name, "mailbox-guid": guid, "uid": uid });
                     text.push_str(&format!("{separator}\n  {value}"));
                     separator = ",";

@@ -48,7 +48,8 @@ pub(crate) async fn run(context: &Context, chosen: SelectedUsers) -> Result<Exit
     };
     let new = parse_names(&words[1..])?.pop();
     for_each_account(context, chosen, |one| {
-        let (wanted, new) = (wanted.clone(), new.clone());
+        let wanted = wanted.clone();
+        let new = new.clone();
         async move {
             let is_it =
                 |held: &RetainedMailbox| held.name.as_str() == wanted || held.mailbox.to_string() == wanted;

@@ -41,7 +41,8 @@ pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, 
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
     let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
     for_each_account(context, chosen, |one| {
-        let (typed, into) = (typed.clone(), into.clone());
+        let typed = typed.clone();
+        let into = into.clone();
         async move { restore_messages(context, &one, &typed, into).await }.boxed()
     })
     .await

@@ -101,7 +101,8 @@ pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Fa
 type VerifyStateFile = fn(&Home) -> PathBuf;
 
 async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Result<Vec<u8>, Failure> {
-    let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
+    let fs = Arc::clone(&context.running.fs);
+    let home = home.to_owned();
     let read = move || match fs.read(&note(&Home::recognise(&*fs, &home)?), STATE_BYTES_MAX) {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
         text => text,
@@ -117,7 +118,8 @@ async fn write_state(
     note: VerifyStateFile,
     text: Option<String>,
 ) -> Result<(), Failure> {
-    let (fs, home) = (Arc::clone(&context.running.fs), home.to_owned());
+    let fs = Arc::clone(&context.running.fs);
+    let home = home.to_owned();
     let write = move || -> nfs_compat::Result<()> {
         let file = note(&Home::recognise(&*fs, &home)?);
         let Some(text) = text else { return fs.unlink(&file) };
@@ -233,7 +235,8 @@ async fn fetch_again(one: &SelectedAccount, problems: &[Problem]) -> Result<(), 
         tokio::time::sleep(POLL_INTERVAL).await;
         let now = count(missing_body_counts(one, Restore::Lost).await?);
         if now < left {
-            (left, until) = (now, time::now() + FETCH_TIMEOUT);
+            left = now;
+            until = time::now() + FETCH_TIMEOUT;
         }
     }
     Ok(())

@@ -117,7 +117,8 @@ async fn by_imap(address: &str, account: &Account, there: &str) -> Result<Vec<St
         client.command("c", "FETCH 1:* (UID RFC822.SIZE BODY.PEEK[HEADER.FIELDS (FROM SUBJECT)])").await?;
     client.command("d", "LOGOUT").await?;
     let mut lines = vec![format!("IMAP  {user} has in INBOX at site b:")];
-    let (mut facts, mut from) = (String::new(), String::new());
+    let mut facts = String::new();
+    let mut from = String::new();
     for line in fetched.lines() {
         if let Some((number, rest)) = line.strip_prefix("* ").and_then(|line| line.split_once(" FETCH (")) {
             facts = format!("{number}  {}", rest.split(" BODY[").next().unwrap_or_default());

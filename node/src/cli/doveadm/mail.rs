@@ -107,7 +107,8 @@ impl DoveadmCall {
         let (mut exit, mut replies) = self.for_users(&["sieve", "list"], &[])?;
         for (user, reply) in replies.as_object_mut().into_iter().flatten() {
             let (own, value) = run(user)?;
-            (exit, *reply) = (if exit == Exit::Ok { own } else { exit }, value);
+            exit = if exit == Exit::Ok { own } else { exit };
+            *reply = value;
         }
         Ok((exit, replies))
     }
@@ -203,10 +204,8 @@ fn has_in_each_branch(query: &ParsedQuery, mailbox: bool) -> bool {
 
 fn quota_rows(reply: &Value) -> Rows {
     let row = |(kind, key, unit): (&str, &str, u64)| {
-        let (used, limit) = (
-            reply[key]["used"].as_u64().unwrap_or(0).div_ceil(unit),
-            reply[key]["limit"].as_u64().map(|limit| limit / unit),
-        );
+        let used = reply[key]["used"].as_u64().unwrap_or(0).div_ceil(unit);
+        let limit = reply[key]["limit"].as_u64().map(|limit| limit / unit);
         let percent = limit.map_or(0, |limit| used * 100 / limit.max(1));
         vec![
             "User quota".to_owned(),

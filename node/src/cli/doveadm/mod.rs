@@ -64,8 +64,9 @@ pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, Failure>
 
 impl DoveadmCall {
     fn parse(words: Vec<String>, mut globals: Globals) -> Result<Self, Failure> {
-        let (mut words, mut options, mut operands) =
-            (VecDeque::from(words), BTreeMap::new(), Vec::<String>::new());
+        let mut words = VecDeque::from(words);
+        let mut options = BTreeMap::new();
+        let mut operands = Vec::<String>::new();
         while let Some(word) = words.pop_front() {
             // The letters that take a value, and the flags. Any other option could change a command's meaning.
             let (valued, flags) = match operands.iter().take(2).map(String::as_str).collect::<Vec<_>>()[..] {
@@ -126,7 +127,8 @@ impl DoveadmCall {
             .map(str::to_owned)
             .chain(operands.iter().cloned())
             .collect();
-        let (cli, mut output) = (Cli::from_arguments(&words)?, Vec::new());
+        let cli = Cli::from_arguments(&words)?;
+        let mut output = Vec::new();
         let words = std::iter::once("roost".to_owned()).chain(words).map(OsString::from).collect();
         let exit = client::run_to(&cli.command, &self.globals, words, &mut output)?;
         Ok((exit, serde_json::from_slice(&output).unwrap_or_default()))

@@ -203,7 +203,9 @@ impl Backend {
     /// Releases the local account because the session is moving to the new owner.
     pub fn detach(&mut self) {
         self.maildrop.take().into_iter().for_each(MaildropGuard::release_for_move);
-        (self.joined, self.open_body, self.share) = (None, None, None);
+        self.joined = None;
+        self.open_body = None;
+        self.share = None;
         self.shared_sessions = SharedSessionLinks::default();
     }
 
@@ -272,7 +274,8 @@ impl Backend {
             }
             BackendRequest::SaslResponse(response) => self.sasl_response(ticket, response),
             BackendRequest::SetClientAddress(remote) => {
-                (self.facts.forwarder, self.facts.remote) = (Some(self.facts.sender()), remote);
+                self.facts.forwarder = Some(self.facts.sender());
+                self.facts.remote = remote;
                 None
             }
             BackendRequest::SaslCancel => {
@@ -373,7 +376,8 @@ impl Backend {
     }
 
     fn sasl_start(&self, ticket: Ticket, mechanism: String, initial: Option<Vec<u8>>) -> BackendFuture {
-        let (auth, facts) = (Arc::clone(&self.services.auth), self.facts);
+        let auth = Arc::clone(&self.services.auth);
+        let facts = self.facts;
         Box::pin(async move {
             let begun = auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
             (ticket, BackendStep::Sasl(begun.map(Box::new)))
@@ -392,7 +396,8 @@ impl Backend {
     }
 
     fn login(&self, ticket: Ticket, user: Vec<u8>, password: Vec<u8>) -> BackendFuture {
-        let (auth, facts) = (Arc::clone(&self.services.auth), self.facts);
+        let auth = Arc::clone(&self.services.auth);
+        let facts = self.facts;
         Box::pin(async move {
             let user = String::from_utf8_lossy(&user).into_owned();
             let password = auth::Password::new(String::from_utf8_lossy(&password).into_owned());
@@ -475,8 +480,8 @@ impl Backend {
             self.cut = true;
             return ready(ticket, BackendReply::Account(reply_without_quorum(joined, &request)));
         }
-        let (account, services) =
-            (Arc::clone(&joined.account), self.is_owner_on_imap().then(|| Arc::clone(&self.services)));
+        let account = Arc::clone(&joined.account);
+        let services = self.is_owner_on_imap().then(|| Arc::clone(&self.services));
         self.services.shares.note_activity(account.id);
         let virtual_use = self.virtual_use_for(&request);
         Box::pin(async move {
@@ -562,7 +567,8 @@ impl Backend {
         if first.is_some() {
             self.gathering.clone_from(&first);
         }
-        let (services, session) = (Arc::clone(&self.services), self.session.clone());
+        let services = Arc::clone(&self.services);
+        let session = self.session.clone();
         Box::pin(async move {
             if let Some(gathering) = first {
                 gathering.dispatch(&services, &session).await;
@@ -592,7 +598,8 @@ impl Services {
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.
     async fn open_for_session(&self, record: &UserRecord) -> Result<LocatedAccount, LoginFailed> {
-        let (until, id) = (time::now() + OWNER_WAIT, account_id(&record.account));
+        let until = time::now() + OWNER_WAIT;
+        let id = account_id(&record.account);
         loop {
             self.departures.wait_for_handover(id.bucket()).await;
             match self.router.wait_for_owner(id, until).await.map_err(login_error)? {
@@ -617,7 +624,8 @@ impl Services {
             Ok(None) => return unavailable("the user no longer exists".into()),
             Err(error) => return unavailable(error.to_string()),
         };
-        let (account, until) = (account_id(&record.account), time::now() + OWNER_WAIT);
+        let account = account_id(&record.account);
+        let until = time::now() + OWNER_WAIT;
         loop {
             self.departures.wait_for_handover(account.bucket()).await;
             match self.router.proxy(account, &open).await {

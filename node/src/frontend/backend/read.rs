@@ -51,7 +51,8 @@ impl Backend {
         let user = self.guest.as_ref().map_or(&joined.user, |guest| &guest.user);
         let share =
             Arc::clone(self.share.get_or_insert_with(|| self.services.shares.join(user, joined.account.id)));
-        let (cost, work) = (cost_of(&read), self.prepare_read(ticket, read));
+        let cost = cost_of(&read);
+        let work = self.prepare_read(ticket, read);
         Box::pin(async move { share.run(cost, work).await })
     }
 
@@ -65,7 +66,8 @@ impl Backend {
         let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
         let reader =
             self.virtual_account().into_iter().fold(reader, |reader, account| account.virtual_reader(reader));
-        let (threads, share) = (Arc::clone(&self.services.threads), self.share.clone());
+        let threads = Arc::clone(&self.services.threads);
+        let share = self.share.clone();
         match read {
             Read::Narrow { view, query } => {
                 let account = self.joined.as_ref().map(|joined| Arc::clone(&joined.account));

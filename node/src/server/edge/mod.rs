@@ -44,9 +44,11 @@ pub(super) async fn serve(
     sockets: Sockets,
     mut hangup: Signal,
 ) -> Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let (fs, keys, name): (Arc<dyn Fs>, _, _) =
-        (Arc::new(DiskFs::new()), Arc::new(sockets.keys), options::node_name(&config));
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
+    let keys = Arc::new(sockets.keys);
+    let name = options::node_name(&config);
     let (acceptor, certificates) =
         tls::acceptor(&options::tls(&config, &name), Arc::clone(&fs), Arc::clone(&keys))
             .map_err(Misconfigured::of)?;

@@ -77,7 +77,9 @@ pub(super) fn follow(edge: &Arc<Edge>, tls: &NodeTls, members: &[config::Member]
 }
 
 async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
-    let (mut link, mut heard, mut is_logged) = (None, time::now(), false);
+    let mut link = None;
+    let mut heard = time::now();
+    let mut is_logged = false;
     for round in (0..POLLS_PER_MAP).cycle() {
         let Some(node) = node.upgrade() else { return };
         let (known, latest) = (edge.nodes.owners.read().0, edge.nodes.offer.read().version);
@@ -92,7 +94,9 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
         *node.is_ready.lock() = reply.as_ref().ok().map(|(_, offer)| offer.is_ready);
         match reply {
             Ok((stream, offer)) => {
-                (link, heard, is_logged) = (Some(stream), time::now(), false);
+                link = Some(stream);
+                heard = time::now();
+                is_logged = false;
                 if let Ok(owners) = hex::decode(&offer.owners)
                     && !owners.is_empty()
                     && (offer.is_ready || known.is_none())

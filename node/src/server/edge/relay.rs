@@ -21,10 +21,13 @@ pub(super) async fn run(
     unread: Bytes,
     listeners: &ListenerContext,
 ) -> CloseReason {
-    let (mut up, mut down) = (ProxyFlow { pending: unread, ..ProxyFlow::default() }, ProxyFlow::default());
-    let (mut stopping, mut lost) = (listeners.stopping.clone(), pin!(node.lost.notified()));
+    let mut up = ProxyFlow { pending: unread, ..ProxyFlow::default() };
+    let mut down = ProxyFlow::default();
+    let mut stopping = listeners.stopping.clone();
+    let mut lost = pin!(node.lost.notified());
     let closing = loop {
-        let (mut has_written, is_reading) = (false, !up.ended);
+        let mut has_written = false;
+        let is_reading = !up.ended;
         let copy = poll_fn(|cx| {
             if !up.done
                 && let Poll::Ready(ended) = up.poll(cx, client, &mut stream, |_| {})

@@ -113,7 +113,9 @@ impl EdgeLogin<'_> {
         stream: &mut Stream,
         mut session: Box<dyn Session>,
     ) -> io::Result<Result<NodeLink, CloseReason>> {
-        let (listeners, mut has_sent, mut is_stopping) = (&self.edge.listeners, false, false);
+        let listeners = &self.edge.listeners;
+        let mut has_sent = false;
+        let mut is_stopping = false;
         let mut stopping = listeners.stopping.clone();
         loop {
             let input = match session.poll() {
@@ -134,7 +136,8 @@ impl EdgeLogin<'_> {
                     Input::TlsStarted
                 }
                 Some(Output::Request(_, BackendRequest::SetClientAddress(remote))) => {
-                    (self.client.forwarder, self.client.remote) = (Some(self.client.sender()), remote);
+                    self.client.forwarder = Some(self.client.sender());
+                    self.client.remote = remote;
                     self.registration.set_remote(remote);
                     continue;
                 }
@@ -159,7 +162,8 @@ impl EdgeLogin<'_> {
                 Some(Output::Switch(..)) => return Err(io::ErrorKind::Unsupported.into()),
                 None if std::mem::take(&mut has_sent) => Input::Drained,
                 None => {
-                    let (deadline, wants_input) = (session.deadline(), session.wants_input());
+                    let deadline = session.deadline();
+                    let wants_input = session.wants_input();
                     tokio::select! {
                         read = read_into(stream, &mut *session), if wants_input => {
                             read?;
@@ -176,7 +180,8 @@ impl EdgeLogin<'_> {
     }
 
     fn fail(&mut self, failed: LoginFailed) -> BackendReply {
-        (self.link, self.mechanism) = (None, None);
+        self.link = None;
+        self.mechanism = None;
         self.registration.unbind();
         BackendReply::LoginFailed(failed)
     }

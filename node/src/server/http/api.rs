@@ -97,7 +97,8 @@ async fn handle(
     let output = node.runner.execute(&node, &words.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let status = status_of(operation, &output);
     if operation.method != "GET" {
-        let (command, user) = (operation.command.split(" -").next(), arguments.get("user"));
+        let command = operation.command.split(" -").next();
+        let user = arguments.get("user");
         tracing::info!(target: replication::AUDIT, token = client.name, remote = %remote.ip(), command, user,
             ?arguments, status = status.as_u16(), "API request");
     }

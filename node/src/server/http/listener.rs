@@ -29,7 +29,8 @@ pub(in crate::server) fn listen(
             tls: tls.cloned(),
             handshakes: JoinSet::new(),
         };
-        let (address, mut ended) = (listener.local_addr(), ended.clone());
+        let address = listener.local_addr();
+        let mut ended = ended.clone();
         // axum passes the client's address on only from its own listener types.
         let server = axum::serve(
             listener.tap_io(|_| {}),

@@ -93,7 +93,8 @@ fn schema(parameter: Parameter) -> Value {
 
 /// The schema for [`Operation::fields`].
 fn object(fields: &str) -> Value {
-    let (mut object, mut names) = (json!({ "type": "object" }), Vec::new());
+    let mut object = json!({ "type": "object" });
+    let mut names = Vec::new();
     for field in fields.split_whitespace() {
         let bare = field.trim_end_matches('?');
         let (name, kind) = bare.split_once(':').unwrap_or((bare, "string"));

@@ -110,8 +110,9 @@ impl Owner {
     }
 
     fn switch_format(&mut self, now: Now, dbox: Option<DboxKind>) -> Result<(), Refused> {
-        let (fs, home, refused) =
-            (Arc::clone(&self.setup.fs), self.setup.home.clone(), |error| refused_by_disk(&error));
+        let fs = Arc::clone(&self.setup.fs);
+        let home = self.setup.home.clone();
+        let refused = |error| refused_by_disk(&error);
         // New mail must not be directed to a bucket that cannot be reached.
         if let Some(bucket) = home.storage.bucket.as_ref().filter(|_| dbox == Some(DboxKind::Objects)) {
             bucket.list().map_err(refused)?;
@@ -135,14 +136,16 @@ impl Owner {
         *self.bodies.format.write() = Arc::clone(&self.setup.format);
         self.keywords_stored = 0;
         self.sync_keywords();
-        (self.image.writeback.reconcile_all, self.image.writeback.subscriptions) = (true, true);
+        self.image.writeback.reconcile_all = true;
+        self.image.writeback.subscriptions = true;
         self.apply_writeback(now);
         self.write_commit_marker(true).map_err(|error| Refused::NotStored(error.to_string()))
     }
 
     fn queue_unseen(&self, now: Now, running: &mut RunningConversion) {
-        let (state, retained, dbox) =
-            (&self.image.state, self.retained_messages(now), Arc::clone(&self.setup.format).into_dbox());
+        let state = &self.image.state;
+        let retained = self.retained_messages(now);
+        let dbox = Arc::clone(&self.setup.format).into_dbox();
         for (entry, known) in state.entries() {
             if (state.place_of(entry).is_some() || retained.contains_key(&entry))
                 && running.seen.insert(entry)
@@ -169,8 +172,9 @@ impl Owner {
         now: Now,
         running: &mut RunningConversion,
     ) -> nfs_compat::Result<Vec<(EntryId, Arc<str>)>> {
-        let (mut staged, bytes_max, stamp) =
-            (Vec::new(), running.progress.bytes + STEP_BYTES, self.stamp(now));
+        let mut staged = Vec::new();
+        let bytes_max = running.progress.bytes + STEP_BYTES;
+        let stamp = self.stamp(now);
         for _ in 0..STEP_MESSAGES {
             let Some(entry) = running.queue.pop_if(|_| running.progress.bytes < bytes_max) else { break };
             running.progress.checked += 1;
@@ -221,7 +225,8 @@ impl Owner {
         (entry, mailbox): (EntryId, MailboxId),
         header: &EntryHeader,
     ) -> nfs_compat::Result<BodyOutcome> {
-        let (format, base) = (&self.setup.format, &*header.base);
+        let format = &self.setup.format;
+        let base = &*header.base;
         let dbox = Arc::clone(format).into_dbox();
         let (is_object, file) =
             dbox.as_ref().map_or((false, None), |dbox| (dbox.is_object(base), dbox.file_number(base)));
@@ -246,10 +251,8 @@ impl Owner {
         if examine(&body, 0)?.content != header.content {
             return Ok(BodyOutcome::Unreadable);
         }
-        let (new, source) = (
-            self.new_body(now, entry, header.size, header.wire_size),
-            Source::Body { body: &body, date: header.internal_date },
-        );
+        let new = self.new_body(now, entry, header.size, header.wire_size);
+        let source = Source::Body { body: &body, date: header.internal_date };
         let stored = match (dbox, format.maildir().filter(|_| is_in_place)) {
             (Some(dbox), _) => dbox.append(mailbox, new, source, as_object).map(BodyOutcome::Staged),
             (None, Some(maildir)) => {
@@ -269,7 +272,8 @@ impl Owner {
 
     /// Returns the number of unknown files that remain in a former Maildir.
     fn remove_old_bodies(&self, now: Now, wanted: Conversion) -> nfs_compat::Result<u64> {
-        let (setup, needed) = (&self.setup, self.needed_bases(now));
+        let setup = &self.setup;
+        let needed = self.needed_bases(now);
         if let Some(dbox) = Arc::clone(&setup.format).into_dbox() {
             dbox.remove_unused_files(&needed, now.unix_s())?;
             dbox.remove_unused_objects(&needed)?;

@@ -12,7 +12,8 @@ impl Owner {
         let entries = match wanted {
             ExplainTarget::Number { mailbox, uid } => self.entries_with_uid(mailbox, *uid),
             ExplainTarget::Id(id) => {
-                let (entry, message) = (EntryId::from_bytes(*id), MessageId::from_bytes(*id));
+                let entry = EntryId::from_bytes(*id);
+                let message = MessageId::from_bytes(*id);
                 let state = &self.image.state;
                 let is_it = |id: &EntryId, known: &Entry| *id == entry || known.header().message == message;
                 state.entries().filter(|(id, known)| is_it(id, known)).map(|(id, _)| id).collect()

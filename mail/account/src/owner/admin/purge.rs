@@ -47,7 +47,9 @@ impl Owner {
         // would always have to wait.
         let changed_ms = Stamp::from_u64(self.recovery.initial_high_water.modseq).unix_ms();
         let quiet = Now { unix_us: changed_ms.saturating_mul(1000) };
-        let (before, quiet, all) = (hold_cutoff(now), quiet.unix_s(), || self.needed_bases(now));
+        let before = hold_cutoff(now);
+        let quiet = quiet.unix_s();
+        let all = || self.needed_bases(now);
         let former =
             if self.setup.limits.purge_adopted { dbox.purge_legacy_now(before, quiet, &all) } else { Ok(0) };
         let freed = former.and_then(|former| {

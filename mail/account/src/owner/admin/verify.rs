@@ -134,7 +134,8 @@ impl BodyVerifier {
                 self.found.extend(problem.map(|problem| (message.entry, problem)));
             }
             self.verified.mailboxes += 1;
-            (self.next, self.is_stuck) = ((self.next.0 + 1, 0), false);
+            self.next = (self.next.0 + 1, 0);
+            self.is_stuck = false;
         }
         false
     }
@@ -254,7 +255,8 @@ impl Owner {
                 if self.image.state.place_of(message.entry).is_none()
                     && !received.contains(&message.content.id())
                 {
-                    let (mailbox, base) = (name.as_str().to_owned(), message.base.to_string());
+                    let mailbox = name.as_str().to_owned();
+                    let base = message.base.to_string();
                     removed.push(Problem::Removed { mailbox, uid: message.uid.get(), base });
                 }
             }
@@ -287,7 +289,9 @@ impl Owner {
 }
 
 fn missing(name: &MailboxName, message: &MessageView) -> Problem {
-    let (mailbox, uid, base) = (name.as_str().to_owned(), message.uid.get(), message.base.to_string());
+    let mailbox = name.as_str().to_owned();
+    let uid = message.uid.get();
+    let base = message.base.to_string();
     match AdoptedStore::extent_of(&base).filter(BodyExtent::is_missing) {
         Some(extent) => Problem::NeverHere { mailbox, uid, file: extent.file.to_string() },
         None => Problem::Missing { mailbox, uid, base },
@@ -300,7 +304,9 @@ fn body_problem(
     id: MailboxId,
     message: &MessageView,
 ) -> Option<Problem> {
-    let (mailbox, uid, base) = (name.as_str().to_owned(), message.uid.get(), message.base.to_string());
+    let mailbox = name.as_str().to_owned();
+    let uid = message.uid.get();
+    let base = message.base.to_string();
     let examined = match format.examine(id, &message.base) {
         Err(error) if error.is_not_found() => return Some(missing(name, message)),
         Err(error) => return Some(Problem::Unreadable { mailbox, uid, base, error: error.to_string() }),

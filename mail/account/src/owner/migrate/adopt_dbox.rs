@@ -110,7 +110,8 @@ impl Owner {
 
     /// Recovers mail that was added before the journal was lost, and skips the UIDs that it may have had.
     fn recover_later_mail(&mut self, now: Now) -> Result<(), Refused> {
-        let (format, refused) = (Arc::clone(&self.setup.format), |error| refused_by_disk(&error));
+        let format = Arc::clone(&self.setup.format);
+        let refused = |error| refused_by_disk(&error);
         if !self.recovery.lost_state {
             return Ok(());
         }
@@ -137,10 +138,8 @@ impl Owner {
 
     fn set_adopting_store(&mut self, now: Now, on: bool) {
         let stamp = self.stamp(now);
-        let (key, value) = (
-            ADOPTING_STORE.to_owned(),
-            on.then(|| if self.recovery.lost_state { AFTER_LOSS.to_vec() } else { Vec::new() }),
-        );
+        let key = ADOPTING_STORE.to_owned();
+        let value = on.then(|| if self.recovery.lost_state { AFTER_LOSS.to_vec() } else { Vec::new() });
         self.issue(stamp, Op::Metadata { mailbox: None, key, value });
     }
 

@@ -44,7 +44,8 @@ impl Owner {
 
     fn set_adopting(&mut self, now: Now, id: MailboxId, on: bool) {
         let stamp = self.stamp(now);
-        let (key, value) = (ADOPTING_MAILBOX.to_owned(), on.then(Vec::new));
+        let key = ADOPTING_MAILBOX.to_owned();
+        let value = on.then(Vec::new);
         self.issue(stamp, Op::Metadata { mailbox: Some(id), key, value });
     }
 
@@ -68,7 +69,8 @@ impl Owner {
         // The index may still have a UIDVALIDITY that the UID list has lost.
         if legacy.uid_validity.is_none() && !self.recovery.lost_state {
             let known = format.legacy_metadata(&found.name).map_err(|error| refused_by_disk(&error))?;
-            (legacy.uid_validity, legacy.uid_next) = (known.uid_validity, known.uid_next);
+            legacy.uid_validity = known.uid_validity;
+            legacy.uid_next = known.uid_next;
         }
         let id = self.claim_found(now, found, legacy.uid_validity.and_then(UidValidity::new))?;
         self.finish_batch(now, Vec::new());

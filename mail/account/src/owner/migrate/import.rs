@@ -169,7 +169,8 @@ impl Owner {
         let least = uid_next.max(greatest.saturating_add(1)).saturating_add(SOURCE_UID_GAP);
         let value = [uid_validity.get().to_le_bytes(), least.to_le_bytes()].concat();
         let stamp = self.stamp(now);
-        let (key, value) = (LOCAL_UID_FLOOR_KEY.to_owned(), Some(value));
+        let key = LOCAL_UID_FLOOR_KEY.to_owned();
+        let value = Some(value);
         self.issue(stamp, Op::Metadata { mailbox: Some(mailbox), key, value });
     }
 
@@ -210,7 +211,8 @@ impl Owner {
         // Check that there are enough UIDs even if no message keeps its own.
         self.assign_uids(mailbox, new.len())?;
         let bases = self.stage_imported(now, mailbox, &new)?;
-        let (mut renumbered, count) = (0, new.len() as u32);
+        let mut renumbered = 0;
+        let count = new.len() as u32;
         let stamp = self.stamp(now);
         for ((entry, message), base) in new.into_iter().zip(bases) {
             let number = message.number.filter(|number| self.can_keep_uid(mailbox, *number));

@@ -59,8 +59,10 @@ impl Owner {
         let under = format!("{}{}/", self.legacy_damage_prefix(), view.uid_validity.get());
         let problem = |line: &[u8]| {
             let mut words = std::str::from_utf8(line).ok()?.splitn(3, ' ');
-            let (uid, is_cut) = (Uid::new(words.next()?.parse().ok()?)?, words.next()? == "cut");
-            let (mailbox, file) = (name.as_str().to_owned(), words.next()?.to_owned());
+            let uid = Uid::new(words.next()?.parse().ok()?)?;
+            let is_cut = words.next()? == "cut";
+            let mailbox = name.as_str().to_owned();
+            let file = words.next()?.to_owned();
             // A peer site may have supplied the complete message.
             let is_from_there = |message: MessageView| {
                 AdoptedStore::extent_of(&message.base).is_some_and(|its| file.ends_with(&*its.file))

@@ -91,7 +91,8 @@ impl Owner {
         guids: &mut Option<Guids>,
     ) -> nfs_compat::Result<MailboxLists> {
         let legacy = &self.snapshot.metadata.legacy;
-        let (orders, mut lines) = (legacy.pop3_orders(view), Vec::new());
+        let orders = legacy.pop3_orders(view);
+        let mut lines = Vec::new();
         for message in view.iter().filter(|message| self.setup.format.is_listed(&message.base)) {
             // If a line has no GUID, the base name is the GUID.
             let has_guid = message.entry.is_imported()
@@ -110,7 +111,8 @@ impl Owner {
                 ..UidlistLine::default()
             });
         }
-        let (uid_validity, uid_next) = (view.uid_validity.get(), view.uid_next.get());
+        let uid_validity = view.uid_validity.get();
+        let uid_next = view.uid_next.get();
         Ok(MailboxLists { uid_validity, uid_next, guid: legacy.guid(view), lines })
     }
 

@@ -82,7 +82,8 @@ impl Owner {
 
     /// Advances the clock past `highest`. Returns false if the value is implausibly far ahead.
     fn advance_clock_past(&mut self, now: Now, name: &MailboxName, highest: u64) -> bool {
-        let (stamp, now_ms) = (Stamp::from_u64(highest), self.capped_now_ms(now));
+        let stamp = Stamp::from_u64(highest);
+        let now_ms = self.capped_now_ms(now);
         // A corrupt index must not move the clock ahead permanently.
         if stamp.get() == highest && self.image.state.clock_mut().receive(stamp, now_ms).is_ok() {
             return true;

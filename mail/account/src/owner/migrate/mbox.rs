@@ -54,7 +54,8 @@ impl Owner {
             if !self.is_adopting(id) {
                 continue;
             }
-            let (uid_validity, messages) = (self.uid_validity(id)?, examine_all(&scan)?);
+            let uid_validity = self.uid_validity(id)?;
+            let messages = examine_all(&scan)?;
             let adopted = self.image.state.mailbox(id).map_or(0, |known| known.greatest_uid(uid_validity));
             let new = messages.partition_point(|(message, _)| message.uid.get() <= adopted);
             self.copy_from_mbox(now, id, &scan, &messages[new..], Some(uid_validity))?;
@@ -218,7 +219,8 @@ impl Owner {
         scan: &MboxScan,
         messages: &[(&LegacyMessage, Examined)],
     ) {
-        let (mut cursor, stamp) = (scan.cursor.clone(), self.stamp(now));
+        let mut cursor = scan.cursor.clone();
+        let stamp = self.stamp(now);
         cursor.last = messages.last().map(|(_, found)| found.content).or(cursor.last);
         self.issue(
             stamp,

@@ -79,10 +79,8 @@ impl Owner {
         let bad = bad.map(|(identifier, _)| GrantRefused::BadIdentifier(identifier.clone()));
         // Drop the whole ACL: skipping a single entry could drop negative rights and widen access.
         if let Some(why) = bad.or_else(|| (list.len() > IDENTIFIERS_MAX).then_some(GrantRefused::TooMany)) {
-            let (home, wrong) = (
-                self.setup.home.clone(),
-                format!("the access list of {}: {why}", self.display_name(mailbox)),
-            );
+            let home = self.setup.home.clone();
+            let wrong = format!("the access list of {}: {why}", self.display_name(mailbox));
             return self.report_skipped(home.home(), wrong, "the rights granted by this access list");
         }
         let stamp = self.stamp(now);

@@ -92,11 +92,13 @@ impl Owner {
     /// expunged is not stored again.
     fn delivered_before(&mut self, mailbox: MailboxId, append: &Append) -> Option<Reply> {
         let key = append.delivery?;
-        let (mut found, mut entries): (Vec<QualifiedUid>, _) = (Vec::new(), Vec::new());
+        let mut found: Vec<QualifiedUid> = Vec::new();
+        let mut entries = Vec::new();
         let mut holder = mailbox;
         for message in &append.messages {
             // The first attempt may have come through, or been stored by, a node that adds no header fields or binds no keys.
-            let (received, content) = (message.body.received, message.body.content);
+            let received = message.body.received;
+            let content = message.body.content;
             let forms = [(key.bound_to(received), content), (key, received), (key, content)];
             let entry =
                 forms.into_iter().find_map(|(key, content)| self.image.state.delivered(key, content))?;
@@ -164,7 +166,8 @@ impl Owner {
 
 /// The delivery key that is journaled. It is bound to the received octets if the stored ones differ from them.
 fn stored_key(append: &Append, message: &NewMessage) -> Option<DeliveryKey> {
-    let (received, content) = (message.body.received, message.body.content);
+    let received = message.body.received;
+    let content = message.body.content;
     append.delivery.map(|key| if received == content { key } else { key.bound_to(received) })
 }
 

@@ -106,7 +106,8 @@ impl Owner {
     /// Whether a mailbox was ever deleted or renamed away from this name.
     fn existed_before(&self, name: &MailboxName) -> bool {
         let state = &self.image.state;
-        let (mut parents, mut was_left) = (vec![None], false);
+        let mut parents = vec![None];
+        let mut was_left = false;
         for level in name.levels() {
             was_left = false;
             for parent in std::mem::take(&mut parents) {

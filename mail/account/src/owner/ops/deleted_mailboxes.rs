@@ -123,7 +123,8 @@ impl Owner {
     }
 
     pub(crate) fn last_name(&self, mailbox: MailboxId) -> Option<MailboxName> {
-        let (mut levels, mut next) = (Vec::new(), Some(mailbox));
+        let mut levels = Vec::new();
+        let mut next = Some(mailbox);
         while let Some(id) = next.filter(|_| levels.len() < LEVELS_MAX) {
             let path = &self.image.state.mailbox(id)?.name()?.path;
             levels.push(path.level.as_str());

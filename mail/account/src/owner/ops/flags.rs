@@ -56,7 +56,9 @@ impl Owner {
         clear: &[Flag],
     ) {
         for entries in entries.chunks(OP_ENTRIES_MAX) {
-            let (entries, set, clear) = (entries.to_vec(), set.to_vec(), clear.to_vec());
+            let entries = entries.to_vec();
+            let set = set.to_vec();
+            let clear = clear.to_vec();
             self.issue(stamp, Op::Flags { entries, set, clear });
         }
     }

@@ -24,7 +24,8 @@ impl Owner {
         if !quota.is_limited() {
             return Ok(());
         }
-        let (builder, state) = (&mut self.image.view_builder, &self.image.state);
+        let builder = &mut self.image.view_builder;
+        let state = &self.image.state;
         let mut used = builder.used();
         let unconfirmed = self.scan.missed.keys().filter(|entry| !builder.pending.lost.contains(entry));
         let mut missing = builder.usage_of(builder.pending.lost.iter().chain(unconfirmed));
@@ -64,7 +65,8 @@ impl Owner {
 
     pub(crate) fn is_quota_exempt(&mut self, mailbox: MailboxId) -> bool {
         let quota = self.setup.quota.current();
-        let (builder, state) = (&mut self.image.view_builder, &self.image.state);
+        let builder = &mut self.image.view_builder;
+        let state = &self.image.state;
         quota
             .exempt_mailboxes()
             .any(|name| builder.named(state, name).is_some_and(|named| named.id == mailbox))

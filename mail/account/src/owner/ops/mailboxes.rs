@@ -68,7 +68,8 @@ impl Owner {
         from: &MailboxName,
         to: &MailboxName,
     ) -> Result<Reply, Refused> {
-        let (from, to) = (&self.spelling(from), &self.spelling(to));
+        let from = &self.spelling(from);
+        let to = &self.spelling(to);
         if to.is_below(from) {
             return Err(Refused::CannotDo { name: to.clone(), why: "it would lie below itself" });
         }

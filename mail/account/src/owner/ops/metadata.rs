@@ -66,7 +66,8 @@ fn check_limits(
     of: Option<MailboxId>,
     changes: &[Annotation],
 ) -> Result<(), AnnotationRefused> {
-    let (mut bytes, mut count) = (metadata.bytes(), metadata.values(of).count());
+    let mut bytes = metadata.bytes();
+    let mut count = metadata.values(of).count();
     let mut grows = false;
     for change in changes {
         let Annotation::Value { key, value: Some(value) } = change else { continue };

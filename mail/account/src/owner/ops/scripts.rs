@@ -86,7 +86,8 @@ impl Owner {
         for copy in copies {
             self.put_script(stamp, &copy.name, &copy.text, Some(copy.stamp));
         }
-        let (name, observed) = (script.name.clone(), Some(script.stamp));
+        let name = script.name.clone();
+        let observed = Some(script.stamp);
         self.issue(stamp, Op::ScriptDelete { name, observed });
     }
 

@@ -67,7 +67,8 @@ impl Owner {
     pub(crate) fn encode_checkpoint(&mut self) -> Result<EncodedCheckpoint, ImageError> {
         // After a failed commit, the image holds operations that the journal lacks.
         self.check_healthy()?;
-        let (fs, directory) = (&*self.setup.fs, self.setup.home.checkpoints());
+        let fs = &*self.setup.fs;
+        let directory = self.setup.home.checkpoints();
         let is_touched =
             |file| self.image.paging.as_ref().is_some_and(|paging| paging.is_modified(&self.setup, file));
         if self
@@ -118,7 +119,8 @@ impl AccountImage {
         let Some((depends_on, entries)) = self.next_increment(covered_by) else {
             return Ok(EncodedCheckpoint { payload: self.encode()?, depends_on: Vec::new(), entries: 0 });
         };
-        let (layer, views) = (self.state.layer(&entries), self.view_builder.save_entries(&entries));
+        let layer = self.state.layer(&entries);
+        let views = self.view_builder.save_entries(&entries);
         let payload = self.write(append_encoded(Vec::new(), &entries)?, &layer, &views)?;
         Ok(EncodedCheckpoint { payload, depends_on, entries: entries.len() })
     }
@@ -131,7 +133,8 @@ impl AccountImage {
     ) -> Option<(Vec<CheckpointLink>, BTreeSet<EntryId>)> {
         let [entries, shown] =
             [self.state.take_dirty(), self.view_builder.take_touched()].map(DirtyEntries::into_tracked);
-        let (mut depends_on, mut entries) = (std::mem::take(&mut self.links), entries?);
+        let mut depends_on = std::mem::take(&mut self.links);
+        let mut entries = entries?;
         entries.extend(shown?);
         while depends_on.len() > 1
             && let Some(last) = depends_on.pop_if(|last| last.entries <= 2 * entries.len() + 1)
@@ -170,7 +173,8 @@ impl AccountImage {
     }
 
     fn write(&self, bytes: Vec<u8>, state: &impl Serialize, views: &Views) -> Result<Vec<u8>, ImageError> {
-        let (pending, modseq_map) = (&self.view_builder.pending, &self.modseq_map);
+        let pending = &self.view_builder.pending;
+        let modseq_map = &self.modseq_map;
         let bytes = append_encoded(
             bytes,
             &(PAYLOAD_VERSION, state, views, self.writeback.save(), &pending.without_body),
@@ -197,8 +201,8 @@ impl AccountImage {
     /// Decodes a full checkpoint and its increments.
     pub(crate) fn decode_chain(chain: &[(CheckpointRef, Bytes)]) -> Result<Self, ImageError> {
         let ((file, whole), runs) = chain.split_first().ok_or(ImageError::EmptyChain)?;
-        let (mut kept, mut links) =
-            (CheckpointPayload::read(whole)?, vec![CheckpointLink::full(file.clone())]);
+        let mut kept = CheckpointPayload::read(whole)?;
+        let mut links = vec![CheckpointLink::full(file.clone())];
         for (file, run) in runs {
             let mut run = &run[..];
             let entries: BTreeSet<_> = decode_next(&mut run)?;

@@ -97,7 +97,8 @@ impl Owner {
             tracing::debug!(account = %self.setup.account, %error, "cannot sync renames; the next owner will repeat the write-back");
             return;
         }
-        let (writeback, recent) = (self.image.writeback.save(), self.image.view_builder.recents());
+        let writeback = self.image.writeback.save();
+        let recent = self.image.view_builder.recents();
         let clean_close = CleanClose { version: VERSION, mark: stored_mark(&mark), writeback, recent };
         let written = options().serialize(&clean_close).map_err(|error| error.to_string()).and_then(|text| {
             let bytes = [&hash_of(&text)[..], &text].concat();

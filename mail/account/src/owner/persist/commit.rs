@@ -292,7 +292,9 @@ impl CommitLog {
                 Err(WriteError::Full(_)) => {
                     // The next segment continues from here, although the mark is not witnessed yet.
                     self.mark = Some(self.sync(synced_part)?);
-                    (synced_part, self.writer, before) = (true, None, 0);
+                    synced_part = true;
+                    self.writer = None;
+                    before = 0;
                     self.continue_batch(record)?;
                 }
                 Err(error) => return Err(self.handle_write_error(error, synced_part)),
@@ -504,9 +506,11 @@ impl CommitLog {
         let spare = spare.unwrap_or(0);
         let passed_lsn = if keeps { 0 } else { spare };
         let before = |age| now.checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH);
-        let (orphans_before, kept_since) = (before(ORPHAN_RETENTION), before(PEER_RETENTION));
+        let orphans_before = before(ORPHAN_RETENTION);
+        let kept_since = before(PEER_RETENTION);
         let retention = journal::trim::Retention { passed_lsn, spare_lsn: spare, kept_since, orphans_before };
-        let (journal, checkpoints) = (&self.journal, &self.checkpoints);
+        let journal = &self.journal;
+        let checkpoints = &self.checkpoints;
         let plan = journal::trim::plan(fs, journal, checkpoints, self.account, &mark, &retention);
         let mut plan = plan.map_err(|error| error.to_string())?;
         plan.checkpoints.retain(|name| name.lsn < spare);

@@ -207,8 +207,8 @@ impl Owner {
         if self.is_shared() && since < STALE_WRITE_US {
             return;
         }
-        let (names, looked) =
-            (self.image.view_builder.names(&self.image.state), &self.image.writeback.scanned);
+        let names = self.image.view_builder.names(&self.image.state);
+        let looked = &self.image.writeback.scanned;
         if looked.len() < names.existing()
             || names.iter().any(|(_, named)| named.exists && !looked.contains(&named.id))
         {
@@ -276,7 +276,9 @@ struct FileMatch<'a> {
 impl<'a> FileMatch<'a> {
     fn of(view: &MailboxView, all: &'a [ObservedFile]) -> Self {
         let places: HashMap<&str, usize> = all.iter().map(|file| &*file.base).zip(0..).collect();
-        let (mut is_known, mut files, mut missing) = (vec![false; all.len()], Vec::new(), Vec::new());
+        let mut is_known = vec![false; all.len()];
+        let mut files = Vec::new();
+        let mut missing = Vec::new();
         for message in view.iter() {
             let place = places.get(&*message.base).copied();
             files.push(place.map(|at| &all[at]));
@@ -366,7 +368,8 @@ impl Owner {
         // A scan lists files in hash order. A fixed order lets a seeded simulation repeat its I/O.
         unknown.sort_unstable_by(|a, b| a.base.cmp(&b.base));
         let mut new = Vec::new();
-        let (homes, on_their_way) = (self.find_foreign_bases(id, &unknown), self.bases_in_transit(id));
+        let homes = self.find_foreign_bases(id, &unknown);
+        let on_their_way = self.bases_in_transit(id);
         for file in unknown {
             let own = entry_in(&file.base);
             if !self.repair_if_misplaced(now, id, &file.base, own, &homes)?
@@ -376,7 +379,8 @@ impl Owner {
                 new.push((file, own));
             }
         }
-        let (mut listed, mut unlisted) = (Vec::new(), Vec::new());
+        let mut listed = Vec::new();
+        let mut unlisted = Vec::new();
         let mut neighbour: Option<ExternalUidList> = None;
         let examined = {
             let format = &*self.setup.format;
@@ -535,7 +539,8 @@ impl Owner {
     }
 
     fn ingest_files(&mut self, now: Now, id: MailboxId, arrivals: &[DiscoveredFile]) -> Result<(), Refused> {
-        let (stamp, modseq) = (self.stamp(now), self.stamp(now).into());
+        let stamp = self.stamp(now);
+        let modseq = self.stamp(now).into();
         for arrival in arrivals {
             let uid_validity = self.uid_validity(id)?;
             let next = self.assign_uids(id, 1)?.known().first().copied();

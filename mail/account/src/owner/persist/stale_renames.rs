@@ -100,7 +100,8 @@ impl Owner {
             return Ok(());
         }
         let found = self.list_directories(now)?;
-        let (state, root) = (&self.image.state, self.setup.home.maildir());
+        let state = &self.image.state;
+        let root = self.setup.home.maildir();
         let names = self.image.view_builder.names(state);
         let mut in_place = HashSet::new();
         let is_right = |found: &FoundMailbox| match found.id.map(|id| (id, names.name_of(id))) {

@@ -330,8 +330,8 @@ impl Owner {
             }
             // The message waits for a UID or for earlier messages.
             None => {
-                let (system, keywords) =
-                    (self.image.state.system_flags(entry), self.image.state.keywords(entry));
+                let system = self.image.state.system_flags(entry);
+                let keywords = self.image.state.keywords(entry);
                 act(self, Flags { system, keywords: &keywords, fresh: false })
             }
         }
@@ -439,7 +439,8 @@ impl Owner {
         changed: &mut BTreeSet<MailboxId>,
     ) -> nfs_compat::Result<bool> {
         let Some((mailbox, message)) = self.image.visible(entry) else { return Ok(true) };
-        let (base, have) = (message.base.shared(), FlagState::of(&message));
+        let base = message.base.shared();
+        let have = FlagState::of(&message);
         let is_ours = |system, keywords| {
             let seen = FlagState { system, keywords };
             seen.may_show(&have) || self.image.writeback.had_flags(entry, &seen)
@@ -539,7 +540,8 @@ impl Owner {
 
     fn reclaim_space(&mut self, now: Now) {
         let all = || self.needed_bases(now);
-        let (format, before) = (&self.setup.format, hold_cutoff(now));
+        let format = &self.setup.format;
+        let before = hold_cutoff(now);
         let former = self.setup.limits.purge_adopted.then(|| format.purge_legacy(before, &all));
         for purged in former.into_iter().chain([format.purge(before, &all)]) {
             match purged {

@@ -148,7 +148,8 @@ fn open_with_loss(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result
 impl LoadedAccount {
     /// Reads the part of the journal that is still provably committed.
     fn read_remaining(setup: &Setup, witness: Option<&Witnessed>) -> Result<Self, OpenError> {
-        let (journal, mark) = (setup.home.journal(), witness.map(Witnessed::mark));
+        let journal = setup.home.journal();
+        let mark = witness.map(Witnessed::mark);
         let read = match (setup.fencing.volume, &mark) {
             (Volume::Shared, Some(mark)) => read_remaining(&*setup.fs, &journal, setup.account, mark),
             // Everything that was synced is treated as committed.

@@ -24,7 +24,9 @@ const LISTED_UIDS_MAX: usize = 20;
 impl Owner {
     /// Logs and records a damage report.
     pub(crate) fn report_damage(&mut self, healed: Healed) {
-        let (account, user, kind) = (self.setup.account, &self.setup.user, healed.kind.name());
+        let account = self.setup.account;
+        let user = &self.setup.user;
+        let kind = healed.kind.name();
         tracing::warn!(%account, user, kind, "{healed}");
         self.recovery.healed.push(healed);
     }

@@ -129,7 +129,8 @@ impl Owner {
     fn spare_existing_bodies(&self, mut record: Record) -> Record {
         if let Op::Expunge { entries } = &mut record.op {
             entries.retain(|(entry, _)| {
-                let (placement, known) = (self.image.state.place_of(*entry), self.image.state.entry(*entry));
+                let placement = self.image.state.place_of(*entry);
+                let known = self.image.state.entry(*entry);
                 let location = placement
                     .zip(known)
                     .map(|(placement, known)| self.setup.format.has(placement.mailbox, &known.header().base));
@@ -184,7 +185,8 @@ impl Owner {
     /// there was one.
     pub(crate) fn detect_lost_journal(&mut self, now: Now) -> Result<(), OpenError> {
         if self.setup.format.outlives_journal(now.unix_us)? {
-            let (file, wrong) = (self.setup.home.journal(), "the account's journal is missing");
+            let file = self.setup.home.journal();
+            let wrong = "the account's journal is missing";
             let done = "the account is rebuilt from the message files, and no UID is reused";
             let lost = "what only the journal recorded, such as scripts and mdbox flags, unless another site \
              has it";
@@ -236,7 +238,8 @@ impl Owner {
 
     /// Moves a damaged segment aside for inspection. It is no longer needed, so a failure is harmless.
     fn put_aside(&mut self, segment: SegmentName) {
-        let (fs, home) = (&self.setup.fs, &self.setup.home);
+        let fs = &self.setup.fs;
+        let home = &self.setup.home;
         let name = segment.to_string();
         let moved = fs.create_dir_all(&home.quarantine()).and_then(|()| {
             let to = home.quarantine().join(&name);

@@ -53,7 +53,8 @@ impl Owner {
 
     /// Whether the store has every body that is not already known to be missing.
     fn has_all_bodies(&self) -> bool {
-        let (format, builder) = (&self.setup.format, &self.image.view_builder);
+        let format = &self.setup.format;
+        let builder = &self.image.view_builder;
         format.close_read_files();
         builder.views().all(|(id, view)| {
             let mut expected = view.iter().filter(|message| builder.pending.has_body(message.entry));

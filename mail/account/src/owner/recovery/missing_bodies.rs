@@ -45,7 +45,8 @@ pub(crate) struct VanishedFiles {
 impl VanishedFiles {
     fn recent_removals(&mut self, now: Now) -> u64 {
         if now.unix_us.saturating_sub(self.since_us) >= REMOVAL_WINDOW_US {
-            (self.since_us, self.removed) = (now.unix_us, 0);
+            self.since_us = now.unix_us;
+            self.removed = 0;
         }
         self.removed
     }
@@ -79,8 +80,8 @@ impl Owner {
         if !self.has_journal() {
             return Err(Refused::NotStored("the account is missing from the mail volume".to_owned()));
         }
-        let (lately, messages) =
-            (self.scan.vanished.recent_removals(now), self.image.view_builder.used().messages);
+        let lately = self.scan.vanished.recent_removals(now);
+        let messages = self.image.view_builder.used().messages;
         let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
         let is_emptied = self.scan.vanished.emptied.contains(&id) || self.setup.sites.is_standby();
         if !is_emptied && !is_mass(missing.len()) {

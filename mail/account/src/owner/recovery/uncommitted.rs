@@ -57,7 +57,8 @@ impl UncommittedTail {
                 return Self { spent: Some(replica), ..Self::default() };
             }
         };
-        let (mut uncounted, mut placed) = (Self::default(), BTreeMap::new());
+        let mut uncounted = Self::default();
+        let mut placed = BTreeMap::new();
         for record in beyond.iter().map(|entry| &entry.record) {
             let numbered = assigned_uids(record, &start.image.state, &mut placed);
             if record.dot.rid().site() != setup.site {
@@ -126,7 +127,8 @@ impl Owner {
     /// Records in the store which of this site's operations are committed. `begins` is true if the journal is
     /// new or has lost records of earlier owners.
     pub(crate) fn write_commit_marker(&self, begins: bool) -> nfs_compat::Result<()> {
-        let (state, site) = (&self.image.state, self.setup.site);
+        let state = &self.image.state;
+        let site = self.setup.site;
         let counted = || {
             let mut counted = CommittedOps::of(site);
             let seen = state

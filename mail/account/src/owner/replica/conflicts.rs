@@ -237,12 +237,14 @@ impl Owner {
                 (name.clone(), [ours, theirs, format!("it is {name}")])
             }
             Conflict::SameName { ours, theirs } => {
-                let (ours, theirs) = (self.display_name(ours), self.display_name(theirs));
+                let ours = self.display_name(ours);
+                let theirs = self.display_name(theirs);
                 let became = format!("the first is {ours}");
                 (theirs, ["gave it to a mailbox".into(), "gave it to another".into(), became])
             }
             Conflict::Cycle { ours, theirs } => {
-                let (ours, theirs) = (self.display_name(ours), self.display_name(theirs));
+                let ours = self.display_name(ours);
+                let theirs = self.display_name(theirs);
                 let did = [format!("put {ours} into it"), "put it into that".into()];
                 let [put, into] = did;
                 (theirs, [put, into, "it is at the top".into()])

@@ -62,7 +62,8 @@ impl Owner {
         let mut taken = false;
         let mut came = Vec::new();
         for ReceivedRecord { record, body } in received {
-            let (version, dot) = (self.image.state.version(), record.dot);
+            let version = self.image.state.version();
+            let dot = record.dot;
             if version.covers(record.dot) {
                 continue;
             }
@@ -71,7 +72,8 @@ impl Owner {
             }
             if !can_stage && record.op.added().is_some() {
                 self.commit_inbox(now)?;
-                (can_stage, modseq) = (true, self.stamp(now).into());
+                can_stage = true;
+                modseq = self.stamp(now).into();
             }
             let deed = DuplicateCandidate::of(&record.op);
             match self.apply_peer_record(now, from, Record { modseq, kept: None, ..record }, body) {
@@ -166,7 +168,8 @@ impl Owner {
             self.handle_rollback(now, record.dot.rid());
         }
         self.receive_stamp(now, from, record.stamp)?;
-        let (mut staged_in, mut location) = (None, None);
+        let mut staged_in = None;
+        let mut location = None;
         let entry = record.op.added().map(|append| append.entry);
         if let Some(append) = record.op.added() {
             let has_body = body.is_some();
@@ -174,7 +177,8 @@ impl Owner {
                 Err(Refused::NoSpace(_)) if has_body => self.stage_added(now, &record.op, append, None)?,
                 staged => staged?,
             };
-            (staged_in, location) = (stage, Some(bytes));
+            staged_in = stage;
+            location = Some(bytes);
         }
         if let Some(claim) = record.op.claim() {
             self.note_created(claim.mailbox);
@@ -235,7 +239,8 @@ impl Owner {
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         if !std::mem::replace(&mut self.replication.recovers_own_operations, true) {
             self.note_restored();
-            let (file, wrong) = (self.setup.home.journal(), "this site had lost changes of its own");
+            let file = self.setup.home.journal();
+            let wrong = "this site had lost changes of its own";
             self.report_damage(Healed::new(
                 DamageKind::Backup,
                 file.display(),
@@ -385,9 +390,11 @@ impl Owner {
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
-        let (format, epoch) = (Arc::clone(&self.setup.format), self.setup.fencing.epoch);
+        let format = Arc::clone(&self.setup.format);
+        let epoch = self.setup.fencing.epoch;
         let base = |entry: EntryId, header: &EntryHeader| {
-            let (size, wire_size) = (header.size, header.wire_size);
+            let size = header.size;
+            let wire_size = header.wire_size;
             format.base(NewBody { entry, epoch, unix_us: now.unix_us, size, wire_size })
         };
         let conflicts = ConflictFinder::find_between(&self.image.state, theirs);

@@ -119,7 +119,8 @@ impl ModSeqMap {
             return true;
         };
         let life = |shown: &VisibleVersion| shown.seen.last_of(site).map(|dot| dot.rid());
-        let (before, now) = (life(&known.last), life(&shown));
+        let before = life(&known.last);
+        let now = life(&shown);
         if now < before || now == before && shown.modseq < known.last.modseq {
             return false;
         }

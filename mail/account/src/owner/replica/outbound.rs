@@ -152,7 +152,8 @@ impl Owner {
 
     /// Reads the records that lead to the current state from the journal.
     fn buffer_from_journal(&self) -> Option<OutboundBuffer> {
-        let (journal, last) = (self.setup.home.journal(), self.log.lsn());
+        let journal = self.setup.home.journal();
+        let last = self.log.lsn();
         let mut records = VecDeque::new();
         for line in journal::JournalListing::new(&*self.setup.fs, &journal, self.setup.account).ok()? {
             match line.ok()? {

@@ -54,7 +54,8 @@ impl Owner {
         );
         // The peer retries every minute, so log only when the removals change.
         if by_site.get(&theirs.site()) != Some(&removals) {
-            let (user, slot) = (&self.setup.user, theirs.site().slot());
+            let user = &self.setup.user;
+            let slot = theirs.site().slot();
             tracing::error!(
                 user,
                 slot,

@@ -116,7 +116,8 @@ impl Owner {
     /// Makes `to` the home of the mailboxes whose home is this site.
     pub(crate) fn move_homes(&mut self, now: Now, to: SiteId) -> Reply {
         let stable = self.stable();
-        let (mut moving, mut staying) = (Vec::new(), 0);
+        let mut moving = Vec::new();
+        let mut staying = 0;
         for (id, mailbox) in self.image.state.mailboxes() {
             let Some(uid_validity) = mailbox.uid_validity().filter(|_| mailbox.is_live()) else { continue };
             let is_ours = mailbox.home(uid_validity).is_some_and(|(home, _)| home == self.setup.site);

@@ -174,7 +174,8 @@ impl WritebackQueue {
     }
 
     pub(crate) fn save(&self) -> SavedWriteback {
-        let (lists, subscriptions) = (self.lists.clone(), self.subscriptions);
+        let lists = self.lists.clone();
+        let subscriptions = self.subscriptions;
         let departed = self.departed.iter().cloned().collect();
         SavedWriteback { behind: self.behind.clone(), lists, subscriptions, departed }
     }
@@ -249,7 +250,8 @@ impl WritebackQueue {
                 if !from.contains(&location.mailbox) {
                     from.push(location.mailbox);
                 }
-                let (mailbox, base) = (to.mailbox, Arc::clone(&location.base));
+                let mailbox = to.mailbox;
+                let base = Arc::clone(&location.base);
                 self.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
                 self.hidden.insert(entry, FileInMailbox { mailbox, ..location });
             }
@@ -266,7 +268,8 @@ impl WritebackQueue {
     /// Records the file location of a new message that is not visible yet.
     pub(crate) fn hide_new(&mut self, state: &AccountState, entry: EntryId) {
         if let (Some(placement), Some(known)) = (state.place_of(entry), state.entry(entry)) {
-            let (mailbox, base) = (placement.mailbox, Arc::clone(&known.header().base));
+            let mailbox = placement.mailbox;
+            let base = Arc::clone(&known.header().base);
             self.hidden.entry(entry).or_insert(FileInMailbox { mailbox, base });
         }
     }

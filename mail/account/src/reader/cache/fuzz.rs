@@ -21,13 +21,16 @@ const NOW: Now = Now { unix_us: 1_800_000_000_000_000 };
 /// # Panics
 /// If the cache fails on the data, or does not return a record that is stored afterwards.
 pub fn cache(data: &[u8]) {
-    let (fs, path): (Arc<dyn Fs>, _) = (Arc::new(SimFs::new(1)), Path::new("/cache"));
+    let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
+    let path = Path::new("/cache");
     fs.create(path).and_then(|file| file.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
-    let (cache, entry) = (FieldCache::new(fs, path.to_owned()), EntryId::from_bytes([1; EntryId::BYTES]));
+    let cache = FieldCache::new(fs, path.to_owned());
+    let entry = EntryId::from_bytes([1; EntryId::BYTES]);
     if cache.file.put_all([(DECISIONS, data), (entry, data)]) {
         assert_eq!(cache.file.get_all([entry]), [Some(Bytes::copy_from_slice(data))]);
     }
-    let (mut decisions, today) = (cache.load_decisions(), day(NOW.unix_s()));
+    let mut decisions = cache.load_decisions();
+    let today = day(NOW.unix_s());
     decisions.decay(today);
     decisions.learn(Fields::ENVELOPE, RequestedAge::Old, today);
     let purged = cache.file.purge(&|_, record| {

@@ -62,7 +62,9 @@ struct Head {
 impl Head {
     fn of(record: &[u8]) -> Option<Self> {
         let mut head = record.get(..HEAD_BYTES)?;
-        let (wire_size, fields, read) = (head.get_u64_le(), Fields(head.get_u64_le()), head.get_u32_le());
+        let wire_size = head.get_u64_le();
+        let fields = Fields(head.get_u64_le());
+        let read = head.get_u32_le();
         let [header_len, ends @ ..] = [(); 5].map(|()| head.get_u32_le() as usize);
         let is_whole = HEAD_BYTES <= ends[0] && ends.is_sorted() && ends[3] <= record.len();
         is_whole.then_some(Self { wire_size, fields, read, header_len, ends })
@@ -143,7 +145,8 @@ impl CachedFields {
     /// `None` if no field remains.
     pub(crate) fn pruned(record: Bytes, kept: impl Fn(Day) -> Fields) -> Option<Bytes> {
         let head = Head::of(&record)?;
-        let (had, all) = (head.fields.with_implied(), Self { record, head, parts: None });
+        let had = head.fields.with_implied();
+        let all = Self { record, head, parts: None };
         let fields = had & kept(head.read).with_implied();
         if fields == had || fields == Fields::NONE {
             return (fields == had).then_some(all.record);
@@ -152,8 +155,8 @@ impl CachedFields {
         let is_whole = fields.intersects(Fields::HEADER) || header.is_empty();
         let header = if is_whole { header } else { filter_header(&header, fields).into() };
         let of = |field, text| if fields.intersects(field) { text } else { &[][..] };
-        let (envelope, structure) =
-            (of(Fields::ENVELOPE, all.envelope()), of(Fields::STRUCTURE, all.body_structure()));
+        let envelope = of(Fields::ENVELOPE, all.envelope());
+        let structure = of(Fields::STRUCTURE, all.body_structure());
         let parts = of(Fields::PARTS, all.text(head.ends[3], all.record.len()));
         Some(
             Head { fields, ..head }
@@ -164,9 +167,10 @@ impl CachedFields {
 
     /// Adds the body fields of an older record, when only the header was read this time.
     pub(crate) fn with_body_of(self, older: &Self) -> Self {
-        let (fields, ends) = (self.head.fields | older.head.fields & Fields::OF_BODY, older.head.ends);
-        let (header, parts) =
-            (self.text(HEAD_BYTES, self.head.ends[0]), older.text(ends[3], older.record.len()));
+        let fields = self.head.fields | older.head.fields & Fields::OF_BODY;
+        let ends = older.head.ends;
+        let header = self.text(HEAD_BYTES, self.head.ends[0]);
+        let parts = older.text(ends[3], older.record.len());
         let (head, record) = Head { fields, ..self.head }.encode([
             header,
             self.envelope(),

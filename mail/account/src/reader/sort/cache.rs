@@ -50,7 +50,8 @@ impl SortCache {
             self.0.push(CachedOrder { spec: sort_spec.clone(), values: places, bytes });
             self.0.len() - 1
         });
-        let (bytes, kept) = (values.weight() + size_of::<EntryId>(), self.bytes());
+        let bytes = values.weight() + size_of::<EntryId>();
+        let kept = self.bytes();
         let has_room =
             kept + bytes <= ACCOUNT_BYTES_MAX && CACHED_BYTES.load(Ordering::Relaxed) + bytes <= BYTES_MAX;
         if let Some(order) = self.0.get_mut(at).filter(|_| has_room)

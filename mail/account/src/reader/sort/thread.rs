@@ -334,7 +334,8 @@ impl<'a> Threading<'a> {
                 continue;
             }
             let known = first.entry(subject).or_insert(*root);
-            let (knot, before) = (self.container(*root), self.container(*known));
+            let knot = self.container(*root);
+            let before = self.container(*known);
             let is_original = before.is_reply && !knot.is_reply;
             if before.uid.is_some() && (knot.uid.is_none() || is_original) {
                 *known = *root;
@@ -345,7 +346,8 @@ impl<'a> Threading<'a> {
 
     /// Step 5.C: merges two threads and returns the resulting root.
     fn join(&mut self, known: u32, other: u32) -> u32 {
-        let (knot, before) = (self.container(other), self.container(known));
+        let knot = self.container(other);
+        let before = self.container(known);
         match (before.uid, knot.uid) {
             (None, None) => {
                 let mut children = std::mem::take(&mut self.container_mut(other).children);

@@ -42,7 +42,9 @@ impl LineWarning {
 
 /// Parses a whole file. If a user has two valid lines, the first is used.
 pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -> ParsedPasswd {
-    let (mut parsed, mut names, mut unknown) = (ParsedPasswd::default(), HashSet::new(), HashSet::new());
+    let mut parsed = ParsedPasswd::default();
+    let mut names = HashSet::new();
+    let mut unknown = HashSet::new();
     let newline = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
     for (line, number) in bytes.split(|byte| *byte == newline).zip(1..) {
         // Concatenated files have byte order marks on later lines too.
@@ -144,7 +146,8 @@ fn set_password(
 }
 
 fn split(line: &[u8]) -> [Vec<u8>; COLUMNS] {
-    let (mut columns, mut at) = (<[Vec<u8>; COLUMNS]>::default(), 0);
+    let mut columns = <[Vec<u8>; COLUMNS]>::default();
+    let mut at = 0;
     let mut bytes = line.iter().copied().peekable();
     while let Some(byte) = bytes.next() {
         match byte {

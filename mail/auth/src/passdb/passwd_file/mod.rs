@@ -85,7 +85,8 @@ impl PasswdFile {
         fs: Arc<dyn Fs>,
         storage: Arc<dyn AccountStorage>,
     ) -> Self {
-        let (default_realm, (loaded, reading)) = (default_realm.map(str::to_owned), Default::default());
+        let default_realm = default_realm.map(str::to_owned);
+        let (loaded, reading) = Default::default();
         let file = Self { options, default_realm, fs, storage, loaded, reading };
         if let Err(error) = file.refresh() {
             tracing::warn!(%error, "no user of this passwd-file can log in");
@@ -154,7 +155,8 @@ impl PasswdFile {
     }
 
     fn load(&self, seen: Metadata) -> Result<PasswdTable, Unavailable> {
-        let (path, renames) = (&self.options.path, self.storage.rename_version());
+        let path = &self.options.path;
+        let renames = self.storage.rename_version();
         let ParsedPasswd { mut entries, broken, mut holders, warnings: remarks, .. } =
             read(&self.options, self.default_realm.as_deref(), &*self.fs)?;
         warnings(path, &remarks).iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -260,7 +262,8 @@ impl Passdb for PasswdFile {
 }
 
 fn read(options: &PasswdFileOptions, realm: Option<&str>, fs: &dyn Fs) -> Result<ParsedPasswd, Unavailable> {
-    let (path, failed) = (&options.path, |error: nfs_compat::Error| Unavailable(error.to_string()));
+    let path = &options.path;
+    let failed = |error: nfs_compat::Error| Unavailable(error.to_string());
     if fs.metadata(path).map_err(failed)?.length > FILE_BYTES_MAX {
         return Err(Unavailable(format!("{} is longer than {FILE_BYTES_MAX} bytes", path.display())));
     }

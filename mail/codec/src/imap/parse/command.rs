@@ -210,7 +210,8 @@ fn qresync(cursor: &mut Cursor<'_>) -> Parsed<QresyncParameters> {
     };
     cursor.space()?;
     let modseq = cursor.number64()?;
-    let (mut known_uids, mut matches) = (None, None);
+    let mut known_uids = None;
+    let mut matches = None;
     let mut more = cursor.more();
     if more && cursor.peek() != Some(b'(') {
         known_uids = Some(set_without_star(cursor)?);

@@ -50,7 +50,8 @@ fn entry(cursor: &mut Cursor<'_>) -> Parsed<String> {
 }
 
 fn read_options(words: &[String]) -> Parsed<(Option<u32>, Depth)> {
-    let (mut max_size, mut depth) = (None, Depth::default());
+    let mut max_size = None;
+    let mut depth = Depth::default();
     for option in words.chunks(2) {
         let [name, value] = option else { return syntax("GETMETADATA option without a value") };
         match name.to_ascii_uppercase().as_str() {

@@ -29,7 +29,8 @@ pub(super) fn notify(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 
 fn group(cursor: &mut Cursor<'_>) -> Parsed<EventGroup> {
     cursor.open()?;
-    let (filter, mut fetch) = (filter(cursor)?, Vec::new());
+    let filter = filter(cursor)?;
+    let mut fetch = Vec::new();
     cursor.space()?;
     let event = |cursor: &mut Cursor<'_>| {
         let event = Event::parse(cursor.atom()?);

@@ -106,7 +106,8 @@ fn charset_name(cursor: &mut Cursor<'_>) -> Parsed<String> {
 /// Clients join hundreds of keys by nesting OR to the left or the right, with or without parentheses. Pending
 /// operators are therefore kept on an explicit stack, and each such chain is flattened into one key.
 fn top_level_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
-    let (mut open, mut whole) = (Vec::new(), None);
+    let mut open = Vec::new();
+    let mut whole = None;
     loop {
         let mut done = KeyTree::of(simple_key(cursor, &mut open)?);
         loop {
@@ -191,7 +192,8 @@ impl KeyTree {
     /// Joins this tree to the one before it, if there is one.
     fn after(self, before: Option<Self>, join: Join) -> Parsed<Self> {
         let Some(before) = before else { return Ok(self) };
-        let ((mut left, left_depth), (mut right, right_depth)) = (before.operands(join), self.operands(join));
+        let (mut left, left_depth) = before.operands(join);
+        let (mut right, right_depth) = self.operands(join);
         let depth = left_depth.max(right_depth);
         // Reserve one level for the joined key and one for its negation.
         if depth + 2 > SEARCH_DEPTH_MAX {
@@ -230,7 +232,8 @@ impl KeyTree {
 /// Parses a space and a range such as `1:50` or `-1:-50` (RFC 9394 §4).
 pub(super) fn partial_range(cursor: &mut Cursor<'_>) -> Parsed<PartialRange> {
     cursor.space()?;
-    let (from_end, one) = (cursor.try_byte(b'-'), cursor.nz_number()?);
+    let from_end = cursor.try_byte(b'-');
+    let one = cursor.nz_number()?;
     cursor.byte(b':')?;
     if from_end {
         cursor.byte(b'-')?;

@@ -135,7 +135,8 @@ impl ConflictFinder {
     /// A state does not show whether changes to flags, subscriptions or metadata, or removals, were
     /// concurrent. These are not reported, and neither are ACL and script conflicts.
     pub fn find_between(state: &AccountState, theirs: &PartialState) -> Vec<Conflict> {
-        let (mut found, theirs) = (Vec::new(), &theirs.state);
+        let mut found = Vec::new();
+        let theirs = &theirs.state;
         for (id, other) in theirs.facts.entries.iter() {
             let placement =
                 theirs.place(id, other.tags()).filter(|placement| !state.version().covers(placement.tag));
@@ -264,7 +265,8 @@ impl PeerChange<'_> {
     /// Detects that the mailbox would become its own ancestor because of a later local claim on one of its
     /// ancestors.
     fn cycle(&self, theirs: MailboxId, path: &MailboxPath) -> Option<Conflict> {
-        let (mut above, mut ours) = (path.parent?, None);
+        let mut above = path.parent?;
+        let mut ours = None;
         // Bound the walk, because there may already be a cycle that does not include this mailbox.
         for _ in 0..self.state.facts.mailboxes.len() {
             if above == theirs {

@@ -133,7 +133,8 @@ impl PeerChange<'_> {
         let scripts = &self.state.facts.scripts;
         if let Some(ours) = scripts.activation().filter(|ours| ours.stamp() > self.stamp) {
             let differs = ours.get().as_deref() != theirs && self.is_ours(ours.stamp());
-            let (ours, theirs) = (ours.get().clone(), theirs.map(str::to_owned));
+            let ours = ours.get().clone();
+            let theirs = theirs.map(str::to_owned);
             return differs.then_some(SettingConflict::Activated { ours, theirs });
         }
         let missing = theirs.filter(|name| !scripts.has(name))?;

@@ -98,7 +98,9 @@ impl Imap {
         match &transfer.current {
             Some((message, at)) => {
                 let rest = u32::try_from(message.wire_size - at).unwrap_or(u32::MAX);
-                let (mailbox, message, offset) = (transfer.from.mailbox, message.clone(), *at);
+                let mailbox = transfer.from.mailbox;
+                let message = message.clone();
+                let offset = *at;
                 self.request(BackendRequest::Read(Read::Octets {
                     mailbox,
                     message,

@@ -82,7 +82,8 @@ impl Guest {
         for (name, entry) in &whole.mailboxes {
             let Some(view) = &entry.view else { continue };
             let rights = self.rights(whole, view.id);
-            let (listed, readable) = (rights.contains(Right::Lookup), rights.contains(Right::Read));
+            let listed = rights.contains(Right::Lookup);
+            let readable = rights.contains(Right::Read);
             // A mailbox cannot be shared if its prefixed name is too long.
             let name = MailboxName::new(&format!("{}{SEPARATOR}{name}", self.root));
             let Ok(name) = name else { continue };

@@ -62,11 +62,10 @@ impl Imap {
 
     /// Starts and stops watchers as needed. None runs during a handover, which waits for pending reads.
     pub(in crate::imap) fn update_watchers(&mut self) -> Option<()> {
-        let (now, is_moving) = (self.now, self.is_moving);
-        let (subscriptions, selection) = (
-            Arc::clone(&self.user.as_ref()?.snapshot.subscriptions),
-            self.shared_selection().map(|selection| selection.mailbox.clone()),
-        );
+        let now = self.now;
+        let is_moving = self.is_moving;
+        let subscriptions = Arc::clone(&self.user.as_ref()?.snapshot.subscriptions);
+        let selection = self.shared_selection().map(|selection| selection.mailbox.clone());
         let watchers = self.watchers()?;
         if is_moving
             || !watchers

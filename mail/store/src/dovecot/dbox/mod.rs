@@ -161,8 +161,8 @@ pub(super) fn missing_message(
     indexed: Option<(IndexRow<'_>, &IndexContext)>,
 ) -> DamagedMessage {
     let known = |(indexed, marks): (IndexRow<'_>, &IndexContext)| {
-        let (size, save_date) =
-            (indexed.wire_size(), u32_at(indexed.field(KnownExtension::Mdbox), 4).map(i64::from));
+        let size = indexed.wire_size();
+        let save_date = u32_at(indexed.field(KnownExtension::Mdbox), 4).map(i64::from);
         let guid = indexed.guid().filter(is_generated_guid);
         let mut message = LegacyMessage {
             uid,

@@ -58,7 +58,8 @@ fn file_header(bytes: &[u8]) -> Option<FileHeader> {
 
 /// Parses a message header and returns the body size.
 pub(crate) fn message_header(bytes: &[u8]) -> Option<u64> {
-    let (size, last) = (bytes.get(13..29)?, bytes.last()?);
+    let size = bytes.get(13..29)?;
+    let last = bytes.last()?;
     if !bytes.starts_with(HEADER_MAGIC) || *last != b'\n' || !size.iter().all(u8::is_ascii_hexdigit) {
         return None;
     }

@@ -26,7 +26,8 @@ pub(super) fn decrypt(stored: &StoredRange, keys: &[PrivateKey]) -> Result<(Stor
         stored.length.checked_sub((start + TAG_BYTES) as u64).ok_or_else(|| failed(CryptError::Damaged))?;
     let ciphertext =
         StoredRange { file: Arc::clone(&stored.file), offset: stored.offset + start as u64, length };
-    let (mut authenticator, mut offset) = (key.authenticator(), 0);
+    let mut authenticator = key.authenticator();
+    let mut offset = 0;
     while offset < length
         && let count @ 1.. = ciphertext.read_at(&mut buffer, offset)?
     {

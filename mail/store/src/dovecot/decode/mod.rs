@@ -108,8 +108,9 @@ impl DecodedMessage {
         size: Option<u64>,
         encoding: &Encoding,
     ) -> Result<Self> {
-        let (mut stored, mut form, mut first) =
-            (StoredRange { file, offset, length }, StoredForm::default(), [0; MAGIC_BYTES_MAX]);
+        let mut stored = StoredRange { file, offset, length };
+        let mut form = StoredForm::default();
+        let mut first = [0; MAGIC_BYTES_MAX];
         let mut filled = stored.fill(&mut first, 0)?;
         if first.starts_with(crypt::MAGIC) {
             let (plain, key) = decrypt::decrypt(&stored, &encoding.private_keys)?;
@@ -151,7 +152,9 @@ impl DecodedMessage {
 
     /// `modified` is the modification time that the body's file will report.
     pub fn into_body(self, is_wire: bool, modified: SystemTime) -> crate::body::Body {
-        let (path, size, form) = (self.body.path().to_owned(), self.size, self.form);
+        let path = self.body.path().to_owned();
+        let size = self.size;
+        let form = self.form;
         let message = Mutex::new(self);
         let mut file =
             ReadOnlyFile::new(&path, size, move |buffer, offset| message.lock().read_at(buffer, offset));
@@ -219,7 +222,9 @@ fn lay_out(
     body_size: u64,
     size: u64,
 ) -> Result<Vec<DecodedRange>> {
-    let (mut parts, mut start, mut taken) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut taken = 0;
     for attachment in attachments {
         let before = attachment.start.checked_sub(start).filter(|before| *before <= body_size - taken);
         let before =

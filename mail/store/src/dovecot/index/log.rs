@@ -56,7 +56,8 @@ impl<'a> Log<'a> {
             return Err("it is marked as damaged");
         }
         let modseq = if header_size >= 32 { u64_at(bytes, 24).unwrap_or(0) } else { 0 };
-        let (modseq, minor) = (modseq.max(1), minor);
+        let modseq = modseq.max(1);
+        let minor = minor;
         Ok(Self { index_id, sequence, previous_sequence, previous_size, modseq, minor, header_size, bytes })
     }
 
@@ -70,7 +71,8 @@ impl<'a> Log<'a> {
 
     /// Iterates over the complete records.
     pub(super) fn records(&self) -> impl Iterator<Item = Record<'a>> {
-        let (bytes, minor) = (self.bytes, self.minor);
+        let bytes = self.bytes;
+        let minor = self.minor;
         let mut at = self.header_size;
         std::iter::from_fn(move || {
             let record = Record::at(bytes, at, minor)?;

@@ -199,7 +199,8 @@ fn plan_replay<'a>(
             None => gap(vec![(log, log.first())], "its beginning is missing"),
         };
     };
-    let (sequence, head) = (base.get(LOG_SEQUENCE), base.get(LOG_HEAD) as usize);
+    let sequence = base.get(LOG_SEQUENCE);
+    let head = base.get(LOG_HEAD) as usize;
     if log.index_id != base.get(state::INDEX_ID) {
         return gap(Vec::new(), "its log belongs to another index");
     }

@@ -42,7 +42,8 @@ pub(super) struct Replay {
 impl Replay {
     /// `tail` is the tail position at the time `index` was written.
     pub(super) fn new(index: Index, tail: Position) -> Self {
-        let (current, introduced) = (None, None);
+        let current = None;
+        let introduced = None;
         Self { index, modseq: 1, current, introduced, requests: Vec::new(), tail, broken: 0 }
     }
 
@@ -170,7 +171,8 @@ impl Replay {
     fn append(&mut self, payload: &[u8]) -> Option<()> {
         let mut all = Some(());
         for entry in payload.chunks_exact(8) {
-            let (uid, flags) = (u32_at(entry, 0)?, entry[4]);
+            let uid = u32_at(entry, 0)?;
+            let flags = entry[4];
             if uid < self.index.uid_next() || !self.index.append(uid, flags) {
                 all = None;
             } else if let Some(row) = self.index.row_of(uid) {
@@ -211,11 +213,15 @@ impl Replay {
     fn introduce(&mut self, payload: &[u8]) -> Option<()> {
         const BY_NAME: u32 = u32::MAX;
         const KEEPS_SIZE: u16 = 1;
-        (self.current, self.introduced) = (None, None);
+        self.current = None;
+        self.introduced = None;
         let mut rest = payload;
         while !rest.is_empty() {
-            let (id, reset_id, header_size) = (u32_at(rest, 0)?, u32_at(rest, 4)?, u32_at(rest, 8)?);
-            let (record_size, flags) = (usize::from(u16_at(rest, 12)?), u16_at(rest, 16)?);
+            let id = u32_at(rest, 0)?;
+            let reset_id = u32_at(rest, 4)?;
+            let header_size = u32_at(rest, 8)?;
+            let record_size = usize::from(u16_at(rest, 12)?);
+            let flags = u16_at(rest, 16)?;
             let end = 20 + usize::from(u16_at(rest, 18)?);
             let name = rest.get(20..end)?;
             rest = rest.get(padded(end, 4)..).unwrap_or_default();

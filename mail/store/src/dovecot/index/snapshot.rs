@@ -32,7 +32,9 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     else {
         return Err("its header is truncated");
     };
-    let (header_size, record_size, count) = (header_size as usize, record_size as usize, count as usize);
+    let header_size = header_size as usize;
+    let record_size = record_size as usize;
+    let count = count as usize;
     let header = bytes.get(..header_size).ok_or("its header is truncated")?;
     if record_size < RECORD_BYTES_MIN {
         return Err("invalid record size");
@@ -100,7 +102,9 @@ fn extensions(
         let size = u32_at(header, at).ok_or(BROKEN)? as usize;
         let reset_id = u32_at(header, at + 4).ok_or(BROKEN)?;
         let field = |offset: usize| u16_at(header, at + offset).map(usize::from).ok_or(BROKEN);
-        let (offset, extension_size, name_length) = (field(8)?, field(10)?, field(14)?);
+        let offset = field(8)?;
+        let extension_size = field(10)?;
+        let name_length = field(14)?;
         let name = header.get(at + 16..at + 16 + name_length).ok_or(BROKEN)?;
         let data_at = padded(at + 16 + name_length, 8);
         let data_end = data_at.checked_add(size).ok_or(BROKEN)?;

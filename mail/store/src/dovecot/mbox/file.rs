@@ -80,7 +80,8 @@ pub(super) struct ImapBase {
 
 /// Returns all messages from an offset on, or `None` if none starts there.
 pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<MboxEntry>>> {
-    let (mut lines, mut letters) = (Lines::new(file, from), Vec::new());
+    let mut lines = Lines::new(file, from);
+    let mut letters = Vec::new();
     let mut open: Option<PartialEntry> = None;
     let mut follows_blank = true;
     while let Some(line) = lines.next()? {
@@ -301,7 +302,8 @@ pub(crate) fn without_internal_fields(header: &[u8]) -> Vec<u8> {
 
 /// Splits a header into the visible fields and the parsed internal fields.
 fn split(header: &[u8]) -> (Vec<u8>, InternalHeaders) {
-    let (mut shown, mut notes) = (Vec::with_capacity(header.len()), InternalHeaders::default());
+    let mut shown = Vec::with_capacity(header.len());
+    let mut notes = InternalHeaders::default();
     let mut rest = header;
     while !rest.is_empty() {
         // A line that starts with whitespace continues the previous field.
@@ -387,7 +389,8 @@ impl<'a> Lines<'a> {
             }
             let waits = waiting.len();
             self.buffer.copy_within(self.consumed..self.filled, 0);
-            (self.consumed, self.filled) = (0, waits);
+            self.consumed = 0;
+            self.filled = waits;
             match self.file.read_at(&mut self.buffer[waits..], self.offset + waits as u64)? {
                 0 if waits == 0 => return Ok(None),
                 0 => break waits,

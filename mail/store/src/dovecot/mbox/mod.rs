@@ -82,7 +82,8 @@ fn at(root: &Path, below: &str) -> PathBuf {
 
 impl MboxReader<'_> {
     fn directory(&mut self) -> Result<Vec<LegacyMailbox>> {
-        let (mut mailboxes, mut names) = (Vec::new(), NameAllocator::default());
+        let mut mailboxes = Vec::new();
+        let mut names = NameAllocator::default();
         let mut waiting: Vec<Vec<String>> = vec![Vec::new()];
         // Guards against symlink cycles.
         let mut entered = HashSet::new();
@@ -241,7 +242,8 @@ fn is_mailbox_name(name: &str) -> bool {
 
 /// Returns the messages' UIDs and the next UID. A message without a trustworthy UID gets a new one.
 fn assign_uids(letters: &[MboxEntry], numbers: Option<ImapBase>) -> (Vec<Uid>, u32) {
-    let (mut before, last) = (0, numbers.map_or(0, |numbers| numbers.last));
+    let mut before = 0;
+    let last = numbers.map_or(0, |numbers| numbers.last);
     let mut next = last.saturating_add(1);
     let mut number = |letter: &MboxEntry| {
         let known = letter.notes.uid.filter(|uid| *uid > before && *uid <= last);

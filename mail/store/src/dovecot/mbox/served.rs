@@ -70,8 +70,9 @@ pub struct MboxScan {
 impl MboxStore {
     /// Lists the files that can be mailboxes. Links are not followed, because a user could point one at another's mail.
     pub fn files(&self, fs: &dyn Fs) -> Result<Vec<MboxFile>> {
-        let (mut names, mut files, mut directories) =
-            (NameAllocator::default(), Vec::new(), vec![Vec::<String>::new()]);
+        let mut names = NameAllocator::default();
+        let mut files = Vec::new();
+        let mut directories = vec![Vec::<String>::new()];
         let mut add = |levels: &[String], path: PathBuf| {
             let below = levels.join("/");
             files.push(MboxFile {
@@ -89,7 +90,8 @@ impl MboxStore {
             };
             entries.sort_by(|one, other| one.name.cmp(&other.name));
             for entry in entries {
-                let (name, path) = (entry.name.to_string_lossy().into_owned(), directory.join(&entry.name));
+                let name = entry.name.to_string_lossy().into_owned();
+                let path = directory.join(&entry.name);
                 let is_own = levels.is_empty() && OWN_STORES.contains(&name.as_str());
                 if !is_mailbox_name(&name) || Some(&path) == self.inbox.as_ref() {
                     continue;

@@ -35,7 +35,8 @@ impl Map {
                 is_whole: false,
             });
         };
-        let (uid_next, is_whole) = (read.index.uid_next(), !read.has_gap && !read.is_cut);
+        let uid_next = read.index.uid_next();
+        let is_whole = !read.has_gap && !read.is_cut;
         let mut map = Self { positions: HashMap::new(), by_position: HashMap::new(), uid_next, is_whole };
         for message in read.index.messages() {
             let record = message.field(KnownExtension::Map);

@@ -112,7 +112,8 @@ fn find(
         if !is_stray && lost.is_empty() {
             continue;
         }
-        let (order, saved_to) = (map.order(place), original_mailbox(stored));
+        let order = map.order(place);
+        let saved_to = original_mailbox(stored);
         let came_late = lost.get(&saved_to).is_some_and(|lost| order > lost.last_known);
         let name = match candidate_mailbox(&saved_to, lost) {
             _ if !is_stray && !came_late => continue,

@@ -97,7 +97,8 @@ impl MaildirMailbox {
             ..Uidlist::default()
         };
         let marks = MailboxIndexWriter::new(mailbox, now_unix_s, vec![SaveDates::extension()]);
-        let (first_recent, save_dates) = (mailbox.first_recent, SaveDates::default());
+        let first_recent = mailbox.first_recent;
+        let save_dates = SaveDates::default();
         Ok(Self { fs, path, letters, first_recent, now_unix_s, uidlist, marks, save_dates })
     }
 
@@ -131,7 +132,8 @@ impl MaildirMailbox {
     /// exactly the message with the right mtime.
     fn store(&self, to: &Path, message: &Message<'_>, body: &Body, encoding: &Encoding) -> Result<()> {
         let file = body.file();
-        let (opened, named) = (file.metadata()?, self.fs.metadata(file.path()));
+        let opened = file.metadata()?;
+        let named = self.fs.metadata(file.path());
         let is_message = named.is_ok_and(|named| named.inode == opened.inode && opened.inode != 0);
         let shows_date = unix_seconds(opened.modified) == message.internal_date;
         // Roost keeps the date in the journal and never synced the mtime, but Dovecot has only the mtime.

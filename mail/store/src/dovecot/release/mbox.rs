@@ -66,8 +66,8 @@ impl MboxMailbox {
             .take_while(|line| *line != b"\n")
             .map(<[u8]>::len)
             .sum();
-        let (header, text) =
-            (without_internal_fields(&text[..header_end]), text.get(header_end + 1..).unwrap_or_default());
+        let header = without_internal_fields(&text[..header_end]);
+        let text = text.get(header_end + 1..).unwrap_or_default();
         let status =
             [('R', message.flags.contains(SystemFlag::Seen)), ('O', message.uid.get() < self.first_recent)];
         let more = STATUS_LETTERS.map(|(letter, flag)| (letter, message.flags.contains(flag)));

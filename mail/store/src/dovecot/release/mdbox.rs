@@ -79,7 +79,9 @@ struct SharingKey {
 impl Storage {
     pub(super) fn begin(fs: Arc<dyn Fs>, root: &Path, now_unix_s: u32) -> Result<Self> {
         fs.create_dir(&root.join("storage"))?;
-        let (map, numbers, root) = (Vec::new(), HashMap::new(), root.to_owned());
+        let map = Vec::new();
+        let numbers = HashMap::new();
+        let root = root.to_owned();
         Ok(Self { fs, root, now_unix_s, map, numbers, file: None, files: 0 })
     }
 

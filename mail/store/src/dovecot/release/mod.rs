@@ -197,7 +197,8 @@ impl Release {
     pub fn mailbox(&mut self, mailbox: &Mailbox) -> Result<MailboxWriter<'_>> {
         self.last_uid_validity = self.last_uid_validity.max(mailbox.uid_validity.get());
         let fs = Arc::clone(&self.fs);
-        let (root, now_unix_s) = (&self.root, self.now_unix_s);
+        let root = &self.root;
+        let now_unix_s = self.now_unix_s;
         Ok(MailboxWriter(
             match &mut self.messages {
                 Messages::Maildirs(layout) => {

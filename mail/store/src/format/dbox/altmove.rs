@@ -147,7 +147,8 @@ impl AltMove {
         let dbox = Arc::clone(&self.dbox);
         let name = format!("{}{number}", dbox.prefix);
         dbox.writer.lock().close(number);
-        let (mut copies, mut source) = (Vec::new(), None);
+        let mut copies = Vec::new();
+        let mut source = None;
         for tier in &load.tiers {
             let path = tier.directory.join(&name);
             dbox.fs.revalidate(&path)?;
@@ -209,7 +210,8 @@ impl AltMove {
     }
 
     fn vacate(&self, tier: &StorageTier, name: &str) -> Result<()> {
-        let (fs, path) = (&self.dbox.fs, tier.directory.join(name));
+        let fs = &self.dbox.fs;
+        let path = tier.directory.join(name);
         if tier.number == 0 {
             let empty = self.temporary(tier, name);
             drop(fs.create_unique(&empty)?);
@@ -236,7 +238,8 @@ impl Dbox {
         match self.tiers.alternative()? {
             Some(known) if known == alternative => return Ok(()),
             Some(known) => {
-                let (known, note) = (known.display(), note.display());
+                let known = known.display();
+                let note = note.display();
                 return refused(format!(
                     "the account's old mail goes to {known}: move that directory here, and write its new name into {note}"
                 ));
@@ -291,11 +294,13 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
         text => text.map(Some),
     };
     let write = |path: &Path, text: &[u8]| {
-        let (directory, name) = (path.parent().unwrap_or(path), path.file_name().unwrap_or_default());
+        let directory = path.parent().unwrap_or(path);
+        let name = path.file_name().unwrap_or_default();
         fs.create_dir_all(directory)?;
         publish(fs, directory, &name.to_string_lossy(), text)
     };
-    let (mark, memory) = (paths::alternative_mark(alternative), paths::alternative_used(root));
+    let mark = paths::alternative_mark(alternative);
+    let memory = paths::alternative_used(root);
     let name = alternative.as_os_str().as_bytes();
     let was_used = read(&memory)?.is_some_and(|used| used == name);
     match read(&mark)? {
@@ -307,7 +312,8 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
             ));
         }
         None if was_used => {
-            let (mark, memory) = (mark.display(), memory.display());
+            let mark = mark.display();
+            let memory = memory.display();
             return refused(format!(
                 "{mark} is missing: mount the volume. If it is a new one, remove {memory}"
             ));

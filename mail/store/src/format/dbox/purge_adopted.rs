@@ -115,7 +115,10 @@ impl Dbox {
         if !due.is_empty() && !self.was_legacy_purged()? {
             publish(&*self.fs, &self.root, PURGED, b"")?;
         }
-        let (mut space, mut removed, mut rewritten, mut done) = (0, 0, 0, 0);
+        let mut space = 0;
+        let mut removed = 0;
+        let mut rewritten = 0;
+        let mut done = 0;
         let mut directories = BTreeSet::new();
         for (name, dead) in &due {
             if rewritten == REWRITTEN_AT_ONCE || removed == REMOVED_AT_ONCE {

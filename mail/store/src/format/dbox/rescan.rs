@@ -180,7 +180,8 @@ impl Dbox {
         for tier in self.tiers.all()? {
             names.extend(self.tiers.names(&tier)?);
         }
-        let (mut left, note) = (Vec::new(), self.read_marker());
+        let mut left = Vec::new();
+        let note = self.read_marker();
         for name in &names {
             if let Some(entry) = name.strip_prefix(STANDALONE_PREFIX).and_then(EntryId::parse_hex) {
                 let file = self.fs.open(&directory.join(name))?;

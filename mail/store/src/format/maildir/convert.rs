@@ -43,7 +43,8 @@ impl Maildir {
             filename::base_epoch(base).map_or(foreign.contains(base), |written| written <= epoch)
         };
         self.hold.sweep(i64::MAX, &is_converted)?;
-        let (mut directories, mut remaining) = (layout::scan(&*self.fs, &self.root)?, 0);
+        let mut directories = layout::scan(&*self.fs, &self.root)?;
+        let mut remaining = 0;
         directories.sort_by_key(|(_, directory)| *directory == self.root);
         for (_, directory) in directories {
             let parts = ["tmp", "new", "cur"].map(|part| directory.join(part));

@@ -49,7 +49,8 @@ impl Maildir {
             return Ok(Arc::clone(&found.mailboxes));
         }
         let entries = self.root_entries()?;
-        let (mut mailboxes, mut is_regular) = (Vec::new(), !entries.iter().any(is_aside));
+        let mut mailboxes = Vec::new();
+        let mut is_regular = !entries.iter().any(is_aside);
         for (name, directory) in layout::mailboxes_among(&*self.fs, &self.root, &entries)? {
             let id = layout::read_id(&*self.fs, &directory)?;
             is_regular &= directory == layout::path(&self.root, &name);
@@ -61,7 +62,8 @@ impl Maildir {
         }
         // Cache only if all ids are present, because writing an id does not change the root's mtime.
         let is_whole = mailboxes.iter().all(|found| found.id.is_some());
-        let (mailboxes, watch) = (Arc::from(mailboxes), MtimeWatch::listed(modified, now));
+        let mailboxes = Arc::from(mailboxes);
+        let watch = MtimeWatch::listed(modified, now);
         *self.found.lock() =
             is_whole.then(|| RootListing { watch, mailboxes: Arc::clone(&mailboxes), is_regular });
         Ok(mailboxes)
@@ -112,7 +114,8 @@ impl Maildir {
         made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
         let Some(mut arranged) = self.reconciled.lock().take() else { return Ok(false) };
-        let (mut changed, mut carried) = (Vec::new(), DirectoriesById::new());
+        let mut changed = Vec::new();
+        let mut carried = DirectoriesById::new();
         for (id, name) in moved {
             let before = match name {
                 Some(name) => arranged.insert(*id, name.clone()),

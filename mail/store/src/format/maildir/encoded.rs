@@ -19,8 +19,11 @@ const FIRST_READ_BYTES: u64 = 16 << 10;
 impl Maildir {
     /// Wraps a message file. `measured` is the size and wire size from the journal. Sizes in a foreign name can be wrong.
     pub(super) fn body(&self, file: Box<dyn File>, base: &str, measured: Option<(u64, u64)>) -> Result<Body> {
-        let (metadata, named, own) = (file.metadata()?, filename::sizes(base), filename::read_own(base));
-        let (length, measured) = (metadata.length, measured.or(own.and(named.0.zip(named.1))));
+        let metadata = file.metadata()?;
+        let named = filename::sizes(base);
+        let own = filename::read_own(base);
+        let length = metadata.length;
+        let measured = measured.or(own.and(named.0.zip(named.1)));
         let size = measured.map(|(size, _)| size);
         let has_plain_length = size.or(named.0) == Some(length);
         let mut stored = None;

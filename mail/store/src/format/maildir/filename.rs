@@ -102,7 +102,8 @@ pub fn named_size(base: &str) -> Option<u64> {
 /// Generates a base: a readable timestamp, then the entry id and epoch, which make it unique (L-FN1).
 pub(super) fn own_base(new: NewBody) -> String {
     let NewBody { entry, epoch, unix_us, size, wire_size } = new;
-    let (seconds, micros) = (unix_us / 1_000_000, unix_us % 1_000_000);
+    let seconds = unix_us / 1_000_000;
+    let micros = unix_us % 1_000_000;
     format!("{seconds}.M{micros:06}R{entry}E{epoch}.roost,S={size},W={wire_size}")
 }
 

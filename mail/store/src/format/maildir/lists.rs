@@ -78,7 +78,8 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
     let bytes = text::normalized(bytes);
     let whole = bytes.is_empty() || bytes.ends_with(b"\n");
     let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).enumerate().peekable();
-    let (mut version, mut read) = (3, Vec::new());
+    let mut version = 3;
+    let mut read = Vec::new();
     while let Some((index, line)) = lines.next() {
         let last = lines.peek().is_none();
         if line.is_empty() {

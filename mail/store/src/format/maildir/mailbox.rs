@@ -254,8 +254,8 @@ impl Mailbox {
         self.last_scan = Some(now);
         let mut times = [self.modified(fs, MaildirSubdir::New)?, self.modified(fs, MaildirSubdir::Cur)?];
         let writeback = MaildirSubdir::BOTH.map(|part| {
-            let (watch, modified) =
-                (self.scanned.map(|watches| watches[part as usize]), times[part as usize]);
+            let watch = self.scanned.map(|watches| watches[part as usize]);
+            let modified = times[part as usize];
             watch.map_or(ListingDue::Changed, |watch| watch.due(modified, now, self.count(), thorough))
         });
         let mut due: Vec<MaildirSubdir> = MaildirSubdir::BOTH
@@ -297,7 +297,8 @@ impl Mailbox {
         let watch = |part: MaildirSubdir| match before {
             Some(watches) if !due.contains(&part) => watches[part as usize],
             Some(_) | None => {
-                let (at, before) = (part as usize, before.map(|watches| watches[part as usize]));
+                let at = part as usize;
+                let before = before.map(|watches| watches[part as usize]);
                 let watch = MtimeWatch::listed(times[at], now).after(before);
                 let is_stirred = stirred.is_some_and(|stirred| stirred[at] == times[at]);
                 MtimeWatch { is_settled: watch.is_settled || is_stirred, ..watch }
@@ -346,7 +347,8 @@ impl Mailbox {
         }
         let listed = std::mem::take(&mut listing.files);
         if is_whole {
-            (self.files, self.unlisted) = (listed, None);
+            self.files = listed;
+            self.unlisted = None;
         } else {
             self.files.extend(listed);
         }
@@ -419,7 +421,8 @@ impl Listing {
                 occupied.insert(place);
             }
             Entry::Occupied(occupied) => {
-                let (base, first) = (occupied.key().clone(), occupied.get().clone());
+                let base = occupied.key().clone();
+                let first = occupied.get().clone();
                 self.problems.push(FileNameProblem::Twice { base, first, second: place });
             }
         }

@@ -81,7 +81,9 @@ impl Maildir {
         let hold = Hold::new(Arc::clone(&fs), home.hold());
         let keywords = Mutex::new(Arc::from([]));
         let root = home.maildir().to_owned();
-        let (mailboxes, found, reconciled) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let mailboxes = Mutex::default();
+        let found = Mutex::default();
+        let reconciled = Mutex::default();
         let (changing, linked) = Default::default();
         Self {
             fs,

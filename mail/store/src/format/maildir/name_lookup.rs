@@ -132,7 +132,8 @@ impl Maildir {
             let Some(mailbox) = self.mailboxes.lock().get(&id).cloned() else { continue };
             let mut mailbox = mailbox.lock();
             if mailbox.scanned.is_none() && mailbox.files.is_empty() {
-                (mailbox.scanned, mailbox.unlisted) = (Some(watches), Some(unlisted));
+                mailbox.scanned = Some(watches);
+                mailbox.unlisted = Some(unlisted);
             }
         }
     }

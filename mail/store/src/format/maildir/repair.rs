@@ -43,7 +43,8 @@ pub(super) fn repair_names(
                         DuplicateNameOutcome::SameFile(other) => {
                             // Do not unlink it. Another owner may have removed the other name in the meantime.
                             hold.move_in(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
-                            let (wrong, done) = ("one message has two names", "this name is removed");
+                            let wrong = "one message has two names";
+                            let done = "this name is removed";
                             Some(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done))
                         }
                     },
@@ -74,7 +75,8 @@ fn resolve_duplicate(
     now_unix_us: u64,
     number: usize,
 ) -> Result<DuplicateNameOutcome> {
-    let (kept, other) = (mailbox.path_at(base, first), mailbox.path_at(base, &second));
+    let kept = mailbox.path_at(base, first);
+    let other = mailbox.path_at(base, &second);
     // A concurrent rename can show both names in a listing, although only one exists.
     let (Some(kept_at), Some(other_at)) = (inode_of(fs, &kept)?, inode_of(fs, &other)?) else {
         mailbox.scanned = None;

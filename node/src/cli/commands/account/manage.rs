@@ -48,9 +48,11 @@ pub(crate) struct ListArgs {
 }
 
 pub(super) async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
-    let (running, services) = (&context.running, &context.running.services);
+    let running = &context.running;
+    let services = &context.running.services;
     let unavailable = |error: auth::Unavailable| Failure::try_again(error);
-    let (mut rows, mut values) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut values = Vec::new();
     let mut names: Vec<UserName> = match &args.user {
         Some(user) => vec![crate::cli::select_users::find_user(context, user).await?.user],
         None => {
@@ -66,7 +68,8 @@ pub(super) async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Fai
         let Some(record) = services.auth.lookup(name.as_str()).await.map_err(unavailable)? else {
             continue;
         };
-        let (user, id) = (record.user.as_str(), account_id(&record.account));
+        let user = record.user.as_str();
+        let id = account_id(&record.account);
         let (bucket, subkey) = crate::accounts::witness::key(id);
         let used = running.locking.known_witness(bucket, &subkey).is_some();
         let home = services.homes.home(&record).ok().map(|home| home.display().to_string());
@@ -82,10 +85,13 @@ pub(super) async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Fai
 }
 
 pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit, Failure> {
-    let (running, record) = (Arc::clone(&context.running), find_owner(context, &args.user).await?);
-    let (user, id) = (record.user.as_str().to_owned(), account_id(&record.account));
+    let running = Arc::clone(&context.running);
+    let record = find_owner(context, &args.user).await?;
+    let user = record.user.as_str().to_owned();
+    let id = account_id(&record.account);
     let known_us = deletion::time_of(&running.services, id).await.map_err(Failure::try_again)?;
-    let (at_us, notify) = (time::unix_us().max(known_us + 1), running.replicator.sharing(&user));
+    let at_us = time::unix_us().max(known_us + 1);
+    let notify = running.replicator.sharing(&user);
     let change = account_change(&record, Change::Delete { at_us });
     // The deletion must finish even if the operator interrupts the command.
     let deleted = tokio::spawn(async move {
@@ -107,7 +113,8 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit,
 }
 
 pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit, Failure> {
-    let (running, old) = (Arc::clone(&context.running), find_owner(context, &args.user).await?);
+    let running = Arc::clone(&context.running);
+    let old = find_owner(context, &args.user).await?;
     let user = old.user.clone();
     let to = running.services.auth.name(&args.new_name).filter(|to| *to != user);
     let to = to.ok_or_else(|| Failure::usage(format!("{:?} is not a valid new user name", args.new_name)))?;
@@ -162,7 +169,8 @@ async fn find_owner(context: &Context, name: &str) -> Result<UserRecord, Failure
 
 /// Whether the account has a witness or a home at this site.
 async fn is_used(context: &Context, record: &UserRecord) -> Result<bool, Failure> {
-    let (services, fs) = (&context.running.services, Arc::clone(&context.running.fs));
+    let services = &context.running.services;
+    let fs = Arc::clone(&context.running.fs);
     let home = services.homes.home(record).ok();
     let has_home =
         services.threads.run_command(move || home.map_or(Ok(false), |home| fs.exists(&home))).await??;

@@ -130,7 +130,8 @@ async fn restored(context: &Context, args: &RestoredArgs) -> Result<Exit, Failur
 
 async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failure> {
     let record = find_user(context, &args.user).await?;
-    let (services, user) = (&context.running.services, record.user.as_str().to_owned());
+    let services = &context.running.services;
+    let user = record.user.as_str().to_owned();
     services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     let failed = |why| Failure::try_again(format!("{user}: {why}"));
     let account = services.unopened(&record).await.map_err(failed)?;
@@ -147,7 +148,8 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
         let one = open(context, record, false).await?;
         // Rescan, so that message files without a journal record are added as messages.
         let snapshot = one.account.request(Request::Observe { mailbox: None }).await?.snapshot;
-        let (messages, mailboxes) = (snapshot.messages, snapshot.mailboxes.len());
+        let messages = snapshot.messages;
+        let mailboxes = snapshot.mailboxes.len();
         text.push_str(&format!("{user}: goes on with {messages} messages in {mailboxes} mailboxes\n"));
         value["messages"] = json!(messages);
     }

@@ -44,7 +44,8 @@ fn member(locking: &Locking, node: u8) -> Result<NodeStatus, Failure> {
 }
 
 pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failure> {
-    let (node, running) = (args.of.node, &context.running);
+    let node = args.of.node;
+    let running = &context.running;
     if running.config.cluster.member.0.len() < 2 {
         return Err(Failure::new(
             Exit::Config,
@@ -72,7 +73,8 @@ pub(super) async fn add(context: &Context, args: &AddArgs) -> Result<Exit, Failu
     let voters = locking.status().group.voters.len();
     let mut text = format!("node {node} at {address} is a voter of this site now; there are {voters}\n");
     if voters.is_multiple_of(2) {
-        let (survives, fewer) = ((voters - 1) / 2, voters - 1);
+        let survives = (voters - 1) / 2;
+        let fewer = voters - 1;
         text.push_str(&format!(
             "{voters} voters survive the loss of {survives}, as {fewer} do: add another one, or remove one\n"
         ));
@@ -117,7 +119,8 @@ async fn log_progress(context: &Context, node: u8) -> Option<(u64, u64)> {
 }
 
 pub(super) async fn remove(context: &Context, args: &RemoveArgs) -> Result<Exit, Failure> {
-    let (node, locking) = (args.of.node, &context.running.locking);
+    let node = args.of.node;
+    let locking = &context.running.locking;
     let before = member(locking, node)?;
     if locking.status().group.voters == [node] {
         return Err(Failure::new(
@@ -153,7 +156,8 @@ fn check_drainable(locking: &Locking, node: u8) -> Result<(), Failure> {
 }
 
 pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<Exit, Failure> {
-    let (node, locking) = (args.of.node, &context.running.locking);
+    let node = args.of.node;
+    let locking = &context.running.locking;
     let owned = known(locking, node)?.buckets;
     check_drainable(locking, node)?;
     locking.change(MemberChange::Drain { node }).await?;
@@ -176,7 +180,8 @@ pub(super) async fn drain(context: &Context, args: &DrainArgs) -> Result<Exit, F
 async fn wait_until_empty(context: &Context, node: u8) -> Result<(), Failure> {
     let locking = &context.running.locking;
     let mut map = locking.map_changes();
-    let (mut total, mut fewest): (u64, Option<u64>) = (0, None);
+    let mut total: u64 = 0;
+    let mut fewest: Option<u64> = None;
     let mut since: Instant = time::now();
     loop {
         map.borrow_and_update();
@@ -185,7 +190,8 @@ async fn wait_until_empty(context: &Context, node: u8) -> Result<(), Failure> {
             return Ok(());
         }
         if fewest.is_none_or(|fewest| left < fewest) {
-            (fewest, since) = (Some(left), time::now());
+            fewest = Some(left);
+            since = time::now();
         }
         total = total.max(left);
         context.out.progress(total - left, total, "buckets", &format!("draining node {node}")).await?;

@@ -70,7 +70,8 @@ pub(crate) struct NodeArgs {
 
 impl NodeArgs {
     async fn resolve(&mut self, context: &Context) -> Result<(), Failure> {
-        let (running, name) = (&context.running, self.name.as_str());
+        let running = &context.running;
+        let name = self.name.as_str();
         let mut id = name.parse().ok().or((name == running.name).then_some(running.config.node.id));
         if id.is_none() {
             let parts =

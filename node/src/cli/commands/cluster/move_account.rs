@@ -17,7 +17,8 @@ use crate::time;
 const MOVE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
-    let (locking, to) = (&context.running.locking, NodeId(args.of.node));
+    let locking = &context.running.locking;
+    let to = NodeId(args.of.node);
     let record = select_users::find_user(context, &args.user).await?;
     let bucket = account_id(&record.account).bucket();
     check_destination(locking, to)?;
@@ -65,7 +66,8 @@ async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant
     let mut map = locking.map_changes();
     // The local ownership map can lag behind the leader's reply, so track separately whether the drain was
     // requested and whether the map has shown it.
-    let (mut asked, mut seen) = (false, false);
+    let mut asked = false;
+    let mut seen = false;
     loop {
         map.borrow_and_update();
         match locking.placement(bucket) {

@@ -66,7 +66,8 @@ fn init(fs: &dyn Fs, args: &InitArgs, json: bool) -> Result<Exit, Failure> {
     fs.create_dir_all(directory).map_err(|error| cannot_create(&error))?;
     let pair = pki::make_ca().map_err(|error| failure(&error))?;
     write(fs, directory, CA, CA_KEY, &pair)?;
-    let (ca, key) = (directory.join(CA), directory.join(CA_KEY));
+    let ca = directory.join(CA);
+    let key = directory.join(CA_KEY);
     if json {
         print_line(format_args!("{:#}", json!({ "ca": ca, "key": key })));
     } else {
@@ -90,7 +91,8 @@ fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, Failure> {
     fs.create_dir_all(out).map_err(|error| cannot_create(&error))?;
     let name = |kind: &str| format!("{}-{}.{kind}", identity.site.replace('/', "-"), identity.node);
     write(fs, out, &name("pem"), &name("key"), &pair)?;
-    let (certificate, key) = (out.join(name("pem")), out.join(name("key")));
+    let certificate = out.join(name("pem"));
+    let key = out.join(name("key"));
     if json {
         print_line(format_args!("{:#}", json!({ "certificate": certificate, "key": key })));
     } else {

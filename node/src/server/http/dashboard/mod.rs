@@ -165,7 +165,8 @@ fn chart(title: &str, unit: &str, nodes: &[NodeReport], combine: fn(&[HealthSamp
     let moment = |age| nodes.iter().filter_map(|node| node.history.get(age).copied()).collect::<Vec<_>>();
     let values: Vec<f64> =
         (0..SAMPLES).map(moment).take_while(|all| !all.is_empty()).map(|all| combine(&all)).collect();
-    let (peak, width) = (values.iter().copied().fold(0.0, f64::max), values.len().max(2) - 1);
+    let peak = values.iter().copied().fold(0.0, f64::max);
+    let width = values.len().max(2) - 1;
     let points: String = values
         .iter()
         .enumerate()

@@ -26,7 +26,8 @@ pub fn pages(data: &[u8]) {
 }
 
 fn as_file(data: &[u8]) -> Result<()> {
-    let (fs, path) = (SimFs::new(1), Path::new("/pages"));
+    let fs = SimFs::new(1);
+    let path = Path::new("/pages");
     fs.create(path)?.write_at(data, 0)?;
     let file = SpillFile::open(&fs, path)?;
     [Root::Table, Root::DirectoryTimes]
@@ -38,7 +39,8 @@ fn as_file(data: &[u8]) -> Result<()> {
 
 /// Overwrites part of a valid file. The first byte of `data` is the offset.
 fn as_damage(data: &[u8]) -> Result<()> {
-    let (fs, path) = (SimFs::new(1), Path::new("/pages"));
+    let fs = SimFs::new(1);
+    let path = Path::new("/pages");
     let Some((offset, damage)) = data.split_first() else { return Ok(()) };
     let file = SpillFile::create(&fs, path)?;
     let places = PAGES.iter().map(|page| file.append(page)).collect::<Result<Vec<_>>>()?;
@@ -53,7 +55,8 @@ fn as_damage(data: &[u8]) -> Result<()> {
 fn as_root(octets: &[u8]) {
     drop(decode::<(StoredMark, DirectoryTimes)>(octets));
     if let Some(PageTable { rest, state, views, lacking, .. }) = decode(octets) {
-        let (fs, directory) = (SimFs::new(1), Path::new("/"));
+        let fs = SimFs::new(1);
+        let directory = Path::new("/");
         let packs = Packs::new(Arc::new(fs.clone()), directory.into());
         for pack in lacking.iter().take(4) {
             drop(SpillFile::create(&fs, &packs.path(pack.name)).and_then(|file| file.append(octets)));

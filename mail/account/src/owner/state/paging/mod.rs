@@ -151,7 +151,8 @@ fn decode<T: DeserializeOwned>(octets: &[u8]) -> Option<T> {
 }
 
 fn corruption_report(file: &Path) -> Healed {
-    let (wrong, done) = ("a copy of the index is corrupt or truncated", "it is rebuilt from the checkpoint");
+    let wrong = "a copy of the index is corrupt or truncated";
+    let done = "it is rebuilt from the checkpoint";
     Healed::new(DamageKind::Cache, file.display(), wrong, done)
 }
 
@@ -205,7 +206,9 @@ impl AccountImage {
             .and_then(|table| self.write_table(setup, &pin, table, author));
         self.paging.iter_mut().for_each(|spilled| spilled.is_whole = copied.is_some());
         if copied.is_none() {
-            let (account, user, file) = (setup.account, &setup.user, paging.path.display());
+            let account = setup.account;
+            let user = &setup.user;
+            let file = paging.path.display();
             tracing::warn!(%account, user, %file, "the index stays in memory: this node's disk is nearly full or failing");
         }
     }
@@ -227,15 +230,17 @@ impl AccountImage {
                 Some(PagingState { copy, stamps, .. }) => (Arc::clone(&copy.origin), stamps),
                 None => (PageOrigin::new(setup, paging, pin), CheckpointTimes::new()),
             };
-            let (copy, packed) = (PageStore::new(file, origin, Vec::new()), PackedRanges::default());
+            let copy = PageStore::new(file, origin, Vec::new());
+            let packed = PackedRanges::default();
             self.paging =
                 Some(PagingState { copy, needed: InitialSize::default(), stamps, is_whole: false, packed });
         }
         let PagingState { copy, packed, .. } = self.paging.as_mut()?;
         packed.unpacked.get_or_insert(copy.file.length());
         let spill = Arc::clone(copy) as Arc<dyn Spill>;
-        let (state, views, rest) =
-            (self.state.copy_to(&spill)?, self.view_builder.copy_to(&spill)?, self.encode_unpaged().ok()?);
+        let state = self.state.copy_to(&spill)?;
+        let views = self.view_builder.copy_to(&spill)?;
+        let rest = self.encode_unpaged().ok()?;
         let links = if self.links.is_empty() {
             vec![CheckpointLink::full(checkpoint_ref(&pin))]
         } else {
@@ -252,8 +257,11 @@ impl AccountImage {
             )
         };
         spilled.stamps = links.iter().map(stamped).collect();
-        let (release, needed, stamps) = (RELEASE.to_owned(), spilled.needed, spilled.stamps.clone());
-        let (packed, lacking) = (spilled.packed.clone(), spilled.copy.unfetched().to_vec());
+        let release = RELEASE.to_owned();
+        let needed = spilled.needed;
+        let stamps = spilled.stamps.clone();
+        let packed = spilled.packed.clone();
+        let lacking = spilled.copy.unfetched().to_vec();
         Some(PageTable { release, needed, links, stamps, rest, state, views, packed, lacking })
     }
 
@@ -317,7 +325,8 @@ impl Owner {
     /// Evicts data unused since the last run, and replaces a corrupt page file.
     pub(crate) fn evict_unused(&mut self, now: Now) {
         let (Some(paging), Some(spilling)) = (&self.image.paging, &self.setup.paging) else { return };
-        let (is_whole, damage) = (paging.is_whole, paging.copy.take_damage().map(corruption_report));
+        let is_whole = paging.is_whole;
+        let damage = paging.copy.take_damage().map(corruption_report);
         // The absolute difference keeps eviction running after the clock steps back.
         if damage.is_none() && now.unix_us.abs_diff(self.timers.let_go_unix_us) < IDLE_US {
             return;

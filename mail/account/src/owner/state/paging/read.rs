@@ -161,7 +161,9 @@ impl PageOrigin {
     }
 
     fn invalidate_and_unwind(&self) -> ! {
-        let (account, user, file) = (self.setup.account, &self.setup.user, self.paging.path.display());
+        let account = self.setup.account;
+        let user = &self.setup.user;
+        let file = self.paging.path.display();
         tracing::error!(%account, user, %file, "cannot read an index page from the page file or the checkpoint; the account will be reopened");
         SpillFile::invalidate(&*self.paging.fs, &self.paging.path);
         std::panic::resume_unwind(Box::new(PageUnreadable))

@@ -51,7 +51,8 @@ impl PagingState {
     /// Writes a pack with the table and all pages not yet packed. If that fails, the next owner reads the
     /// checkpoint.
     pub(super) fn pack(&mut self, setup: &Setup, pin: &CheckpointPin, table: &mut PageTable) {
-        let (file, packs) = (&self.copy.file, &self.copy.origin.packs);
+        let file = &self.copy.file;
+        let packs = &self.copy.origin.packs;
         let pack = Pack {
             name: pack_name(pin),
             octets: self.packed.unpacked.unwrap_or(file.length())..file.length(),

@@ -175,14 +175,15 @@ impl ViewBuilder {
         let placed = state
             .entries_in(id)
             .filter_map(|(entry, placement)| Some((entry, shown(entry)?, placement.stamp)));
-        let (mut placed, mut last): (Vec<_>, _) = (placed.collect(), None);
+        let mut placed: Vec<_> = placed.collect();
+        let mut last = None;
         placed.sort_unstable_by_key(|(entry, uid, _)| (*uid, *entry));
         for (entry, uid, _) in placed.extract_if(.., |(_, uid, _)| last.replace(*uid) == Some(*uid)) {
             self.pending.late.push(LateUid { entry, mailbox: id, uid });
             self.displaced.insert(entry);
         }
-        let (mut view, mut modseqs) =
-            (MailboxView::empty(id, uid_validity, kept.recent), modseqs.into_iter().peekable());
+        let mut view = MailboxView::empty(id, uid_validity, kept.recent);
+        let mut modseqs = modseqs.into_iter().peekable();
         view.highest_modseq = kept.highest_modseq;
         view.vanished = Vanished::new(kept.forgotten_to, kept.vanished);
         let messages = placed.iter().filter_map(|&(entry, uid, stamp)| {
@@ -287,7 +288,8 @@ impl ViewBuilder {
     ) {
         self.names.invalidate(&effects.mailboxes);
         if !effects.mailboxes.is_empty() {
-            (writeback.rearrange, self.checked_listing) = (true, None);
+            writeback.rearrange = true;
+            self.checked_listing = None;
         }
         let may_end_waiting = self.pending.touch(effects);
         for id in &effects.mailboxes {
@@ -615,7 +617,8 @@ impl ViewBuilder {
 
 impl Draft {
     fn of(view: MailboxView) -> Self {
-        let (touched, next) = (view.highest_modseq, view.uid_next.get());
+        let touched = view.highest_modseq;
+        let next = view.uid_next.get();
         Self {
             view: Arc::new(view),
             edits: Edits::new(),
@@ -651,8 +654,10 @@ impl Draft {
         if is_same && self.touched <= self.view.highest_modseq {
             return;
         }
-        let (keywords, recent) = (Arc::clone(&self.view.keywords), Arc::clone(&self.view.recent));
-        let (messages, vanished) = (MessageList::default(), self.view.vanished.clone());
+        let keywords = Arc::clone(&self.view.keywords);
+        let recent = Arc::clone(&self.view.recent);
+        let messages = MessageList::default();
+        let vanished = self.view.vanished.clone();
         let mut view = MailboxView { keywords, recent, messages, vanished, ..*self.view };
         let mut unused = Vec::new();
         for (uid, edit) in &self.edits {

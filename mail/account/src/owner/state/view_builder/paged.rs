@@ -71,7 +71,8 @@ impl ViewBuilder {
     pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<SpilledViews> {
         let view = |(id, draft): (&MailboxId, &Draft)| {
             let MailboxView { uid_next, unseen, size_bytes, ref messages, .. } = *draft.view;
-            let (keyword_uses, messages) = (draft.keyword_uses.clone(), messages.copy_to(spill)?);
+            let keyword_uses = draft.keyword_uses.clone();
+            let messages = messages.copy_to(spill)?;
             Some((*id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }))
         };
         Some(SpilledViews {
@@ -90,8 +91,8 @@ impl ViewBuilder {
         SpilledViews { shown, views }: SpilledViews,
     ) -> Self {
         let mut builder = Self::new(state.account());
-        (builder.shown, builder.pending.without_body) =
-            (VisibleIndex(PagedMap::from_spill(spill, &shown)), without_body);
+        builder.shown = VisibleIndex(PagedMap::from_spill(spill, &shown));
+        builder.pending.without_body = without_body;
         for (id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }) in views {
             let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else {
                 continue;

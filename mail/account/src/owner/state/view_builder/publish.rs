@@ -64,7 +64,8 @@ impl ViewBuilder {
 
     /// Marks everything as changed, after another site's state was merged in.
     pub(crate) fn invalidate_all(&mut self) {
-        (self.notes, self.subscriptions) = (None, None);
+        self.notes = None;
+        self.subscriptions = None;
         self.unpublished.extend(self.drafts.keys());
     }
 

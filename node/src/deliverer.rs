@@ -1,4 +1,4 @@
-//! Forwards LMTP deliveries to the owning nodes. There is one transfer per message and owner, and each
+//! Takes deliveries to the owning nodes. There is one transfer per message and owner, and each
 //! recipient gets its own accurate reply (L-CN2).
 //!
 //! Invariants:
@@ -24,11 +24,13 @@ use session::refused::{self, LmtpReply};
 use store::spool::Spooled;
 use tokio::sync::oneshot;
 
-use crate::cluster::router::{NOT_OWNER_MAX, OWNER_WAIT, unknown_node};
-use crate::delivery::{DeliveryError, DeliveryReport};
+use crate::budgets::shares::Shares;
+use crate::cluster::router::{NOT_OWNER_MAX, OWNER_WAIT, Router, unknown_node};
+use crate::delivery::{DeliveryError, DeliveryReport, Filter};
 use crate::services::Services;
-use crate::telemetry::metrics::ByResult;
+use crate::telemetry::metrics::{ByResult, Metrics};
 use crate::time;
+use crate::volume::io_pool::IoPool;
 
 /// Time limit for the owner to store a message and reply. MTAs wait ten minutes (RFC 5321 §4.5.3.2.6).
 const TRANSFER_WAIT: Duration = Duration::from_secs(300);
@@ -97,35 +99,51 @@ impl RecipientBatch {
     pub async fn dispatch(&self, services: &Services, session: &str) {
         let gathered = self.waiting.lock().take();
         if let Some(gathered) = gathered {
-            services.forward(session, &self.body, gathered).await;
+            Deliverer::new(services).forward(session, &self.body, gathered).await;
         }
     }
 }
 
-impl Services {
+/// Delivers messages at their recipients' owners, on this node or on others.
+pub struct Deliverer<'a> {
+    router: &'a Router,
+    filter: &'a Filter,
+    shares: &'a Shares,
+    threads: &'a IoPool,
+    metrics: &'a Metrics,
+    /// Opens the accounts that this node owns.
+    accounts: &'a Services,
+}
+
+impl<'a> Deliverer<'a> {
+    pub fn new(services: &'a Services) -> Self {
+        let Services { router, filter, shares, threads, metrics, .. } = services;
+        Self { router, filter, shares, threads, metrics, accounts: services }
+    }
+
     /// Delivers a message at each recipient's current owner and reports each result.
     async fn forward(&self, session: &str, body: &Arc<Spooled>, mut pending: Vec<RecipientDelivery>) {
         let until = time::now() + OWNER_WAIT;
         loop {
-            let mut here = Vec::new();
-            let mut nobody = Vec::new();
-            let mut at: BTreeMap<u8, Vec<RecipientDelivery>> = BTreeMap::new();
+            let mut local = Vec::new();
+            let mut unowned = Vec::new();
+            let mut by_node: BTreeMap<u8, Vec<RecipientDelivery>> = BTreeMap::new();
             for delivery in pending {
                 match self.router.owner(account_id(&delivery.record.account)) {
-                    OwnerNode::Local => here.push(delivery),
-                    OwnerNode::Node(node) => at.entry(node).or_default().push(delivery),
-                    OwnerNode::Unowned => nobody.push(delivery),
+                    OwnerNode::Local => local.push(delivery),
+                    OwnerNode::Node(node) => by_node.entry(node).or_default().push(delivery),
+                    OwnerNode::Unowned => unowned.push(delivery),
                 }
             }
-            for delivery in &nobody {
+            for delivery in &unowned {
                 self.router.request_ownership(account_id(&delivery.record.account));
             }
-            let here = join_all(here.into_iter().map(|delivery| self.deliver_here(delivery, until)));
-            let there =
-                join_all(at.into_iter().map(|(node, group)| self.transfer(session, body, node, group)));
-            let (stayed, left) = tokio::join!(here, there);
+            let local = join_all(local.into_iter().map(|delivery| self.deliver_here(delivery, until)));
+            let remote =
+                join_all(by_node.into_iter().map(|(node, group)| self.transfer(session, body, node, group)));
+            let (stayed, left) = tokio::join!(local, remote);
             let left = left.into_iter().flatten().chain(stayed.into_iter().flatten());
-            pending = left.chain(nobody).collect();
+            pending = left.chain(unowned).collect();
             if pending.is_empty() {
                 return;
             }
@@ -196,13 +214,13 @@ impl Services {
         report: &DeliveryReport,
     ) -> Result<(), DeliveryError> {
         let id = account_id(&record.account);
-        self.wait_for_handover(id).await;
+        self.accounts.wait_for_handover(id).await;
         if self.router.owner(id) != OwnerNode::Local {
             return Err(Refused::NotOwner.into());
         }
         self.shares.note_activity(id);
-        let opened = self.open(record).await;
-        let account = opened.map_err(|why| match self.is_moving_or_remote(id) {
+        let opened = self.accounts.open(record).await;
+        let account = opened.map_err(|why| match self.accounts.is_moving_or_remote(id) {
             true => Refused::NotOwner,
             false => Refused::Unavailable(why.to_string()),
         })?;

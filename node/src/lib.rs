@@ -5,23 +5,22 @@
 
 pub mod account_admin;
 pub mod accounts;
+pub mod budgets;
 pub mod cli;
 pub mod cluster;
+pub mod deliverer;
 pub mod delivery;
-pub mod descriptors;
-pub mod dicts;
-pub mod events;
+mod edge;
 pub mod frontend;
-pub mod hooks;
+pub mod integrations;
 pub mod pool;
-pub mod programs;
+pub mod process;
 pub mod rebalance;
 pub mod sandbox;
 #[cfg(feature = "seeded-bugs")]
 pub mod seeded_bugs;
 pub mod server;
 pub mod services;
-pub mod shares;
 pub mod telemetry;
 pub mod time;
 pub mod volume;

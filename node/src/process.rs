@@ -10,12 +10,13 @@ use nfs_compat::lock::{DirectoryLock, LockMode};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::admin::CommandRunner;
-use super::privileges::{self, RunAs};
-use super::sockets::{self, Sockets};
-use super::{Misconfigured, edge};
-use crate::descriptors::{self, FileLimit};
+use crate::budgets::descriptors::{self, FileLimit};
+use crate::edge;
 use crate::frontend::key_files::KeyFiles;
+use crate::server::Misconfigured;
+use crate::server::admin::CommandRunner;
+use crate::server::privileges::{self, RunAs};
+use crate::server::sockets::{self, Sockets};
 use crate::volume::{claim, startup_check};
 
 /// Runs a node until it is signalled to stop. `watcher` runs on a thread of its own, inside the sandbox.
@@ -55,7 +56,7 @@ pub fn run(
         config.log.audit.clone().unwrap_or_else(|| config.node.state_dir.join("audit.jsonl")),
     )
     .map_err(Misconfigured::of)?;
-    let outcome = runtime.block_on(super::serve(config, config_file, sockets, hangup, runner));
+    let outcome = runtime.block_on(crate::server::serve(config, config_file, sockets, hangup, runner));
     // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
     outcome
@@ -74,7 +75,7 @@ fn confined_runtime(
 ) -> Result<Runtime> {
     run_as.map(RunAs::drop_privileges).transpose()?;
     if config.node.sandbox != Some(false) {
-        crate::programs::helper::start(config).context("cannot start the program helper")?;
+        crate::integrations::programs::helper::start(config).context("cannot start the program helper")?;
     }
     let read = |path: &Path| auth::passdb::decode_text(&keys.read(&DiskFs::new(), path).unwrap_or_default());
     crate::sandbox::confine(config, config_file, &read)

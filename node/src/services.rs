@@ -20,17 +20,17 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use userdb::dict::DictUser;
 
-use crate::accounts::directory::AccountDirectory;
+use crate::accounts::admission::rollback_check::IfArriving;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::Homes;
+use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::quota::Quotas;
-use crate::accounts::rollback_check::IfArriving;
 use crate::accounts::{Account, Registry};
 use crate::cluster::departures::Departures;
 use crate::cluster::router::Router;
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
-use crate::dicts::{Dicts, QueuedDict};
+use crate::integrations::dicts::{Dicts, QueuedDict};
 use crate::telemetry::metrics::Metrics;
 use crate::volume::io_pool::IoPool;
 
@@ -44,13 +44,13 @@ pub struct Services {
     pub directory: Arc<AccountDirectory>,
     pub sessions: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
-    pub shares: Arc<crate::shares::Shares>,
+    pub shares: Arc<crate::budgets::shares::Shares>,
     /// Separates user and detail in a recipient address. Empty disables subaddressing.
     pub recipient_delimiter: String,
     pub filter: Filter,
     pub quotas: Quotas,
     pub dicts: Dicts,
-    pub events: Arc<crate::events::EventQueue>,
+    pub events: Arc<crate::integrations::events::EventQueue>,
     pub last_login: Option<LastLogin>,
     pub metrics: Arc<Metrics>,
     pub router: Router,

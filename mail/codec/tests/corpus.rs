@@ -49,7 +49,7 @@ fn run(target: &str, exercise: fn(&[u8])) {
 
 #[expect(clippy::disallowed_methods, reason = "a test reads its own data")]
 fn seeds(target: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target);
     let mut paths: Vec<_> = std::fs::read_dir(&folder)
         .expect("the corpus is in the tree")
         .flatten()

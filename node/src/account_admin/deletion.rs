@@ -28,8 +28,8 @@ use store::paths::StorageOptions;
 
 use super::{AccountAdminError, on_volume};
 use crate::accounts::Account;
-use crate::accounts::files::{self, SetAside};
-use crate::accounts::notes::{list_notes, read_note, uid_validity_of, write_note};
+use crate::accounts::homes::files::{self, SetAside};
+use crate::accounts::homes::notes::{list_notes, read_note, uid_validity_of, write_note};
 use crate::services::Services;
 use crate::time;
 

@@ -12,39 +12,18 @@
 //!   responds.
 
 pub mod accept_loss;
-mod announce;
-mod attention;
+pub mod admission;
 mod batch;
-pub mod caches;
-mod descriptors;
-pub mod directory;
-mod dormant;
 pub mod error;
-pub mod files;
 mod handle;
-mod heal_metrics;
 pub mod homes;
-mod location;
 pub mod maildrop;
-mod move_out;
-pub mod notes;
+pub mod observers;
 pub mod open_retry;
-mod quorum_wait;
 pub mod quota;
-mod replication_events;
+pub mod registry;
 mod request_kind;
-mod rescans;
-pub mod rollback_check;
 pub(crate) mod sieve_lock;
-mod spool_sync;
-pub mod storage;
-pub mod suspended;
-pub mod takeovers;
-pub mod text_index;
-mod timers;
-mod uid_wait;
-pub mod usage;
-pub mod virtuals;
 pub mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,24 +50,27 @@ use store::format;
 use store::volume_io::NotRun;
 use tokio::sync::{oneshot, watch};
 
-use crate::accounts::directory::AccountDirectory;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::AccountLocation;
+use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::open_retry::AccountOpener;
 use crate::accounts::quota::AccountQuota;
+use crate::accounts::registry::takeovers::{TakeOver, TakeOvers};
+use crate::accounts::registry::usage::AccountActivity;
 use crate::accounts::sieve_lock::SieveLocks;
-use crate::accounts::takeovers::{TakeOver, TakeOvers};
-use crate::accounts::usage::AccountActivity;
+use crate::budgets::descriptors::AccountSlots;
 use crate::cluster::departures::any_account;
-use crate::descriptors::AccountSlots;
 use crate::pool::{Job, Pool};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use crate::volume::monitor::VolumeMonitor;
+use admission::rescans::is_rescan;
+use admission::{rollback_check, uid_wait};
+use homes::{caches, storage};
+use observers::{announce, attention, text_index, virtuals};
+use registry::timers::AccountTimers;
 use request_kind::is_user_change;
-use rescans::is_rescan;
-use timers::AccountTimers;
 
 /// Maximum requests per commit. They share one sync.
 const BATCH_MAX: usize = 256;
@@ -132,7 +114,7 @@ pub struct RegistryContext {
     pub slots: AccountSlots,
     pub virtuals: Vec<Arc<account::virtual_mailbox::VirtualDefinition>>,
     pub indexer: Option<text_index::TextIndexer>,
-    pub events: Arc<crate::events::EventQueue>,
+    pub events: Arc<crate::integrations::events::EventQueue>,
 }
 
 /// Provides the epoch under which this node may own an account. Methods block unless noted.
@@ -191,7 +173,7 @@ pub struct Account {
     reader: Mutex<Option<Reader>>,
     /// Whether the store hard-links new messages from the spool.
     links: AtomicBool,
-    /// Whether the owner has to see rescan requests ([`rescans`]).
+    /// Whether the owner has to see rescan requests ([`admission::rescans`]).
     needs_rescans: AtomicBool,
     /// POP3's exclusive lock (RFC 1939 §3).
     pub maildrop: Arc<maildrop::Maildrop>,

@@ -210,8 +210,8 @@ pub fn main() -> ExitCode {
             .map_or_else(|error| Failure::from(error).report(), |()| Exit::Ok)
             .into();
     }
-    if words.get(1).is_some_and(|word| word == crate::programs::helper::ARGUMENT) {
-        return crate::programs::helper::main()
+    if words.get(1).is_some_and(|word| word == crate::integrations::programs::helper::ARGUMENT) {
+        return crate::integrations::programs::helper::main()
             .map_or_else(|error| Failure::from(error).report(), |()| Exit::Ok)
             .into();
     }

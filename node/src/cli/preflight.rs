@@ -11,9 +11,9 @@ use config::{Config, Endpoint};
 use nfs_compat::{DiskFs, EntryKind, Fs};
 use nix::unistd::{AccessFlags, access};
 
+use crate::budgets::descriptors::{self, FileLimit};
 use crate::delivery::global_scripts::GlobalScripts;
 use crate::delivery::run_scripts;
-use crate::descriptors::{self, FileLimit};
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::tls;
 use crate::server::{

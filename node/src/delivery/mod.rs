@@ -43,8 +43,8 @@ use tokio::sync::Semaphore;
 
 use crate::accounts::Account;
 use crate::accounts::sieve_lock::EvaluationGuard;
-use crate::dicts::Dicts;
-use crate::programs::Programs;
+use crate::integrations::dicts::Dicts;
+use crate::integrations::programs::Programs;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use edit_header::EditedCopies;
@@ -67,7 +67,7 @@ const IMAP_EVENTS_MAX: usize = 8;
 
 /// Node-wide Sieve settings and caches.
 pub struct Filter {
-    pub hooks: Option<Arc<crate::hooks::Hooks>>,
+    pub hooks: Option<Arc<crate::integrations::hooks::Hooks>>,
     config: config::Sieve,
     options: Arc<sieve::RunOptions>,
     dicts: Dicts,

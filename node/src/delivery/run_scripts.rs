@@ -148,7 +148,7 @@ impl Filter {
         };
         let user = arrival.account.dict_user();
         let envelope = arrival.envelope;
-        let program = crate::programs::Program::Sieve {
+        let program = crate::integrations::programs::Program::Sieve {
             path: directory.join(&call.name),
             arguments: call.arguments.clone(),
             sender: envelope.sender.to_string(),

@@ -16,18 +16,17 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
 use config::Config;
 use nfs_compat::{DiskFs, Fs};
-pub(super) use nodes::NODE_LOST_AFTER;
 use replication::standby::Standby;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use super::shutdown::DRAIN_POLL_INTERVAL;
-use super::sockets::Sockets;
-use super::{Misconfigured, http, load_config, options, peer_listener};
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::{protocols, tls};
+use crate::server::shutdown::DRAIN_POLL_INTERVAL;
+use crate::server::sockets::Sockets;
+use crate::server::{Misconfigured, http, load_config, options, peer_listener};
 use crate::telemetry::metrics::Metrics;
 
 struct Edge {
@@ -38,7 +37,7 @@ struct Edge {
     mechanisms: Option<Vec<&'static str>>,
 }
 
-pub(super) async fn serve(
+pub(crate) async fn serve(
     config: Config,
     config_file: PathBuf,
     sockets: Sockets,

@@ -14,15 +14,13 @@ use rpc::tls::NodeTls;
 use tokio::sync::Notify;
 
 use super::Edge;
-use crate::frontend::edge_protocol::{EdgeRequest, NodeOffer, receive, send};
+use crate::frontend::edge_protocol::{EdgeRequest, NODE_LOST_AFTER, NodeOffer, receive, send};
 use crate::time;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A changed ownership map is requested from each node at most once in this many polls.
 const POLLS_PER_MAP: u32 = 10;
-/// The sessions at a node are closed when it has been silent for this long, so that their clients reconnect.
-pub(in crate::server) const NODE_LOST_AFTER: Duration = Duration::from_secs(6);
 
 #[derive(Default)]
 pub(super) struct FullNodes {

@@ -96,7 +96,8 @@ impl ListenerContext {
             offers_unauthenticate: config.auth.unauthenticate,
             hidden_capabilities: HiddenCapabilities::default().with(&config.quirks.hidden_capabilities),
             host: host.into(),
-            connections_max: crate::descriptors::FileLimit::current().connections(config.limits.connections),
+            connections_max: crate::budgets::descriptors::FileLimit::current()
+                .connections(config.limits.connections),
             unauthenticated_max: config.limits.connections_unauthenticated as usize,
             open: AtomicUsize::new(0),
             login_timeout: config.limits.login_timeout,

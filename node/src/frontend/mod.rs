@@ -12,7 +12,6 @@ pub mod fuzz;
 pub mod key_files;
 pub mod lease_loss;
 pub mod listener;
-pub mod lmtp_forward;
 pub mod protocols;
 pub mod proxy;
 mod proxy_protocol;

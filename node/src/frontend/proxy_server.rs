@@ -31,6 +31,7 @@ use tracing::Instrument;
 
 use crate::accounts::Account;
 use crate::cluster::sessions::{ProxyLink, SessionSignal};
+use crate::deliverer::Deliverer;
 use crate::delivery::DeliveryError;
 use crate::frontend::backend::Backend;
 use crate::frontend::connection::ClientConnection;
@@ -351,7 +352,7 @@ impl ProxyServer {
             delivery: recipient.delivery.map(DeliveryKey),
             ignores_quota: recipient.ignores_quota,
         };
-        match self.front.services.store(record, append, envelope.as_ref()).await {
+        match Deliverer::new(&self.front.services).store(record, append, envelope.as_ref()).await {
             Ok(()) => Outcome::Stored,
             Err(DeliveryError::Reply(reply)) => refused_outcome(&reply),
             Err(DeliveryError::Refused(Refused::Unknown)) => Outcome::Unknown,

@@ -12,11 +12,11 @@ use nfs_compat::{DiskFs, Fs};
 use userdb::dict::{Dict, DictUser};
 
 use super::{Misconfigured, options};
-use crate::accounts::directory::AccountDirectory;
 use crate::accounts::homes::Homes;
-use crate::dicts::{Dicts, QueuedDict};
+use crate::accounts::homes::directory::AccountDirectory;
 use crate::frontend::key_files::KeyFiles;
-use crate::hooks::Hooks;
+use crate::integrations::dicts::{Dicts, QueuedDict};
+use crate::integrations::hooks::Hooks;
 
 pub(super) fn open(
     config: &Config,

@@ -9,7 +9,7 @@ use rpc::peer::PeerStream;
 use super::NodeContext;
 use crate::cluster::departures::any_account;
 use crate::frontend::clients::Frontend;
-use crate::frontend::edge_protocol::{EdgeRequest, NodeOffer, receive, send};
+use crate::frontend::edge_protocol::{EdgeRequest, NODE_LOST_AFTER, NodeOffer, receive, send};
 use crate::frontend::stream::Stream;
 
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl EdgeService {
 
     async fn answer(&self, id: u8, mut stream: Stream) -> io::Result<()> {
         loop {
-            match tokio::time::timeout(super::edge::NODE_LOST_AFTER, receive(&mut stream)).await?? {
+            match tokio::time::timeout(NODE_LOST_AFTER, receive(&mut stream)).await?? {
                 EdgeRequest::Status { edge, wants_owners } => {
                     self.node.monitoring.edges.lock().insert(id, (edge, crate::time::unix_s()));
                     send(&mut stream, &self.offer(wants_owners)).await?;

@@ -11,7 +11,6 @@ pub mod admin;
 mod bucket_probe;
 pub mod cluster_log;
 pub mod databases;
-mod edge;
 pub mod edge_service;
 pub mod health;
 pub mod http;
@@ -21,7 +20,6 @@ mod link_report;
 pub mod options;
 pub mod peer_listener;
 pub mod privileges;
-pub mod process;
 mod quota_policy;
 pub mod rebuild_cluster;
 pub mod reload;
@@ -30,7 +28,7 @@ pub mod report;
 pub mod same_tree;
 pub mod search_options;
 pub mod share_volume;
-mod shutdown;
+pub(crate) mod shutdown;
 pub mod sockets;
 pub mod startup;
 pub mod storage_options;
@@ -59,26 +57,27 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::accounts::directory::{self, AccountDirectory};
 use crate::accounts::homes::Homes;
+use crate::accounts::homes::caches;
+use crate::accounts::homes::directory::{self, AccountDirectory};
+use crate::accounts::homes::storage::SiteStorage;
 use crate::accounts::quota::reports::UsageReports;
-use crate::accounts::storage::SiteStorage;
-use crate::accounts::takeovers::TakeOvers;
+use crate::accounts::registry::takeovers::TakeOvers;
 use crate::accounts::witness::RaftWitness;
-use crate::accounts::{Registry, RegistryContext, caches};
+use crate::accounts::{Registry, RegistryContext};
+use crate::budgets::descriptors::FileLimit;
 use crate::cluster::departures::Departures;
 use crate::cluster::ownership::BucketOwners;
 use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
 use crate::delivery::Filter;
-use crate::descriptors::FileLimit;
 use crate::frontend::clients::Frontend;
 use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::proxy_server::ProxyServer;
 use crate::frontend::{protocols, sasl_service, tls};
+use crate::integrations::programs::Programs;
 use crate::pool::Pool;
-use crate::programs::Programs;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
 use crate::server::peer_listener::PeerHandlers;
 use crate::server::sockets::{Sockets, StdListener};
@@ -134,7 +133,7 @@ impl Misconfigured {
     }
 }
 
-async fn serve(
+pub(crate) async fn serve(
     config: Config,
     config_file: PathBuf,
     sockets: Sockets,
@@ -382,7 +381,7 @@ fn assemble(
         homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
         directory,
         sessions: Arc::new(SessionTable::default()),
-        shares: crate::shares::Shares::new(&config.limits, metrics.budget_waits.clone()),
+        shares: crate::budgets::shares::Shares::new(&config.limits, metrics.budget_waits.clone()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
         recipient_delimiter: config.mail.recipient_delimiter.clone(),
         quotas: options::quotas(&config).map_err(Misconfigured::of)?,
@@ -512,7 +511,10 @@ fn listen(
     };
     tokio::spawn(monitor::run(Arc::clone(&running.volume), looker, ended.clone()));
     let registry = Arc::clone(&running.services.registry);
-    tokio::spawn(crate::accounts::suspended::refuse_queued_requests(Arc::clone(&running.volume), registry));
+    tokio::spawn(crate::accounts::admission::suspended::refuse_queued_requests(
+        Arc::clone(&running.volume),
+        registry,
+    ));
     tokio::spawn(follow_addresses(running.locking.clone(), running.services.router.clone()));
     Ok(addresses)
 }

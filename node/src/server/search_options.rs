@@ -15,10 +15,10 @@ use model::{ContentId, MailboxId, MailboxName, SpecialUse, UidValidity};
 use nfs_compat::{DiskFs, Fs};
 use session::imap::criteria::Criteria;
 
-use crate::accounts::storage::SiteStorage;
-use crate::accounts::text_index::TextIndexer;
-use crate::events::{EventQueue, Webhook, WebhookOptions};
+use crate::accounts::homes::storage::SiteStorage;
+use crate::accounts::observers::text_index::TextIndexer;
 use crate::frontend::key_files::KeyFiles;
+use crate::integrations::events::{EventQueue, Webhook, WebhookOptions};
 use crate::telemetry::metrics::Metrics;
 
 pub(super) fn secret(key: &str, value: &SecretText, keys: &KeyFiles) -> Result<String> {
@@ -96,12 +96,12 @@ pub(super) fn events(
     keys: &KeyFiles,
     metrics: &Arc<Metrics>,
     storage: &SiteStorage,
-    script: Option<Arc<crate::hooks::Hooks>>,
+    script: Option<Arc<crate::integrations::hooks::Hooks>>,
 ) -> Result<Arc<EventQueue>> {
     let hooks = webhooks(config, keys)?
         .into_iter()
         .map(|options| Webhook::start(options, Arc::clone(&storage.cache_fs), Arc::clone(metrics)));
-    Ok(EventQueue::start(Arc::new(crate::events::Receivers {
+    Ok(EventQueue::start(Arc::new(crate::integrations::events::Receivers {
         hooks: hooks.collect::<Result<_, _>>()?,
         script,
     })))

@@ -9,14 +9,14 @@ use locking::LeaseState;
 
 use super::{Node, NodeContext};
 use crate::cluster::router::lease_changed;
-use crate::dicts::QueuedDict;
+use crate::integrations::dicts::QueuedDict;
 
 /// Grace period for admin commands that are running at shutdown.
 const COMMANDS_WAIT: Duration = Duration::from_secs(1);
 /// Time limit for confirming a quorum at shutdown. It allows for a leader election.
 const MAJORITY_WAIT: Duration = Duration::from_secs(3);
 /// Interval between checks for remaining sessions while draining.
-pub(super) const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Stops the node once running commands have finished and everything is durable and written back.

@@ -12,7 +12,7 @@ use store::transform::{CompressionFormat, Encoding};
 
 use super::Misconfigured;
 use super::search_options::secret;
-use crate::accounts::storage::SiteStorage;
+use crate::accounts::homes::storage::SiteStorage;
 use crate::frontend::key_files::KeyFiles;
 
 /// The file in `state_dir` with the key of the caches, wrapped like the key of a message.

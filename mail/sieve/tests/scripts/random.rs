@@ -153,7 +153,7 @@ proptest! {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a test reads its own data")]
 fn the_fuzzers_seeds_are_scripts_that_run() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../codec/fuzz/corpus/sieve");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/sieve");
     let seeds = std::fs::read_dir(folder).unwrap().map(|seed| std::fs::read(seed.unwrap().path()).unwrap());
     let seeds: Vec<Vec<u8>> = seeds.collect();
     assert!(!seeds.is_empty());

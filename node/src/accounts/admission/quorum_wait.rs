@@ -11,8 +11,8 @@ use account::api::fencing::Volume;
 use account::{Refused, Reply, Request};
 use locking::QuorumStatus;
 
-use super::Account;
-use super::rescans::is_rescan;
+use crate::accounts::Account;
+use crate::accounts::admission::rescans::is_rescan;
 use crate::time;
 
 /// Maximum wait for a change, regardless of `cluster.lease`. An election takes up to two seconds, and a lease
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Account {
     /// Waits for a quorum. Returns `None` if the request can go to the owner, and otherwise its reply.
-    pub(super) async fn wait_for_quorum(
+    pub(in crate::accounts) async fn wait_for_quorum(
         &self,
         request: &Request,
     ) -> Option<Result<AccountResponse, Refused>> {

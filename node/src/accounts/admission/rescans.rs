@@ -8,17 +8,17 @@ use std::sync::atomic::Ordering;
 use account::api::{AccountResponse, Reply};
 use account::{Owner, Request};
 
-use super::Account;
+use crate::accounts::Account;
 use crate::time;
 
 /// Whether the request only scans for external changes.
-pub(super) fn is_rescan(request: &Request) -> bool {
+pub(in crate::accounts) fn is_rescan(request: &Request) -> bool {
     matches!(request, Request::Discover | Request::Observe { .. })
 }
 
 impl Account {
     /// The reply to a rescan that can find nothing. Returns `None` if the owner has to see the request.
-    pub(super) fn skip_rescan(&self, request: &Request) -> Option<AccountResponse> {
+    pub(in crate::accounts) fn skip_rescan(&self, request: &Request) -> Option<AccountResponse> {
         if !is_rescan(request) || self.needs_rescans.load(Ordering::Acquire) || self.has_moved() {
             return None;
         }
@@ -31,7 +31,7 @@ impl Account {
         Some(AccountResponse { reply: Reply::Done, snapshot })
     }
 
-    pub(super) fn rescan_is_due(&self, now_us: u64) -> bool {
+    pub(in crate::accounts) fn rescan_is_due(&self, now_us: u64) -> bool {
         let since_us = now_us.saturating_sub(self.times.last_scan_us.load(Ordering::Relaxed));
         self.shared.observe_us > 0
             && since_us >= self.shared.observe_us
@@ -40,7 +40,7 @@ impl Account {
     }
 
     /// Scans the selected mailboxes, if that is due.
-    pub(super) fn rescan_selected(&self, owner: &mut Owner) {
+    pub(in crate::accounts) fn rescan_selected(&self, owner: &mut Owner) {
         if !self.rescan_is_due(time::unix_us()) {
             return;
         }

@@ -20,7 +20,7 @@ use replication::host::RETURN_WAIT;
 use replication::replicator::Replicator;
 use tokio::sync::watch;
 
-use super::Account;
+use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::time;
 
@@ -48,13 +48,13 @@ enum RollbackWait {
 }
 
 /// The rollback check of one account on this node.
-pub(super) struct RollbackCheck {
+pub(in crate::accounts) struct RollbackCheck {
     /// The state that requests wait on.
     wait: watch::Sender<RollbackWait>,
     /// The peer sites that have reported no lost changes, with one bit per site slot.
     confirmed_by: AtomicU16,
     /// The rollback state shared with the account's owner.
-    pub(super) known: Arc<account::owner::replica::rollback::RollbackState>,
+    pub(in crate::accounts) known: Arc<account::owner::replica::rollback::RollbackState>,
     /// Held during the agreement on new mailboxes, so that concurrent first uses wait for the same one.
     agreeing: tokio::sync::Mutex<()>,
     /// True once this site has had everything that the peer sites had.
@@ -63,7 +63,7 @@ pub(super) struct RollbackCheck {
 
 impl RollbackCheck {
     /// The initial state when this node begins serving an account.
-    pub(super) fn new(replicator: &Replicator, user: &str) -> Self {
+    pub(in crate::accounts) fn new(replicator: &Replicator, user: &str) -> Self {
         let (pending, known) = match replicator.replicates(user) {
             false => (RollbackWait::Settled, account::owner::replica::rollback::RollbackState::confirmed()),
             true if replicator.has_strict_uids => {
@@ -159,7 +159,7 @@ impl Account {
     }
 
     /// Waits for the rollback check, if the request depends on it and a peer site is reachable.
-    pub(super) async fn wait_for_rollback_check(&self, request: &Request) {
+    pub(in crate::accounts) async fn wait_for_rollback_check(&self, request: &Request) {
         if *self.rollback_check.wait.borrow() == RollbackWait::Settled || !shows_or_changes(request) {
             return;
         }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use account::Request;
 use futures::future::join_all;
 
-use super::Account;
+use crate::accounts::Account;
 
 impl Account {
     /// Whether the store links new messages, so that they must be files. True until the format is known.
@@ -19,7 +19,7 @@ impl Account {
 
     /// Syncs the request's new messages concurrently, which the owner would do serially. Errors are ignored,
     /// because the owner hits and reports them again.
-    pub(super) async fn make_stable(&self, request: &Request) {
+    pub(in crate::accounts) async fn make_stable(&self, request: &Request) {
         let Some(append) = request.added() else { return };
         let is_alone = || append.messages.len() == 1 && self.queue.lock().waiting.is_empty();
         if !self.links_files() || is_alone() {

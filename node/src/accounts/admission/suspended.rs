@@ -8,8 +8,8 @@ use account::api::fencing::WatchedVolume;
 use account::api::{AccountResponse, Reply};
 use store::volume_io::SUSPENDED;
 
-use super::rescans::is_rescan;
-use super::{Account, Registry};
+use crate::accounts::admission::rescans::is_rescan;
+use crate::accounts::{Account, Registry};
 use crate::volume::monitor::VolumeMonitor;
 
 impl Registry {
@@ -32,7 +32,7 @@ impl Registry {
 impl Account {
     /// The reply to a request while the volume is suspended. A rescan (`looks`) gets the current snapshot,
     /// and other requests are refused.
-    pub(super) fn reply_while_suspended(&self, looks: bool) -> Result<AccountResponse, Refused> {
+    pub(in crate::accounts) fn reply_while_suspended(&self, looks: bool) -> Result<AccountResponse, Refused> {
         let known = self.snapshot().filter(|_| looks && self.may_serve());
         let known = known.map(|snapshot| AccountResponse { reply: Reply::Done, snapshot });
         known.ok_or_else(|| Refused::Unavailable(SUSPENDED.to_owned()))

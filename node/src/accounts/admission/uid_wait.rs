@@ -7,13 +7,13 @@ use std::time::Duration;
 use account::api::AccountResponse;
 use account::{Owner, Refused, Request};
 
-use super::Account;
+use crate::accounts::Account;
 
 /// Maximum time that a client waits for UIDs. The home site normally replies in one round trip.
 const WAIT: Duration = Duration::from_secs(1);
 
 /// Whether the client expects new messages to be visible in the reply. Deliveries do not wait for UIDs.
-pub(super) fn waits_for_uids(request: &Request) -> bool {
+pub(in crate::accounts) fn waits_for_uids(request: &Request) -> bool {
     let appends = request.added().is_some_and(|append| !append.create);
     appends || matches!(request, Request::Copy { .. } | Request::Move { .. } | Request::Observe { .. })
 }
@@ -21,7 +21,7 @@ pub(super) fn waits_for_uids(request: &Request) -> bool {
 impl Account {
     /// Adds the UIDs of the request's messages to the response, with a snapshot that shows them, if they arrive in
     /// time. A rescan has no messages of its own, and waits for all.
-    pub(super) async fn wait_for_uids(&self, mut response: AccountResponse) -> AccountResponse {
+    pub(in crate::accounts) async fn wait_for_uids(&self, mut response: AccountResponse) -> AccountResponse {
         if response.snapshot.pending_uids == 0 {
             return response;
         }
@@ -45,12 +45,12 @@ impl Account {
     }
 
     /// Whether messages are awaited that are still without UIDs.
-    pub(super) fn needs_uids(&self) -> bool {
+    pub(in crate::accounts) fn needs_uids(&self) -> bool {
         self.has_audience() && self.times.pending_uids.load(Ordering::Relaxed) > 0
     }
 
     /// Assigns UIDs locally if the home site does not respond and the messages are awaited.
-    pub(super) fn assign_fallback_uids(&self, owner: &mut Owner) {
+    pub(in crate::accounts) fn assign_fallback_uids(&self, owner: &mut Owner) {
         if !self.has_audience() || !owner.is_healthy() || !owner.has_assignable_uids() {
             return;
         }

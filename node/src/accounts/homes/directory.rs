@@ -25,8 +25,8 @@ use store::paths::Home;
 use store::volume_io::SUSPENDED;
 use tokio::sync::watch;
 
+use crate::accounts::homes::notes::{list_notes, read_note, write_note};
 use crate::accounts::homes::{AccountLocation, Homes};
-use crate::accounts::notes::{list_notes, read_note, write_note};
 use crate::volume::io_pool::IoPool;
 use crate::volume::monitor::VolumeMonitor;
 
@@ -109,7 +109,7 @@ impl AccountDirectory {
     }
 
     /// Durably records an account's user. The owner calls this before it changes the account. Blocking.
-    pub(super) fn record_user(&self, account: AccountId, user: &str) -> nfs_compat::Result<()> {
+    pub(in crate::accounts) fn record_user(&self, account: AccountId, user: &str) -> nfs_compat::Result<()> {
         if !self.is_recording.load(Ordering::Acquire) {
             return Ok(());
         }

@@ -17,20 +17,20 @@ use store::dovecot::{Location, ScriptPaths};
 use store::location::ConfiguredLocation;
 use store::paths::Home;
 
-use super::{Account, now};
-use crate::accounts::caches;
 use crate::accounts::error::AccountError;
-use crate::accounts::files::{ROOST_DIRS, SetAside};
+use crate::accounts::homes::caches;
+use crate::accounts::homes::files::{ROOST_DIRS, SetAside};
+use crate::accounts::{Account, now};
 use crate::time;
 
 impl Account {
-    pub(super) fn find_home(&self) -> Result<Home, AccountError> {
+    pub(in crate::accounts) fn find_home(&self) -> Result<Home, AccountError> {
         let fs = &*self.shared.fs;
         let mut home = Home::recognise(fs, &self.location.home)?;
         let is_new = !home.has_journal(fs)?;
         if is_new {
             let deleted =
-                crate::accounts::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
+                crate::accounts::homes::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
             self.rollback_check.known.exceed_uid_validity(deleted?);
         }
         self.check_name(is_new)?;
@@ -53,7 +53,7 @@ impl Account {
     }
 
     /// Where the previous server kept the user's Sieve scripts, if not in the default places.
-    pub(super) fn script_paths(&self) -> Option<ScriptPaths> {
+    pub(in crate::accounts) fn script_paths(&self) -> Option<ScriptPaths> {
         let configured = self.shared.personal_scripts.as_ref();
         let own = self.location.sieve.as_ref().and_then(|text| {
             let parsed = config::PersonalScripts::parse(text, configured);
@@ -86,7 +86,7 @@ impl Account {
 
     /// Whether the account has never had mail and its location now names a different store. Otherwise warns
     /// if an empty account has an unconfigured store nearby.
-    pub(super) fn should_switch_store(&self, home: &Home, owner: &mut Owner) -> bool {
+    pub(in crate::accounts) fn should_switch_store(&self, home: &Home, owner: &mut Owner) -> bool {
         let is_unused = |owner: &Owner| {
             let snapshot = owner.snapshot();
             let mut views = snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref());
@@ -143,7 +143,7 @@ impl Account {
     }
 
     /// Moves the journal and the empty store aside, so that the next open adopts the configured store.
-    pub(super) fn reinitialize(&self, setup: &Setup) -> Result<(), AccountError> {
+    pub(in crate::accounts) fn reinitialize(&self, setup: &Setup) -> Result<(), AccountError> {
         self.forget_witness(setup.fencing.epoch)?;
         // Move the journal last, so that an earlier crash leaves the same empty account.
         let paths: Vec<_> = ROOST_DIRS.iter().rev().map(|name| self.location.home.join(name)).collect();

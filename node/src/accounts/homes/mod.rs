@@ -1,5 +1,12 @@
 //! Maps a user to an account id and a home directory.
 
+pub mod caches;
+pub mod directory;
+pub mod files;
+mod location;
+pub mod notes;
+pub mod storage;
+
 use std::path::{Component, Path, PathBuf};
 
 use auth::{UserName, UserRecord};

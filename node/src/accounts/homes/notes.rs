@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use model::AccountId;
 use nfs_compat::Fs;
 
-use crate::accounts::files;
+use crate::accounts::homes::files;
 
 const NOTE_BYTES_MAX: u64 = 4096;
 

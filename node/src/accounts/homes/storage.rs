@@ -9,7 +9,8 @@ use nfs_compat::{Fs, Result};
 use store::paths::StorageOptions;
 use store::transform::Encoding;
 
-use super::{Account, notes};
+use crate::accounts::Account;
+use crate::accounts::homes::notes;
 
 pub struct SiteStorage {
     pub encoding: Encoding,
@@ -78,7 +79,7 @@ impl Account {
     }
 
     /// Updates the list if the hold has changed, here or at another site.
-    pub(super) fn list_hold(&self, owner: &Owner) {
+    pub(in crate::accounts) fn list_hold(&self, owner: &Owner) {
         let (mut listed, hold, fs) = (self.listed_hold.lock(), owner.legal_hold(), &*self.shared.fs);
         if listed.as_deref() == hold || !owner.is_healthy() {
             return;

@@ -14,23 +14,23 @@ use config::EventKind;
 use model::{EntryId, Uid};
 use serde_json::json;
 
-use super::quota::reports::has_reached;
-use super::{Account, now};
-use crate::events::MessageChanges;
+use crate::accounts::quota::reports::has_reached;
+use crate::accounts::{Account, now};
+use crate::integrations::events::MessageChanges;
 
 type Answers = Vec<Result<AccountResponse, Refused>>;
 
 #[derive(Default)]
-pub(super) struct Announcements {
+pub(in crate::accounts) struct Announcements {
     /// This site's new messages that have no UID yet.
-    pub(super) awaited: parking_lot::Mutex<std::collections::BTreeSet<EntryId>>,
+    pub(in crate::accounts) awaited: parking_lot::Mutex<std::collections::BTreeSet<EntryId>>,
     /// Whether the account has been announced as full, and has not shrunk since.
     is_full: std::sync::atomic::AtomicBool,
 }
 
 /// What has caused the difference between two snapshots.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(in crate::accounts) enum Cause {
     /// A client, a delivery or a command at this site.
     Local,
     /// The owner's timers. What they remove is this site's doing, but what they reveal can be a peer's mail.
@@ -55,7 +55,11 @@ impl Cause {
 
 impl Account {
     /// Commits the requests in order, and publishes their events.
-    pub(super) fn commit_announced(&self, owner: &mut Owner, mut requests: Vec<Request>) -> Answers {
+    pub(in crate::accounts) fn commit_announced(
+        &self,
+        owner: &mut Owner,
+        mut requests: Vec<Request>,
+    ) -> Answers {
         if !self.shared.events.is_active() {
             return owner.commit(now(), requests);
         }
@@ -88,7 +92,7 @@ impl Account {
         answers
     }
 
-    pub(super) fn announce(&self, owner: &Owner, before: &Arc<Snapshot>, cause: Cause) {
+    pub(in crate::accounts) fn announce(&self, owner: &Owner, before: &Arc<Snapshot>, cause: Cause) {
         let after = owner.snapshot();
         let events = &self.shared.events;
         let mut awaited = self.announcements.awaited.lock();

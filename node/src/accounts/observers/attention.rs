@@ -7,7 +7,7 @@ use account::api::AccountResponse;
 use account::{Owner, Refused, Reply};
 use store::paths::Home;
 
-use super::{Account, Registry};
+use crate::accounts::{Account, Registry};
 use crate::time;
 
 /// A failure or a burst of removals is reported for this long.
@@ -18,7 +18,7 @@ const BODY_DELAY_MAX: Duration = Duration::from_secs(5);
 const HOMES_MAX: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Troubles {
+pub(in crate::accounts) struct Troubles {
     /// Why the account last failed to open or to store a change, and when.
     failure: Option<(String, Instant)>,
     /// The start of the last burst of removals, in Unix microseconds.
@@ -26,16 +26,16 @@ pub(super) struct Troubles {
     home_seen_at: Option<Instant>,
     is_home_gone: bool,
     /// True if listed messages had no files when the account was last open.
-    pub(super) has_lost_bodies: bool,
+    pub(in crate::accounts) has_lost_bodies: bool,
 }
 
 impl Troubles {
-    pub(super) fn opened(&mut self) {
+    pub(in crate::accounts) fn opened(&mut self) {
         self.failure = None;
         self.is_home_gone = false;
     }
 
-    pub(super) fn failed(&mut self, why: String) {
+    pub(in crate::accounts) fn failed(&mut self, why: String) {
         self.failure = Some((why, time::now()));
     }
 }
@@ -67,7 +67,11 @@ impl Account {
         None
     }
 
-    pub(super) fn note_outcomes(&self, owner: &Owner, answers: &[Result<AccountResponse, Refused>]) {
+    pub(in crate::accounts) fn note_outcomes(
+        &self,
+        owner: &Owner,
+        answers: &[Result<AccountResponse, Refused>],
+    ) {
         let mut troubles = self.troubles.lock();
         troubles.removals_since_us = owner.removal_burst_since_us().or(troubles.removals_since_us);
 

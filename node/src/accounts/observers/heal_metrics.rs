@@ -5,12 +5,12 @@ use std::any::Any;
 use account::owner::state::paging::PageUnreadable;
 use account::{Owner, Reader};
 
-use super::Account;
-use crate::accounts::caches;
+use crate::accounts::Account;
+use crate::accounts::homes::caches;
 use crate::telemetry::metrics::ByKind;
 
 impl Account {
-    pub(super) fn count_heals(&self, owner: &mut Owner) {
+    pub(in crate::accounts) fn count_heals(&self, owner: &mut Owner) {
         for healed in owner.take_healed() {
             self.shared.metrics.heals.get_or_create(&ByKind { kind: healed.kind.name() }).inc();
         }
@@ -18,7 +18,7 @@ impl Account {
 
     /// Discards the in-memory state and cached pages after a panic, so that the next owner starts from the
     /// volume.
-    pub(super) fn reset_after_panic(&self, why: &(dyn Any + Send)) {
+    pub(in crate::accounts) fn reset_after_panic(&self, why: &(dyn Any + Send)) {
         if !why.is::<PageUnreadable>() {
             tracing::error!(user = %self.user, account = %self.id, "bug: the owner panicked; the account will be reopened from disk");
         }
@@ -27,7 +27,7 @@ impl Account {
     }
 
     /// Whether a reader has recorded a read failure that the owner has not processed.
-    pub(super) fn has_read_failures(&self) -> bool {
+    pub(in crate::accounts) fn has_read_failures(&self) -> bool {
         self.reader.lock().as_ref().is_some_and(Reader::has_read_failures)
     }
 }

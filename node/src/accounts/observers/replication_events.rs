@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use account::Owner;
 use replication::AUDIT;
 
-use super::Account;
+use crate::accounts::Account;
 use crate::telemetry::metrics::{ByKind, ByRow};
 use crate::time;
 
 impl Account {
-    pub(super) fn report_replication_events(&self, owner: &mut Owner) {
+    pub(in crate::accounts) fn report_replication_events(&self, owner: &mut Owner) {
         let metrics = &self.shared.metrics;
         let renumbered = owner.take_renumbered();
         metrics.replication_renumbered.inc_by(renumbered.late);

@@ -13,7 +13,7 @@ use fts::{AccountIndex, Backlog, Engine, IndexError};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::Account;
+use crate::accounts::Account;
 use crate::pool::{Pool, Priority};
 use crate::time;
 
@@ -48,8 +48,8 @@ impl TextIndexer {
 }
 
 #[derive(Default)]
-pub(super) struct AccountText {
-    pub(super) index: Mutex<Option<Arc<AccountIndex>>>,
+pub(in crate::accounts) struct AccountText {
+    pub(in crate::accounts) index: Mutex<Option<Arc<AccountIndex>>>,
     is_indexing: AtomicBool,
 }
 
@@ -145,7 +145,7 @@ impl Account {
         }
     }
 
-    pub(super) fn remove_text_index(&self) {
+    pub(in crate::accounts) fn remove_text_index(&self) {
         if let Some(Err(error)) = self.shared.indexer.as_ref().map(|indexer| indexer.engine.remove(self.id)) {
             tracing::warn!(user = self.user, %error, "cannot remove the text index");
         }

@@ -9,7 +9,7 @@ use account::{Reader, Refused};
 use model::{MailboxId, MailboxName};
 use parking_lot::Mutex;
 
-use super::Account;
+use crate::accounts::Account;
 use crate::time;
 
 /// Opening a virtual mailbox scans all mailboxes for other programs' changes at most this often.
@@ -19,12 +19,12 @@ const RESCAN_US: u64 = 10_000_000;
 pub struct AccountVirtuals {
     pub all: Vec<VirtualMailbox>,
     /// Where the UID maps are. It is known once the account has been opened.
-    pub(super) directory: Mutex<PathBuf>,
+    pub(in crate::accounts) directory: Mutex<PathBuf>,
     rescanned_us: AtomicU64,
 }
 
 impl AccountVirtuals {
-    pub(super) fn new(definitions: &[Arc<VirtualDefinition>]) -> Self {
+    pub(in crate::accounts) fn new(definitions: &[Arc<VirtualDefinition>]) -> Self {
         Self { all: definitions.iter().cloned().map(VirtualMailbox::new).collect(), ..Self::default() }
     }
 

@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 use userdb::dict::{Dict, DictUser};
 
 use crate::accounts::Account;
-use crate::dicts::{Dicts, QueuedDict};
-use crate::programs::Programs;
+use crate::integrations::dicts::{Dicts, QueuedDict};
+use crate::integrations::programs::Programs;
 
 pub struct UsageReports {
     dict: Option<Arc<QueuedDict>>,

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use account::Owner;
 
-use super::Account;
+use crate::accounts::Account;
 use crate::time;
 
 /// An account is unused if it has committed nothing for this long.
@@ -16,7 +16,7 @@ const UNUSED_US: u64 = 5_000_000;
 
 impl Account {
     /// Acquires a slot for the owner at the end of a batch, or closes its files.
-    pub(super) fn within_budget(&self, mut owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
+    pub(in crate::accounts) fn within_budget(&self, mut owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
         let is_surplus = self.is_surplus(time::unix_us());
         let mut slot = self.slot.lock();
         let wanted = owner.is_some() && !is_surplus;
@@ -30,12 +30,12 @@ impl Account {
     }
 
     /// Whether the account is unused while slots are short.
-    pub(super) fn is_surplus(&self, now_us: u64) -> bool {
+    pub(in crate::accounts) fn is_surplus(&self, now_us: u64) -> bool {
         self.shared.slots.are_short()
             && now_us.saturating_sub(self.times.used_us.load(Ordering::Relaxed)) >= UNUSED_US
     }
 
-    pub(super) fn wastes_slot(&self, now_us: u64) -> bool {
+    pub(in crate::accounts) fn wastes_slot(&self, now_us: u64) -> bool {
         self.is_surplus(now_us) && self.slot.lock().is_some()
     }
 }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Account, Registry};
+use crate::accounts::{Account, Registry};
 
 impl Account {
     /// A replicated account's entry stays. It records that the peers have ruled out a rollback, which a new entry
     /// could not learn while they are down. So does the entry of an account that needs attention.
-    pub(super) fn is_dormant(&self) -> bool {
+    pub(in crate::accounts) fn is_dormant(&self) -> bool {
         let is_closed = {
             let queue = self.queue.lock();
             queue.was_idle && !queue.held && !queue.closed
@@ -21,7 +21,7 @@ impl Account {
 
 impl Registry {
     /// Removes the entry unless it is in use.
-    pub(super) fn forget(&self, account: Arc<Account>) {
+    pub(in crate::accounts) fn forget(&self, account: Arc<Account>) {
         let id = account.id;
         drop(account);
         let mut accounts = self.open.lock();

@@ -8,9 +8,9 @@ use std::time::Duration;
 use model::AccountId;
 use tokio::sync::oneshot;
 
-use super::{Account, Registry};
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::AccountLocation;
+use crate::accounts::{Account, Registry};
 
 /// Time limit for an account to finish its work and write-back.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);

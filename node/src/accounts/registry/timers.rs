@@ -11,33 +11,33 @@ const IDLE_MAX: Duration = Duration::from_secs(3600);
 
 /// The timers of one account. Timestamps are Unix time in microseconds.
 #[derive(Default)]
-pub(super) struct AccountTimers {
+pub(in crate::accounts) struct AccountTimers {
     /// The last rescan for external changes.
-    pub(super) last_scan_us: AtomicU64,
-    pub(super) used_us: AtomicU64,
+    pub(in crate::accounts) last_scan_us: AtomicU64,
+    pub(in crate::accounts) used_us: AtomicU64,
     /// The idle timeout, as a duration.
     idle_us: AtomicU64,
     /// When the owner's next background work is due, or `u64::MAX` if there is none.
-    pub(super) wanted_us: AtomicU64,
+    pub(in crate::accounts) wanted_us: AtomicU64,
     /// The volume's stall count when the owner last rechecked its committed data.
-    pub(super) stalls: AtomicU64,
+    pub(in crate::accounts) stalls: AtomicU64,
     /// The number of messages without a UID.
-    pub(super) pending_uids: AtomicU64,
+    pub(in crate::accounts) pending_uids: AtomicU64,
     /// The number of messages whose bodies are pending.
-    pub(super) pending_bodies: AtomicU64,
+    pub(in crate::accounts) pending_bodies: AtomicU64,
     /// Since when the body of a message in a mailbox has been pending, or 0 if none is.
-    pub(super) pending_bodies_since_us: AtomicU64,
+    pub(in crate::accounts) pending_bodies_since_us: AtomicU64,
 }
 
 impl AccountTimers {
-    pub(super) fn opened(&self, now_us: u64, took: Duration) {
+    pub(in crate::accounts) fn opened(&self, now_us: u64, took: Duration) {
         self.last_scan_us.store(now_us, Ordering::Relaxed);
         self.used_us.store(now_us, Ordering::Relaxed);
         let idle = took.saturating_mul(OPEN_TIME_FACTOR).clamp(IDLE_MIN, IDLE_MAX);
         self.idle_us.store(u64::try_from(idle.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    pub(super) fn is_idle(&self, now_us: u64) -> bool {
+    pub(in crate::accounts) fn is_idle(&self, now_us: u64) -> bool {
         let since_us = now_us.saturating_sub(self.used_us.load(Ordering::Relaxed));
         since_us >= self.idle_us.load(Ordering::Relaxed)
     }

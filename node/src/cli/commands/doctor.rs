@@ -9,9 +9,10 @@ use nfs_compat::{DiskFs, Fs};
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
+use crate::budgets::descriptors;
 use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
+use crate::time;
 use crate::volume::startup_check;
-use crate::{descriptors, time};
 
 const TOKEN_LENGTH_MAX: usize = 40;
 

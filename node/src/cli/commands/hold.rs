@@ -9,7 +9,7 @@ use clap::Subcommand;
 use replication::AUDIT;
 use serde_json::{Value, json};
 
-use crate::accounts::notes::{list_notes, read_note};
+use crate::accounts::homes::notes::{list_notes, read_note};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::select_users::{find_even_if_removed, open};

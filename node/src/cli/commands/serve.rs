@@ -27,7 +27,7 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> 
     let config = load_config(&file).map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
     logging::start(config.log.level, config.log.format);
     let watcher = args.until_stdin_ends.then_some(stop_with_parent as fn());
-    match crate::server::process::run(config, file, watcher, &crate::cli::handler::AdminCommands) {
+    match crate::process::run(config, file, watcher, &crate::cli::handler::AdminCommands) {
         Ok(()) => Ok(Exit::Ok),
         Err(error) => {
             tracing::error!("{error:#}");

@@ -34,9 +34,9 @@ use store::spool::Incoming;
 
 use crate::accounts::Account;
 use crate::accounts::maildrop::{MaildropClaimant, MaildropGuard};
-use crate::accounts::usage::SessionGuard;
+use crate::accounts::registry::usage::SessionGuard;
 use crate::cluster::router::{AccountRoute, OWNER_WAIT, Proxied, RoutingError};
-use crate::frontend::lmtp_forward::{RecipientBatch, RecipientDelivery};
+use crate::deliverer::{Deliverer, RecipientBatch, RecipientDelivery};
 use crate::frontend::shared_mailbox::{ActingUser, SharedSessionLinks};
 use crate::services::Services;
 use crate::telemetry::metrics::ByResult;
@@ -105,7 +105,7 @@ pub struct Backend {
     incoming: Option<Incoming>,
     recipients: Vec<UserRecord>,
     maildrop: Option<MaildropGuard>,
-    share: Option<Arc<crate::shares::SessionShare>>,
+    share: Option<Arc<crate::budgets::shares::SessionShare>>,
     open_body: Option<OpenBody>,
     /// Recipients of the current message whose accounts are on other nodes.
     gathering: Option<Arc<RecipientBatch>>,
@@ -539,7 +539,7 @@ impl Backend {
         {
             let session = self.session.clone();
             return Box::pin(async move {
-                let delivered = services.deliver(&session, record, append, envelope).await;
+                let delivered = Deliverer::new(&services).deliver(&session, record, append, envelope).await;
                 (ticket, BackendStep::Answer(BackendReply::Delivered(delivered)))
             });
         }

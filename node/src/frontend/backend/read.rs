@@ -14,7 +14,7 @@ use store::body::Body;
 use store::volume_io::NotRun;
 
 use super::{Backend, BackendFuture, BackendStep, OpenBody, SessionAccount, ready};
-use crate::shares::ReadCost;
+use crate::budgets::shares::ReadCost;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 

@@ -16,7 +16,7 @@ use model::MailboxName;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::hooks::Hooks;
+use crate::integrations::hooks::Hooks;
 use crate::time;
 pub use webhook::{Webhook, WebhookOptions};
 

@@ -17,7 +17,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 64;
 
 /// Serves the routes until `ended`, and returns the bound addresses.
-pub(in crate::server) fn listen(
+pub(crate) fn listen(
     sockets: Vec<std::net::TcpListener>,
     routes: &Router,
     tls: Option<&TlsAcceptor>,

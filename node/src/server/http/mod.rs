@@ -15,7 +15,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-pub(super) use listener::listen;
+pub(crate) use listener::listen;
 
 use super::NodeContext;
 use super::startup::Startup;
@@ -51,7 +51,7 @@ async fn metrics(State(startup): State<Startup>, headers: HeaderMap) -> Result<R
 }
 
 /// Replies with OpenMetrics, or with Prometheus's older format for a client that asks for only that.
-pub(super) fn metrics_reply(headers: &HeaderMap, mut text: String) -> Response {
+pub(crate) fn metrics_reply(headers: &HeaderMap, mut text: String) -> Response {
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if !accepted.starts_with("text/plain") || accepted.contains("openmetrics") {
         return (

@@ -62,7 +62,7 @@ fn every_fuzz_target_is_compiled_here_and_is_in_the_manifest_with_its_dependency
 }
 
 fn fuzz_path(below: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../mail/codec/fuzz").join(below)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz").join(below)
 }
 
 fn seeds(target: &str) -> Vec<Vec<u8>> {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::account_admin::deletion;
 use crate::account_admin::rename::Rename;
-use crate::accounts::directory::REFRESH;
+use crate::accounts::homes::directory::REFRESH;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::select_users::find_even_if_removed;

@@ -1,0 +1,8 @@
+//! Follows an account's commits for webhooks, text indexes, virtual mailboxes, metrics and the verdict.
+
+pub(super) mod announce;
+pub(super) mod attention;
+mod heal_metrics;
+mod replication_events;
+pub mod text_index;
+pub mod virtuals;

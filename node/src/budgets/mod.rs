@@ -1,0 +1,4 @@
+//! How the node's resources are divided among its users and its own work.
+
+pub mod descriptors;
+pub mod shares;

@@ -138,10 +138,12 @@ impl<'a> Deliverer<'a> {
             for delivery in &unowned {
                 self.router.request_ownership(account_id(&delivery.record.account));
             }
+
             let local = join_all(local.into_iter().map(|delivery| self.deliver_here(delivery, until)));
             let remote =
                 join_all(by_node.into_iter().map(|(node, group)| self.transfer(session, body, node, group)));
             let (stayed, left) = tokio::join!(local, remote);
+
             let left = left.into_iter().flatten().chain(stayed.into_iter().flatten());
             pending = left.chain(unowned).collect();
             if pending.is_empty() {
@@ -151,6 +153,7 @@ impl<'a> Deliverer<'a> {
                 break;
             }
         }
+
         for delivery in pending {
             let why = "timed out waiting for the account to have an owner";
             tracing::warn!(user = delivery.record.user.as_str(), why, "delivery deferred");
@@ -218,12 +221,14 @@ impl<'a> Deliverer<'a> {
         if self.router.owner(id) != OwnerNode::Local {
             return Err(Refused::NotOwner.into());
         }
+
         self.shares.note_activity(id);
         let opened = self.accounts.open(record).await;
         let account = opened.map_err(|why| match self.accounts.is_moving_or_remote(id) {
             true => Refused::NotOwner,
             false => Refused::Unavailable(why.to_string()),
         })?;
+
         match self.filter.deliver_filtered(&account, append, envelope, report).await {
             // The request was not started, so it is safe to retry. Another node may take over before the MTA
             // times out.
@@ -245,7 +250,8 @@ impl<'a> Deliverer<'a> {
         group: Vec<RecipientDelivery>,
     ) -> Vec<RecipientDelivery> {
         let inline_peers = &self.router.inline_peers;
-        let inline = body.try_octets().filter(|_| inline_peers.lock().contains(&node));
+        let accepts_inline = inline_peers.lock().contains(&node);
+        let inline = if accepts_inline { body.try_octets() } else { None };
         if inline.is_none()
             && let Err(why) = self.spool_for_transfer(body).await
         {
@@ -255,6 +261,7 @@ impl<'a> Deliverer<'a> {
             }
             return Vec::new();
         }
+
         let recipients = group.iter().map(RecipientDelivery::recipient).collect();
         // All recipients share the sender and the message id.
         let sender = group.first().map(|first| first.envelope.sender.to_string());
@@ -276,6 +283,7 @@ impl<'a> Deliverer<'a> {
             sender,
             message_id,
         };
+
         let Some(channel) = self.router.channel(node) else {
             tracing::warn!(node, "cannot forward a delivery; will retry: {}", unknown_node(node));
             return group;
@@ -300,6 +308,7 @@ impl<'a> Deliverer<'a> {
                 vec![Outcome::Unknown; group.len()]
             }
         };
+
         let mut again = Vec::new();
         let mut newest = None;
         for (mut delivery, outcome) in group.into_iter().zip(outcomes) {
@@ -309,6 +318,7 @@ impl<'a> Deliverer<'a> {
             }
             again.extend(self.reply_or_retry(delivery, outcome));
         }
+
         if let Some(version) = newest {
             self.router.count_retry("not_owner");
             self.router.catch_up(version).await;

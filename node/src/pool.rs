@@ -140,9 +140,12 @@ impl Shared {
         {
             tracing::error!(%error, "cannot start another worker thread; jobs will wait for the existing ones");
         }
+
         let woken = queue.parked.pop();
         drop(queue);
-        woken.iter().for_each(Thread::unpark);
+        if let Some(thread) = woken {
+            thread.unpark();
+        }
     }
 
     fn start_thread(self: &Arc<Self>, queue: &mut Queue) -> io::Result<()> {
@@ -167,7 +170,9 @@ impl Job for Once {
 impl Queue {
     fn close(&mut self) {
         self.closed = true;
-        self.parked.iter().for_each(Thread::unpark);
+        for thread in &self.parked {
+            thread.unpark();
+        }
     }
 
     /// Moves due jobs to the run queue. Returns the time until the next delayed job is due.
@@ -186,6 +191,7 @@ fn work(shared: &Arc<Shared>) {
         // This fails only if the whole node runs at a still lower priority.
         let _ = rustix::process::setpriority_process(None, shared.priority as i32);
     }
+
     let this = thread::current();
     loop {
         let mut queue = shared.queue.lock();
@@ -197,13 +203,18 @@ fn work(shared: &Arc<Shared>) {
             if queue.closed {
                 return;
             }
+
             queue.idle += 1;
             queue.parked.push(this.clone());
-            MutexGuard::unlocked(&mut queue, || wait.map_or_else(thread::park, thread::park_timeout));
+            MutexGuard::unlocked(&mut queue, || match wait {
+                Some(wait) => thread::park_timeout(wait),
+                None => thread::park(),
+            });
             // After a timeout, the thread is still listed.
             queue.parked.retain(|parked| parked.id() != this.id());
             queue.idle -= 1;
         };
+
         if queue.jobs.is_empty() && queue.later.is_empty() {
             drop(queue);
         } else {

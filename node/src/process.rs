@@ -32,11 +32,13 @@ pub fn run(
     drop(hangup_signal(&Builder::new_current_thread().enable_all().build()?)?);
     descriptors::raise_limit();
     let run_as = privileges::run_as(config.node.run_as.as_deref()).map_err(Misconfigured::of)?;
+
     if config.is_edge() {
         let sockets = Sockets::bind(&config, run_as)?;
         let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
         return runtime.block_on(edge::serve(config, config_file, sockets, hangup_signal(&runtime)?));
     }
+
     let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
     sockets::prepare_directories(&config, run_as)?;
     let sockets = Sockets::bind(&config, run_as)?;
@@ -44,8 +46,10 @@ pub fn run(
     if !pam_services.is_empty() {
         pam::start(&pam_services).context("cannot start the PAM helper")?;
     }
+
     let runtime = confined_runtime(&config, &config_file, &sockets.keys, run_as, watcher)?;
     let hangup = hangup_signal(&runtime)?;
+
     let _lock = DirectoryLock::acquire(&config.node.state_dir).context(
         "node.state_dir belongs to another process: stop that, or give this node a directory of its own",
     )?;
@@ -56,6 +60,7 @@ pub fn run(
         config.log.audit.clone().unwrap_or_else(|| config.node.state_dir.join("audit.jsonl")),
     )
     .map_err(Misconfigured::of)?;
+
     let outcome = runtime.block_on(crate::server::serve(config, config_file, sockets, hangup, runner));
     // Reads from a hung file server must not block the exit. Everything committed is already on disk.
     runtime.shutdown_timeout(Duration::from_secs(5));
@@ -73,18 +78,25 @@ fn confined_runtime(
     run_as: Option<RunAs>,
     watcher: Option<fn()>,
 ) -> Result<Runtime> {
-    run_as.map(RunAs::drop_privileges).transpose()?;
+    if let Some(run_as) = run_as {
+        run_as.drop_privileges()?;
+    }
     if config.node.sandbox != Some(false) {
         crate::integrations::programs::helper::start(config).context("cannot start the program helper")?;
     }
+
     let read = |path: &Path| auth::passdb::decode_text(&keys.read(&DiskFs::new(), path).unwrap_or_default());
     crate::sandbox::confine(config, config_file, &read)
         .context("cannot enter the sandbox")
         .map_err(Misconfigured::of)?;
+
     keys.log_unreadable(&DiskFs::new());
     if let Some((what, change)) = FileLimit::current().shortage(config.limits.connections) {
         tracing::warn!("{what}: {change}");
     }
-    watcher.map(|watcher| std::thread::Builder::new().name("watcher".into()).spawn(watcher)).transpose()?;
+
+    if let Some(watcher) = watcher {
+        std::thread::Builder::new().name("watcher".into()).spawn(watcher)?;
+    }
     Ok(Builder::new_multi_thread().enable_all().build()?)
 }

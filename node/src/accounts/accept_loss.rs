@@ -98,14 +98,17 @@ impl Account {
         let Some(missing) = LossReport::assess(&setup)? else {
             return Ok((None, None));
         };
+
         let retry_time_left = self.opening.time_left();
         let mut status = LossStatus { missing, retry_time_left, accepted: false };
         if !accept || retry_time_left.is_some() {
             return Ok((None, Some(status)));
         }
+
         let epoch = setup.fencing.epoch;
         let owner = status.missing.clone().accept(setup, now())?;
         self.opening.reset(&self.shared.metrics);
+
         let LossReport { witness, proven_lsn, .. } = &status.missing;
         tracing::warn!(
             user = %self.user,
@@ -114,6 +117,7 @@ impl Account {
             proven = proven_lsn,
             "the operator accepted the loss: the account continues with the remaining data"
         );
+
         status.accepted = true;
         Ok((Some(self.activate(owner, epoch, began)), Some(status)))
     }

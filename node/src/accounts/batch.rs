@@ -63,11 +63,12 @@ impl Account {
     fn run_batch(&self, owner: Option<Box<Owner>>, batch: AccountBatch) -> Option<Box<Owner>> {
         let asked = !batch.waiting.is_empty() || !batch.opening.is_empty() || !batch.verifying.is_empty();
         let needed = asked || batch.reopen;
-        let owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
-        let owner = batch
-            .loss_requests
-            .into_iter()
-            .fold(owner, |owner, request| self.handle_loss_request(owner, request));
+
+        let mut owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
+        for request in batch.loss_requests {
+            owner = self.handle_loss_request(owner, request);
+        }
+
         let owner = match owner {
             None if needed => self.open_owner().map_err(Arc::new),
             owner => Ok(owner),
@@ -80,6 +81,7 @@ impl Account {
                 (None, Vec::new())
             }
         };
+
         if let Some(open) = &mut owner {
             if !waiting.is_empty() {
                 self.commit(open, waiting);
@@ -93,6 +95,7 @@ impl Account {
             }
             self.finish_batch(open);
         }
+
         if owner.as_ref().is_some_and(|open| !open.is_healthy()) {
             tracing::error!(user = %self.user, account = %self.id, "the owner's state is no longer reliable; the account will be reopened from disk");
             if self.shared.volume == Volume::Shared {
@@ -106,11 +109,13 @@ impl Account {
             }
         }
         owner = self.drop_if_fenced(owner);
+
         let idle = batch.tick && self.is_idle(time::unix_us());
         self.queue.lock().was_idle = idle && owner.is_some();
         if idle || batch.close.is_some() {
             self.close_owner(owner.take());
         }
+
         if let Some(sender) = batch.hold {
             if let Some(open) = &mut owner {
                 open.hand_over(now());
@@ -122,6 +127,7 @@ impl Account {
                 self.queue.lock().held = false;
             }
         }
+
         if let Some(sender) = batch.close {
             self.queue.lock().closed = true;
             // The caller may have stopped waiting.
@@ -132,12 +138,12 @@ impl Account {
 
     /// Drops the owner if its epoch has ended. The next owner does the pending write-back.
     pub(super) fn drop_if_fenced(&self, owner: Option<Box<Owner>>) -> Option<Box<Owner>> {
-        let fenced = owner.is_some() && self.epoch_is_over();
-        if fenced {
+        if owner.is_some() && self.epoch_is_over() {
             tracing::warn!(user = %self.user, "the session with the coordination service was lost: opening again");
             self.mark_closed();
+            return None;
         }
-        owner.filter(|_| !fenced)
+        owner
     }
 
     fn notify_openers(
@@ -152,6 +158,7 @@ impl Account {
             let reason = crate::sandbox::explain(reason);
             tracing::error!(user = %self.user, account = %self.id, %reason, "account cannot be opened");
         }
+
         for sender in opening {
             let answer = match closed {
                 None => self.snapshot().ok_or(AccountError::NotOpen),
@@ -177,7 +184,9 @@ impl Account {
         *self.reader.lock() = None;
         *self.text.index.lock() = None;
         if self.activity.sessions() == 0 {
-            self.virtuals.all.iter().for_each(account::virtual_mailbox::VirtualMailbox::unload);
+            for mailbox in self.virtuals.all.iter() {
+                mailbox.unload();
+            }
         }
         self.epoch.store(0, Ordering::Relaxed);
         self.times.pending_bodies.store(0, Ordering::Relaxed);

@@ -300,14 +300,19 @@ impl Registry {
     /// other programs. Returns false without waiting if the volume is suspended.
     pub async fn stop(&self) -> bool {
         self.stopping.store(true, Ordering::Release);
+
         // Close concurrently, so that the syncs overlap.
         let close = futures::stream::iter(self.accounts()).for_each_concurrent(CLOSING_MAX, |account| async move {
             let (sender, closed) = oneshot::channel();
-            account.schedule(|queue| (queue.close, queue.held) = (Some(sender), false));
+            account.schedule(|queue| {
+                queue.close = Some(sender);
+                queue.held = false;
+            });
             if closed.await.is_err() {
                 tracing::warn!(user = %account.user, "account was not closed cleanly; its journal is complete");
             }
         });
+
         tokio::select! {
             () = close => true,
             () = self.shared.monitor.wait_suspended() => false,
@@ -372,6 +377,7 @@ impl Account {
             queue.held = true;
             (std::mem::take(&mut queue.waiting), std::mem::take(&mut queue.opening))
         };
+
         for (_, sender) in waiting {
             // The caller may have stopped waiting.
             let _ = sender.send(Err(Refused::NotOwner));
@@ -379,6 +385,7 @@ impl Account {
         for sender in opening {
             let _ = sender.send(Err(AccountError::Moved));
         }
+
         // The next owner does the pending write-back and detects any missing changes.
         self.opening.reset(&self.shared.metrics);
         *self.owner.lock() = None;
@@ -478,10 +485,10 @@ impl Account {
     /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
     /// do.
     pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, AccountError> {
-        // A new caller must not get the snapshot of a fenced owner.
-        if let Some(snapshot) = self.snapshot().filter(|_| self.may_serve()) {
+        if let Some(snapshot) = self.servable_snapshot() {
             return Ok(snapshot);
         }
+
         let watch = &self.shared.monitor;
         if watch.is_suspended() {
             return Err(NotRun::Suspended.into());
@@ -495,6 +502,12 @@ impl Account {
         }
     }
 
+    /// The latest snapshot, unless its owner is fenced. A new caller must not get that one.
+    fn servable_snapshot(&self) -> Option<Arc<Snapshot>> {
+        let snapshot = self.snapshot()?;
+        self.may_serve().then_some(snapshot)
+    }
+
     /// Applies `change` to the queue and schedules the account on the pool. Returns false if it is
     /// permanently closed.
     fn schedule(&self, change: impl FnOnce(&mut Queue)) -> bool {
@@ -502,6 +515,7 @@ impl Account {
         if queue.closed {
             return false;
         }
+
         change(&mut queue);
         if !queue.scheduled
             && !queue.held
@@ -539,13 +553,16 @@ impl Account {
         if !shared.virtuals.is_empty() {
             *self.virtuals.directory.lock() = home.roost_dir().join("virtual");
         }
+
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]
         let witness = crate::seeded_bugs::volume::witness(&witness, &fs, &home)?;
         let fencing = Fencing { epoch, volume: shared.volume, watched: shared.monitor.clone(), witness };
+
         let format = format::of_account(&fs, &home, shared.format, epoch)?;
         self.links.store(format.links_files(), Ordering::Relaxed);
         let (cache, paging) = caches::of_account(&fs, &shared.storage.cache_fs, &shared.caches, self.id);
+
         Ok(Setup {
             account: self.id,
             user: self.user.clone(),
@@ -574,9 +591,11 @@ impl Account {
         self.times.opened(now_us, began.elapsed());
         self.troubles.lock().opened();
         self.epoch.store(epoch.get(), Ordering::Relaxed);
+
         *self.reader.lock() = Some(owner.reader());
         self.publish(&owner);
         shared.replicator.on_account_opened(&self.user);
+
         let takeover = TakeOver { account: self.id, epoch, unix_s: time::unix_s(), took: began.elapsed() };
         if shared.takeovers.record(takeover) {
             shared.metrics.takeovers.inc();
@@ -600,7 +619,8 @@ impl Account {
             *held = Some(new);
             changed
         });
-        if let Some(this) = self.this.upgrade().filter(|_| is_new) {
+
+        if is_new && let Some(this) = self.this.upgrade() {
             self.shared.replicator.notify_changed(&this.replica());
             self.report_usage();
             self.list_hold(owner);
@@ -610,6 +630,7 @@ impl Account {
     fn commit(&self, owner: &mut Owner, waiting: Vec<(Request, ReplySender)>) {
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
+
         let usage_before = self.usage_for_warnings().filter(|_| requests.iter().any(is_user_change));
         let answers = self.commit_announced(owner, requests);
         self.note_outcomes(owner, &answers);
@@ -618,6 +639,7 @@ impl Account {
         if let Some(before) = usage_before {
             self.run_warning(before);
         }
+
         for (answer, sender) in answers.into_iter().zip(senders) {
             // The session may have ended.
             let _ = sender.send(answer);

@@ -45,6 +45,7 @@ impl AccountOpener {
         if !retry.may_attempt(now()) {
             return Err(unavailable_error(&retry, &setup.user));
         }
+
         let mut found = None;
         for _ in 0..ATTEMPTS {
             match Owner::open(setup.clone(), time::wall()) {
@@ -75,6 +76,7 @@ impl AccountOpener {
                 ) => return Err(error.into()),
             }
         }
+
         if let Some(shortfall) = found {
             let was_lost = retry.is_lost();
             match retry.record_shortfall(shortfall.witness, now()) {

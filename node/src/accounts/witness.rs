@@ -121,6 +121,7 @@ impl Witness for RaftWitness {
             });
             return Ok(());
         }
+
         let answer = self.locking.submit(self.record(account, epoch, witnessed)?).wait();
         #[cfg(feature = "seeded-bugs")]
         if crate::seeded_bugs::has(crate::seeded_bugs::Bug::EpochCheck)
@@ -128,6 +129,7 @@ impl Witness for RaftWitness {
         {
             return Ok(());
         }
+
         answer.map_err(|error| match error {
             locking::WitnessError::StaleEpoch => WitnessError::StaleEpoch,
             locking::WitnessError::Backwards | locking::WitnessError::Unknown => WitnessError::Unknown,
@@ -209,6 +211,7 @@ fn decode(value: &[u8]) -> Option<Witnessed> {
         let bytes = value.get(from..from + length).unwrap_or_default();
         bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))
     };
+
     is_known.then(|| Witnessed {
         epoch: Epoch::from_u64(number(1, 8)),
         segment: number(9, 2) as u16,

@@ -84,6 +84,7 @@ impl Shares {
                 let live = users.len();
                 users.reserve(live);
             }
+
             let [searches, memory_kib, reads, scan] = [self.searches, self.memory_kib as usize, READS_MAX, 1]
                 .map(|count| Arc::new(Semaphore::new(count)));
             let budget = Arc::new(UserBudget {
@@ -96,6 +97,7 @@ impl Shares {
             users.insert(user.to_owned(), Arc::downgrade(&budget));
             budget
         });
+
         Arc::new(SessionShare {
             shares: Arc::clone(self),
             account,
@@ -133,10 +135,14 @@ impl SessionShare {
         let budget = &self.budget;
         shares.note_activity(self.account);
         *self.memory.lock() = None;
-        let mut search = self.search.lock().take().filter(|_| cost.is_search);
-        if cost.is_search && search.is_none() {
+
+        let mut search = self.search.lock().take();
+        if !cost.is_search {
+            search = None;
+        } else if search.is_none() {
             search = shares.take(&budget.searches, 1).await;
         }
+
         if cost.volume_bytes > 0 && shares.bytes_per_second > 0 && shares.is_contended(self.account) {
             let wait = budget.charge(
                 Duration::from_secs_f64(cost.volume_bytes as f64 / shares.bytes_per_second as f64),
@@ -147,14 +153,17 @@ impl SessionShare {
                 tokio::time::sleep(wait).await;
             }
         }
+
         let memory = shares
             .take(&budget.memory_kib, cost.memory_bytes.div_ceil(1024).min(shares.memory_kib.into()) as u32)
             .await;
         let _thread = shares.take(&budget.reads, (!cost.is_search).into()).await;
         let takes_turns = cost.is_search && cost.volume_bytes > 0 && shares.is_contended(self.account);
         let _turn = shares.take(&budget.scan, takes_turns.into()).await;
+
         let result = read.await;
-        (*self.search.lock(), *self.memory.lock()) = (search, memory);
+        *self.search.lock() = search;
+        *self.memory.lock() = memory;
         result
     }
 
@@ -166,7 +175,8 @@ impl SessionShare {
 
     /// Returns what the session holds, once its command no longer reads.
     pub fn release(&self) {
-        (*self.search.lock(), *self.memory.lock()) = (None, None);
+        *self.search.lock() = None;
+        *self.memory.lock() = None;
     }
 }
 

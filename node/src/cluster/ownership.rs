@@ -87,6 +87,7 @@ async fn watch_ownership(owners: std::sync::Weak<BucketOwners>, mut map: watch::
 async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
     let mut before = LeaseState::Held;
     let mut since = time::now();
+
     while standings.changed().await.is_ok() {
         let lease_state = *standings.borrow_and_update();
         let seconds = since.elapsed().as_secs();
@@ -127,6 +128,7 @@ async fn log_lease_changes(mut standings: watch::Receiver<LeaseState>) {
                 );
             }
         }
+
         before = lease_state;
     }
 }
@@ -154,6 +156,7 @@ impl OwnershipMap for BucketOwners {
         if !self.has_lease() || self.locking.has_zero_weight() || !self.requested.lock().insert(bucket) {
             return;
         }
+
         let locking = self.locking.clone();
         let version = self.version.clone();
         let requested = Arc::clone(&self.requested);
@@ -165,6 +168,7 @@ impl OwnershipMap for BucketOwners {
                 tracing::debug!(bucket, %error, "cannot acquire an unowned bucket");
                 tokio::time::sleep(GRANT_RETRY_DELAY).await;
             }
+
             requested.lock().remove(&bucket);
             // Wake the waiters, because a local grant takes effect before the map shows it.
             version.send_modify(|_| ());

@@ -191,7 +191,9 @@ impl Router {
 
     /// Updates a node's address. An empty address is ignored.
     pub fn update_address(&self, node: u8, address: &str) {
-        if let Some(channels) = self.channels.as_ref().filter(|_| !address.is_empty()) {
+        if !address.is_empty()
+            && let Some(channels) = &self.channels
+        {
             channels.set_address(node, address.to_owned());
         }
     }
@@ -301,6 +303,7 @@ impl Router {
         let until = time::now() + OWNER_WAIT;
         let mut not_owners = 0;
         let mut last = None;
+
         loop {
             let AccountRoute::Node(node) = self.wait_for_owner(account, until).await? else {
                 return Ok(Proxied::Local);
@@ -312,6 +315,7 @@ impl Router {
                 }
                 None => Err(RelayOpenError::Unreachable(unknown_node(node))),
             };
+
             match tried {
                 Ok(pipe) => return Ok(Proxied::To(node, pipe)),
                 Err(RelayOpenError::Declined(Declined::NotOwner(version))) => {
@@ -326,6 +330,7 @@ impl Router {
                         );
                         return Err(RoutingError::Unavailable(why));
                     }
+
                     self.catch_up(version).await;
                     // The local map still names the same node, so an immediate retry would fail again.
                     if self.owners.owner(account) == OwnerNode::Node(node) {
@@ -401,6 +406,7 @@ pub async fn end_moved(router: Router, live: Arc<SessionTable>) {
                 "accounts have changed owner; their sessions will resume there or end"
             );
         }
+
         // Ownership changes in bursts, so let one scan cover many changes.
         tokio::time::sleep(DEBOUNCE).await;
         tokio::select! {

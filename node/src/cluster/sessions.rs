@@ -135,6 +135,7 @@ impl SessionTable {
             mailbox: None,
             via,
         };
+
         let mut sessions = self.lock();
         self.recount(None, SessionLimitKey::of(&who));
         sessions.insert(number, Entry { who, end: sender, account: None });
@@ -160,6 +161,7 @@ impl SessionTable {
     pub fn end_moved(&self, may_follow: bool, has_moved: impl Fn(AccountId, OwnerNode) -> bool) -> usize {
         let sessions = self.lock();
         let moved = |entry: &&Entry| entry.account.is_some_and(|(account, was)| has_moved(account, was));
+
         let mut count = 0;
         for entry in sessions.values().filter(moved) {
             let is_here = entry.account.is_some_and(|(_, was)| was == OwnerNode::Local);
@@ -269,7 +271,10 @@ impl SessionRegistration {
 
     /// Detaches the session from its user and account.
     pub fn unbind(&self) {
-        self.sessions.edit(self.number, |who| (who.user, who.mailbox) = (None, None));
+        self.sessions.edit(self.number, |who| {
+            who.user = None;
+            who.mailbox = None;
+        });
         if let Some(entry) = self.sessions.lock().get_mut(&self.number) {
             entry.account = None;
             entry.end.send_replace(SessionSignal::None);

@@ -46,6 +46,7 @@ impl Filter {
         if let Some(made) = arrival.changed.get(header) {
             return Ok(made);
         }
+
         let spool = Arc::clone(&self.spool);
         let received = Arc::clone(received);
         let new = Arc::clone(header);
@@ -55,6 +56,7 @@ impl Filter {
             Ok(Err(error)) => return Err(Refused::NotStored(error.to_string())),
             Err(why) => return Err(Refused::Unavailable(why.to_string())),
         };
+
         arrival.changed.add(Arc::clone(header), Arc::clone(&made));
         Ok(made)
     }
@@ -81,6 +83,7 @@ impl Filter {
 fn write(spool: &Spool, received: &Spooled, header: &[u8]) -> Result<Spooled> {
     let mut message = spool.begin();
     message.write(header)?;
+
     let mut at = header::header_len(&read(received, false)?) as u64;
     while at < received.size {
         let piece = received.read(at, CHUNK_BYTES)?;
@@ -90,6 +93,7 @@ fn write(spool: &Spool, received: &Spooled, header: &[u8]) -> Result<Spooled> {
         message.write(&piece)?;
         at += piece.len() as u64;
     }
+
     let mut message = message.complete()?;
     message.received = received.received;
     Ok(message)

@@ -54,9 +54,11 @@ impl ScriptCache {
         if let Some(known) = self.0.lock().scripts.get(&key) {
             return known.clone();
         }
+
         let script = if is_trusted { sieve::check_trusted(text) } else { sieve::check(text) };
         let script =
             script.map_err(|errors| errors.iter().next().map(ToString::to_string).unwrap_or_default());
+
         let mut known = self.0.lock();
         let regex_bytes = script.as_ref().map_or(0, Script::regex_bytes);
         if known.bytes + text.len() > COMPILED_BYTES_MAX || known.regex_bytes + regex_bytes > REGEX_BYTES_MAX
@@ -157,6 +159,7 @@ impl SieveInput {
                 }
             }
         }
+
         let mut usable = Vec::new();
         for (script, path) in all {
             match script {
@@ -172,6 +175,7 @@ impl SieveInput {
         let mut warnings = Vec::new();
         let (scripts, paths): (Vec<Script>, Vec<Option<PathBuf>>) =
             self.load(&mut warnings)?.into_iter().unzip();
+
         let reads_body = scripts.iter().any(Script::reads_body);
         let octets = read(&self.body, reads_body)?;
         let octets = if wire::is_wire(&octets) { octets } else { wire::convert(&octets) };
@@ -186,8 +190,10 @@ impl SieveInput {
             protected: &self.protected,
             options: &self.options,
         };
+
         let mut fields = header::fields(&octets).filter(|field| field.is(REDIRECT_FIELD.as_bytes()));
         let was_sent_on = fields.any(|field| field.unfolded(1024) == self.user.as_bytes());
+
         let Outcome { actions, remember, diagnostics, pending, filtered } =
             sieve::run(&scripts, mail, delivery, self);
         let diagnostics = diagnostics.iter().map(|diagnostic| ScriptWarning {
@@ -195,8 +201,11 @@ impl SieveInput {
             text: diagnostic.to_string(),
         });
         warnings.extend(diagnostics);
+
         let mut claims = HistoryClaims::default();
-        remember.into_iter().for_each(|new| claims.add(new, !self.remembers(new.key)));
+        for new in remember {
+            claims.add(new, !self.remembers(new.key));
+        }
         Ok(SieveEvaluation { actions, claims, warnings, pending, filtered, was_sent_on })
     }
 }

@@ -88,7 +88,11 @@ impl GlobalScripts {
 
     /// Resolves `include :global`. Fails if the script exists but cannot be loaded.
     pub(super) fn included(&self, name: &str) -> Result<Option<Script>, String> {
-        let Some(directory) = self.global.as_ref().filter(|_| is_valid_name(name)) else { return Ok(None) };
+        let Some(directory) = &self.global else { return Ok(None) };
+        if !is_valid_name(name) {
+            return Ok(None);
+        }
+
         let path = directory.join(format!("{name}{ENDING}"));
         if matches!(self.fs.exists(&path), Ok(false)) {
             self.watched.lock().remove(&path);

@@ -33,13 +33,13 @@ impl Filter {
         mut append: Append,
         envelope: Option<&Envelope>,
     ) -> Result<Option<Append>, DeliveryError> {
-        let (Some(hooks), Some(message)) = (&self.hooks, append.messages.first_mut()) else {
-            return Ok(Some(append));
-        };
+        let Some(hooks) = &self.hooks else { return Ok(Some(append)) };
+        let Some(message) = append.messages.first_mut() else { return Ok(Some(append)) };
         let failed = |error: &dyn std::fmt::Display| {
             tracing::error!(user = account.user, %error, "on_deliver failed, so the message is deferred");
             deferred("The mail filter failed, try again")
         };
+
         let body = Arc::clone(&message.body);
         let headers = self.on_volume(move || Ok(header_table(&evaluate::read(&body, false)?))).await?;
         let argument = json!({
@@ -52,6 +52,7 @@ impl Filter {
             [table @ Value::Object(_), _] => serde_json::from_value(table).map_err(|error| failed(&error))?,
             _ => return Err(failed(&"it must return a table or nothing")),
         };
+
         match decision {
             HookDecision { defer: Some(text), .. } => Err(deferred(&text)),
             HookDecision { reject: Some(text), .. } => Err(DeliveryError::Reply(rejected(&text))),

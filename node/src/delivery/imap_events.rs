@@ -94,6 +94,7 @@ impl Filter {
             } else {
                 (ImapCause::Append, &request.added()?.mailbox, None, &[][..])
             };
+
         let is = |pattern: &String, name: &MailboxName| model::wildcard::matches(pattern, name.as_str());
         let applies = |rule: &&ImapSieve| {
             rule.causes.contains(&cause)
@@ -102,16 +103,19 @@ impl Filter {
                 && rule.from.as_ref().is_none_or(|pattern| source.is_some_and(|source| is(pattern, source)))
         };
         let rules: Vec<ImapSieve> = self.config.imap.iter().filter(applies).cloned().collect();
-        let own_script = [Some(mailbox), None]
-            .into_iter()
-            .find_map(|of| metadata(&before, of, SCRIPT_ENTRY))
-            .filter(|_| self.config.imap_url.is_some());
+        let own_script = if self.config.imap_url.is_some() {
+            [Some(mailbox), None].into_iter().find_map(|of| metadata(&before, of, SCRIPT_ENTRY))
+        } else {
+            None
+        };
+
         let mut entries = BTreeSet::new();
         // A moved message keeps its entry, so the reply does not name it.
         if let Request::Move { from, uids, .. } = request {
             let source = before.by_id(from.mailbox)?.1.view.as_ref()?;
             entries.extend(uids.iter().filter_map(|uid| Some(source.by_uid(*uid)?.entry)));
         }
+
         let mailbox = mailbox.clone();
         let after = Arc::clone(&before);
         (!rules.is_empty() || own_script.is_some()).then(|| ImapTrigger {
@@ -131,6 +135,7 @@ impl Filter {
         let _in_use = account.activity.join();
         let snapshot = trigger.visible_in(account).await.unwrap_or_else(|| Arc::clone(&trigger.after));
         let Some(view) = trigger.view(&snapshot) else { return };
+
         for message in trigger.messages(&snapshot) {
             let _permit = self.imap_events.acquire().await;
             if let Err(error) = self.run_for_message(account, trigger, view, &message).await {
@@ -158,6 +163,7 @@ impl Filter {
         if trigger.cause == ImapCause::Flag && changed.is_empty() {
             return Ok(());
         }
+
         let body = Arc::new(self.spool_stored(account, view, message.clone()).await?);
         let mut scripts = Vec::new();
         let mut after = Vec::new();
@@ -175,6 +181,7 @@ impl Filter {
             after.extend(self.steps_of(rule.after.as_slice(), account).await?);
         }
         scripts.extend(trigger.own_script.clone().map(ScriptStep::Own).into_iter().chain(after));
+
         let messages =
             vec![NewMessage { body, flags: Vec::new(), internal_date: Some(message.internal_date) }];
         let append = Append {
@@ -190,6 +197,7 @@ impl Filter {
         let mut arrival =
             DeliveryContext::new(account, append, &envelope, trigger.own_script.clone(), &report);
         arrival.is_stored = true;
+
         let mut input = self.sieve_input(&arrival, account.snapshot(), scripts)?;
         let mailbox = self.names.visible_name(trigger.mailbox.as_str());
         input.event = Some(ImapEvent {
@@ -199,6 +207,7 @@ impl Filter {
             changed_flags: changed.join(" "),
         });
         let (mut evaluation, _) = self.evaluate_scripts(&mut arrival, input).await?;
+
         let mut wanted = &flags | &BTreeSet::from([Flag::System(SystemFlag::Deleted)]);
         evaluation.actions.retain(|action| {
             let sieve::Action::Store(store) = action else { return true };
@@ -208,6 +217,7 @@ impl Filter {
             store.mailbox != trigger.mailbox
         });
         self.apply_actions(&arrival, evaluation, None).await?;
+
         for (edit, flags) in [(FlagEdit::Add, &wanted - &flags), (FlagEdit::Remove, &flags - &wanted)] {
             if !flags.is_empty() {
                 let uids = vec![message.uid];
@@ -237,6 +247,7 @@ impl Filter {
         let mailbox = view.id;
         let mut body =
             self.on_volume(move || Ok(reader.open(mailbox, &message))).await?.map_err(unavailable)?;
+
         let mut incoming = self.spool.begin();
         self.on_volume(move || {
             loop {

@@ -22,6 +22,7 @@ impl SieveLogLimiter {
     pub(super) fn admit(&self, account: AccountId, what: &str, now: Instant) -> Option<String> {
         let shown = |letter: char| if letter.is_control() { ' ' } else { letter };
         let what: String = what.chars().take(LENGTH_MAX).map(shown).collect();
+
         let mut said = self.0.lock();
         if said.len() >= ENTRIES_MAX {
             said.retain(|_, at| now.saturating_duration_since(*at) < REPEAT_INTERVAL);
@@ -29,12 +30,13 @@ impl SieveLogLimiter {
         if said.len() >= ENTRIES_MAX {
             said.clear();
         }
-        let last = said.insert((account, what.clone()), now);
-        let is_old = last.is_some_and(|at| now.saturating_duration_since(at) < REPEAT_INTERVAL);
-        if let Some(last) = last.filter(|_| is_old) {
-            said.insert((account, what.clone()), last);
+
+        let key = (account, what.clone());
+        if said.get(&key).is_some_and(|at| now.saturating_duration_since(*at) < REPEAT_INTERVAL) {
+            return None;
         }
-        (!is_old).then_some(what)
+        said.insert(key, now);
+        Some(what)
     }
 }
 

@@ -266,10 +266,12 @@ impl Filter {
             }
             Some(_) | None => MailboxName::inbox(),
         };
+
         let Some(append) = self.apply_hook(account, Append { mailbox, ..append }, envelope).await? else {
             report.action("discard");
             return Ok(());
         };
+
         let script = snapshot.as_ref().and_then(|snapshot| snapshot.scripts.activated.clone());
         let mut scripts = self.steps_of(&self.config.before, account).await?;
         match &script {
@@ -277,18 +279,24 @@ impl Filter {
             None => scripts.extend(self.steps_of(self.config.default.as_slice(), account).await?),
         }
         scripts.extend(self.steps_of(&self.config.after, account).await?);
-        let Some(envelope) = envelope.filter(|_| !scripts.is_empty()) else {
-            let mailbox = append.mailbox.clone();
-            account.request(Request::Append(append)).await?;
-            report.stored(&mailbox);
-            return Ok(());
+
+        let envelope = match envelope {
+            Some(envelope) if !scripts.is_empty() => envelope,
+            Some(_) | None => {
+                let mailbox = append.mailbox.clone();
+                account.request(Request::Append(append)).await?;
+                report.stored(&mailbox);
+                return Ok(());
+            }
         };
+
         let mut arrival = DeliveryContext::new(account, append, envelope, script, report);
         let input = self.sieve_input(&arrival, snapshot, scripts)?;
         let (judged, mut input) = self.evaluate_scripts(&mut arrival, input).await?;
         if !judged.depends_on_history() {
             return self.apply_actions(&arrival, judged, None).await;
         }
+
         // The MTA may resend this message during a redirect, or two copies may arrive at once. Evaluate again
         // under the locks, so that the second sees the history that the first has committed.
         let _in_hand = account.sieve_locks.lock_message(arrival.steps.message()).await;
@@ -339,10 +347,12 @@ impl Filter {
     ) -> Result<(), DeliveryError> {
         let DeliveryPlan { stores, redirects, generated, claims } = self.plan_actions(arrival, judged)?;
         let stored = self.store_copies(arrival, &stores).await?;
+
         let is_sent_on = !redirects.is_empty();
         let states = if is_sent_on { claims.with_markers(&arrival.steps) } else { claims.all() };
         let written = self.record_history(arrival, states).await;
         drop(turn);
+
         // Without a history entry, the sender would get an auto-reply to every message.
         let generated = if written.is_ok() { generated } else { Vec::new() };
         if is_sent_on {
@@ -351,7 +361,7 @@ impl Filter {
             let states: Vec<SieveHistoryEntry> = match &sent {
                 // A crash after this update can lose an auto-reply but cannot duplicate one.
                 Ok(last) => {
-                    let last = last.filter(|_| !generated.is_empty());
+                    let last = if generated.is_empty() { None } else { *last };
                     claims.clear_markers(&arrival.steps).into_iter().chain(last.map(done)).collect()
                 }
                 // The MTA may retry after the delivery keys have expired, so record the completed stores.
@@ -363,6 +373,7 @@ impl Filter {
             self.record_history_best_effort(arrival, states).await;
             sent?;
         }
+
         let mut states = self.send_auto_replies(arrival, generated).await;
         if arrival.append.delivery.is_none() {
             // Without a delivery key, a later message with the same bytes would look like a retry. Clear the
@@ -391,6 +402,7 @@ impl Filter {
                 None => self.warn_active_script(arrival, &text),
             }
         }
+
         let mut stores = Vec::new();
         let mut redirects = Vec::new();
         let mut generated = Vec::new();
@@ -416,6 +428,7 @@ impl Filter {
         if stores.is_empty() && redirects.is_empty() {
             arrival.report.action("discard");
         }
+
         let stays = match &self.submission {
             _ if redirects.is_empty() => None,
             None => Some("cannot redirect: [sieve] has no submission"),
@@ -430,6 +443,7 @@ impl Filter {
             redirects.clear();
             keep(&mut stores);
         }
+
         if self.submission.is_none() && !generated.is_empty() {
             self.warn_active_script(
                 arrival,
@@ -437,7 +451,9 @@ impl Filter {
             );
             generated.clear();
         }
-        generated.iter().filter_map(|letter| letter.remembered).for_each(|answer| claims.add(answer, true));
+        for answer in generated.iter().filter_map(|letter| letter.remembered) {
+            claims.add(answer, true);
+        }
         Ok(DeliveryPlan { stores, redirects, generated, claims })
     }
 
@@ -458,6 +474,7 @@ impl Filter {
                 is_there = true;
                 continue;
             }
+
             match self.store_or_keep(arrival, store).await {
                 Ok(()) => {
                     is_there = true;
@@ -516,9 +533,9 @@ impl Filter {
         stores: &[Store],
         redirects: &[RedirectTarget],
     ) -> Result<Option<SieveHistoryKey>, DeliveryError> {
-        let (Some(submission), Some(message)) = (&self.submission, arrival.append.messages.first()) else {
-            return Ok(None);
-        };
+        let Some(submission) = &self.submission else { return Ok(None) };
+        let Some(message) = arrival.append.messages.first() else { return Ok(None) };
+
         let mut stays = false;
         let mut last = None;
         let until = time::now() + REDIRECTS_TIMEOUT;
@@ -527,12 +544,14 @@ impl Filter {
             if arrival.is_done(step) {
                 continue;
             }
+
             let body = self.with_header_to_send(arrival, &message.body, header.as_ref()).await?;
             let outgoing = Outgoing::redirected(&self.threads, &arrival.account.user, &body);
             // A bounce keeps its null sender, or it could start a loop.
             let Envelope { sender, recipient, .. } = arrival.envelope;
             let sender =
                 if self.config.redirect_from_recipient && !sender.is_empty() { recipient } else { sender };
+
             match submission.send(sender, to, outgoing, until).await {
                 Ok(()) => {
                     arrival.report.action(format!("redirect {to}"));
@@ -562,6 +581,7 @@ impl Filter {
                 }
             }
         }
+
         if stays && !stores.iter().any(|store| store.mailbox.is_inbox()) {
             self.store_or_keep(arrival, &implicit_keep()).await?;
         }
@@ -577,6 +597,7 @@ impl Filter {
     ) -> Vec<SieveHistoryEntry> {
         let mut unanswered = Vec::new();
         let Some(submission) = &self.submission else { return unanswered };
+
         let until = time::now() + AUTO_REPLIES_TIMEOUT;
         for GeneratedMail { to, message, remembered } in letters {
             let sender = if self.config.vacation_from_recipient && remembered.is_some() {

@@ -46,12 +46,14 @@ impl<'a> Outgoing<'a> {
         if let Some(head) = self.head.take() {
             return Ok(Some(head));
         }
+
         let Some((body, at)) = &mut self.body else { return Ok(None) };
         let message = Arc::clone(body);
         let offset = *at;
         let read = move || message.read(offset, CHUNK_BYTES);
         let piece = self.threads.run(read).await?;
         let piece = piece?;
+
         *at += piece.len() as u64;
         if piece.is_empty() && *at < body.size {
             return Err(SpoolReadError::Truncated);

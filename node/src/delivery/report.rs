@@ -37,6 +37,7 @@ impl DeliveryReport {
         let Err(why) = outcome else {
             return tracing::info!(user, from, message_id, mailbox, sieve, "message delivered");
         };
+
         let reply = why.reply();
         let reply = format!("{} {}", reply.code, reply.enhanced);
         let why = if let DeliveryError::Refused(why) = why { Some(why.to_string()) } else { None };

@@ -110,11 +110,14 @@ impl Filter {
             let output = self.run_program(arrival, &input, &call).await?;
             input.results.push(sieve::ProgramResult { call, output });
         };
+
         let body = match filter_output(&input, evaluation.filtered) {
             Some(octets) => Arc::new(self.spool_filtered(Arc::clone(&input.body), octets).await?),
             None => Arc::clone(&input.body),
         };
-        arrival.append.messages.iter_mut().for_each(|message| message.body = Arc::clone(&body));
+        for message in &mut arrival.append.messages {
+            message.body = Arc::clone(&body);
+        }
         Ok((evaluation, input))
     }
 
@@ -133,6 +136,7 @@ impl Filter {
             self.warn_active_script(arrival, &format!("cannot run {}: [sieve] has no {key}", call.name));
             return Ok(None);
         };
+
         let stdin = match &call.input {
             ProgramInput::Text(text) => text.clone().into_bytes(),
             ProgramInput::Message { filtered, header } => {
@@ -146,6 +150,7 @@ impl Filter {
                 octets
             }
         };
+
         let user = arrival.account.dict_user();
         let envelope = arrival.envelope;
         let program = crate::integrations::programs::Program::Sieve {

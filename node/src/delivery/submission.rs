@@ -82,14 +82,17 @@ impl Submission {
         if self.is_backing_off(time::now()) {
             return Err(SubmissionError::Later(silent()));
         }
+
         let opened = self.within(ENVELOPE_TIMEOUT, until, self.open(sender, recipient)).await;
         let mut line = opened.unwrap_or_else(|| Err(SubmissionError::Later(silent())))?;
+
         let taking = async {
             line.send(message).await?;
             line.read_reply(SubmissionError::Unknown).await
         };
         let taken = self.within(DATA_TIMEOUT, until, taking).await;
         taken.unwrap_or_else(|| Err(SubmissionError::Unknown(silent())))?;
+
         // The message is accepted, so the reply to QUIT does not matter.
         let _ = line.0.write_all(b"QUIT\r\n").await;
         Ok(())
@@ -119,18 +122,21 @@ impl Submission {
                 "an address has characters that SMTP cannot carry".to_owned(),
             ));
         }
+
         #[expect(clippy::disallowed_methods, reason = "the one socket to the MTA")]
         let connected = TcpStream::connect(&self.to).await;
         let stream = connected.map_err(|error| SubmissionError::Later(format!("{}: {error}", self.to)))?;
         let address = stream.local_addr().map_err(|error| SubmissionError::Later(error.to_string()))?;
         let mut line = SmtpConnection(BufReader::new(stream));
         line.read_reply(SubmissionError::Later).await?;
+
         // The node name means nothing outside the cluster, so use an address literal (RFC 5321 §4.1.3).
         let host = match address.ip() {
             std::net::IpAddr::V4(ip) => format!("[{ip}]"),
             std::net::IpAddr::V6(ip) => format!("[IPv6:{ip}]"),
         };
         let offers = line.command(&format!("EHLO {host}")).await?;
+
         let mut parameters = String::new();
         if offers.offers("8BITMIME") {
             parameters.push_str(" BODY=8BITMIME");
@@ -143,6 +149,7 @@ impl Submission {
             }
             parameters.push_str(" SMTPUTF8");
         }
+
         line.command(&format!("MAIL FROM:<{sender}>{parameters}")).await?;
         line.command(&format!("RCPT TO:<{recipient}>")).await?;
         line.command("DATA").await?;
@@ -174,6 +181,7 @@ impl SmtpConnection {
             if !octets.ends_with(b"\n") || lines.len() >= LINES_MAX {
                 return Err(no_reply("the MTA hung up or sent an overlong reply".to_owned()));
             }
+
             let text = String::from_utf8_lossy(&octets).trim_end().to_owned();
             let is_last = text.as_bytes().get(3) != Some(&b'-');
             lines.push(text.get(4..).unwrap_or_default().to_owned());
@@ -200,6 +208,7 @@ impl SmtpConnection {
             stuffer.push(&wire, &mut out);
             self.0.write_all(&out).await.map_err(connection_lost)?;
         }
+
         let mut end = BytesMut::new();
         stuffer.finish(&mut end);
         self.0.write_all(&end).await.map_err(connection_lost)

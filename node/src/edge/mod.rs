@@ -45,6 +45,7 @@ pub(crate) async fn serve(
 ) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+
     let fs: Arc<dyn Fs> = Arc::new(DiskFs::new());
     let keys = Arc::new(sockets.keys);
     let name = options::node_name(&config);
@@ -58,6 +59,7 @@ pub(crate) async fn serve(
         Arc::new(auth::passdb::NoStorage),
         &|_| Err("an edge has no user database".into()),
     )?;
+
     let (stop, stopping) = watch::channel(false);
     let edge = Arc::new(Edge {
         mechanisms: (config.auth.mechanisms != config::Auth::default().mechanisms)
@@ -74,14 +76,18 @@ pub(crate) async fn serve(
         certificates,
     });
     edge.follow_nodes(&config, &keys).map_err(Misconfigured::of)?;
+
     let routes = http::access::guard(edge.routes(), Arc::new(http::access::Tokens::load(&config, &keys)?));
     for address in http::listen(sockets.http, &routes, config.api.tls.then_some(&acceptor), &stopping)? {
         tracing::info!(protocol = %"admin_http", %address, "listening");
     }
+
     let standby = Arc::new(Standby::new(&config, &fs));
     for (protocol, bound, has_proxy_header) in sockets.protocols {
         let bound = bound.into_async()?;
-        bound.address().inspect(|address| tracing::info!(%protocol, %address, "listening"));
+        if let Some(address) = bound.address() {
+            tracing::info!(%protocol, %address, "listening");
+        }
         tokio::spawn(listener::serve(
             bound,
             protocols::protocol(protocol, &config, &standby),
@@ -89,6 +95,7 @@ pub(crate) async fn serve(
             Arc::clone(&edge),
         ));
     }
+
     let mut is_announced = false;
     loop {
         tokio::select! {
@@ -102,6 +109,7 @@ pub(crate) async fn serve(
             _ = interrupt.recv() => break,
         }
     }
+
     stop.send_replace(true);
     let until = crate::time::now() + config.limits.drain_timeout;
     while edge.listeners.open.load(Ordering::Acquire) > 0 && crate::time::now() < until {
@@ -140,15 +148,17 @@ impl Edge {
     fn routes(self: &Arc<Self>) -> axum::Router {
         type Shared = axum::extract::State<Arc<Edge>>;
         let ready = async |edge: Shared| {
-            edge.nodes
-                .is_any_ready()
-                .then_some("ready\n")
-                .ok_or((StatusCode::SERVICE_UNAVAILABLE, "no full node is ready\n"))
+            if edge.nodes.is_any_ready() {
+                Ok("ready\n")
+            } else {
+                Err((StatusCode::SERVICE_UNAVAILABLE, "no full node is ready\n"))
+            }
         };
         let metrics = async |edge: Shared, headers: HeaderMap| {
             edge.listeners.metrics.set_certificates(edge.certificates.expiries());
             http::metrics_reply(&headers, edge.listeners.metrics.text())
         };
+
         axum::Router::new()
             .route("/healthz", get("ok\n"))
             .route("/readyz", get(ready))

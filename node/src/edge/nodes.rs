@@ -78,9 +78,11 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
     let mut link = None;
     let mut heard = time::now();
     let mut is_logged = false;
+
     for round in (0..POLLS_PER_MAP).cycle() {
         let Some(node) = node.upgrade() else { return };
-        let (known, latest) = (edge.nodes.owners.read().0, edge.nodes.offer.read().version);
+        let known = edge.nodes.owners.read().0;
+        let latest = edge.nodes.offer.read().version;
         let request = EdgeRequest::Status {
             edge: edge.status(),
             wants_owners: known.is_none() || (round == 0 && known != Some(latest)),
@@ -89,6 +91,7 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
             .await
             .map_err(io::Error::from)
             .flatten();
+
         *node.is_ready.lock() = reply.as_ref().ok().map(|(_, offer)| offer.is_ready);
         match reply {
             Ok((stream, offer)) => {
@@ -110,6 +113,7 @@ async fn watch(edge: Arc<Edge>, node: Weak<FullNode>) {
             Err(_) if heard.elapsed() >= NODE_LOST_AFTER => node.lost.notify_waiters(),
             Err(_) => {}
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

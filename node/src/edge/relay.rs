@@ -25,6 +25,7 @@ pub(super) async fn run(
     let mut down = ProxyFlow::default();
     let mut stopping = listeners.stopping.clone();
     let mut lost = pin!(node.lost.notified());
+
     let closing = loop {
         let mut has_written = false;
         let is_reading = !up.ended;
@@ -39,6 +40,7 @@ pub(super) async fn run(
             }
             down.poll(cx, &mut stream, client, |_| has_written = true).map(|_| CloseReason::LoggedOut)
         });
+
         tokio::select! {
             biased;
             closing = copy => break closing,
@@ -53,6 +55,7 @@ pub(super) async fn run(
             }
         }
     };
+
     drop(stream);
     let _ = tokio::time::timeout(listeners.output_stall, client.shutdown()).await;
     closing

@@ -84,7 +84,8 @@ impl ClientHandler for Edge {
 
 impl Edge {
     fn connection(&self, client: LoginContext) -> Connection {
-        let (own, offer) = (connection(&self.listeners, client.remote, client.tls), self.nodes.offer.read());
+        let own = connection(&self.listeners, client.remote, client.tls);
+        let offer = self.nodes.offer.read();
         let offered = |with_plaintext: bool| {
             let is_allowed = |one: &Mechanism| {
                 (with_plaintext || !one.is_plaintext())
@@ -98,6 +99,7 @@ impl Edge {
                 .map(|one| one.name().to_owned())
                 .collect()
         };
+
         Connection {
             mechanisms_plain: offered(own.plaintext_without_tls),
             mechanisms_tls: offered(true),
@@ -117,6 +119,7 @@ impl EdgeLogin<'_> {
         let mut has_sent = false;
         let mut is_stopping = false;
         let mut stopping = listeners.stopping.clone();
+
         loop {
             let input = match session.poll() {
                 Some(Output::Send(bytes)) => {
@@ -174,6 +177,7 @@ impl EdgeLogin<'_> {
                     }
                 }
             };
+
             is_stopping |= matches!(input, Input::Stopping);
             session.handle(time::now(), input);
         }
@@ -258,6 +262,7 @@ impl EdgeLogin<'_> {
             },
             credentials,
         );
+
         let mut reply = Err(io::ErrorKind::NotConnected.into());
         for node in self.edge.nodes.candidates(user) {
             reply = async {

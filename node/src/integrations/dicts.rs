@@ -36,6 +36,7 @@ impl QueuedDict {
             queued: Mutex::default(),
             failed: Mutex::default(),
         });
+
         let weak: Weak<Self> = Arc::downgrade(&queue);
         tokio::spawn(async move {
             while let Some(queue) = weak.upgrade() {
@@ -69,7 +70,9 @@ impl QueuedDict {
 
     fn write_round(&self) {
         let (failed, last) = &mut *self.failed.lock();
-        let (queued, mut has_logged) = (std::mem::take(&mut *self.queued.lock()), false);
+        let queued = std::mem::take(&mut *self.queued.lock());
+
+        let mut has_logged = false;
         for (key, pairs) in queued {
             let was_failing = failed.remove(&key).is_some();
             if let Err(error) = self.dict.set(&key.0, &pairs) {
@@ -79,6 +82,7 @@ impl QueuedDict {
                 failed.insert(key, pairs);
             }
         }
+
         // Retries stop at the first failure, and the next round starts after it.
         while let Some((key, pairs)) =
             failed.range(&*last..).find(|(key, _)| *key != last).or(failed.first_key_value())

@@ -41,6 +41,7 @@ impl Hooks {
             wants_events,
             is_dropping: false.into(),
         });
+
         tokio::spawn(Arc::clone(&hooks).run_events(receiver));
         Ok(hooks)
     }

@@ -50,6 +50,7 @@ async fn transfer_surplus(services: &Services) -> bool {
     let Some(Surplus { owned, receivers, limit }) = services.router.surplus() else { return true };
     let used = services.registry.used_buckets();
     let unused: Vec<u16> = owned.into_iter().filter(|bucket| !used.contains(bucket)).take(limit).collect();
+
     let mut gone = 0;
     for (to, buckets) in distribute(&unused, &receivers) {
         match services.transfer_idle(&buckets, to).await {
@@ -60,6 +61,7 @@ async fn transfer_surplus(services: &Services) -> bool {
             }
         }
     }
+
     if gone > 0 {
         tracing::info!(buckets = gone, "transferred idle buckets to other nodes");
     }

@@ -57,6 +57,7 @@ pub async fn run(services: Arc<Services>, mut ended: watch::Receiver<bool>) {
                 tokio::spawn(hand_over_bucket(Arc::clone(&services), bucket, to));
             }
         }
+
         tokio::select! {
             changed = version.changed() => if changed.is_err() { return },
             _ = freed.changed() => {}
@@ -74,6 +75,7 @@ async fn hand_over_bucket(services: Arc<Services>, bucket: u16, to: u8) {
     let handover = HandoverNotice { _busy: Some(busy), outcome, clients_until: started + CLIENTS_WAIT };
     let sessions = services.sessions.notify_handover(bucket, &handover);
     drop(handover);
+
     let left = quiesce_and_transfer(&services, bucket, arrived, started).await;
     match &left {
         Ok(accounts) => {
@@ -108,6 +110,7 @@ async fn quiesce_and_transfer(
     // The channel closes once every notified session has reached a command boundary or ended.
     let arrived = tokio::time::timeout_at((started + SESSIONS_WAIT).into(), arrived.recv()).await;
     arrived.map_err(|_| HandoverError::CommandsRunning)?;
+
     let held =
         tokio::time::timeout_at((started + HANDOVER_TIMEOUT).into(), services.registry.pause_bucket(bucket))
             .await;
@@ -115,6 +118,7 @@ async fn quiesce_and_transfer(
     if services.registry.is_retrying_open(bucket) {
         return Err(HandoverError::StaleView);
     }
+
     services.router.hand_over(bucket).await?;
     Ok(accounts)
 }
@@ -141,6 +145,7 @@ impl Services {
         if !self.is_moving_or_remote(account.id) && !account.has_moved() {
             return None;
         }
+
         let (sender, outcome) = watch::channel(None);
         let services = Arc::clone(self);
         let account = Arc::clone(account);
@@ -171,6 +176,7 @@ impl Services {
             tracing::warn!(bucket, to, %why, "cannot start a bucket handover");
             return;
         }
+
         let until = time::now() + HANDOVER_TIMEOUT + MAP_UPDATE_WAIT;
         let account = any_account(bucket);
         let mut version = self.router.version();

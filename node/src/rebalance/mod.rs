@@ -39,6 +39,7 @@ async fn run_rounds(locking: &Locking, metrics: &Metrics) {
     let mut map = locking.map_changes();
     let began = time::now();
     let mut balancer: Option<Balancer> = None;
+
     loop {
         map.borrow_and_update();
         let turn = time::now();
@@ -46,12 +47,14 @@ async fn run_rounds(locking: &Locking, metrics: &Metrics) {
         if leads != balancer.is_some() {
             balancer = leads.then(|| Balancer::new(BUCKETS));
         }
+
         let acted = match &mut balancer {
             Some(balancer) => run_round(balancer, locking, metrics, began).await,
             None => false,
         };
         let pending = balancer.as_ref().map_or(0, Balancer::pending);
         metrics.balancer_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
+
         let wait = if acted || pending > 0 { ROUND_INTERVAL } else { IDLE_INTERVAL };
         if !acted
             && pending == 0
@@ -82,9 +85,11 @@ async fn run_round(balancer: &mut Balancer, locking: &Locking, metrics: &Metrics
             weight: node.weight,
         })
         .collect();
+
     let placed = locking.map();
     let acts = balancer.plan(began.elapsed(), &placed, &members);
     let acted = !acts.is_empty();
+
     let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
     for act in acts {
         if let BalancerAction::Assign { buckets, to } = &act {
@@ -108,6 +113,7 @@ async fn apply(
     let count = |kind, count| {
         metrics.balancer_buckets.get_or_create(&ByKind { kind }).inc_by(count);
     };
+
     match act {
         BalancerAction::Assign { buckets, to } => {
             let wanted = buckets.len();

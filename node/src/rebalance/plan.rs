@@ -221,12 +221,14 @@ impl Balancer {
         if eligible.is_empty() {
             eligible = able().collect();
         }
+
         let mut acts = Vec::new();
         let mut loads = Loads { eligible, loads: BTreeMap::new() };
         self.scan_map(now, map, &mut loads, &mut acts);
         if loads.eligible.is_empty() {
             return acts;
         }
+
         let settled = members.iter().all(|member| member.live) || now.saturating_sub(began) >= STARTUP_GRACE;
         self.assign_free(map, settled, &mut loads, &mut acts);
         self.rebalance(now, map, members, &mut loads, &mut acts);
@@ -260,6 +262,7 @@ impl Balancer {
                     let others = PendingHandover { from, to, since: now, longest: EXTERNAL_MOVE_TIMEOUT };
                     let mut pending = known.unwrap_or(others);
                     loads.add(if receives { to } else { from }, 1);
+
                     if !receives || now.saturating_sub(pending.since) >= pending.longest {
                         acts.push(BalancerAction::Cancel { bucket });
                         // Restart the timer, so that the cancellation is repeated if it has no effect.
@@ -321,6 +324,7 @@ impl Balancer {
         for (node, buckets) in &given {
             loads.add(*node, buckets.len());
         }
+
         // Keep adjacent buckets together: each node below its share gets the next run.
         let total = loads.total() + homeless.len();
         let mut left = homeless.into_iter();
@@ -330,8 +334,11 @@ impl Balancer {
             loads.add(member.node, next.len());
             given.entry(member.node).or_default().extend(next);
         }
+
         for (to, buckets) in given {
-            buckets.iter().for_each(|bucket| self.record_owner(*bucket, to));
+            for bucket in &buckets {
+                self.record_owner(*bucket, to);
+            }
             acts.extend(
                 buckets
                     .chunks(ASSIGN_MAX)
@@ -353,6 +360,7 @@ impl Balancer {
         if givers.is_empty() {
             return;
         }
+
         self.backoff.retain(|_, resting| resting.until + PAUSE_MAX > now);
         for (bucket, placed) in (0..=Bucket::MAX).zip(map) {
             let BucketPlacement::Owned(from) = *placed else { continue };
@@ -364,6 +372,7 @@ impl Balancer {
             if !self.may_begin(now, None) {
                 return;
             }
+
             let total = loads.total();
             let lacks =
                 |member: &BalancerNode| *keeps == 0 || loads.of(member.node) < loads.share(member, total);
@@ -371,6 +380,7 @@ impl Balancer {
                 member.node != from && lacks(member) && self.may_begin(now, Some((from, member.node)))
             };
             let Some(to) = loads.least_loaded(receives).map(|member| member.node) else { continue };
+
             self.begin(now, bucket, from, to);
             loads.remove(from);
             loads.add(to, 1);
@@ -388,6 +398,7 @@ impl Balancer {
                 givers.insert(member.node, 0);
             }
         }
+
         let total = loads.total();
         for member in &loads.eligible {
             let load = loads.of(member.node);

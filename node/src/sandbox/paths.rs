@@ -18,11 +18,10 @@ pub(super) struct AllowedPaths {
 /// A rule names an inode, and editors and certbot replace files. So a file needs its directory, and that of its
 /// link's target. A directory that all users share is not worth that.
 fn around(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let is_own = |parent: &&Path| parent.components().count() > 2;
-    [std::path::absolute(file), file.canonicalize()]
-        .into_iter()
-        .flatten()
-        .map(move |path| path.parent().filter(is_own).filter(|_| !path.is_dir()).unwrap_or(&path).to_owned())
+    [std::path::absolute(file), file.canonicalize()].into_iter().flatten().map(|path| match path.parent() {
+        Some(parent) if parent.components().count() > 2 && !path.is_dir() => parent.to_owned(),
+        Some(_) | None => path,
+    })
 }
 
 impl AllowedPaths {
@@ -32,6 +31,7 @@ impl AllowedPaths {
         for path in &config.node.sandbox_paths {
             ensure!(path.exists(), "node.sandbox_paths: {} does not exist", path.display());
         }
+
         let mut paths =
             Self { readable: SYSTEM.map(Into::into).into(), writable: config.node.sandbox_paths.clone() };
         let files = [
@@ -65,6 +65,7 @@ impl AllowedPaths {
         paths.readable.extend(
             ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().filter_map(std::env::var_os).map(PathBuf::from),
         );
+
         if !config.is_edge() {
             paths.add_mail(config);
             paths.add_databases(config, read);
@@ -76,6 +77,7 @@ impl AllowedPaths {
         self.writable
             .extend([&node.state_dir, &mail.root].into_iter().chain(mail.alternative_volume()).cloned());
         self.writable.extend(log.audit.iter().chain([&node.admin_socket]).flat_map(|file| around(file)));
+
         let stores = mail
             .location
             .iter()
@@ -83,6 +85,7 @@ impl AllowedPaths {
         let dicts = dict.iter().filter(|dict| dict.driver == DictDriver::File).flat_map(|dict| &dict.path);
         self.writable
             .extend(stores.chain(dicts).filter_map(UserPath::common_prefix).flat_map(|path| around(&path)));
+
         let on_imap = sieve.imap.iter().flat_map(|entry| [&entry.before, &entry.after]).flatten();
         let scripts =
             sieve.before.iter().chain(&sieve.after).chain(&sieve.default).chain(on_imap).filter_map(

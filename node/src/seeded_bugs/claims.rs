@@ -28,9 +28,11 @@ static CLAIMING: OnceLock<Mutex<Sender<Work>>> = OnceLock::new();
 /// Starts the claim thread. Must run before any other thread is spawned.
 pub fn begin() -> anyhow::Result<()> {
     let (sender, work): (_, Receiver<Work>) = channel();
-    std::thread::Builder::new()
-        .name("claims".to_owned())
-        .spawn(move || work.iter().for_each(|work| work()))?;
+    std::thread::Builder::new().name("claims".to_owned()).spawn(move || {
+        for job in work {
+            job();
+        }
+    })?;
     let _first = CLAIMING.set(Mutex::new(sender));
     Ok(())
 }
@@ -89,6 +91,7 @@ impl OwnershipMap for ClaimFileOwnership {
         if self.claimed.lock().contains_key(&account) || !self.requested.lock().insert(account) {
             return;
         }
+
         let node = self.node;
         let path = self.directory.join(account.to_string());
         let claimed = Arc::clone(&self.claimed);
@@ -103,6 +106,7 @@ impl OwnershipMap for ClaimFileOwnership {
             requested.lock().remove(&account);
             version.send_modify(|_| ());
         };
+
         // The thread lives as long as the process, so this cannot fail.
         let _queued = claiming.lock().send(Box::new(work));
     }

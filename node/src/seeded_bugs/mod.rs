@@ -68,10 +68,12 @@ pub fn plant() -> Result<()> {
             }
         },
     };
+
     match planted {
         Some(bug) => tracing::error!(?bug, "THIS NODE LOSES MAIL: a bug was planted for a test"),
         None => tracing::error!("this build can plant bugs: never give it real mail"),
     }
+
     let _before = PLANTED.set(planted);
     if has(Bug::TrustReaddir) {
         store::seeded::trust_listings();

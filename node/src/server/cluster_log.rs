@@ -39,6 +39,7 @@ pub async fn run(locking: Locking, mut ended: watch::Receiver<bool>) {
         if before.leader != Some(me) {
             led_since = time::now();
         }
+
         let now = observe(&locking, &before, led_since.elapsed());
         for sentence in describe_changes(&before, &now, me) {
             match sentence {
@@ -47,6 +48,7 @@ pub async fn run(locking: Locking, mut ended: watch::Receiver<bool>) {
             }
         }
         before = now;
+
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = ended.wait_for(|ended| *ended) => return,
@@ -64,6 +66,7 @@ fn observe(locking: &Locking, before: &ClusterObservation, led_for: Duration) ->
         let since = before.quiet.get(&follower.node).copied().unwrap_or(since);
         (silent >= UNRESPONSIVE_AFTER).then_some((follower.node, since))
     };
+
     ClusterObservation {
         leader: group.leader.and_then(|leader| u8::try_from(leader).ok()),
         term: group.term,
@@ -87,12 +90,14 @@ fn describe_changes(before: &ClusterObservation, now: &ClusterObservation, me: u
             )),
         });
     }
+
     for (node, since) in now.quiet.iter().filter(|(node, _)| !before.quiet.contains_key(node)) {
         said.push(ClusterLogLine::Bad(format!(
             "node {node} has not answered since {} UTC",
             format::text(*since)
         )));
     }
+
     // Only the current leader knows whether a node has recovered.
     if now.leader == Some(me) {
         for node in before.quiet.keys().filter(|node| !now.quiet.contains_key(node)) {

@@ -28,11 +28,13 @@ pub(super) fn open(
         Ok((dict.name.clone(), QueuedDict::start(&dict.name, options::dict(dict, keys)?)))
     };
     let dicts: Dicts = config.dict.iter().map(start).collect::<Result<_>>().map_err(Misconfigured::of)?;
+
     let scripts = script_options(config, keys, &dicts);
     let hooks = hook_script(config, &scripts)
         .map_err(Misconfigured::of)?
         .map(|script| Hooks::start(script, config.lua.timeout))
         .transpose()?;
+
     let secret = options::decoy_secret(&**fs, &config.node.state_dir)?;
     let open = |source: &_| options::user_source(source, keys, &scripts).map_err(Into::into);
     let auth = Authenticator::new(config.auth.options(secret), Arc::clone(fs), directory.clone(), &open);

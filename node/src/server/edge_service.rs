@@ -53,13 +53,15 @@ impl EdgeService {
             OwnerNode::Node(node) => node,
             OwnerNode::Unowned => 0,
         };
+        let owners: Vec<u8> = if wants_owners { (0..=u16::MAX).map(owner).collect() } else { Vec::new() };
+
         NodeOffer {
             is_ready: self.node.ready().is_ok() && !*self.front.listeners.stopping.borrow(),
             mechanisms: services.auth.mechanisms(true, false).into_iter().map(str::to_owned).collect(),
             hidden_capabilities: self.front.listeners.hidden_capabilities.names(),
             default_realm: config.auth.default_realm.clone(),
             version: services.router.current_version(),
-            owners: hex::encode((0..=u16::MAX).take_while(|_| wants_owners).map(owner).collect::<Vec<_>>()),
+            owners: hex::encode(owners),
         }
     }
 }

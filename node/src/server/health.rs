@@ -62,7 +62,10 @@ impl NodeContext {
         if !status.session_live {
             return Err(NotReady::NoSession);
         }
-        self.volume.failure(time::now()).map_or(Ok(()), |why| Err(NotReady::Volume(why)))
+        if let Some(why) = self.volume.failure(time::now()) {
+            return Err(NotReady::Volume(why));
+        }
+        Ok(())
     }
 
     /// Updates the sampled gauges and renders all metrics.
@@ -70,6 +73,7 @@ impl NodeContext {
         let metrics = &self.metrics;
         let status = self.locking.status();
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+
         metrics.raft_term.set(wide(status.group.term));
         metrics.raft_leader.set(i64::from(status.group.leader == Some(u64::from(status.node_id))));
         let commit_s = status.counters.latency_us_last as f64 / 1e6;
@@ -77,17 +81,20 @@ impl NodeContext {
         metrics.lease_remaining_seconds.set(status.lease_remaining.as_secs_f64());
         metrics.witness_batches.set(wide(status.counters.batches));
         metrics.stale_epochs.set(wide(status.counters.stale_epoch));
+
         metrics.accounts_owned.set(wide(self.services.registry.open_count() as u64));
         let without_body =
             self.services.registry.accounts().iter().map(|account| account.pending_bodies()).sum();
         metrics.replication_pending_bodies.set(wide(without_body));
         let waited = missing_bodies::longest_pending(self).map_or(0.0, |(_, waited)| waited.as_secs_f64());
         metrics.replication_pending_bodies_seconds.set(waited);
+
         metrics.volume_suspended.set(i64::from(self.volume.is_suspended()));
         metrics.penalised_addresses.set(wide(self.services.auth.counters().penalised_addresses));
         let lease_state = self.locking.lease_state();
         metrics.site.update(&status, self.locking.may_change(), lease_state, self.ready().is_ok());
         metrics.set_certificates(self.certificates());
+
         for volume in self.volumes() {
             let label = [("volume", volume.name)];
             metrics.volume_available.get_or_create(&label).set(wide(volume.available_bytes));
@@ -105,6 +112,7 @@ impl NodeContext {
         let up_s = time::unix_s() - self.started_unix_s;
         let ready = self.ready().map_or_else(|why| why.to_string(), |()| "yes".into());
         let leader = status.group.leader.map_or_else(|| "none".into(), |leader| format!("node {leader}"));
+
         let own = [
             ("node", self.name.clone()),
             ("site", self.config.cluster.site.clone()),
@@ -118,6 +126,7 @@ impl NodeContext {
             ("lease", format!("{:.1} s left", status.lease_remaining.as_secs_f64())),
             ("incarnation", status.incarnation.to_string()),
         ];
+
         let own = own.into_iter().map(|(name, value)| (name.to_owned(), value));
         let nodes =
             self.locking.nodes().into_iter().map(|node| (format!("node {}", node.id), describe_node(&node)));

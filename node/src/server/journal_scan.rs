@@ -61,6 +61,7 @@ fn scan_dir(fs: &dyn Fs, directory: &Path, depth: u32, visit: JournalVisitor<'_>
     if depth == 0 {
         return Ok(());
     }
+
     let mut entries = fs.read_dir(directory)?;
     entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     for entry in entries {

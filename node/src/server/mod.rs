@@ -446,11 +446,13 @@ fn listen(
         listeners: ListenerContext { sessions: Arc::clone(&running.services.sessions), ..listeners },
     });
     admin::connect_app_passwords(running);
+
     let mut addresses = Vec::new();
     for (name, bound, has_proxy_header) in sockets.protocols {
         let bound = bound.into_async()?;
         addresses.extend(bound.address().map(|address| (name.to_owned(), address)));
-        let (node, Services { auth, metrics, standby, .. }) = (Arc::clone(running), &*running.services);
+        let node = Arc::clone(running);
+        let Services { auth, metrics, standby, .. } = &*running.services;
         match name {
             "sasl" => {
                 let sasl = sasl_service::SaslService { auth: Arc::clone(auth), metrics: Arc::clone(metrics) };
@@ -467,6 +469,7 @@ fn listen(
             )),
         };
     }
+
     let receiving = Arc::new(new_proxy_server(config, &front, closing));
     tokio::spawn(Arc::clone(&receiving).serve_local_shared(running.services.local_shared.open()));
     handlers.relay.open(receiving);
@@ -475,12 +478,14 @@ fn listen(
     handlers
         .replication
         .open(ChangeReceiver { replicator: Arc::downgrade(&running.replicator), host: running.clone() });
+
     running.replicator.start(running.clone(), ended);
     tokio::spawn(handover::run(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(drain_idle::run(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(standby::watch_promotion(running.clone(), ended.clone()));
     tokio::spawn(router::end_moved(running.services.router.clone(), Arc::clone(&running.services.sessions)));
     tokio::spawn(tick(Arc::clone(running), ended.clone()));
+
     let caches = running.config.node.state_dir.join("cache");
     tokio::spawn(caches::prune_periodically(Arc::clone(&running.fs), caches, ended.clone()));
     tokio::spawn(time::watch_for_steps(ended.clone()));
@@ -490,6 +495,7 @@ fn listen(
         ended.clone(),
     ));
     tokio::spawn(report::sample(Arc::clone(running), ended.clone()));
+
     if running.balances {
         let Services { directory, threads, .. } = &*running.services;
         tokio::spawn(directory::poll_renames(Arc::clone(directory), Arc::clone(threads), ended.clone()));
@@ -501,6 +507,7 @@ fn listen(
         let volume = Arc::clone(&running.volume);
         tokio::spawn(evacuate::run(locking, volume, config.node.weight));
     }
+
     let looker = VolumeProber {
         thread: Pool::start("volume-watch", 1)?,
         fs: Arc::clone(&running.fs),
@@ -562,6 +569,7 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
     for (protocol, address) in addresses {
         tracing::info!(%protocol, %address, "listening");
     }
+
     let mut is_told = false;
     while let Err(why) = running.services.auth.check_readable().await {
         if !std::mem::replace(&mut is_told, true) {
@@ -569,6 +577,7 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
         }
         tokio::time::sleep(TICK).await;
     }
+
     tracing::info!(
         node = %running.name,
         site = %running.config.cluster.site,
@@ -591,6 +600,7 @@ fn wait_for_shutdown(
             tracing::error!("cannot listen to signals");
             return Ok("no signals");
         };
+
         loop {
             tokio::select! {
                 _ = terminate.recv() => return Ok("SIGTERM"),

@@ -32,6 +32,7 @@ pub fn decoy_secret(fs: &dyn Fs, state_dir: &Path) -> Result<[u8; 32]> {
         Err(error) if error.is_not_found() => {}
         Err(error) => return Err(error.into()),
     }
+
     let secret = auth::authenticator::fresh_secret();
     nfs_compat::publish::publish(fs, state_dir, DECOY_FILE, &secret)?;
     Ok(secret)

@@ -62,12 +62,14 @@ pub fn tls(config: &Config, fs: &dyn Fs, keys: &KeyFiles) -> Result<NodeTls> {
             "[cluster.tls] takes ca, certificate and key together; `roost cluster pki` makes them"
         ),
     };
+
     let ca = read(fs, keys, &files.0)?;
     let certificate = read(fs, keys, &files.1)?;
     let key = read(fs, keys, &files.2)?;
     let pems = Pems { ca: &ca, certificate: &certificate, key: &key };
     let mut node = NodeTls::new(identity, pems)
         .with_context(|| format!("cluster.tls.certificate {}", files.1.display()))?;
+
     for site in &config.replication.site.0 {
         let theirs = site.ca.as_ref().map(|path| read(fs, keys, path)).transpose();
         let theirs = theirs.with_context(|| format!("replication.site {}, ca", site.name))?;
@@ -137,6 +139,7 @@ impl PeerHandlers {
     ) -> Result<(SocketAddr, JoinHandle<()>)> {
         let listener = TcpListener::from_std(socket)?;
         let address = listener.local_addr()?;
+
         let site = &config.cluster.site;
         let coordination = grpc::service(site, config.node.id, Arc::clone(&self.coordination));
         let commands = rpc::admin::peer_service(site, Arc::clone(&self.admin));
@@ -146,6 +149,7 @@ impl PeerHandlers {
             .add_service(commands)
             .add_service(replication)
             .add_service(rpc::tree::service(site, Arc::clone(&self.tree)));
+
         let handshakes = PeerAcceptor {
             tls: tls.clone(),
             channels: channels.clone(),
@@ -175,6 +179,7 @@ pub fn site(
     if members.len() < 2 {
         return None;
     }
+
     let mut others = members.clone();
     others.remove(&config.node.id);
     let channels = Channels::new(tls.clone(), &config.cluster.site, others.clone());
@@ -197,6 +202,7 @@ fn generated_files(
     let name = format!("{}-{}", identity.site, identity.node);
     let (ca, ca_key) = paths(directory, CA);
     let (certificate, key) = paths(directory, &name);
+
     if !fs.exists(&ca)? {
         write(fs, directory, CA, &pki::make_ca()?)?;
     }
@@ -244,11 +250,13 @@ async fn serve(
             _ = accepting_ended.wait_for(|ended| *ended) => {}
         }
     };
+
     let mut serving_ended = ended;
     let shutdown = async move {
         // A dropped sender also means that the node has stopped.
         let _ = serving_ended.wait_for(|ended| *ended).await;
     };
+
     tokio::select! {
         served = peer::serve(routes, connections, shutdown) => served?,
         () = accepting => {}
@@ -267,6 +275,7 @@ async fn accept(listener: &TcpListener, handshakes: &PeerAcceptor, sender: &mpsc
                 tokio::spawn(async move {
                     let shaken = handshakes.handshake(stream).await;
                     drop(permit);
+
                     match shaken {
                         Some(stream) if stream.identity().is_edge() => {
                             if let Some(edges) = handshakes.edges.get() {

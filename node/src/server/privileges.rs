@@ -36,6 +36,7 @@ pub fn run_as(setting: Option<&str>) -> Result<Option<RunAs>> {
 /// Fails unless the user and the group of a `node.run_as` setting exist.
 pub fn look_up(setting: &str) -> Result<RunAs> {
     let (user, group) = setting.split_once(':').map_or((setting, None), |(user, group)| (user, Some(group)));
+
     // A mail user often has a number but no entry in /etc/passwd.
     let number = user.parse().ok().map(Uid::from_raw);
     let entry = number.map_or_else(|| User::from_name(user), User::from_uid)?;
@@ -49,6 +50,7 @@ pub fn look_up(setting: &str) -> Result<RunAs> {
             .or(name.parse().ok().map(Gid::from_raw))
             .with_context(|| format!("node.run_as: there is no group {name}"))?,
     };
+
     if uid.is_root() {
         bail!("node.run_as must not be root");
     }

@@ -102,6 +102,7 @@ fn ensure_others_stopped(config: &Config, fs: &Arc<dyn Fs>, founding: &RebuiltSt
         };
         anyhow::Ok(founding.reachable_nodes(&site.peers, &others).await)
     })?;
+
     if let Some(node) = answering.first() {
         bail!(
             "node {node} is running: it may have state that a rebuild would discard. If its \

@@ -56,22 +56,29 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
     let tokens =
         super::http::access::Tokens::load(&new, &running.keys).map_err(|error| vec![format!("{error:#}")])?;
+
     let mut reloaded = Reloaded { stale_files: running.keys.stale(&new), ..Reloaded::default() };
-    reloaded.applied.extend(running.monitoring.tokens.replace(tokens).then(|| "api.tokens".to_owned()));
+    if running.monitoring.tokens.replace(tokens) {
+        reloaded.applied.push("api.tokens".to_owned());
+    }
+
     let mut level = LEVEL.lock();
     if new.log.level != level.unwrap_or(running.config.log.level) && logging::set_level(new.log.level) {
         *level = Some(new.log.level);
         reloaded.applied.push("log.level".to_owned());
     }
+
     if let Some(certificate) = renewed {
         running.node_tls.replace(&certificate);
         tracing::info!(target: replication::AUDIT, "reloaded the certificates between nodes and the revocation list");
         reloaded.applied.push("cluster.tls".to_owned());
     }
+
     running.replicator.set_bandwidth(&new.replication.site.0);
     reloaded.needs_restart = changed(&running.config, &new);
     let is_limit = |key: &String| key.starts_with("replication.site[") && key.ends_with("bandwidth");
     reloaded.applied.extend(reloaded.needs_restart.extract_if(.., |key| is_limit(key)));
+
     let has_files = new.cluster.tls.certificate.is_some();
     let is_of_tls = |key: &str| {
         key.starts_with("cluster.tls.") || (key.starts_with("replication.site[") && key.ends_with("].ca"))

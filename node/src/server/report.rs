@@ -121,13 +121,13 @@ impl Monitoring {
 
 impl NodeContext {
     pub(super) fn certificates(&self) -> Vec<(String, i64)> {
-        let cluster = self.node_tls.expiry().filter(|_| self.config.cluster.tls.certificate.is_some());
-        self.monitoring
-            .certificates
-            .expiries()
-            .into_iter()
-            .chain(cluster.map(|expiry| ("cluster".to_owned(), expiry)))
-            .collect()
+        let mut expiries = self.monitoring.certificates.expiries();
+        if self.config.cluster.tls.certificate.is_some()
+            && let Some(expiry) = self.node_tls.expiry()
+        {
+            expiries.push(("cluster".to_owned(), expiry));
+        }
+        expiries
     }
 
     pub(super) fn volumes(&self) -> Vec<VolumeReport> {
@@ -265,6 +265,7 @@ impl NodeContext {
                 Role::Voter => "voter",
                 Role::Learner | Role::Outside => "learner",
             };
+
             let down_since = self.monitoring.observe(format!("node {id}"), reply.is_ok());
             let report = reply.unwrap_or_else(|why| NodeReport {
                 name: format!("{}{id}", self.config.cluster.site),
@@ -288,6 +289,7 @@ pub(super) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bo
                 .map_or(0, |counter| counter.get())
         };
         let total = count("stored") + count("forwarded");
+
         let mut lag_seconds = 0.0;
         for (site, is_up, lag) in node.replicator.links() {
             node.monitoring.observe(format!("site {site}"), is_up);
@@ -296,6 +298,7 @@ pub(super) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bo
         for other in node.locking.nodes() {
             node.monitoring.observe(format!("node {}", other.id.0), other.session.is_some());
         }
+
         let mut history = node.monitoring.history.lock();
         history.push_front(HealthSample {
             deliveries_per_minute: ((total - before) * 60 / SAMPLE_S) as f64,

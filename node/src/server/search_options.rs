@@ -76,6 +76,7 @@ pub fn webhooks(config: &Config, keys: &KeyFiles) -> Result<Vec<WebhookOptions>>
         let secret =
             hook.secret.as_ref().map(|value| secret("events.webhook.secret", value, keys)).transpose()?;
         anyhow::ensure!(secret.as_deref() != Some(""), "events.webhook.secret is empty");
+
         // The URL names the file, so pending events never go to another receiver.
         let same_url = config.events.webhook[..index].iter().filter(|other| other.url == hook.url).count();
         let file = format!("{}.{same_url}", hex::encode(&ContentId::of(url.as_bytes()).as_bytes()[..8]));
@@ -118,6 +119,7 @@ pub(super) fn virtual_mailboxes(config: &Config) -> Vec<Arc<VirtualDefinition>> 
                 .query(&key)
                 .unwrap_or(Query::None)
         };
+
         let special_use = mailbox.special_use.map(|purpose| match purpose {
             VirtualPurpose::All => SpecialUse::All,
             VirtualPurpose::Flagged => SpecialUse::Flagged,

@@ -38,6 +38,7 @@ pub async fn prepare(running: &NodeContext) -> Result<()> {
     if !locking.has_local_witnesses() {
         return Ok(());
     }
+
     // With more members, the site grew under a release without local witnesses, and other nodes already own
     // accounts.
     let group = locking.status().group;
@@ -79,6 +80,7 @@ fn update_witnesses(
             let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_US)]);
         }
     };
+
     let mut found = 0;
     journal_scan::for_each(fs, root, &mut |home, _| {
         go_on(found, "scanning for homes");
@@ -86,7 +88,8 @@ fn update_witnesses(
         found += 1;
         Ok(())
     })?;
-    homes.iter().enumerate().try_for_each(|(count, home)| {
+
+    for (count, home) in homes.iter().enumerate() {
         go_on(count, "reading journals");
         update_witness(witness, fs, &journal_scan::journal_dir(home)).with_context(|| {
             format!(
@@ -95,8 +98,9 @@ fn update_witnesses(
                  for that user",
                 home.display()
             )
-        })
-    })
+        })?;
+    }
+    Ok(())
 }
 
 fn update_witness(witness: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<()> {
@@ -108,6 +112,7 @@ fn update_witness(witness: &RaftWitness, fs: &dyn Fs, journal: &Path) -> Result<
         Err(ReadError::Stale { .. } | ReadError::Mismatch { .. }) if known.is_some() => None,
         tail => tail?.mark,
     };
+
     let high_water = known.map_or_else(HighWaterMarks::default, |known| known.high_water);
     if let Some(found) =
         mark.map(|mark| Witnessed::at(mark, high_water)).filter(|found| Some(*found) != known)

@@ -24,10 +24,12 @@ impl Node {
         self.stop.send_replace(true);
         self.running.locking.decline_leadership();
         let closed = self.close_accounts().await;
+
         self.running.services.events.stop().await;
         let flushes = self.running.services.dicts.values().cloned().map(QueuedDict::flush);
         // A dictionary that is down must not hold up the stop.
         let _ = tokio::time::timeout(COMMANDS_WAIT, join_all(flushes)).await;
+
         // Do this while peers can still reach the node. If two of three nodes remain, each needs the other's
         // replies to lead.
         self.running.locking.shutdown().await;
@@ -35,6 +37,7 @@ impl Node {
         if let Some(peers) = self.peers {
             peers.await?;
         }
+
         // Wait for the admin socket to be released, so that a restart can bind it. A command that runs too
         // long is cut off.
         let _ = tokio::time::timeout(COMMANDS_WAIT, self.commands).await;

@@ -54,6 +54,7 @@ impl Sockets {
             let socket = bind(listen, name, listener, run_as).with_context(|| format!("listen.{name}"))?;
             protocols.push((name, socket, listener.proxy_protocol));
         }
+
         let mut http = Vec::new();
         for endpoint in &listen.admin_http {
             match endpoint {
@@ -61,15 +62,18 @@ impl Sockets {
                 Endpoint::Unix(_) => anyhow::bail!("listen.admin_http takes addr:port only"),
             }
         }
+
         let peer = match &listen.peer {
             None => None,
             Some(Endpoint::Tcp(address)) => Some(bind_tcp(*address).context("listen.peer")?),
             Some(Endpoint::Unix(_)) => anyhow::bail!("listen.peer takes addr:port only"),
         };
-        let admin = (!config.is_edge())
-            .then(|| unix(&config.node.admin_socket, run_as))
-            .transpose()
-            .context("node.admin_socket")?;
+        let admin = if config.is_edge() {
+            None
+        } else {
+            Some(unix(&config.node.admin_socket, run_as).context("node.admin_socket")?)
+        };
+
         let keys = KeyFiles::copy(config);
         Ok(Self { protocols, http, peer, admin, mount_stats: MountStats::open(), keys })
     }
@@ -91,6 +95,7 @@ fn bind(
         Endpoint::Tcp(address) => return bind_tcp(*address).map(StdListener::Tcp),
         Endpoint::Unix(path) => path,
     };
+
     let (user, group) = owner(listener)?;
     if let Some(directory) =
         path.parent().filter(|directory| listener.create_directory && !directory.exists())
@@ -98,10 +103,12 @@ fn bind(
         DiskFs::new().create_dir_all(directory)?;
         set_mode(directory, 0o755)?;
     }
+
     let socket = unix(path, run_as)?;
     if name == "sasl" && group.is_none() {
         give_to_group(path)?;
     }
+
     // The MTA runs as another user. By default, an LMTP socket is protected by its directory, and a SASL
     // socket is open to the directory's group.
     let default = match name {
@@ -109,7 +116,9 @@ fn bind(
         _ if name == "sasl" || listener.has_permissions() => Some(0o660),
         _ => None,
     };
-    listener.mode.or(default).map(|mode| set_mode(path, mode)).transpose()?;
+    if let Some(mode) = listener.mode.or(default) {
+        set_mode(path, mode)?;
+    }
     if user.is_some() || group.is_some() {
         chown(path, user, group)
             .with_context(|| format!("cannot set the owner of {}: start the node as root", path.display()))?;
@@ -167,16 +176,20 @@ pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()>
                 directory.display()
             )
         })?;
+
         let Some((_, parents)) = missing.split_first() else { continue };
         if let Some(run_as) = run_as {
             run_as.chown_if_new(directory)?;
             // The parents remain owned by root, but the node must be able to traverse them.
-            parents.iter().try_for_each(|parent| set_mode(parent, 0o755))?;
+            for parent in parents {
+                set_mode(parent, 0o755)?;
+            }
         }
         if Some(directory) == sockets {
             open_to_listeners(config, directory)?;
         }
     }
+
     for directory in [&config.node.state_dir, &config.mail.root] {
         if let Some(run_as) = run_as {
             run_as.chown_if_new(directory)?;

@@ -89,6 +89,7 @@ fn cache_fs(state_dir: &Path, encoding: &Encoding) -> Result<Arc<dyn Fs>> {
         Err(error) if error.is_not_found() && encoding.public_key.is_none() => return Ok(fs),
         stored => stored.ok().and_then(|stored| Header::read(&stored, &encoding.private_keys).ok()),
     };
+
     if stored.is_none() || encoding.public_key.is_none() {
         for directory in ["cache", "text", "objects"].map(|name| state_dir.join(name)) {
             if fs.exists(&directory)? {
@@ -96,6 +97,7 @@ fn cache_fs(state_dir: &Path, encoding: &Encoding) -> Result<Arc<dyn Fs>> {
             }
         }
     }
+
     let Some(recipient) = &encoding.public_key else {
         fs.unlink(&state_dir.join(CACHE_KEY))?;
         return Ok(fs);

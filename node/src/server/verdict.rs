@@ -66,8 +66,10 @@ pub struct SiteHealth {
 impl SiteHealth {
     pub fn of(nodes: Vec<NodeReport>, now_s: i64) -> Self {
         let mut reason = format!("{0} of {0} nodes ready", nodes.len());
-        links(&nodes)
-            .for_each(|link| reason += &format!(", site {} is {:.0} s behind", link.site, link.lag_seconds));
+        for link in links(&nodes) {
+            reason += &format!(", site {} is {:.0} s behind", link.site, link.lag_seconds);
+        }
+
         let mut problems = Vec::new();
         let mut add =
             |status, reason, next_step: &str| problems.push(HealthFinding::new(status, reason, next_step));
@@ -133,6 +135,7 @@ fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLev
             "Start the other nodes, or repair the network between them.",
         );
     }
+
     let level = if nodes.iter().all(|node| node.failure.is_some()) {
         HealthLevel::Failing
     } else {
@@ -151,6 +154,7 @@ fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLev
             (None, None) => {}
         }
     }
+
     for LinkReport { site, down_since, lag_seconds, .. } in links(nodes) {
         if let Some(time) = down_since
             && nodes.iter().any(|node| node.is_standby)
@@ -175,6 +179,7 @@ fn find_outages(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLev
             );
         }
     }
+
     for (edge, silence) in edges(nodes).filter(|(_, silence)| *silence > EDGE_SILENCE_S_MAX) {
         add(
             HealthLevel::Degraded,
@@ -215,6 +220,7 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
             );
         }
     }
+
     for (name, (expiry, host)) in certificates(nodes) {
         if expiry <= now_s {
             add(HealthLevel::Failing, format!("the {name} certificate of {host} has expired"), "Renew it.");
@@ -226,6 +232,7 @@ fn find_risks(nodes: &[NodeReport], now_s: i64, add: &mut impl FnMut(HealthLevel
             );
         }
     }
+
     if let Some((user, why)) = nodes.iter().find_map(|node| node.accounts.first()) {
         add(
             HealthLevel::Degraded,

@@ -26,7 +26,10 @@ pub(super) struct AuditWriter;
 
 impl Write for AuditWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        PATH.get().map_or(Ok(()), |path| append(path, line)).map(|()| line.len())
+        if let Some(path) = PATH.get() {
+            append(path, line)?;
+        }
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -81,6 +81,7 @@ impl ClusterMetrics {
             "Buckets that this node owns, of 65536",
             self.buckets_owned.clone(),
         );
+
         registry.register(
             "raft_log_last",
             "Index of the last entry in this node's log",
@@ -97,6 +98,7 @@ impl ClusterMetrics {
             "Entries applied since the last snapshot",
             self.snapshot_age.clone(),
         );
+
         registry.register(
             "raft_log_lag_entries",
             "Entries by which a node is behind, reported by the leader",
@@ -107,6 +109,7 @@ impl ClusterMetrics {
             "Time since a node last responded, reported by the leader",
             self.silence_seconds.clone(),
         );
+
         self.register_witnesses(registry);
     }
 
@@ -119,6 +122,7 @@ impl ClusterMetrics {
         ] {
             registry.register(name, help, counter.clone());
         }
+
         let help = "Time from proposing a witness batch to its result";
         registry.register("witness_batch_duration_seconds", help, self.batch_durations.clone());
         registry.register(
@@ -126,6 +130,7 @@ impl ClusterMetrics {
             "Most witnesses in one batch",
             self.witness_largest.clone(),
         );
+
         // These totals were released as gauges. Changing their type would rename their series.
         let help = "Witnesses committed; prefer roost_witness_committed_records_total";
         registry.register("witness_records", help, self.witness_records.clone());
@@ -141,16 +146,19 @@ impl ClusterMetrics {
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let group = &status.group;
         let counters = &status.counters;
+
         self.ready.set(i64::from(ready));
         self.lease_held.set(i64::from(lease));
         self.frozen.set(i64::from(lease_state == LeaseState::Frozen));
         self.buckets_owned.set(wide(status.buckets as u64));
+
         let last = group.last_log.unwrap_or(0);
         let applied = group.last_applied.unwrap_or(0);
         self.log_last.set(wide(last));
         self.log_applied.set(wide(applied));
         self.log_bytes.set(wide(group.log_bytes as u64));
         self.snapshot_age.set(wide(applied.saturating_sub(group.snapshot.unwrap_or(0))));
+
         // Only the leader tracks followers, so remove series left from an earlier term.
         self.log_lag.clear();
         self.silence_seconds.clear();
@@ -161,6 +169,7 @@ impl ClusterMetrics {
                 self.silence_seconds.get_or_create(&by).set(heard.as_secs_f64());
             }
         }
+
         self.witness_records.set(wide(counters.records));
         self.witness_largest.set(wide(counters.largest_batch));
         self.witness_unknown.set(wide(counters.unknown));
@@ -169,6 +178,7 @@ impl ClusterMetrics {
         for (at_most_us, count) in bounds.zip(counters.latency) {
             self.witness_latency.get_or_create(&ByBound { at_most_us }).set(wide(count));
         }
+
         for (counter, total) in [
             (&self.committed_batches, counters.batches),
             (&self.committed_records, counters.records),

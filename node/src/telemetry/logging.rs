@@ -42,12 +42,14 @@ pub fn start(level: LogLevel, format: LogFormat) {
             tracing_subscriber::fmt::layer().json().flatten_event(true).with_writer(stderr).boxed()
         }
     };
+
     let audit = tracing_subscriber::fmt::layer()
         .json()
         .flatten_event(true)
         .with_target(false)
         .log_internal_errors(true)
         .with_writer(|| super::audit::AuditWriter);
+
     if tracing_subscriber::registry()
         .with(filter)
         .with(output)

@@ -215,6 +215,7 @@ impl Metrics {
             "Failed uses and updates of the text index",
             self.index_errors.clone(),
         );
+
         registry.register(
             "webhook_events",
             "Events by result: sent, retried, rejected or dropped",
@@ -244,6 +245,7 @@ impl Metrics {
         );
         registry.register("volume_available_bytes", "Free space by volume", self.volume_available.clone());
         registry.register("volume_size_bytes", "Total space by volume", self.volume_size.clone());
+
         registry.register("commands", "Commands by name and result", self.commands.clone());
         let help = "From the client's last input until the reply to a command is written";
         registry.register("commands_latency_seconds", help, self.command_seconds.clone());
@@ -260,6 +262,7 @@ impl Metrics {
         );
         registry.register("sessions_received_bytes", "Bytes from clients", self.received_bytes.clone());
         registry.register("sessions_sent_bytes", "Bytes to clients", self.sent_bytes.clone());
+
         registry.register("accounts_owned", "Accounts open on this node", self.accounts_owned.clone());
         registry.register("accounts_takeovers", "Accounts opened under a new epoch", self.takeovers.clone());
         registry.register(
@@ -267,6 +270,7 @@ impl Metrics {
             "Time to open an account under a new epoch, until its first snapshot",
             self.takeover_seconds.clone(),
         );
+
         registry.register("fs_operations", "File operations by volume and kind", self.fs_operations.clone());
         registry.register(
             "fs_latency_seconds",
@@ -278,6 +282,7 @@ impl Metrics {
             "Damage found in accounts, by kind; each case is also logged",
             self.heals.clone(),
         );
+
         registry.register("raft_term", "Raft term", self.raft_term.clone());
         registry.register("raft_leader", "1 if this node leads", self.raft_leader.clone());
         registry.register(
@@ -292,6 +297,7 @@ impl Metrics {
         );
         let help = "Witness batches committed; prefer roost_witness_committed_batches_total";
         registry.register("witness_batches", help, self.witness_batches.clone());
+
         registry.register(
             "stale_view",
             "Account openings delayed by a stale view of the volume",
@@ -303,6 +309,7 @@ impl Metrics {
         registry.register("volume_suspended", help, self.volume_suspended.clone());
         let help = "Witnesses refused; prefer roost_witness_stale_records_total";
         registry.register("witness_stale_epochs", help, self.stale_epochs.clone());
+
         self.register_peers(registry);
         self.register_balancer(registry);
         self.site.register(registry);
@@ -325,12 +332,14 @@ impl Metrics {
             self.router_retries.clone(),
         );
         registry.register("peers_refused", "Connections refused at listen.peer", self.peers_refused.clone());
+
         self.register_search_and_events(registry);
         registry.register(
             "health",
             "1 for the status that `roost check` gives the site",
             self.health.clone(),
         );
+
         self.sites.register(registry);
         registry.register("replication_site_up", "1 while the peer site answers", self.site_up.clone());
         let help = "Concurrent changes at this site and a peer site, by row of the conflict table";

@@ -40,6 +40,7 @@ pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
     {
         return Some(unix_s);
     }
+
     let unit_at = typed.find(|character: char| !character.is_ascii_digit())?;
     let (number, unit) = typed.split_at(unit_at);
     let unit_s = match unit.trim().to_ascii_lowercase().as_str() {
@@ -60,8 +61,10 @@ pub(crate) fn parse_date(typed: &str) -> Option<Date> {
         let year = parts.next()?;
         let month = parts.next()?;
         let day = parts.next()?;
-        let fits = year.len() == 4 && month.len() == 2 && day.len() == 2;
-        fits.then(|| Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?)).flatten()
+        if year.len() != 4 || month.len() != 2 || day.len() != 2 {
+            return None;
+        }
+        Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?)
     })
 }
 

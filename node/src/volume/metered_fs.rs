@@ -28,7 +28,11 @@ type Closer = mpsc::Sender<Box<dyn File>>;
 
 fn start_closer(volume: &str) -> io::Result<Closer> {
     let (closer, files) = mpsc::channel();
-    let close = move || files.into_iter().for_each(drop);
+    let close = move || {
+        for file in files {
+            drop(file);
+        }
+    };
     std::thread::Builder::new().name(format!("close-{volume}")).spawn(close)?;
     Ok(closer)
 }

@@ -87,6 +87,7 @@ pub fn parse(bytes: &[u8], root: &Path, site: &str) -> Result<Superblock> {
             path.display()
         )
     })?;
+
     if block.version != 1 {
         bail!(
             "{} was written by a newer version of roost ({}): run that, or a later one",

@@ -98,13 +98,13 @@ impl VolumeMonitor {
     /// The reason why the volume is unwritable, or `None` if it is healthy.
     pub fn failure(&self, now: Instant) -> Option<String> {
         let seen = self.seen.lock();
-        match seen.probing_since.filter(|_| self.is_suspended()) {
-            Some(since) => {
-                let hangs_s = now.saturating_duration_since(since).as_secs();
-                Some(format!("the mail volume has not answered for {hangs_s} s"))
-            }
-            None => seen.failure.as_ref().map(|why| format!("the mail volume rejects writes: {why}")),
+        if let Some(since) = seen.probing_since
+            && self.is_suspended()
+        {
+            let hangs_s = now.saturating_duration_since(since).as_secs();
+            return Some(format!("the mail volume has not answered for {hangs_s} s"));
         }
+        seen.failure.as_ref().map(|why| format!("the mail volume rejects writes: {why}"))
     }
 
     /// Whether [`Self::failure`] rests on a test write.
@@ -152,6 +152,7 @@ impl VolumeMonitor {
         if took >= SECOND * STALL_S {
             self.stalls.fetch_add(1, Ordering::AcqRel);
         }
+
         // If free space is unknown, a full volume still shows up as failed writes.
         seen.space = found.space.ok();
         if let Some(writes) = found.writes {
@@ -167,6 +168,7 @@ impl VolumeMonitor {
             self.reconnects.set_mount(found.wire);
         }
         drop(seen);
+
         self.abandoned.send_replace(false);
         if self.suspended.send_replace(false) {
             tracing::warn!(seconds = took.as_secs(), "the mail volume answers again: service resumes");
@@ -202,15 +204,18 @@ impl VolumeProber {
         let spool = Arc::clone(&self.spool);
         let ballast = Arc::clone(&self.ballast);
         let counts = self.mount_stats.clone();
+
         self.thread.once(move || {
             let space = fs.space(&root);
-            if let Ok(space) = &space
-                && writes
-            {
+            if !writes {
+                return VolumeProbeResult { space, writes: None, wire: None };
+            }
+
+            if let Ok(space) = &space {
                 ballast.maintain(&*fs, *space);
             }
-            let wire = counts.filter(|_| writes).and_then(|counts| NfsMount::containing(&root, &counts));
-            VolumeProbeResult { space, writes: writes.then(|| probe_write(&*fs, &root, &spool)), wire }
+            let wire = counts.and_then(|counts| NfsMount::containing(&root, &counts));
+            VolumeProbeResult { space, writes: Some(probe_write(&*fs, &root, &spool)), wire }
         })
     }
 }
@@ -243,10 +248,12 @@ async fn await_probe(watch: &VolumeMonitor, mut answer: oneshot::Receiver<Volume
     // Count one-second timeouts, so that a pause of this process is not blamed on the volume.
     for seconds in 1..=HANGS_S {
         match tokio::time::timeout(SECOND, &mut answer).await {
-            Ok(found) => return found.map_or((), |found| watch.finish(found)),
+            Ok(Ok(found)) => return watch.finish(found),
+            Ok(Err(_)) => return,
             Err(_) => watch.waited(seconds),
         }
     }
+
     if let Ok(found) = answer.await {
         watch.finish(found);
     }

@@ -55,6 +55,7 @@ impl ProbeSchedule {
         self.before = now;
         self.probed += 1;
         self.wrote = self.wrote.map(|turns| turns + 1);
+
         if turn != VolumeProbeKind::Rest {
             self.probed = 0;
             self.at_last_probe = now;
@@ -71,6 +72,7 @@ impl ProbeSchedule {
         let used_since = |then: &Traffic| {
             traffic.is_none_or(|now| now.answered.wrapping_sub(then.answered) > BUSY_REPLIES)
         };
+
         let writes = match (failed, doubted) {
             (true, _) => wrote >= FAILED_EVERY,
             (false, true) => true,
@@ -81,6 +83,7 @@ impl ProbeSchedule {
         if writes {
             return VolumeProbeKind::Write;
         }
+
         let answers = traffic.is_some_and(|now| {
             let sent = now.sent.wrapping_sub(self.before.sent);
             let answered = now.answered.wrapping_sub(self.before.answered);

@@ -56,6 +56,7 @@ pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(),
     let mut report = report(config);
     drop(silent);
     log_findings(config, &report);
+
     if is_temporarily_refused(&report) {
         if has_served(&DiskFs::new(), config) {
             tracing::error!(
@@ -64,12 +65,14 @@ pub fn examine_at_start(config: &Config, silent: mpsc::Sender<()>) -> Result<(),
             );
             return Ok(());
         }
+
         tracing::error!("this node has not served the mail volume before, and waits until it accepts writes");
         while is_temporarily_refused(&report) {
             std::thread::sleep(RETRY_INTERVAL);
             report = self::report(config);
         }
     }
+
     let refused: Vec<String> = report.refused().map(ToString::to_string).collect();
     if refused.is_empty() { Ok(()) } else { Err(UnsafeVolume(refused.join("\n"))) }
 }

@@ -32,6 +32,7 @@ impl Account {
             Volume::Private => QuorumStatus::Good,
             Volume::Shared => self.shared.epochs.quorum_status(self.id),
         };
+
         let until = time::now() + WAIT_MAX;
         loop {
             let doubtful = match prospect() {
@@ -39,6 +40,7 @@ impl Account {
                 QuorumStatus::Doubtful => true,
                 QuorumStatus::None => false,
             };
+
             if is_rescan(request) {
                 // A later rescan picks up external changes.
                 let snapshot = self.snapshot().ok_or(Refused::NoMajority);

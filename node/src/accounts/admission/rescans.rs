@@ -22,11 +22,13 @@ impl Account {
         if !is_rescan(request) || self.needs_rescans.load(Ordering::Acquire) || self.has_moved() {
             return None;
         }
-        let snapshot = self.snapshot().filter(|_| self.may_serve())?;
+
+        let snapshot = self.servable_snapshot()?;
         // The owner refuses a mailbox that is gone.
         if let Request::Observe { mailbox: Some(id) } = request {
             snapshot.by_id(*id)?;
         }
+
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         Some(AccountResponse { reply: Reply::Done, snapshot })
     }

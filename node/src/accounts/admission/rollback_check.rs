@@ -163,6 +163,7 @@ impl Account {
         if *self.rollback_check.wait.borrow() == RollbackWait::Settled || !shows_or_changes(request) {
             return;
         }
+
         let mut past = self.rollback_check.wait.subscribe();
         let heard = tokio::time::timeout(WAIT, async {
             tokio::select! {
@@ -175,6 +176,7 @@ impl Account {
             let _ =
                 tokio::time::timeout(RETURN_WAIT, past.wait_for(|past| *past == RollbackWait::Settled)).await;
         }
+
         self.end_rollback_wait();
     }
 }

@@ -25,7 +25,9 @@ impl Registry {
 
     /// Refuses all queued requests that have not started.
     pub fn refuse_waiting(&self) {
-        self.accounts().iter().for_each(|account| account.refuse_waiting());
+        for account in self.accounts() {
+            account.refuse_waiting();
+        }
     }
 }
 
@@ -33,9 +35,10 @@ impl Account {
     /// The reply to a request while the volume is suspended. A rescan (`looks`) gets the current snapshot,
     /// and other requests are refused.
     pub(in crate::accounts) fn reply_while_suspended(&self, looks: bool) -> Result<AccountResponse, Refused> {
-        let known = self.snapshot().filter(|_| looks && self.may_serve());
-        let known = known.map(|snapshot| AccountResponse { reply: Reply::Done, snapshot });
-        known.ok_or_else(|| Refused::Unavailable(SUSPENDED.to_owned()))
+        if looks && let Some(snapshot) = self.servable_snapshot() {
+            return Ok(AccountResponse { reply: Reply::Done, snapshot });
+        }
+        Err(Refused::Unavailable(SUSPENDED.to_owned()))
     }
 
     /// Replies to the queued requests that have not started.

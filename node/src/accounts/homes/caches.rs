@@ -65,8 +65,12 @@ pub fn of_account(
 ) -> (Arc<FieldCache>, PagingOptions) {
     let fields = directory.join(format!("{account}.cache"));
     let path = pages(directory, account);
+
     // Mark the files as used. A failure only causes early eviction.
-    [&fields, &path].into_iter().for_each(|path| drop(fs.set_modified(path, now())));
+    for path in [&fields, &path] {
+        let _ = fs.set_modified(path, now());
+    }
+
     let paging = PagingOptions { fs: Arc::clone(fs), path, messages_min: SPILLED_MESSAGES_MIN, may_block };
     (Arc::new(FieldCache::new(Arc::clone(cache_fs), fields)), paging)
 }
@@ -129,6 +133,7 @@ fn surplus(mut known: Vec<CacheFileUsage>, space: Space, now: SystemTime) -> Vec
     known.sort_by_key(|known| known.used);
     let mut bytes: u64 = known.iter().map(|known| known.bytes).sum();
     let mut free = space.available_bytes;
+
     let mut is_surplus = |known: &mut CacheFileUsage| {
         let since = now.duration_since(known.used).unwrap_or_default();
         let is_much = bytes > space.total_bytes / DISK_DIVISOR || free < space.total_bytes / DISK_DIVISOR;
@@ -139,6 +144,7 @@ fn surplus(mut known: Vec<CacheFileUsage>, space: Space, now: SystemTime) -> Vec
         }
         goes
     };
+
     known.extract_if(.., |known| is_surplus(known)).collect()
 }
 

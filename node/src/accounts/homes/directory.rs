@@ -57,7 +57,7 @@ impl AccountDirectory {
         let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
         let location = config.mail.location.clone();
         let alternative = config.mail.alternative_volume().cloned();
-        let (renamed, renames, seen, deletions, is_recording) = Default::default();
+
         let directory = Self {
             fs,
             homes,
@@ -65,13 +65,14 @@ impl AccountDirectory {
             location,
             alternative,
             monitor,
-            renamed,
-            renames,
-            seen,
-            deletions,
-            is_recording,
+            renamed: Default::default(),
+            renames: Default::default(),
+            seen: Default::default(),
+            deletions: Default::default(),
+            is_recording: Default::default(),
         };
-        directory.refresh().map(|()| directory)
+        directory.refresh()?;
+        Ok(directory)
     }
 
     /// Reads the renames again if another node has changed them. Blocking.
@@ -87,6 +88,7 @@ impl AccountDirectory {
         if *seen == now {
             return Ok(());
         }
+
         let mut renamed = HashMap::new();
         for note in list_notes(fs, &path)? {
             let names: Vec<_> =
@@ -97,6 +99,7 @@ impl AccountDirectory {
                 names.try_into().map_err(|_| nfs_compat::Error::new("read", &note, corrupt()))?;
             renamed.insert(user, account);
         }
+
         *self.renamed.write() = renamed;
         self.renames.fetch_add(1, Ordering::AcqRel);
         *seen = now;

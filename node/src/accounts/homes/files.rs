@@ -41,11 +41,13 @@ pub(crate) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
         if paths.iter().any(|path| root.starts_with(path)) {
             continue;
         }
+
         let has = |path: PathBuf| fs.exists(&path).unwrap_or(false);
         // Alternative storage contains only `storage`. In a home, that name does not imply a store.
         let is_home = Some(root) == roots.first();
         let is_store =
             has(root.join("cur")) || has(root.join("mailboxes")) || (!is_home && has(root.join("storage")));
+
         let mut names = names(fs, root)?;
         names.sort_by_key(|name| name != ".roost");
         for name in names {
@@ -64,6 +66,7 @@ pub(crate) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
                 || (is_store && (STORE.contains(&name.as_str()) || has(path.join("cur"))))
                 || (name == "mail" && has(path.join("mailboxes")))
                 || (is_home && roots.contains(&path));
+
             // A directory with a journal is another account's home.
             if is_own && !has(path.join(".roost")) && !paths.contains(&path) {
                 paths.push(path);
@@ -85,13 +88,13 @@ impl SetAside {
     /// Moves each path that exists into the directory `label` beside it. After an error, everything is moved back.
     pub fn of(fs: &dyn Fs, paths: &[PathBuf], label: &str) -> Result<Self> {
         let mut aside = Self::default();
-        match paths.iter().try_for_each(|path| aside.take(fs, path, label)) {
-            Ok(()) => Ok(aside),
-            Err(error) => {
+        for path in paths {
+            if let Err(error) = aside.take(fs, path, label) {
                 aside.restore(fs);
-                Err(error)
+                return Err(error);
             }
         }
+        Ok(aside)
     }
 
     fn take(&mut self, fs: &dyn Fs, path: &Path, label: &str) -> Result<()> {
@@ -101,6 +104,7 @@ impl SetAside {
             fs.create_dir_all(&directory)?;
             self.directories.push(directory.clone());
         }
+
         match fs.rename(path, &directory.join(name)) {
             Err(error) if error.is_not_found() => return Ok(()),
             renamed => renamed?,
@@ -116,11 +120,17 @@ impl SetAside {
                 tracing::error!(%error, "cannot restore account files that were set aside; move them back by hand");
             }
         }
+
         // A directory that is not empty stays.
-        self.directories.iter().for_each(|directory| drop(fs.remove_dir(directory)));
+        for directory in &self.directories {
+            let _ = fs.remove_dir(directory);
+        }
     }
 
     pub(crate) fn remove(self, fs: &dyn Fs) -> Result<()> {
-        self.directories.iter().try_for_each(|directory| nfs_compat::probe::remove_all(fs, directory))
+        for directory in &self.directories {
+            nfs_compat::probe::remove_all(fs, directory)?;
+        }
+        Ok(())
     }
 }

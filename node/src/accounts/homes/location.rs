@@ -29,12 +29,13 @@ impl Account {
         let mut home = Home::recognise(fs, &self.location.home)?;
         let is_new = !home.has_journal(fs)?;
         if is_new {
-            let deleted =
-                crate::accounts::homes::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
+            let deleted = super::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
             self.rollback_check.known.exceed_uid_validity(deleted?);
         }
+
         self.check_name(is_new)?;
         self.shared.directory.record_user(self.id, &self.user)?;
+
         match self.configured_location() {
             Ok(Some(configured)) => {
                 if (self.location.mail.is_some() || self.shared.create_at_location)
@@ -49,7 +50,9 @@ impl Account {
             // An unsupported location does not affect an account that already has a store.
             Ok(None) | Err(_) => {}
         }
-        home.check_mounted(fs).map(|()| home).map_err(AccountError::from)
+
+        home.check_mounted(fs)?;
+        Ok(home)
     }
 
     /// Where the previous server kept the user's Sieve scripts, if not in the default places.
@@ -97,6 +100,7 @@ impl Account {
         if home.configured_store().is_some() || !is_unused(owner) {
             return false;
         }
+
         let fs = &*self.shared.fs;
         let claims = &self.shared.claims;
         match self.configured_location() {
@@ -126,12 +130,14 @@ impl Account {
         let mut inside = inside
             .map(|entry| home.join(entry.name))
             .filter(|path| matches!(Location::recognise(fs, path), Ok(Some(_))));
+
         // Probe the parent instead of listing it, because it may hold many homes.
         let parent = || {
             home.parent().filter(|parent| {
                 ["cur", "new"].iter().all(|name| fs.exists(&parent.join(name)).unwrap_or(false))
             })
         };
+
         if let Some(store) = inside.next().or_else(|| parent().map(ToOwned::to_owned)) {
             tracing::warn!(
                 user = self.user,

@@ -39,6 +39,7 @@ impl Account {
     pub fn storage_options(&self) -> Result<StorageOptions> {
         let shared = &self.shared;
         let storage = &self.shared.storage;
+
         // Users of different domains can have the same `/var/mail/%n`.
         let is_own = |path: &Path| -> Result<bool> {
             Ok(path.starts_with(&self.location.home)
@@ -46,13 +47,16 @@ impl Account {
         };
         let mbox = match self.location.mbox(shared.location.as_ref(), &self.user) {
             Some(mut store) if is_own(&store.root)? => {
-                if !store.inbox.as_deref().map_or(Ok(true), is_own)? {
+                if let Some(inbox) = &store.inbox
+                    && !is_own(inbox)?
+                {
                     store.inbox = None;
                 }
                 Some(store)
             }
             Some(_) | None => None,
         };
+
         let bucket = storage.bucket.as_ref().map(|bucket| bucket.of_account(self.id));
         Ok(StorageOptions {
             encoding: storage.encoding.clone(),
@@ -80,10 +84,13 @@ impl Account {
 
     /// Updates the list if the hold has changed, here or at another site.
     pub(in crate::accounts) fn list_hold(&self, owner: &Owner) {
-        let (mut listed, hold, fs) = (self.listed_hold.lock(), owner.legal_hold(), &*self.shared.fs);
+        let mut listed = self.listed_hold.lock();
+        let hold = owner.legal_hold();
+        let fs = &*self.shared.fs;
         if listed.as_deref() == hold || !owner.is_healthy() {
             return;
         }
+
         let updated = match hold {
             Some(hold) => notes::write_note(
                 fs,

@@ -162,6 +162,7 @@ impl Account {
                 })
             })
         };
+
         let warnings = self
             .shared
             .usage_reports
@@ -175,6 +176,7 @@ impl Account {
                 publish(warning.percent, warning.below);
             }
         }
+
         let is_at_limit = |used: QuotaAmount| {
             quota.bytes.is_some_and(|limit| used.bytes >= limit)
                 || quota.messages.is_some_and(|limit| used.messages >= limit)

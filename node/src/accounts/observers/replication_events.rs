@@ -29,21 +29,25 @@ impl Account {
             let messages = renumbered.fallback;
             tracing::debug!(user, %account, messages, "UIDs were assigned without the mailbox's home site (R-U3)");
         }
+
         let roamed = owner.take_translation_counts();
         for (kind, count) in [("translated", roamed.translated), ("full", roamed.full)] {
             metrics.replication_roaming.get_or_create(&ByKind { kind }).inc_by(count);
         }
+
         for conflict in owner.take_conflicts() {
             let line = conflict.line(&|site| self.shared.replicator.site_name(site));
             tracing::info!(user = %self.user, account = %self.id, row = conflict.row, "conflict: {line}");
             let by = ByRow { row: conflict.row.into() };
             metrics.replication_conflicts.get_or_create(&by).inc_by(conflict.times.into());
         }
+
         for (given, mailboxes) in owner.take_home_transfers() {
             let [by, to] = [given.by, given.to].map(|site| self.shared.replicator.site_name(site));
             let user = &self.user;
             tracing::info!(target: AUDIT, user, by, to, mailboxes, "another site assigns the UIDs of new messages from now on");
         }
+
         if let Some(guarded) = owner.take_blocked_merge() {
             self.shared.replicator.record_guarded(self, guarded);
         }

@@ -60,12 +60,14 @@ impl Account {
             query.has_key(Query::is_text_key)
                 && indexer.paused_until.lock().is_none_or(|until| until <= time::now())
         })?;
+
         let narrowed = self.with_index(|index| index.narrow(view, query));
         let missing = match &narrowed {
             Ok((_, missing)) => *missing,
             Err(IndexError::Cluster(_)) => 0,
             Err(_) => view.len() as usize,
         };
+
         if missing >= BACKLOG_MIN
             && query.has_key(|key| matches!(key, Query::Body(_) | Query::Text(_)))
             && !self.text.is_indexing.swap(true, Ordering::AcqRel)
@@ -78,6 +80,7 @@ impl Account {
                 this.text.is_indexing.store(false, Ordering::Release);
             });
         }
+
         let (query, missing) = narrowed.ok()?;
         if missing < view.len() as usize {
             self.shared.metrics.indexed_searches.inc();
@@ -98,6 +101,7 @@ impl Account {
             self.shared.indexer.as_ref().zip(self.snapshot()).ok_or(IndexError::Interrupted)?;
         // This keeps the account open.
         let _session = self.activity.join();
+
         let this = Arc::clone(self);
         let mut backlog = indexer
             .run(move || this.with_index(|index| index.check().map(|()| index.backlog(&snapshot))))
@@ -106,13 +110,18 @@ impl Account {
             let this = Arc::clone(self);
             backlog = indexer.run(move || this.index_batch(backlog)).await?;
         }
+
         *indexer.paused_until.lock() = None;
         Ok(backlog)
     }
 
     fn index_batch(&self, mut backlog: Backlog) -> Result<Backlog, IndexError> {
         let may_continue = || self.reader.lock().is_some() && !self.shared.monitor.is_suspended();
-        let reader = self.reader().filter(|_| may_continue()).ok_or(IndexError::Interrupted)?;
+        let reader = self.reader().ok_or(IndexError::Interrupted)?;
+        if !may_continue() {
+            return Err(IndexError::Interrupted);
+        }
+
         let before = backlog.indexed;
         self.with_index(|index| index.index_batch(&reader, &mut backlog, may_continue))?;
         self.shared.metrics.indexed_messages.inc_by((backlog.indexed - before) as u64);

@@ -66,21 +66,29 @@ impl Account {
         if self.virtuals.all.iter().all(|mailbox| choose(mailbox).is_none() || is_current(mailbox)) {
             return Ok(());
         }
+
         let this = Arc::clone(self);
         let refresh = move || {
-            this.virtuals.all.iter().try_for_each(|mailbox| {
-                choose(mailbox).map_or(Ok(()), |drops| this.refresh_one(mailbox, drops))
-            })
+            for mailbox in this.virtuals.all.iter() {
+                if let Some(drops) = choose(mailbox) {
+                    this.refresh_one(mailbox, drops)?;
+                }
+            }
+            Ok(())
         };
         self.shared.threads.run(refresh).await.map_err(|why| Refused::Unavailable(why.to_string()))?
     }
 
     fn refresh_one(&self, mailbox: &VirtualMailbox, drops_unmatched: bool) -> Result<(), Refused> {
-        let (snapshot, reader) =
-            self.snapshot().zip(self.reader()).filter(|_| self.may_serve()).ok_or(Refused::NotOwner)?;
+        let snapshot = self.snapshot().ok_or(Refused::NotOwner)?;
+        let reader = self.reader().ok_or(Refused::NotOwner)?;
+        if !self.may_serve() {
+            return Err(Refused::NotOwner);
+        }
         if mailbox.is_shadowed(&snapshot) {
             return Ok(());
         }
+
         let directory = self.virtuals.directory.lock().clone();
         let context = RefreshContext {
             fs: &*self.shared.fs,
@@ -91,6 +99,7 @@ impl Account {
             snapshot,
             drops_unmatched,
         };
+
         // The second attempt reloads the UID map, to which the previous owner may have added.
         let retry = |error| if self.may_serve() { mailbox.refresh(&context) } else { Err(error) };
         let Err(error) = mailbox.refresh(&context).or_else(retry) else { return Ok(()) };

@@ -79,6 +79,7 @@ impl Quotas {
             own.limits.set(quota);
             account.report_usage();
         }
+
         let mut told = own.logged_errors.lock();
         if *told != errors {
             for error in &errors {
@@ -96,20 +97,28 @@ impl Quotas {
     ) -> (Quota, Vec<String>) {
         let mut quota = self.all.clone();
         let mut errors = Vec::new();
-        if let Some(legacy) = legacy.filter(|_| !quota.is_limited()) {
+        if !quota.is_limited()
+            && let Some(legacy) = legacy
+        {
             quota.bytes = limit(legacy.bytes);
             quota.messages = limit(legacy.messages);
         }
+
         let mut shares: BTreeMap<MailboxName, Vec<Limit>> = BTreeMap::new();
         for (key, text) in quota_fields(fields, &self.rules) {
             match Rule::parse(&key, text) {
                 Ok(Rule { mailbox: Some(mailbox), limits }) => {
                     shares.entry(mailbox).or_default().extend(limits)
                 }
-                Ok(Rule { mailbox: None, limits }) => limits.iter().for_each(|of| limit_all(&mut quota, of)),
+                Ok(Rule { mailbox: None, limits }) => {
+                    for limit in &limits {
+                        limit_all(&mut quota, limit);
+                    }
+                }
                 Err(why) => errors.push(format!("{key}={text}: {why}")),
             }
         }
+
         quota.grace_bytes = self.grace(quota.bytes);
         // Per-mailbox percentages depend on the final account limits.
         quota.mailboxes = shares.into_iter().map(|(name, limits)| share(&quota, name, &limits)).collect();
@@ -139,6 +148,7 @@ fn quota_fields<'a>(
             .or_else(|| defaults.get(&key))?;
         Some((key, text.as_str()))
     };
+
     // Numbered rules end at the first gap.
     let further = (2..=RULES_MAX).map_while(|number| field(format!("quota_rule{number}")));
     let rules = field("quota_rule".to_owned()).into_iter().chain(further);
@@ -152,7 +162,10 @@ fn limit_all(quota: &mut Quota, of: &Limit) {
     match of {
         Limit::Bytes(number) => quota.bytes = limit(number.resolve(quota.bytes)),
         Limit::Messages(number) => quota.messages = limit(number.resolve(quota.messages)),
-        Limit::Ignored => (quota.bytes, quota.messages) = (None, None),
+        Limit::Ignored => {
+            quota.bytes = None;
+            quota.messages = None;
+        }
     }
 }
 

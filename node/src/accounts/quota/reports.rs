@@ -57,12 +57,14 @@ impl Account {
     /// Reports the published usage if it or the limits have changed.
     pub(in crate::accounts) fn report_usage(&self) {
         let Some(reports) = &self.shared.usage_reports else { return };
-        let (mut reported, quota) = (self.quota.reported.lock(), self.quota.limits.current());
+        let mut reported = self.quota.reported.lock();
+        let quota = self.quota.limits.current();
         let Some(used) = self.snapshot().map(|snapshot| quota.used(&snapshot)) else { return };
         let limits = MaildirQuota { bytes: quota.bytes.unwrap_or(0), messages: quota.messages.unwrap_or(0) };
         if reported.replace((used, limits)) == Some((used, limits)) {
             return;
         }
+
         if let Some(dict) = &reports.dict {
             let pairs = [("priv/quota/storage", used.bytes), ("priv/quota/messages", used.messages)];
             dict.set(self.dict_user(), pairs.map(|(key, value)| (key.to_owned(), value.to_string())).into());
@@ -86,6 +88,7 @@ impl Account {
         let Some((reports, after)) = self.shared.usage_reports.as_ref().zip(self.usage_for_warnings()) else {
             return;
         };
+
         let quota = self.quota.limits.current();
         let is_crossed = |warning: &&QuotaWarning| {
             [before, after].map(|used| has_reached(warning, &quota, used)) == [warning.below, !warning.below]
@@ -97,6 +100,7 @@ impl Account {
                 below = warning.below,
                 "quota warning"
             );
+
             let programs = Arc::clone(&reports.programs);
             let command = warning.command.clone();
             let user = self.dict_user();
@@ -122,12 +126,15 @@ impl Dict for MaildirFiles {
     }
 
     fn set(&self, user: &DictUser, pairs: &[(String, String)]) -> Result<(), Unavailable> {
-        let written = Home::recognise(&*self.0, &user.home).and_then(|home| {
-            let mut files = pairs.iter().filter(|_| home.has_maildir());
-            files.try_for_each(|(name, text)| {
-                nfs_compat::publish(&*self.0, home.maildir(), name, text.as_bytes())
-            })
-        });
-        written.map_err(|error| Unavailable(error.to_string()))
+        let unavailable = |error: nfs_compat::Error| Unavailable(error.to_string());
+        let home = Home::recognise(&*self.0, &user.home).map_err(unavailable)?;
+        if !home.has_maildir() {
+            return Ok(());
+        }
+
+        for (name, text) in pairs {
+            nfs_compat::publish(&*self.0, home.maildir(), name, text.as_bytes()).map_err(unavailable)?;
+        }
+        Ok(())
     }
 }

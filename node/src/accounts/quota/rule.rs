@@ -40,6 +40,7 @@ impl Rule {
             MESSAGE_COUNT => return setting(size(text), Limit::Messages),
             _ => {}
         }
+
         let (mailbox, limits) =
             text.split_once(':').ok_or("write MAILBOX:LIMIT, with * for all mailboxes")?;
         let mailbox = match mailbox {
@@ -87,6 +88,7 @@ fn parse_number(text: &str, unit: u64, or_percent: bool) -> Result<QuotaValue, S
     let (number, suffix) = text.split_at(digits);
     let wrong = || format!("{text:?} is not a number with an optional suffix B, K, M, G or T");
     let number: u64 = number.parse().map_err(|_| wrong())?;
+
     let unit = match suffix.trim().to_ascii_uppercase().as_str() {
         "" => unit,
         "B" => 1,

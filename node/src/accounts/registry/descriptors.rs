@@ -20,10 +20,15 @@ impl Account {
         let is_surplus = self.is_surplus(time::unix_us());
         let mut slot = self.slot.lock();
         let wanted = owner.is_some() && !is_surplus;
-        *slot = wanted.then(|| slot.take().or_else(|| self.shared.slots.take())).flatten();
+        if !wanted {
+            *slot = None;
+        } else if slot.is_none() {
+            *slot = self.shared.slots.take();
+        }
         let has_slot = slot.is_some();
         drop(slot);
-        if let Some(owner) = owner.as_mut().filter(|_| !has_slot) {
+
+        if !has_slot && let Some(owner) = &mut owner {
             owner.close_files();
         }
         owner

@@ -58,7 +58,9 @@ impl Registry {
         if !matches!(tokio::time::timeout(CLOSE_TIMEOUT, closed).await, Ok(Ok(()))) {
             return Err(AccountError::Busy);
         }
+
         let done = work.await;
+
         let mut accounts = self.open.lock();
         if accounts.open.get(&account.id).is_some_and(|open| Arc::ptr_eq(open, account)) {
             accounts.open.remove(&account.id);
@@ -111,7 +113,10 @@ impl Registry {
             }
             gone
         };
-        gone.iter().for_each(|account| account.mark_moved());
+
+        for account in &gone {
+            account.mark_moved();
+        }
     }
 
     /// Resumes a bucket's accounts after a cancelled handover.
@@ -121,8 +126,12 @@ impl Registry {
             accounts.moving.remove(&bucket);
             accounts.in_bucket(bucket)
         };
+
         for account in accounts {
-            account.schedule(|queue| (queue.hold, queue.held) = (None, false));
+            account.schedule(|queue| {
+                queue.hold = None;
+                queue.held = false;
+            });
         }
     }
 }

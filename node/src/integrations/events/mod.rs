@@ -80,12 +80,11 @@ impl EventOrigin {
         event["event"] = kind.name().into();
         event["time"] = time.to_rfc3339_opts(SecondsFormat::Millis, true).into();
         event["user"] = self.user.as_str().into();
+
         let body: Arc<str> = event.to_string().into();
-        receivers
-            .hooks
-            .iter()
-            .filter(|hook| hook.wants(kind))
-            .for_each(|hook| hook.push(&self.user, Arc::clone(&body)));
+        for hook in receivers.hooks.iter().filter(|hook| hook.wants(kind)) {
+            hook.push(&self.user, Arc::clone(&body));
+        }
         if let Some(script) = receivers.script() {
             script.on_event(event);
         }
@@ -96,6 +95,7 @@ impl EventQueue {
     pub fn start(receivers: Arc<Receivers>) -> Arc<Self> {
         let (sender, mut receiver) = mpsc::channel(CHANGES_MAX);
         let queue = Arc::new(Self { receivers: Arc::clone(&receivers), sender });
+
         tokio::spawn(async move {
             while let Some(change) = receiver.recv().await {
                 match change {
@@ -139,11 +139,9 @@ impl EventQueue {
     fn enqueue(&self, change: QueuedChange, counts: &[(EventKind, usize)]) {
         if self.sender.try_send(change).is_err() {
             for (kind, count) in counts {
-                self.receivers
-                    .hooks
-                    .iter()
-                    .filter(|hook| hook.wants(*kind))
-                    .for_each(|hook| hook.count("dropped", *count));
+                for hook in self.receivers.hooks.iter().filter(|hook| hook.wants(*kind)) {
+                    hook.count("dropped", *count);
+                }
             }
         }
     }

@@ -68,6 +68,7 @@ impl Webhook {
             Err(error) if error.is_not_found() => Vec::new(),
             read => read?,
         };
+
         let hook = Arc::new(Self {
             options,
             fs,
@@ -78,13 +79,17 @@ impl Webhook {
         });
         hook.count("dropped", 0);
         hook.resize(&mut hook.queue.lock(), 0);
+
         for line in String::from_utf8_lossy(&saved).lines() {
             match serde_json::from_str::<serde_json::Value>(line).unwrap_or_default()["user"].as_str() {
                 Some(user) => hook.push(user, line.into()),
                 None => hook.count("dropped", 1),
             }
         }
-        (0..CONNECTIONS).for_each(|_| drop(tokio::spawn(Arc::clone(&hook).post_all())));
+
+        for _ in 0..CONNECTIONS {
+            tokio::spawn(Arc::clone(&hook).post_all());
+        }
         let saving = Arc::clone(&hook);
         tokio::spawn(async move {
             while !saving.ready.is_closed() {
@@ -124,6 +129,7 @@ impl Webhook {
             self.resize(queue, -(dropped as isize));
             self.count("dropped", dropped);
         }
+
         let events = queue.by_user.entry(user.to_owned()).or_insert_with(|| {
             queue.turns.push_back(user.to_owned());
             self.ready.add_permits(1);
@@ -138,6 +144,7 @@ impl Webhook {
         while let Ok(turn) = self.ready.acquire().await {
             turn.forget();
             let Some(user) = self.queue.lock().turns.pop_front() else { continue };
+
             let mut event = self.queue.lock().by_user.get(&user).and_then(VecDeque::front).cloned();
             if let Some(body) = event.clone() {
                 let this = Arc::clone(&self);
@@ -179,6 +186,7 @@ impl Webhook {
             body: Some(("application/json", body.to_owned())),
             ..HttpRequest::default()
         };
+
         let status = endpoint.send(&request, TIMEOUT).map(|(status, _)| status);
         let result = match status {
             Ok(200..300) => "sent",
@@ -186,6 +194,7 @@ impl Webhook {
             Ok(_) => "rejected",
         };
         self.count(result, 1);
+
         let was_failing = std::mem::replace(&mut self.queue.lock().is_failing, result != "sent");
         if result != "sent" && !was_failing {
             let why = status.map_or_else(|error| error.to_string(), |status| format!("status {status}"));
@@ -203,12 +212,14 @@ impl Webhook {
     }
 
     fn write_file(&self) -> nfs_compat::Result<()> {
-        let (mut has_saved, mut queue) = (self.has_saved.lock(), self.queue.lock());
+        let mut has_saved = self.has_saved.lock();
+        let mut queue = self.queue.lock();
         if !std::mem::take(&mut queue.is_unsaved) || (queue.len == 0 && !*has_saved) {
             return Ok(());
         }
         let events: Vec<Arc<str>> = queue.by_user.values().flatten().cloned().collect();
         drop(queue);
+
         nfs_compat::publish(
             &*self.fs,
             &self.options.directory,

@@ -63,6 +63,7 @@ pub fn start(Config { sieve, quota, .. }: &Config) -> Result<()> {
     if allowed.commands.is_empty() && allowed.directories.is_empty() {
         return Ok(());
     }
+
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(format!(
         "roost-programs-{:x}",
         rand::random::<u128>()
@@ -74,6 +75,7 @@ pub fn start(Config { sieve, quota, .. }: &Config) -> Result<()> {
         .stdout(OwnedFd::from(listener.try_clone()?))
         .process_group(0)
         .spawn()?;
+
     io::Write::write_all(child.stdin.as_mut().context("it has no pipe")?, &json_line(&allowed)?)?;
     HELPER.set((listener, child)).ok().context("it is already running")
 }
@@ -90,12 +92,14 @@ pub(super) async fn run(run: &ProgramRun, input: &[u8]) -> Result<Vec<u8>> {
         let stream = tokio::task::spawn_blocking(move || UnixStream::connect_addr(&address)).await??;
         stream.set_nonblocking(true)?;
         let mut stream = BufReader::new(tokio::net::UnixStream::from_std(stream)?);
+
         send(&mut stream, run, input).await?;
         match receive::<Option<String>>(&mut stream).await? {
             (None, output) => Ok(output),
             (Some(error), _) => bail!(error),
         }
     };
+
     tokio::time::timeout(run.timeout * 2, exchange)
         .await
         .context("the program helper does not answer: restart the node")?
@@ -125,6 +129,7 @@ pub async fn main() -> io::Result<()> {
     let listener = UnixListener::from(io::stdout().as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true)?;
     let listener = tokio::net::UnixListener::from_std(listener)?;
+
     tokio::spawn(async move {
         loop {
             match listener.accept().await {
@@ -133,6 +138,7 @@ pub async fn main() -> io::Result<()> {
             }
         }
     });
+
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await.map(drop)
 }
 

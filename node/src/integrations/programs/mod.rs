@@ -98,6 +98,7 @@ impl ProgramRun {
             .env_clear()
             .envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.env("USER", &self.user).env("HOME", &self.home).env("ROOST_CONFIG", &self.config_file);
+
         match &self.program {
             Program::Configured(words) => {
                 let arguments = words.iter().skip(1).filter_map(|word| Template::of_user(word));
@@ -124,6 +125,7 @@ impl ProgramRun {
             .kill_on_drop(true)
             .spawn()?;
         let (mut stdin, stdout) = child.stdin.take().zip(child.stdout.take()).context("it has no pipes")?;
+
         let finish = async {
             let read = async {
                 let mut output = Vec::new();
@@ -134,9 +136,12 @@ impl ProgramRun {
             anyhow::Ok((output?, child.wait().await?))
         };
         let Ok(finished) = tokio::time::timeout(self.timeout, finish).await else {
-            child.id().map(|id| killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL)).transpose()?;
+            if let Some(id) = child.id() {
+                killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL)?;
+            }
             bail!("it was killed after {:?}", self.timeout);
         };
+
         let (output, status) = finished?;
         ensure!(output.len() as u64 <= self.output_bytes_max, "its output exceeds limits.message_size");
         ensure!(status.success(), "{status}");

@@ -6,24 +6,11 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-/// The accepted licences.
-const PERMISSIVE: &[&str] = &[
-    "0BSD",
-    "Apache-2.0",
-    "Apache-2.0 WITH LLVM-exception",
-    "BSD-1-Clause",
-    "BSD-2-Clause",
-    "BSD-3-Clause",
-    "BSL-1.0",
-    "CC0-1.0",
-    "CDLA-Permissive-2.0",
-    "ISC",
-    "MIT",
-    "MIT-0",
-    "Unicode-3.0",
-    "Unlicense",
-    "Zlib",
-];
+/// The accepted licences. They are read from cargo-deny's file, so that the gate does not need that tool.
+fn accepted() -> impl Iterator<Item = &'static str> {
+    let lines = include_str!("../../deny.toml").lines().skip_while(|line| *line != "allow = [");
+    lines.take_while(|line| *line != "]").filter_map(|line| line.trim().strip_prefix('"')?.split('"').next())
+}
 
 fn packages(root: &Path) -> Result<Vec<Value>> {
     let output = crate::cargo::command(root, &["metadata", "--format-version", "1"])
@@ -84,7 +71,7 @@ fn is_permissive(expression: &str) -> bool {
     }
     match expression.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
         Some(inner) => is_permissive(inner),
-        None => PERMISSIVE.contains(&expression),
+        None => accepted().any(|licence| licence == expression),
     }
 }
 

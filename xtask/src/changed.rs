@@ -105,7 +105,7 @@ mod tests {
             ["bench", "compat", "config-import", "jepsen", "roost"]
         );
         assert_eq!(selected("rpc/tests/suite/main.rs"), ["rpc"]);
-        assert_eq!(selected("docs/cluster.md"), ["roost"]);
+        assert_eq!(selected("docs/setup/cluster.md"), ["roost"]);
         assert_eq!(selected("Cargo.lock").len(), packages.len());
         assert!(selected("SECURITY.md").is_empty());
     }

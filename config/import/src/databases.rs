@@ -130,7 +130,8 @@ impl Importer {
         };
         if script.lines().filter_map(|line| line.split("--").next()).any(is_foreign) {
             return Err(
-                "its script uses modules or programs, so its users cannot log in; see lua.md".to_owned()
+                "its script uses modules or programs, so its users cannot log in; see docs/features/lua.md"
+                    .to_owned(),
             );
         }
         entry.put("path", path);

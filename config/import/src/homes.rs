@@ -79,8 +79,8 @@ impl Importer {
         if root.as_deref().is_some_and(is_on_nfs) {
             self.note(
                 "mail.root",
-                "it is on NFS. Servers that share it must be the nodes of one site; see cluster.md, and \
-                 \"Several backends\" in switching.md",
+                "it is on NFS. Servers that share it must be the nodes of one site; see docs/setup/cluster.md, and \
+                 \"Several backends\" in docs/migrate/switching.md",
             );
         }
         self.out.put_some("mail.root", root.as_ref().map(|root| root.display().to_string()));

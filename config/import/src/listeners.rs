@@ -195,7 +195,7 @@ impl Importer {
     /// A commented peer site for a replicator.
     pub(crate) fn replica(&mut self) -> String {
         let Some(replica) = self.conf.take("mail_replica") else { return String::new() };
-        self.note("mail_replica", "nothing is replicated until both servers run Roost and [[replication.site]] is completed; see two-sites.md");
+        self.note("mail_replica", "nothing is replicated until both servers run Roost and [[replication.site]] is completed; see docs/setup/two-sites.md");
         let host = replica.split(':').nth(1).and_then(|host| host.rsplit('@').next()).unwrap_or("HOST");
         format!(
             "\n# [[replication.site]]\n# name = \"b\"\n# slot = 1\n# peers = [{:?}]\n",

@@ -67,7 +67,10 @@ impl Importer {
             .map_err(|why| self.unsupported(setting, format!("existing mail is not shown: {why}")))
             .ok()?;
         if location.mbox_inbox.is_some() {
-            self.note(setting, "mail is copied from the mbox files, which Roost never shrinks; see mbox.md");
+            self.note(
+                setting,
+                "mail is copied from the mbox files, which Roost never shrinks; see docs/migrate/mbox.md",
+            );
         } else if text.contains(":INDEX=/") && location.driver == MailFormat::Maildir {
             self.note(setting, "the separate INDEX is not read, so clients check their flags once, and a mailbox keeps only its first 26 keywords");
         }
@@ -113,7 +116,7 @@ impl Importer {
             {
                 self.out.put("acl.enabled", true);
                 self.out.put("acl.prefix", first);
-                self.note(&label, "a user's list shows another account's shares only if the user subscribes to one of them; see sharing.md");
+                self.note(&label, "a user's list shows another account's shares only if the user subscribes to one of them; see docs/features/sharing.md");
                 if !["%%u", "$user"].contains(&rest.trim_end_matches(separator)) {
                     self.unsupported(&label, "shared mailboxes move to a level with their owner's full name");
                 }

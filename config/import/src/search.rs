@@ -58,11 +58,11 @@ impl Importer {
         }
         for url in urls {
             let Some(url) = url else {
-                self.unsupported("push_notification_driver", "only the ox driver is translated, so this one sends no push notifications; see webhooks.md");
+                self.unsupported("push_notification_driver", "only the ox driver is translated, so this one sends no push notifications; see docs/features/webhooks.md");
                 continue;
             };
             self.out.push("events.webhook", table([("url", url)]));
-            self.note("push_notification_driver", "the receiver must accept Roost's JSON as a POST, and gets the new mail of all users and mailboxes; see webhooks.md");
+            self.note("push_notification_driver", "the receiver must accept Roost's JSON as a POST, and gets the new mail of all users and mailboxes; see docs/features/webhooks.md");
         }
     }
 

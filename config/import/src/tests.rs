@@ -41,8 +41,9 @@ fn settings_for_a_shared_tree_point_to_the_cluster_guide() {
         ("mail_nfs_storage = no", false),
     ] {
         let findings = imported(&format!("{BASE}{setting}\n")).unwrap().findings;
-        let is_noted =
-            findings.iter().any(|one| one.impact == Impact::Note && one.text.contains("cluster.md"));
+        let is_noted = findings
+            .iter()
+            .any(|one| one.impact == Impact::Note && one.text.contains("docs/setup/cluster.md"));
         assert_eq!(is_noted, is_shared, "{setting}");
     }
 }

@@ -4,7 +4,7 @@
 //! Mixed versions must keep the guarantees of a single version: no completely sent delivery fails, every node
 //! is ready soon after its restart, and all checkers pass.
 //!
-//! Upgrades drain the node first, as `docs/upgrades.md` instructs. Rollbacks do not, so this build must also stop
+//! Upgrades drain the node first, as `docs/operate/upgrades.md` instructs. Rollbacks do not, so this build must also stop
 //! cleanly without draining.
 
 use std::path::{Path, PathBuf};

@@ -173,7 +173,7 @@ pub enum StartError {
     /// The volume was served before, but its witnesses are lost.
     #[error(
         "the volume was served before, but this node's state_dir has no record of it. If another node \
-         serves it, make both members of one site, as docs/cluster.md describes. Otherwise restore the \
+         serves it, make both members of one site, as docs/setup/cluster.md describes. Otherwise restore the \
          state_dir if you have it; if it is lost, run `roost cluster rebuild --config FILE`"
     )]
     StateLost,

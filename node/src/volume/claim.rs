@@ -37,12 +37,12 @@ const EXIT_CODE: i32 = 78;
 pub enum TreeRefused {
     #[error(
         "another node is serving {0}, and is not in one cluster with this node. Stop it, or make both \
-         members of one site as docs/cluster.md describes"
+         members of one site as docs/setup/cluster.md describes"
     )]
     InUse(PathBuf),
     #[error(
         "{0} is served with other coordination state than this node's. Empty node.state_dir and add this \
-         node to that site, as docs/cluster.md describes. If that site is gone for good, empty \
+         node to that site, as docs/setup/cluster.md describes. If that site is gone for good, empty \
          node.state_dir and run `roost cluster rebuild`"
     )]
     UnrelatedState(PathBuf),

@@ -8,7 +8,7 @@ use super::lag_status::replicate_without_body;
 use super::node::{ADA, Node, eventually};
 use super::pair::{Pair, pair};
 
-const WATCHING: &str = include_str!("../../../docs/watching-two-sites.md");
+const WATCHING: &str = include_str!("../../../docs/operate/watching-two-sites.md");
 const HOUR: Duration = Duration::from_secs(3600);
 
 impl Node {
@@ -16,7 +16,10 @@ impl Node {
     /// table.
     #[track_caller]
     pub(crate) fn alarms(&self, words: &str) -> Vec<String> {
-        assert!(WATCHING.contains(&format!("\n| {words} |")), "docs/watching-two-sites.md lacks: {words}");
+        assert!(
+            WATCHING.contains(&format!("\n| {words} |")),
+            "docs/operate/watching-two-sites.md lacks: {words}"
+        );
         self.log().lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
     }
 

@@ -258,7 +258,7 @@ fn a_sync_from_a_local_store_can_be_continued_over_imap() {
     assert_eq!(node.account(), account(&old.imap()));
 }
 
-const RUNBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/moving-from-dovecot.md");
+const RUNBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/migrate/moving-from-dovecot.md");
 
 #[test]
 fn mbox_files_are_imported_once() {
@@ -334,7 +334,7 @@ fn run_command_line(node: &Node, command: &str) -> String {
     node.roost(&command.split_whitespace().collect::<Vec<_>>()).ok()
 }
 
-/// Runs the commands in `docs/moving-from-dovecot.md`.
+/// Runs the commands in `docs/migrate/moving-from-dovecot.md`.
 #[test]
 fn the_runbook_migrates_all_users_and_can_be_reversed() {
     let Some(old) = Dovecot::start() else { return };

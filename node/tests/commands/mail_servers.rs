@@ -9,7 +9,7 @@ use std::process::Command;
 
 use super::node::{ADA, Node, TIMEOUT, eventually, write_file};
 
-const GUIDE: &str = include_str!("../../../docs/first-node.md");
+const GUIDE: &str = include_str!("../../../docs/setup/first-node.md");
 const MASTER_CF: &str = "/usr/share/postfix/master.cf.dist";
 /// `ada@example.org` and `secret` in base64, first separately and then as one PLAIN response.
 const USER: &str = "YWRhQGV4YW1wbGUub3Jn";
@@ -116,8 +116,9 @@ fn the_documented_postfix_works_in_debians_chroot() {
     // Switch to the documented pipe transport. The mail user may be unable to reach the build directory.
     std::fs::copy(super::node::ROOST, node.path("roost")).unwrap();
     let program = format!("{} --config {}", node.path("roost").display(), node.path("roost.toml").display());
-    let (_, pipe) =
-        include_str!("../../../docs/protocols.md").split_once("# /etc/postfix/master.cf\n").unwrap();
+    let (_, pipe) = include_str!("../../../docs/reference/protocols.md")
+        .split_once("# /etc/postfix/master.cf\n")
+        .unwrap();
     let pipe =
         pipe.split("```").next().unwrap().replace("vmail", "nobody").replace("/usr/bin/roost", &program);
     succeed(&mut postfix("stop"));

@@ -1,4 +1,4 @@
-//! Runs the commands in `docs/when-a-site-is-lost.md` verbatim: one site is destroyed, the standby takes
+//! Runs the commands in `docs/recover/when-a-site-is-lost.md` verbatim: one site is destroyed, the standby takes
 //! over, and service later moves back.
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
@@ -18,7 +18,7 @@ const ACKED_BEFORE_LOSS: usize = 30;
 /// Returns the commands in a section of the runbook, in order. They are the indented lines that start with
 /// `roost`.
 fn commands(section: &str) -> Vec<Vec<String>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/when-a-site-is-lost.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/recover/when-a-site-is-lost.md");
     let text = std::fs::read_to_string(path).unwrap();
     let (_, rest) = text.split_once(&format!("## {section}\n")).unwrap();
     let section = rest.split("\n## ").next().unwrap();

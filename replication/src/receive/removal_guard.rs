@@ -76,7 +76,7 @@ impl Replicator {
                 "a peer site's state was not merged because it would remove local messages that \
                  have no recorded removal. Review them with `roost dsync plan USER --with SITE`, \
                  and confirm with `roost dsync sync USER --with SITE --yes`. If the peer has lost \
-                 them, reset it as docs/when-a-site-is-lost.md describes, and it will receive \
+                 them, reset it as docs/recover/when-a-site-is-lost.md describes, and it will receive \
                  everything from this site"
             );
         }

@@ -1,10 +1,10 @@
-//! Lua hooks and user databases, including the examples in `docs/lua.md`.
+//! Lua hooks and user databases, including the examples in `docs/features/lua.md`.
 
 use crate::node::{ADA, GRACE, Node, eventually};
 use crate::user_databases::{deliver, login};
 
 fn example(number: usize) -> &'static str {
-    include_str!("../../../../docs/lua.md")
+    include_str!("../../../../docs/features/lua.md")
         .split("```lua\n")
         .nth(number)
         .unwrap()

@@ -318,7 +318,7 @@ fn the_manuals_backup_of_a_running_site_is_whole() {
     let numbers: Vec<_> = (10..110).collect();
     add(&imap(&node), "Bills", &numbers);
     let before = contents(&imap(&node));
-    let manual = include_str!("../../../../docs/backup-and-restore.md");
+    let manual = include_str!("../../../../docs/recover/backup-and-restore.md");
     let script = manual.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     let script = script
         .replace("roost ", &format!("{ROOST} --socket run/admin "))

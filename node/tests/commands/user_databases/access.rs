@@ -74,7 +74,7 @@ fn a_lock_in_the_directory_stops_app_passwords() {
     assert!(node.log().contains("unchecked_app_passwords"));
     assert!(add(&node, LIN, "tablet").fails(78).contains("unchecked_app_passwords"));
 
-    let manual = include_str!("../../../../docs/logins.md");
+    let manual = include_str!("../../../../docs/features/logins.md");
     let attributes = manual.lines().find(|line| line.starts_with("pass_attrs")).unwrap();
     node.restart_with("pass_attrs = \"mail=user\"", &format!("{UNCHECKED}{attributes}"));
     assert_eq!(login(&node, LIN, add(&node, LIN, "tablet").ok().trim()), "OK");

@@ -128,7 +128,7 @@ pub struct NodeContext {
 pub struct Misconfigured(String);
 
 impl Misconfigured {
-    fn of(error: anyhow::Error) -> Self {
+    pub(crate) fn of(error: anyhow::Error) -> Self {
         Self(format!("{error:#}"))
     }
 }

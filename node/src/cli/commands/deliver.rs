@@ -12,6 +12,7 @@ use session::{Envelope, RecipientRefused};
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
+use crate::deliverer::Deliverer;
 
 /// How much of the message is searched for header fields.
 const HEAD_BYTES: usize = 64 << 10;

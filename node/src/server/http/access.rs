@@ -76,7 +76,7 @@ pub(super) fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'
 }
 
 /// Protects routes other than the API.
-pub(in crate::server) fn guard(routes: Router, tokens: Arc<Tokens>) -> Router {
+pub(crate) fn guard(routes: Router, tokens: Arc<Tokens>) -> Router {
     routes.layer(middleware::from_fn_with_state(tokens, authorize))
 }
 

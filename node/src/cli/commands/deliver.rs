@@ -86,9 +86,9 @@ pub(crate) async fn run(context: &mut Context, args: &DeliverArgs) -> Result<Exi
     });
     services.record_login(&record, "lda");
     let append = Append { mailbox, create: true, messages, delivery, ignores_quota };
-    services.deliver("lda", record, append, envelope).await.map(|()| Exit::Ok).map_err(|reply| {
-        Failure::new(if reply.code >= 500 { Exit::NotPermitted } else { Exit::TryAgain }, reply.text)
-    })
+    Deliverer::new(&services).deliver("lda", record, append, envelope).await.map(|()| Exit::Ok).map_err(
+        |reply| Failure::new(if reply.code >= 500 { Exit::NotPermitted } else { Exit::TryAgain }, reply.text),
+    )
 }
 
 async fn read_head(context: &mut Context) -> Result<Vec<u8>, Failure> {

@@ -45,11 +45,13 @@ impl NfsVolumes {
         if has_no_nfs && statfs(directory)?.filesystem_type() != NFS_SUPER_MAGIC {
             return Ok(false);
         }
+
         let at = device(&statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)?);
         let mut known = self.0.lock();
         if known.iter().any(|(volume, _)| *volume == at) {
             return Ok(true);
         }
+
         let opened = open(directory, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         let is_nfs = fstatfs(&opened)?.filesystem_type() == NFS_SUPER_MAGIC;
         if is_nfs {

@@ -74,6 +74,7 @@ impl DiskFs {
         if kind != statfs::EXT4_SUPER_MAGIC || !syncfs_reports_errors(&release) {
             return Ok(None);
         }
+
         let device = volume.metadata().map_err(failed)?.dev();
         // Without a journal, ext4's `syncfs` writes inodes after flushing the disk cache. An `fsync` of any
         // file flushes the cache again.
@@ -85,6 +86,7 @@ impl DiskFs {
                 rustix::fs::fstatvfs(&volume)?.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY);
             if is_read_only { Err(Errno::EROFS.into()) } else { Ok(()) }
         };
+
         let together = GroupCommit::start(whole, RoundTimeouts::default()).map_err(failed)?;
         let grouped = Some(Arc::new(GroupCommitScope { below: root.to_owned(), device, together }));
         Ok(Some(Self { grouped, ..Self::default() }))

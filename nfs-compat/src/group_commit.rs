@@ -155,9 +155,12 @@ impl Shared {
         state.open += 1;
         state.close_round();
         drop(state);
-        let synced = whole().inspect_err(|error| {
+
+        let synced = whole();
+        if let Err(error) = &synced {
             tracing::warn!(%error, "cannot sync the whole mail volume; from now on files are synced individually");
-        });
+        }
+
         let mut state = self.lock();
         state.has_failed |= synced.is_err();
         state.is_crowded &= synced.is_ok();

@@ -50,6 +50,7 @@ impl DirectoryLock {
         let failed = |operation| {
             move |error| LockError::Failed(Error::new(operation, &directory.join(LOCK_FILE), error))
         };
+
         let file = crate::disk::open_lock_file(&path).map_err(failed("open"))?;
         match file.try_lock_exclusive() {
             Ok(()) => {}
@@ -58,6 +59,7 @@ impl DirectoryLock {
             }
             Err(error) => return Err(failed("lock")(error)),
         }
+
         file.set_len(0).map_err(failed("write"))?;
         file.write_all_at(format!("{}\n", std::process::id()).as_bytes(), 0).map_err(failed("write"))?;
         Ok(Self { file })

@@ -49,6 +49,7 @@ fn stage(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<Path
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes);
     let first = hasher.finish();
+
     for more in 0..TEMPORARY_NAMES_MAX {
         let number = first.wrapping_add(more.into());
         let path = directory.join(format!(".{name}.{number}{SUFFIX}"));
@@ -62,6 +63,7 @@ fn stage(fs: &dyn Fs, directory: &Path, name: &str, bytes: &[u8]) -> Result<Path
             Err(error) => return Err(error),
         }
     }
+
     Err(Error {
         kind: ErrorKind::Exists,
         operation: "publish",

@@ -84,6 +84,7 @@ impl Traffic {
                 numbers?.split_whitespace().map_while(|number| number.parse().ok()).collect();
             Some(Self { connections: *numbers.get(2)?, sent: *numbers.get(5)?, answered: *numbers.get(6)? })
         });
+
         let each = each.collect::<Option<Vec<_>>>().filter(|each| !each.is_empty())?;
         Some(each.into_iter().fold(Self::default(), |all, one| Self {
             connections: all.connections + one.connections,

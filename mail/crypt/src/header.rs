@@ -40,9 +40,11 @@ impl Header {
         let checksum = (1..=CHECKSUM_ROUNDS).fold(Sha256::digest(key.0), |hash, round| {
             Sha256::new().chain_update(hash).chain_update(round.to_be_bytes()).finalize()
         });
+
         let key_type: u8 = if point.is_empty() { 1 } else { 2 };
         let keys = [&[1, key_type][..], &recipient.id(), &field(&point), &field(&wrapped), &field(&checksum)]
             .concat();
+
         let rest = [ALGORITHMS, &ROUNDS.to_be_bytes(), &field(&keys)].concat();
         let length = (MAGIC.len() + VERSION.len() + 4 + rest.len()) as u32;
         Ok([MAGIC, VERSION, &length.to_be_bytes(), &rest].concat())
@@ -57,12 +59,14 @@ impl Header {
         input.expect(ALGORITHMS)?;
         let rounds =
             Some(input.number()?).filter(|rounds| *rounds <= ROUNDS_MAX).ok_or(CryptError::Damaged)?;
+
         let mut input = HeaderInput(input.field()?);
         let mut error = CryptError::Damaged;
         for _ in 0..input.take(1)?[0] {
             let id = KeyId::try_from(&input.take(33)?[1..]).map_err(|_| CryptError::Damaged)?;
             let point = input.field()?;
             let wrapped = input.field()?;
+
             if let Some(private) = keys.iter().find(|key| key.public().has_id(id)) {
                 let material =
                     private.unwrap_secret(point, wrapped, rounds).and_then(|secret| secret.try_into().ok());
@@ -74,6 +78,7 @@ impl Header {
             }
             error = CryptError::NoKey(id);
         }
+
         Err(error)
     }
 }

@@ -70,6 +70,7 @@ impl PublicKey {
             )*};
         }
         try_curves!(p256, p384, p521);
+
         let key =
             RsaPublicKey::from_public_key_der(der).or_else(|_| RsaPublicKey::from_pkcs1_der(der)).ok()?;
         let ids = [Sha256::digest(key.to_public_key_der().ok()?.as_bytes()).into(); 2];
@@ -116,6 +117,7 @@ impl PrivateKey {
             )*};
         }
         try_curves!(p256, p384, p521);
+
         let key = RsaPrivateKey::from_pkcs8_der(der).or_else(|_| RsaPrivateKey::from_pkcs1_der(der)).ok()?;
         let public = PublicKey::from_der(key.to_public_key().to_public_key_der().ok()?.as_bytes())?;
         let unwrap = move |_: &[u8], wrapped: &[u8], _| {

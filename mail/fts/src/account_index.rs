@@ -82,6 +82,7 @@ impl MailboxKeys {
             self.indexed.remove(&(key_of(&message), message.uid));
             self.missing.remove(&message.uid);
         }
+
         self.missing.extend(
             changes
                 .added
@@ -122,10 +123,12 @@ impl AccountIndex {
         if indexed.is_empty() {
             return Ok((query.clone(), view.len() as usize));
         }
+
         let known = mailboxes.remove(&view.id).filter(|known| known.view.uid_validity == view.uid_validity);
         let keys = mailboxes.entry(view.id).or_insert(
             known.map_or_else(|| MailboxKeys::of(view, indexed), |known| known.updated(view, indexed)),
         );
+
         let mut earlier = std::mem::take(lookups);
         let mut count = 0;
         let narrowed = narrow_keys(query, &mut |text, regions| {
@@ -135,6 +138,7 @@ impl AccountIndex {
                 if terms.is_empty() || count > LOOKUPS_MAX {
                     return Ok(None);
                 }
+
                 let mut found = earlier
                     .remove(&terms)
                     .or_else(|| lookups.remove(&terms))
@@ -143,9 +147,11 @@ impl AccountIndex {
                 uids.extend(keys.uids_of(&found));
                 lookups.insert(terms, found);
             }
+
             uids.extend(keys.missing.keys());
             Ok(Some(uids))
         })?;
+
         Ok((narrowed, keys.missing.len()))
     }
 
@@ -161,6 +167,7 @@ impl AccountIndex {
                 }
             }
         }
+
         if stale.len() * STALE_ONE_IN <= live.len() {
             stale.clear();
         }
@@ -177,9 +184,12 @@ impl AccountIndex {
         let stale = std::mem::take(&mut backlog.stale);
         if !stale.is_empty() {
             let mut state = self.state.lock();
-            stale.iter().for_each(|key| _ = state.indexed.remove(key));
+            for key in &stale {
+                state.indexed.remove(key);
+            }
             state.mailboxes.clear();
         }
+
         let mut set = TermSet::default();
         let mut added = Vec::new();
         let mut space = self.documents.batch_terms();
@@ -192,6 +202,7 @@ impl AccountIndex {
                 else {
                     continue;
                 };
+
                 let read =
                     reader.searchable_text(view.id, &message, &mut |region, text| set.push(region, text));
                 let document = Document { key: key_of(&message), terms: set.take() };
@@ -205,6 +216,7 @@ impl AccountIndex {
             None
         });
         self.documents.update(&stale, &mut documents)?;
+
         backlog.indexed += added.len();
         let mut state = self.state.lock();
         state.lookups.clear();

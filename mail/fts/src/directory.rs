@@ -138,12 +138,13 @@ impl HasLen for CheckedFile {
 
 impl FileHandle for CheckedFile {
     fn read_bytes(&self, range: Range<usize>) -> io::Result<OwnedBytes> {
-        let (mut bytes, mut last) = (Vec::with_capacity(range.len()), self.last.lock());
+        let mut bytes = Vec::with_capacity(range.len());
+        let mut last = self.last.lock();
         for block in range.start / DATA_BYTES..range.end.div_ceil(DATA_BYTES) {
-            let data = last
-                .take()
-                .filter(|(known, _)| *known == block)
-                .map_or_else(|| self.read_block(block), |(_, data)| Ok(data))?;
+            let data = match last.take() {
+                Some((known, data)) if known == block => data,
+                Some(_) | None => self.read_block(block)?,
+            };
             let [start, end] =
                 [range.start, range.end].map(|at| at.saturating_sub(block * DATA_BYTES).min(DATA_BYTES));
             bytes.extend_from_slice(data.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?);

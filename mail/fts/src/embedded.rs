@@ -61,7 +61,9 @@ impl Embedded {
     }
 
     fn remove_index(&self, index: &Path) -> nfs_compat::Result<()> {
-        self.files(index).iter().try_for_each(|file| self.fs.unlink(file))?;
+        for file in self.files(index) {
+            self.fs.unlink(&file)?;
+        }
         self.fs.remove_dir(index).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
     }
 
@@ -72,6 +74,7 @@ impl Embedded {
             sizes.extend(self.files(&self.root).into_iter().map(|other| (other.clone(), self.size(&other))));
         }
         sizes.insert(index.into(), self.size(index));
+
         let mut total: u64 = sizes.values().sum();
         let limit = self
             .bytes_max
@@ -81,6 +84,7 @@ impl Embedded {
             others.sort_by_cached_key(|other| {
                 std::cmp::Reverse(self.fs.metadata(&other.join(META)).ok().map(|file| file.modified))
             });
+
             // Evicting a tenth more keeps this scan rare.
             while total > limit - limit / 10
                 && let Some(oldest) = others.pop()
@@ -89,6 +93,7 @@ impl Embedded {
                 total -= sizes.remove(&oldest).unwrap_or(0);
             }
         }
+
         Ok(total < limit)
     }
 }
@@ -97,7 +102,7 @@ impl Engine for Embedded {
     fn open(&self, account: AccountId) -> Result<Box<dyn Documents>, IndexError> {
         let directory = CheckedDirectory { fs: Arc::clone(&self.fs), path: self.path(account) };
         let exists = self.fs.set_modified(&directory.path.join(META), (self.clock)()).is_ok();
-        let searcher = exists.then(|| searcher_of(&Index::open(directory.clone())?)).transpose()?;
+        let searcher = if exists { Some(searcher_of(&Index::open(directory.clone())?)?) } else { None };
         Ok(Box::new(EmbeddedDocuments { engine: self.clone(), directory, searcher: RwLock::new(searcher) }))
     }
 
@@ -125,14 +130,15 @@ fn searcher_of(index: &Index) -> tantivy::Result<Searcher> {
 
 impl Documents for EmbeddedDocuments {
     fn matching(&self, terms: &[u64], expected: usize) -> Result<Vec<u64>, IndexError> {
-        let (searcher, mut found) = (self.searcher.read(), Vec::new());
+        let searcher = self.searcher.read();
         if searcher.as_ref().map_or(0, Searcher::num_docs) < expected as u64 {
             return Err(IndexError::Incomplete);
         }
-        let Some(searcher) = &*searcher else { return Ok(found) };
+        let Some(searcher) = &*searcher else { return Ok(Vec::new()) };
         if !self.directory.fs.exists(&self.directory.path.join(META))? {
             return Err(IndexError::Incomplete);
         }
+
         let has = |term: &u64| -> Box<dyn Query> {
             Box::new(TermQuery::new(Term::from_field_u64(TERMS, *term), IndexRecordOption::Basic))
         };
@@ -142,6 +148,8 @@ impl Documents for EmbeddedDocuments {
             &BooleanQuery::intersection(terms.iter().map(has).collect())
         };
         let weight = query.weight(EnableScoring::disabled_from_searcher(searcher))?;
+
+        let mut found = Vec::new();
         for segment in searcher.segment_readers() {
             let mut documents = Vec::new();
             weight.for_each_no_score(segment, &mut |some| {
@@ -152,6 +160,7 @@ impl Documents for EmbeddedDocuments {
                 found.extend(documents.into_iter().filter_map(|document| keys.first(document)));
             }
         }
+
         Ok(found)
     }
 
@@ -160,15 +169,18 @@ impl Documents for EmbeddedDocuments {
         if self.searcher.read().is_some() && !fs.exists(&path.join(META))? {
             return Err(IndexError::Incomplete);
         }
+
         fs.create_dir_all(path)?;
         let has_space = self.engine.make_space(path)?;
         if !has_space && removed.is_empty() {
             return Err(IndexError::Full);
         }
+
         let mut schema = Schema::builder();
         schema.add_u64_field("key", NumericOptions::default().set_indexed().set_fast());
         schema.add_u64_field("terms", NumericOptions::default().set_indexed());
         let index = Index::open_or_create(self.directory.clone(), schema.build())?;
+
         let options = IndexWriterOptions::builder()
             .memory_budget_per_thread(WRITER_BYTES)
             .num_worker_threads(1)
@@ -178,20 +190,28 @@ impl Documents for EmbeddedDocuments {
         merges.set_del_docs_ratio_before_merge(0.2);
         merges.set_min_layer_size(500);
         writer.set_merge_policy(Box::new(merges));
-        removed.iter().for_each(|key| _ = writer.delete_term(Term::from_field_u64(KEY, *key)));
+
+        for key in removed {
+            writer.delete_term(Term::from_field_u64(KEY, *key));
+        }
         while has_space && let Some(document) = added.next() {
             writer.add_document(document)?;
         }
         writer.commit()?;
         writer.wait_merging_threads()?;
+
         let next = searcher_of(&index)?;
         let live = index.load_metas()?.list_segment_files();
         let mut searcher = self.searcher.write();
         *searcher = Some(next);
+
         let is_unused =
             |file: &&PathBuf| !file.ends_with(META) && !live.iter().any(|name| file.ends_with(name));
-        self.engine.files(path).iter().filter(is_unused).try_for_each(|file| fs.unlink(file))?;
+        for file in self.engine.files(path).iter().filter(is_unused) {
+            fs.unlink(file)?;
+        }
         drop(searcher);
+
         self.engine.make_space(path).map(drop)
     }
 

@@ -37,10 +37,12 @@ impl GramWindow {
             if !letter.is_ascii() && canonical_combining_class(letter) != 0 {
                 continue;
             }
+
             let is_wide = letter >= WIDE_FROM;
             self.len = if is_wide == self.is_wide { self.len.saturating_add(1) } else { 1 };
             self.chars = self.chars << CHAR_BITS | u128::from(letter);
             self.is_wide = is_wide;
+
             let (short, long) = if is_wide { (1, 2) } else { (3, 5) };
             if self.len >= short {
                 emit(self.hash(region, short) >> (64 - TERM_BITS));
@@ -100,7 +102,10 @@ impl TermSet {
 
     /// Returns the terms, and empties the set.
     pub fn take(&mut self) -> Vec<u64> {
-        self.terms.drain(..).inspect(|term| self.seen[*term as usize / 64] = 0).collect()
+        for term in &self.terms {
+            self.seen[*term as usize / 64] = 0;
+        }
+        self.terms.drain(..).collect()
     }
 }
 

@@ -103,14 +103,16 @@ impl Documents for SharedDocuments {
             "post_filter": { "bool": { "filter": has } },
             "sort": "key", "size": PAGE, "stored_fields": "_none_",
         });
+
         let mut found = Vec::new();
         loop {
             let Some(reply) = self.cluster.send("POST", &path, Some(search.to_string()), SEARCH_TIMEOUT)?
             else {
                 return if expected == 0 { Ok(Vec::new()) } else { Err(IndexError::Incomplete) };
             };
-            let total =
-                reply["aggregations"]["all"]["value"].as_u64().filter(|_| reply["timed_out"] == false);
+
+            let is_in_time = reply["timed_out"] == false;
+            let total = if is_in_time { reply["aggregations"]["all"]["value"].as_u64() } else { None };
             let page: Option<Vec<u64>> = reply["hits"]["hits"]
                 .as_array()
                 .into_iter()
@@ -123,6 +125,7 @@ impl Documents for SharedDocuments {
             if total < expected as u64 {
                 return Err(IndexError::Incomplete);
             }
+
             found.extend(&page);
             if page.len() < PAGE {
                 return Ok(found);
@@ -146,6 +149,7 @@ impl Documents for SharedDocuments {
                 )
             })
             .collect();
+
         cluster.ensure_index()?;
         for lines in removals.chain([additions]).filter(|lines: &String| !lines.is_empty()) {
             let path =

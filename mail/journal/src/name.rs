@@ -63,7 +63,7 @@ impl fmt::Display for CheckpointName {
 fn hex(text: &str, digits: usize) -> Option<u64> {
     let lower = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     let fits = text.len() == digits && text.bytes().all(lower);
-    fits.then(|| u64::from_str_radix(text, 16).ok()).flatten()
+    if fits { u64::from_str_radix(text, 16).ok() } else { None }
 }
 
 #[cfg(test)]

@@ -116,6 +116,7 @@ pub fn read_exact(
     if scan.lsn != mark.lsn {
         return Err(ReadError::Mismatch { segment: mark.name() });
     }
+
     let checkpoint = last.header.checkpoint;
     let followed = chain.follow(&last, scan.entries, mark.length).map_err(|broken| broken.error)?;
     Ok(Replay { checkpoint, entries: followed.entries, mark: *mark })
@@ -196,16 +197,19 @@ pub fn read_tail(
             None => Ok(tail),
         };
     };
+
     // A mark exists only for synced bytes. Its hash is checked below.
     if expected.is_none_or(|mark| (mark.name(), mark.length) != (last.name(), last.length())) {
         last.make_durable(fs, directory)?;
         fs.sync_dir(directory)?;
     }
     let scan = last.scan(last.length()).without_unfinished();
+
     // The expected mark may be in a segment that lost only its header. Its records are then reported as
     // following the damage.
     let headless = expected.filter(|mark| tail.orphans.iter().any(|orphan| orphan.name == mark.name()));
-    let chain = Chain { expected: expected.filter(|_| headless.is_none()), ..chain };
+    let chain = if headless.is_some() { Chain { expected: None, ..chain } } else { chain };
+
     chain.refuse_corrupt_end(&last, &scan)?;
     let in_chain = chain.fill_tail(&last, scan, &mut tail)?;
     chain.refuse_lost_headers(&tail.orphans, tail.checkpoint, &tail.entries)?;
@@ -213,6 +217,7 @@ pub fn read_tail(
     if let Some(mark) = headless {
         return Err(ReadError::Stale { segment: mark.name(), have: 0, want: mark.length });
     }
+
     tail.orphans.extend(chain.forks(&in_chain, &names)?);
     tail.orphans.sort_unstable_by_key(|orphan| orphan.name);
     Ok(tail)
@@ -232,6 +237,7 @@ pub fn read_remaining(
     let chain = Chain { fs, directory, account, expected: None };
     let mut names = segment_names(fs, directory)?;
     let mut tail = Tail { newest: names.last().copied(), ..Tail::default() };
+
     // Segments after the witnessed one were never committed.
     names.retain(|name| *name <= witness.name());
     let Some(last) = chain.newest(&names, &mut tail.orphans)? else { return Ok(tail) };
@@ -240,6 +246,7 @@ pub fn read_remaining(
     } else {
         last.scan(last.length()).without_unfinished().without_last()
     };
+
     chain.fill_tail(&last, scan, &mut tail)?;
     Ok(tail)
 }
@@ -360,8 +367,10 @@ impl Chain<'_> {
                 return Err(ReadError::Foreign { segment: last.name(), offset: length, version });
             }
         }
+
         let followed = self.follow(last, scan.entries, length);
         let followed = followed.map_err(|broken| self.diagnose(broken, checkpoint))?;
+
         tail.entries = followed.entries;
         tail.checkpoint = checkpoint;
         tail.mark = Some(Mark {
@@ -387,6 +396,7 @@ impl Chain<'_> {
         let mut names = vec![last.name()];
         let mut met = self.check_expected(last, length);
         let mut header = last.header.clone();
+
         while header.first_lsn > covered.saturating_add(1) {
             let Previous { loaded, pin, entries } = match self.previous(&header) {
                 Ok(previous) => previous,
@@ -397,6 +407,7 @@ impl Chain<'_> {
             met = met.or(self.check_expected(&loaded, pin.length));
             header = loaded.header;
         }
+
         let entries = in_order(parts, covered);
         match (self.expected, met) {
             (_, Some(Err(error))) => Err(BrokenChain { error, pin: None, later: entries }),
@@ -448,6 +459,7 @@ impl Chain<'_> {
                 _,
             ) => return broken.error,
         };
+
         match self.load(pin.name) {
             Ok(SegmentFile::Segment(loaded)) => {
                 let scan = loaded.scan(pin.length);
@@ -563,6 +575,7 @@ impl Chain<'_> {
         let (Some(newest), Some(oldest)) = (in_chain.first(), in_chain.last()) else {
             return Ok(Vec::new());
         };
+
         let mut forks = Vec::new();
         for name in names.iter().filter(|name| (oldest..newest).contains(name) && !in_chain.contains(name)) {
             let records = match self.load(*name)? {

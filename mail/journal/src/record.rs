@@ -84,6 +84,7 @@ pub fn encode(into: &mut Vec<u8>, lsn: u64, synced: u32, record: &Record) -> Res
         }
     })?;
     let length = u32::try_from(FIELDS_BYTES + payload.len()).map_err(|_| EncodeError::TooLong)?;
+
     let start = into.len();
     into.extend_from_slice(&length.to_le_bytes());
     into.extend_from_slice(&[0; 4]);
@@ -91,6 +92,7 @@ pub fn encode(into: &mut Vec<u8>, lsn: u64, synced: u32, record: &Record) -> Res
     into.extend_from_slice(&lsn.to_le_bytes());
     into.extend_from_slice(&synced.to_le_bytes());
     into.extend_from_slice(&payload);
+
     let crc = checksum(length, &into[start + FRAME_BYTES..]);
     into[start + 4..start + FRAME_BYTES].copy_from_slice(&crc.to_le_bytes());
     Ok(())
@@ -114,15 +116,18 @@ pub fn decode(bytes: &[u8], position: usize) -> Result<Option<Framed>, Damage> {
     if rest.is_empty() {
         return Ok(None);
     }
+
     let (length, crc) = frame(rest).ok_or(Damage::Torn(position))?;
     let body_length = usize::try_from(length).unwrap_or(usize::MAX);
     if !plausible(body_length) {
         return Err(Damage::Corrupt(position));
     }
+
     let body = rest.get(FRAME_BYTES..FRAME_BYTES + body_length).ok_or(Damage::Torn(position))?;
     if checksum(length, body) != crc {
         return Err(Damage::Corrupt(position));
     }
+
     let (version, lsn, synced, payload) = fields(body).ok_or(Damage::Corrupt(position))?;
     let more = version & MORE != 0;
     let version = version & !MORE;
@@ -130,6 +135,7 @@ pub fn decode(bytes: &[u8], position: usize) -> Result<Option<Framed>, Damage> {
     if version != VERSION {
         return Err(foreign);
     }
+
     let record = options().deserialize(payload).map_err(|_| foreign)?;
     Ok(Some(Framed { lsn, synced, more, record, length: FRAME_BYTES + body_length }))
 }

@@ -188,6 +188,7 @@ impl LoadedSegment {
             whole: begin,
             before_last: begin,
         };
+
         loop {
             let position = scan.length as usize;
             match record::decode(bytes, position) {

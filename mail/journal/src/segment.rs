@@ -159,6 +159,7 @@ impl Header {
             let whole = *magic == MAGIC && checksum(*version, length, body) == u32::from_le_bytes(*crc);
             whole.then_some((*version, length, body))
         };
+
         let (version, length, body) = parts().ok_or(HeaderDamage::Unreadable)?;
         if version != VERSION {
             return Err(HeaderDamage::Foreign { version });
@@ -288,12 +289,14 @@ impl Writer {
         if lsn > LSN_MAX {
             return Err(WriteError::Full(self.name()));
         }
+
         let before = self.buffer.len();
         record::encode(&mut self.buffer, lsn, self.synced, record)?;
         if self.len() > u64::from(SEGMENT_BYTES_MAX) {
             self.buffer.truncate(before);
             return Err(WriteError::Full(self.name()));
         }
+
         if let Some(last) = self.last.replace(before) {
             record::set_more_flag(&mut self.buffer, last);
         }
@@ -308,15 +311,19 @@ impl Writer {
         if self.dead {
             return Err(WriteError::Dead(self.name()));
         }
-        if let Some(mark) = self.mark.filter(|_| self.buffer.is_empty()) {
+        if self.buffer.is_empty()
+            && let Some(mark) = self.mark
+        {
             return Ok(mark);
         }
+
         // Allocate first, so that a full disk fails before any write and leaves the writer usable.
         if self.len() > self.preallocated {
             let space = self.len().next_multiple_of(PREALLOCATE_BYTES);
             self.file.allocate(space)?;
             self.preallocated = space;
         }
+
         // The flag is cleared only if every step succeeds (L-FS2).
         self.dead = true;
         self.file.write_at(&self.buffer, u64::from(self.synced))?;
@@ -324,11 +331,13 @@ impl Writer {
             None => self.fs.sync_new(&*self.file)?,
             Some(_) => self.file.sync()?,
         }
+
         self.hasher.update(&self.buffer);
         self.synced = u32::try_from(self.len()).map_err(|_| WriteError::Full(self.header.name))?;
         self.buffer.clear();
         self.last = None;
         self.dead = false;
+
         let mark = Mark {
             epoch: self.header.name.epoch,
             segment: self.header.name.segment,

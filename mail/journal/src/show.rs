@@ -44,6 +44,7 @@ impl<'a> JournalListing<'a> {
         let chain = Chain { fs, directory, account, expected: None };
         let mut orphans = Vec::new();
         let mut segments = VecDeque::new();
+
         if let Some(last) = chain.newest(&names, &mut orphans)? {
             segments.push_front((last.name(), last.length()));
             let mut header = last.header;
@@ -55,6 +56,7 @@ impl<'a> JournalListing<'a> {
                 header = loaded.header;
             }
         }
+
         let lines = orphans.into_iter().map(JournalItem::Orphan).collect();
         Ok(Self { fs, directory, account, segments, lines })
     }
@@ -64,8 +66,10 @@ impl<'a> JournalListing<'a> {
             self.lines.push_back(JournalItem::Corrupt { segment: name, offset: 0 });
             return Ok(());
         };
+
         let scan = loaded.scan(limit);
         self.lines.extend(scan.entries.into_iter().map(JournalItem::Record));
+
         let torn = |bytes| JournalItem::Torn(Torn { segment: name, offset: scan.length, bytes });
         match scan.end {
             SegmentEnd::Clean if scan.length < limit => self.lines.push_back(torn(limit - scan.length)),

@@ -124,7 +124,9 @@ impl Eq for Keyword {}
 
 impl Hash for Keyword {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.bytes().for_each(|byte| state.write_u8(byte.to_ascii_lowercase()));
+        for byte in self.0.bytes() {
+            state.write_u8(byte.to_ascii_lowercase());
+        }
     }
 }
 

@@ -136,6 +136,7 @@ impl FileNameFields {
             }
             return room;
         }
+
         let mut number = if mark == SIZE { self.size } else { self.wire_size };
         let mut from = room.len();
         while number > 0 || from == room.len() {

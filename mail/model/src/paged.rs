@@ -77,19 +77,25 @@ impl<const N: usize> MapPage<N> {
         if self.values.capacity() < end + value.len() {
             self.values.reserve_exact(value.len() + end / 8);
         }
+
         self.values.extend_from_slice(value);
         self.values.copy_within(start..end, start + value.len());
         self.values[start..start + value.len()].copy_from_slice(value);
+
         self.keys.insert(at, key);
         self.ends.insert(at, start as u32);
-        self.ends[at..].iter_mut().for_each(|end| *end += value.len() as u32);
+        for end in &mut self.ends[at..] {
+            *end += value.len() as u32;
+        }
     }
 
     fn remove(&mut self, at: usize) {
         let length = self.values.drain(self.start(at)..self.start(at + 1)).len();
         self.keys.remove(at);
         self.ends.remove(at);
-        self.ends[at..].iter_mut().for_each(|end| *end -= length as u32);
+        for end in &mut self.ends[at..] {
+            *end -= length as u32;
+        }
     }
 
     /// Copies a range of rows into a new page without spare capacity.
@@ -107,7 +113,9 @@ impl<const N: usize> Page for MapPage<N> {
     fn write(&self) -> Vec<u8> {
         let mut octets = Vec::with_capacity(self.octets());
         octets.extend_from_slice(self.keys.as_flattened());
-        self.ends.iter().for_each(|end| octets.extend_from_slice(&end.to_le_bytes()));
+        for end in &self.ends {
+            octets.extend_from_slice(&end.to_le_bytes());
+        }
         octets.extend_from_slice(&self.values);
         octets
     }
@@ -166,11 +174,17 @@ impl<const N: usize> PagedMap<N> {
         if self.get(&key).is_some_and(|row| row.value() == value) {
             return;
         }
+
         let last =
             self.pages.range(key..).next().or_else(|| self.pages.last_key_value()).map(|(last, _)| *last);
         let mut page = last.and_then(|last| self.take(last)).unwrap_or_default();
-        let (Ok(at) | Err(at)) = page.keys.binary_search(&key).inspect(|at| page.remove(*at));
+        let found = page.keys.binary_search(&key);
+        let (Ok(at) | Err(at)) = found;
+        if found.is_ok() {
+            page.remove(at);
+        }
         page.insert(at, key, value);
+
         // When appending, split just before the new key, so that insertion in order produces full pages.
         let cut = if at + 1 == page.keys.len() { at } else { page.keys.len() / 2 };
         self.put(page, cut);
@@ -224,20 +238,23 @@ impl<const N: usize> PagedMap<N> {
 
 impl<const N: usize> Pageable for PagedMap<N> {
     fn sweep(&self, sweep: &mut EvictionSweep) {
-        self.pages.values().for_each(|(slot, _)| slot.sweep(sweep));
+        for (slot, _) in self.pages.values() {
+            slot.sweep(sweep);
+        }
     }
 
     fn pages_of(&self, PageRows { last, count }: PageRows<'_>) -> Vec<Vec<u8>> {
         let Some(last) = <[u8; N]>::try_from(last).ok().filter(|last| self.get(last).is_some()) else {
             return Vec::new();
         };
+
         let before = |key: &[u8; N]| self.up_to(predecessor(*key)?);
         let first = std::iter::successors(Some(last), before).take(count).last().unwrap_or(last);
+
         let mut page = MapPage::default();
-        self.from(first)
-            .take(count)
-            .enumerate()
-            .for_each(|(at, row)| page.insert(at, row.key(), row.value()));
+        for (at, row) in self.from(first).take(count).enumerate() {
+            page.insert(at, row.key(), row.value());
+        }
         vec![page.write()]
     }
 }

@@ -42,6 +42,7 @@ impl UserName {
             }
             name = format!("{name}@{}", realm.to_ascii_lowercase());
         }
+
         if name.is_empty() || name.len() > USER_BYTES_MAX {
             return Err(UserNameError::Length);
         }
@@ -51,6 +52,7 @@ impl UserName {
         if name.contains("..") {
             return Err(UserNameError::Dots);
         }
+
         let parts: Vec<&str> = name.split('@').collect();
         if parts.len() > 2 || parts.iter().any(|part| part.is_empty() || part.starts_with('.')) {
             return Err(UserNameError::Part);

@@ -39,6 +39,7 @@ pub fn decode_utf7(bytes: &[u8]) -> Result<String, Utf7Error> {
             after_shift = false;
             continue;
         }
+
         let end = rest.iter().position(|byte| *byte == b'-').ok_or(Utf7Error::Unterminated)?;
         let (shifted, tail) = rest.split_at(end);
         rest = tail.get(1..).unwrap_or_default();
@@ -52,6 +53,7 @@ pub fn decode_utf7(bytes: &[u8]) -> Result<String, Utf7Error> {
             after_shift = true;
         }
     }
+
     Ok(text)
 }
 
@@ -73,6 +75,7 @@ fn decode_shifted(shifted: &[u8], text: &mut String) -> Result<(), Utf7Error> {
     if held >= 6 || bits != 0 {
         return Err(Utf7Error::Padding);
     }
+
     for unit in char::decode_utf16(units) {
         let character = unit.map_err(|_| Utf7Error::Surrogate)?;
         if (' '..='~').contains(&character) {
@@ -93,12 +96,14 @@ pub fn encode_utf7(text: &str) -> String {
             shifted.extend_from_slice(character.encode_utf16(&mut units));
             continue;
         }
+
         flush_shifted(&mut shifted, &mut out);
         out.push(character);
         if character == '&' {
             out.push('-');
         }
     }
+
     flush_shifted(&mut shifted, &mut out);
     out
 }
@@ -107,6 +112,7 @@ fn flush_shifted(shifted: &mut Vec<u16>, out: &mut String) {
     if shifted.is_empty() {
         return;
     }
+
     out.push('&');
     let letter = |value: u32| char::from(ALPHABET.get((value & 63) as usize).copied().unwrap_or(b'A'));
     let mut bits = 0u32;
@@ -120,6 +126,7 @@ fn flush_shifted(shifted: &mut Vec<u16>, out: &mut String) {
         }
         bits &= (1 << held) - 1;
     }
+
     if held > 0 {
         out.push(letter(bits << (6 - held)));
     }

@@ -7,6 +7,7 @@ pub fn matches(pattern: &str, text: &str) -> bool {
     // `reached[n]`: the pattern so far can match the first n characters.
     let mut reached = vec![false; text.len() + 1];
     reached[0] = true;
+
     for item in pattern.chars() {
         let mut next = vec![false; text.len() + 1];
         let mut before = false;
@@ -24,6 +25,7 @@ pub fn matches(pattern: &str, text: &str) -> bool {
         }
         reached = next;
     }
+
     reached.last().copied().unwrap_or(false)
 }
 

@@ -44,14 +44,17 @@ impl BlockCache {
     /// Returns the size of the object, and the block.
     pub(crate) fn get(&self, key: &Key, number: u64) -> Option<(u64, Bytes)> {
         let [new, old] = self.paths(key, number);
-        let promote = |bytes: &Vec<u8>| {
-            if self.reserve(bytes.len()) {
-                drop(self.fs.rename(&old, &new))
+        let bytes = match self.fs.read(&new, u64::MAX) {
+            Ok(bytes) => Bytes::from(bytes),
+            Err(_) => {
+                let bytes = self.fs.read(&old, u64::MAX).ok()?;
+                if self.reserve(bytes.len()) {
+                    let _ = self.fs.rename(&old, &new);
+                }
+                Bytes::from(bytes)
             }
         };
-        let bytes = Bytes::from(
-            self.fs.read(&new, u64::MAX).or_else(|_| self.fs.read(&old, u64::MAX).inspect(promote)).ok()?,
-        );
+
         let checked = bytes
             .split_last_chunk()
             .filter(|(rest, checksum)| crc32fast::hash(rest) == u32::from_le_bytes(**checksum));
@@ -87,6 +90,7 @@ impl BlockCache {
         if needed > self.generation_bytes {
             return false;
         }
+
         self.started.call_once(|| {
             let new = self.directory.join("new");
             if self.fs.exists(&new).unwrap_or(false) {
@@ -95,6 +99,7 @@ impl BlockCache {
                 drop(self.fs.create_dir_all(&new))
             }
         });
+
         let fits = self.used.fetch_add(needed, Ordering::Relaxed) + needed <= self.generation_bytes;
         if !fits {
             self.in_background(rotate);
@@ -132,7 +137,10 @@ fn measure(fs: &dyn Fs, directory: &Path) -> Result<u64> {
 fn rotate(fs: &dyn Fs, directory: &Path) -> Result<u64> {
     let [new, old] = ["new", "old"].map(|generation| directory.join(generation));
     // A file that cannot be removed makes the rename fail.
-    fs.read_dir(&old).unwrap_or_default().iter().for_each(|entry| drop(fs.unlink(&old.join(&entry.name))));
+    for entry in fs.read_dir(&old).unwrap_or_default() {
+        let _ = fs.unlink(&old.join(&entry.name));
+    }
+
     fs.create_dir_all(&new)?;
     fs.rename(&new, &old)?;
     fs.create_dir(&new).map(|()| 0)

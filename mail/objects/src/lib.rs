@@ -71,6 +71,7 @@ impl SiteBucket {
 
         let (running, stopped) = oneshot::channel();
         std::thread::Builder::new().name("objects".to_owned()).spawn(move || runtime.block_on(stopped))?;
+
         Ok(Arc::new(Self {
             store: Arc::new(client.store()?),
             client,
@@ -111,11 +112,13 @@ impl SiteBucket {
     {
         let site = Arc::clone(self);
         let path = self.path(key);
-        let probe =
-            self.is_failing.load(Ordering::Relaxed).then(|| Arc::clone(&self.probes).try_acquire_owned());
-        let probe = probe
-            .transpose()
-            .map_err(|_| unavailable(operation, &path, "the object storage does not answer"))?;
+        let probe = if self.is_failing.load(Ordering::Relaxed) {
+            let permit = Arc::clone(&self.probes).try_acquire_owned();
+            Some(permit.map_err(|_| unavailable(operation, &path, "the object storage does not answer"))?)
+        } else {
+            None
+        };
+
         let task = self.runtime.spawn(async move {
             let result = match tokio::time::timeout(limit, request).await {
                 Ok(Ok(value)) => Ok(value),
@@ -126,11 +129,13 @@ impl SiteBucket {
                 Ok(Err(error)) => Err(unavailable(operation, &path, &error.to_string())),
                 Err(_) => Err(unavailable(operation, &path, "the object storage did not answer in time")),
             };
+
             site.is_failing
                 .store(result.as_ref().is_err_and(|error| !error.is_not_found()), Ordering::Relaxed);
             drop(probe);
             result
         });
+
         Ok(move || {
             futures::executor::block_on(task).unwrap_or_else(|error| {
                 Err(unavailable(operation, Path::new("an object"), &error.to_string()))
@@ -175,10 +180,9 @@ impl Bucket for AccountBucket {
         Ok(Box::new(move || {
             wait()?;
             // New mail is the most likely to be read.
-            bytes
-                .chunks(BLOCK_BYTES)
-                .zip(0..)
-                .for_each(|(block, number)| site.cache.put(&key, number, bytes.len() as u64, block));
+            for (block, number) in bytes.chunks(BLOCK_BYTES).zip(0..) {
+                site.cache.put(&key, number, bytes.len() as u64, block);
+            }
             Ok(())
         }))
     }
@@ -199,6 +203,7 @@ impl Bucket for AccountBucket {
             if page.is_empty() {
                 return Ok(all);
             }
+
             all.extend(
                 page.iter().filter_map(|object| Some((object.location.filename()?.to_owned(), object.size))),
             );
@@ -207,10 +212,16 @@ impl Bucket for AccountBucket {
     }
 
     fn delete(&self, names: &[String]) -> Result<()> {
-        names.chunks(PAGE_KEYS).try_for_each(|names| {
+        for names in names.chunks(PAGE_KEYS) {
             let keys: Vec<Key> = names.iter().map(|name| self.key(name)).collect();
-            keys.iter().for_each(|key| self.site.cache.remove(key));
-            self.site.start("delete in", &self.key(""), TIMEOUT * 3, self.site.client.clone().delete(keys))?()
-        })
+            for key in &keys {
+                self.site.cache.remove(key);
+            }
+
+            let request = self.site.client.clone().delete(keys);
+            let wait = self.site.start("delete in", &self.key(""), TIMEOUT * 3, request)?;
+            wait()?;
+        }
+        Ok(())
     }
 }

@@ -33,14 +33,19 @@ pub(crate) fn open(site: Arc<SiteBucket>, key: Key, use_cache: bool) -> Result<B
     let mut reader = ObjectReader { site, key, use_cache, download: None };
     let (size, first) = reader.block(0)?;
     let state = Mutex::new((reader, 0, first));
+
     Ok(Box::new(ReadOnlyFile::new(&path, size, move |buffer, offset| {
         if offset >= size {
             return Ok(0);
         }
-        let ((reader, number, block), wanted) = (&mut *state.lock(), offset / BLOCK_BYTES as u64);
+
+        let (reader, number, block) = &mut *state.lock();
+        let wanted = offset / BLOCK_BYTES as u64;
         if *number != wanted {
-            (*block, *number) = (reader.block(wanted)?.1, wanted);
+            *block = reader.block(wanted)?.1;
+            *number = wanted;
         }
+
         let rest = block.get((offset % BLOCK_BYTES as u64) as usize..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
@@ -58,6 +63,7 @@ impl ObjectReader {
         {
             return Ok(cached);
         }
+
         let store = Arc::clone(&self.site.store);
         let key = self.key.clone();
         let start = number * BLOCK_BYTES as u64;
@@ -68,15 +74,9 @@ impl ObjectReader {
             {
                 return Ok(download);
             }
-            let response = store
-                .get_opts(
-                    &key,
-                    GetOptions {
-                        range: (start > 0).then_some(GetRange::Offset(start)),
-                        ..GetOptions::default()
-                    },
-                )
-                .await?;
+
+            let range = (start > 0).then_some(GetRange::Offset(start));
+            let response = store.get_opts(&key, GetOptions { range, ..GetOptions::default() }).await?;
             Download {
                 object_size: response.meta.size,
                 stream: response.into_stream(),
@@ -86,12 +86,14 @@ impl ObjectReader {
             .fill()
             .await
         };
+
         let mut download = self.site.start("read", &self.key, TIMEOUT, request)?()?;
         let size = download.object_size;
         let length = size.saturating_sub(start).min(BLOCK_BYTES as u64) as usize;
         if download.received.len() < length {
             return Err(unavailable("read", &self.site.path(&self.key), "the response ended early"));
         }
+
         let block = download.received.split_to(length).freeze();
         if self.use_cache {
             self.site.cache.put(&self.key, number, size, &block);

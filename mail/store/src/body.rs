@@ -108,6 +108,7 @@ impl Body {
             if let Some(stored) = &self.stored {
                 break stored;
             }
+
             let more = read.len().max(HEADER_BYTES).min(limit - read.len());
             let more = self.read_stored(read.len() as u64, more)?;
             let is_all = more.is_empty();
@@ -120,6 +121,7 @@ impl Body {
                 break &read;
             }
         };
+
         let header = &stored[..header_len(stored)];
         let mut wire = if self.is_wire { header.to_vec() } else { wire::convert(header) };
         wire.truncate(limit);
@@ -154,6 +156,7 @@ impl Body {
         if offset < self.converted.wire {
             self.converted = ConversionState::default();
         }
+
         let mut octets = Vec::new();
         loop {
             let ready = &self.converted.ready;
@@ -163,6 +166,7 @@ impl Body {
                 let take = (length - octets.len()).min(ready.len() - skip);
                 octets.extend_from_slice(&ready[skip..skip + take]);
             }
+
             // Each stored byte produces at least one wire byte.
             let lacking = skip.saturating_sub(ready.len()).saturating_add(length - octets.len());
             if octets.len() == length || !self.convert_more(lacking.clamp(CHUNK_MIN, CHUNK))? {

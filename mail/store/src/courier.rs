@@ -68,17 +68,20 @@ fn merge_pop3(uidlist: &mut Uidlist, text: &str) {
         uidlist.uid_validity = validity.filter(|validity| *validity != 0);
         uidlist.uid_next = last.map(|last| last.saturating_add(1));
     }
+
     for line in &mut uidlist.lines {
         if let Some((order, uidl)) = uidls.remove(&*line.base) {
             line.pop3_order = order;
             line.pop3_uidl = Some(uidl.into());
         }
     }
+
     let mut unseen: Vec<_> = uidls.into_iter().collect();
     unseen.sort_unstable_by_key(|(base, (order, _))| (order.unwrap_or(u32::MAX), *base));
     let last = uidlist.lines.last().map_or(0, |line| line.uid);
     let is_numbered = !uidlist.lines.is_empty();
     let mut next = if is_numbered { last.saturating_add(1).max(uidlist.uid_next.unwrap_or(1)) } else { 1 };
+
     for (base, (order, uidl)) in unseen {
         let uid = order.filter(|order| !is_numbered && *order >= next).unwrap_or(next);
         next = uid.saturating_add(1);
@@ -121,15 +124,16 @@ fn parse_uids(text: &str, called: &str) -> Uidlist {
     };
     let number =
         |text: Option<&str>| text.and_then(|text| text.parse::<u32>().ok()).filter(|number| *number != 0);
+
     let mut lines = text.lines().enumerate();
     let header: Vec<&str> = lines.next().map_or_else(Vec::new, |(_, line)| line.split(' ').collect());
-    (list.uid_validity, list.uid_next) = match header[..] {
-        ["1", validity, next, ..] => (number(Some(validity)), number(Some(next))),
-        _ => {
-            damage(0, "header is not understood");
-            (None, None)
-        }
-    };
+    if let ["1", validity, next, ..] = header[..] {
+        list.uid_validity = number(Some(validity));
+        list.uid_next = number(Some(next));
+    } else {
+        damage(0, "header is not understood");
+    }
+
     let mut last = 0;
     for (at, line) in lines {
         let Some((uid, name)) = line.split_once(' ').and_then(|(uid, name)| Some((number(Some(uid))?, name)))
@@ -142,6 +146,7 @@ fn parse_uids(text: &str, called: &str) -> Uidlist {
             damage(at, "invalid UID");
             continue;
         }
+
         last = uid;
         list.lines.push(UidlistLine { uid, base: name.into(), ..UidlistLine::default() });
     }
@@ -160,6 +165,7 @@ fn parse_pop3_line(line: &str) -> Option<(&str, (Option<u32>, String))> {
     let name = fields.next()?;
     let _size = fields.next()?;
     let numbers = fields.next()?;
+
     let base = name.split_once(':').map_or(name, |(base, _)| base);
     let mut numbers = numbers.split(':').map(|number| number.parse::<u32>().ok());
     let uid = numbers.next()??;
@@ -191,6 +197,7 @@ fn keywords(fs: &dyn Fs, directory: &Path) -> Result<HashMap<Arc<str>, Vec<Keywo
         Err(error) if error.is_not_found() => return Ok(known),
         entries => entries?,
     };
+
     let mut latest: HashMap<&str, (u64, &str)> = HashMap::new();
     for file in entries.iter().filter_map(|entry| entry.name.to_str()).filter(|name| *name != ALL) {
         let timed = file.strip_prefix('.').and_then(|rest| rest.split_once('.'));
@@ -199,6 +206,7 @@ fn keywords(fs: &dyn Fs, directory: &Path) -> Result<HashMap<Arc<str>, Vec<Keywo
         let found = latest.entry(base).or_insert((time, file));
         *found = (*found).max((time, file));
     }
+
     for (base, (_, file)) in latest {
         if let Some(set) = text(fs, &directory.join(file), SET_BYTES_MAX)? {
             known.insert(base.into(), sorted(set.lines().filter_map(Keyword::new)));

@@ -42,6 +42,7 @@ impl ConfiguredLocation {
             found => found?,
         };
         let Some(found) = found else { return Ok(None) };
+
         // An mdbox without mailboxes or a map is Roost's own.
         if found.kind == StoreKind::Mdbox
             && !fs.exists(&self.root.join("mailboxes"))?
@@ -49,7 +50,8 @@ impl ConfiguredLocation {
         {
             return Ok(None);
         }
-        let layout = self.layout.filter(|_| found.kind == self.kind).unwrap_or(found.layout);
+
+        let layout = if found.kind == self.kind { self.layout.unwrap_or(found.layout) } else { found.layout };
         let alternative = self.alternative.clone().or(found.alternative);
         Ok(Some(Location { layout, alternative, ..found }))
     }
@@ -73,6 +75,7 @@ impl ConfiguredLocation {
         let Some(wanted) = wanted.filter(|wanted| before.configured_store() != Some(wanted)) else {
             return Ok(before);
         };
+
         fs.create_dir_all(&before.roost_dir())?;
         publish(fs, &before.roost_dir(), LOCATION, text(home, &wanted).as_bytes())?;
         Home::recognise(fs, home)
@@ -83,7 +86,9 @@ impl ConfiguredLocation {
         let is_maildir = self.kind == StoreKind::Maildir
             && self.layout.is_none_or(|layout| layout == Layout::MaildirPlusPlus);
         if is_maildir && self.find(fs)?.is_none() {
-            ["tmp", "new", "cur"].iter().try_for_each(|name| fs.create_dir_all(&self.root.join(name)))?;
+            for name in ["tmp", "new", "cur"] {
+                fs.create_dir_all(&self.root.join(name))?;
+            }
         }
         Ok(())
     }
@@ -110,6 +115,7 @@ pub fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Res
         Err(error) if error.is_exists() => fs.revalidate(&file)?,
         published => drop(published?),
     }
+
     let is_ours = fs.read(&file, NOTE_BYTES_MAX)? == text.as_bytes();
     if !is_ours {
         let store = root.display();

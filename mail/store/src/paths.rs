@@ -77,6 +77,7 @@ impl Home {
                 configured,
             });
         }
+
         let inner = home.join("Maildir");
         let is_inside = fs.exists(&inner)?;
         let itself = !is_inside && fs.exists(&home.join("cur"))?;

@@ -103,7 +103,9 @@ impl Spooled {
     pub fn link(&self, to: &Path, modified: Option<SystemTime>) -> Result<bool> {
         let mut held = self.ensure_file()?;
         self.fs.link(&self.path, to)?;
-        modified.map_or(Ok(()), |modified| self.fs.set_modified(to, modified))?;
+        if let Some(modified) = modified {
+            self.fs.set_modified(to, modified)?;
+        }
         self.sync(&mut held, |file| self.fs.sync_linked(file, to))
     }
 
@@ -142,10 +144,12 @@ impl Spooled {
                 .copied()
                 .collect());
         }
+
         let length = self.stored_size()?;
         if length == self.size {
             return self.read_stored(offset, bytes_max);
         }
+
         let mut decoded = self.decoded.lock();
         if let Some(body) = &*decoded {
             return body.read_stored(offset, bytes_max);
@@ -196,10 +200,12 @@ impl Spooled {
             SpoolState::Octets(_) | SpoolState::Stable => Vec::new(),
             SpoolState::Lost(kind) => return Err(self.write_error(*kind)),
         };
+
         let file = self.fs.open(&self.path)?;
         let Some(from) = unsynced.first().map(|first| first.offset) else {
             return read_at(&*file, offset, left);
         };
+
         let mut octets = read_at(&*file, from, unsynced.iter().map(|piece| piece.length).sum())?;
         let is_as_written = |piece: &WrittenChunk| {
             let found = octets.get((piece.offset - from) as usize..(piece.end() - from) as usize);
@@ -208,6 +214,7 @@ impl Spooled {
         if !unsynced.iter().all(is_as_written) {
             return Err(self.write_error(ErrorKind::Failed));
         }
+
         octets.drain(..(offset - from) as usize);
         octets.truncate(left);
         Ok(octets)
@@ -237,7 +244,10 @@ impl Spooled {
                 let written = create(&*self.fs, &self.path).and_then(|file| {
                     WrittenChunk::write(&*file, octets, 0).map(|all| SpoolState::Written(file, vec![all]))
                 });
-                *held = written.inspect_err(|error| *held = SpoolState::Lost(error.kind))?;
+                if let Err(error) = &written {
+                    *held = SpoolState::Lost(error.kind);
+                }
+                *held = written?;
             }
             SpoolState::Written(..) | SpoolState::Stable => {}
             SpoolState::Lost(kind) => return Err(self.write_error(*kind)),
@@ -413,16 +423,15 @@ impl Spool {
         let mut path = self.directory.clone();
         path.set_file_name(node.to_string());
         path.push(name);
-        let fs = Arc::clone(&self.fs);
-        let held = Mutex::new(SpoolState::Stable);
+
         Spooled {
-            fs,
+            fs: Arc::clone(&self.fs),
             removal: None,
             encoding: self.encoding.clone(),
             stored_size: OnceLock::new(),
             decoded: Mutex::default(),
             path,
-            held,
+            held: Mutex::new(SpoolState::Stable),
             size,
             wire_size,
             content,
@@ -514,6 +523,7 @@ impl Incoming {
             self.waiting =
                 self.encode_waiting(is_last).map_err(|error| Error::new("encode", &self.path, error))?;
         }
+
         let file = match &self.file {
             Some(file) => file,
             None => self.file.insert(create(&*self.fs, &self.path)?),
@@ -532,24 +542,24 @@ impl Incoming {
         if self.is_on_volume() {
             self.flush(true)?;
         }
+
         let stored_size = self.written.last().map_or_else(OnceLock::new, |last| last.end().into());
         let held = match self.file.take() {
             Some(file) => SpoolState::Written(file, std::mem::take(&mut self.written)),
             None => SpoolState::Octets(Arc::new(std::mem::take(&mut self.waiting))),
         };
+
         let (size, wire_size, content) = std::mem::take(&mut self.measure).finish();
         let own = self.after_prefix.take().map(|measure| measure.finish());
         let (prefix_size, received) = own.map_or((0, content), |(own, _, id)| (size - own, id));
-        let fs = Arc::clone(&self.fs);
-        let path = std::mem::take(&mut self.path);
-        let removal = self.removal.clone();
+
         Ok(Spooled {
-            fs,
-            removal: Some(removal),
+            fs: Arc::clone(&self.fs),
+            removal: Some(self.removal.clone()),
             encoding: self.encoding.clone(),
             stored_size,
             decoded: Mutex::default(),
-            path,
+            path: std::mem::take(&mut self.path),
             held: Mutex::new(held),
             size,
             wire_size,

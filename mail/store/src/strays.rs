@@ -48,6 +48,7 @@ impl StraySearch {
                 Err(error) => strays.push(Stray { path: directory, why: error.source.to_string() }),
             }
         }
+
         strays.sort_by(|one, other| one.path.cmp(&other.path));
         strays
     }

@@ -36,6 +36,7 @@ pub(super) fn run(fs: &dyn Fs, directory: &Path, count: &dyn Fn() -> Option<u64>
         }
         unasked += u64::from(count() == Some(before));
     }
+
     if unasked > TRIES / 2 {
         let what = "the server hands out write delegations: when a node that holds one dies, the next owner waits up to \
                     the server's lease (commonly 90 s) to open the file";

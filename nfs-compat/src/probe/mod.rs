@@ -143,17 +143,22 @@ pub fn examine(fs: &dyn Fs, options: &ProbeOptions<'_>) -> Report {
             return report;
         }
     };
+
     report.mount = table("/proc/self/mountinfo").and_then(|table| Mount::containing(&table, &root));
     if let Some(mount) = &report.mount {
         let mut findings = check_mount(mount);
         findings.extend(table("/etc/fstab").and_then(|fstab| unmounted(&fstab, mount, &root)));
         findings.extend(without_journal(mount));
-        findings.into_iter().for_each(|finding| report.add(finding));
+        for finding in findings {
+            report.add(finding);
+        }
     }
+
     // Do not test an unmounted mount point: the tests could leave files that a later mount would hide.
     if report.refused().any(|finding| matches!(finding.code, "unmounted" | "ro")) {
         return report;
     }
+
     let options = ProbeOptions { root: &root, ..*options };
     check_operations(fs, &options, &mut report);
     report
@@ -176,18 +181,19 @@ pub fn check_operations(fs: &dyn Fs, options: &ProbeOptions<'_>, report: &mut Re
         Ok(scratch) => scratch,
         Err(error) => return report.add(Finding::write_failed(&error)),
     };
+
     operations::run(fs, &scratch.directory, options.now, report);
     if options.thorough && !report.findings.iter().any(|finding| finding.is_transient) {
         racing::run(fs, &scratch.directory, report);
-        let (point, nfs) = report
-            .mount
-            .as_ref()
-            .map_or((PathBuf::new(), false), |mount| (mount.point.clone(), mount.is_nfs()));
-        if nfs {
+        if let Some(mount) = &report.mount
+            && mount.is_nfs()
+        {
+            let point = mount.point.clone();
             let count = || delegation::opens(&table("/proc/self/mountstats")?, &point);
             delegation::run(fs, &scratch.directory, &count, report);
         }
     }
+
     scratch.clear(options.thorough);
 }
 

@@ -34,10 +34,12 @@ impl Mount {
         let mut ours = ours.split(' ').skip(4);
         let point = ours.next()?;
         let options = ours.next()?;
+
         let mut filesystem = filesystem.split(' ');
         let kind = filesystem.next()?;
         let source = filesystem.next()?;
         let all = options.split(',').chain(filesystem.next().unwrap_or_default().split(','));
+
         Some(Self {
             point: unescaped(point),
             kind: kind.to_owned(),

@@ -215,6 +215,7 @@ pub fn unmounted(fstab: &str, mount: &Mount, path: &Path) -> Option<Finding> {
             && *point != mount.point
     });
     let (source, point) = missing.next()?;
+
     let what = format!(
         "/etc/fstab has {source} at {}, and it is not mounted: mail would go to the {} below, and be hidden by the \
          next mount",

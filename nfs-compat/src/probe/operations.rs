@@ -121,6 +121,7 @@ impl Trial<'_> {
         let one = self.write("one", b"one")?;
         let other = self.write("other", b"other")?;
         let [from, second, to] = ["one", "other", "linked"].map(|name| self.directory.join(name));
+
         match self.fs.link(&from, &to) {
             Ok(()) => {}
             Err(error) if error.is_unwritable() => return Err(error),
@@ -132,6 +133,7 @@ impl Trial<'_> {
         if self.inode("linked")? != Some(one) || self.fs.metadata(&from)?.links != 2 {
             self.refuse("link", "a hard link is a copy, or the link count is wrong");
         }
+
         let taken = self.fs.link(&second, &to);
         let kept = self.inode("linked")? == Some(one) && one != other;
         match taken {
@@ -148,6 +150,7 @@ impl Trial<'_> {
         self.write("to", b"old")?;
         let [from, to] = ["from", "to"].map(|name| self.directory.join(name));
         self.fs.rename(&from, &to)?;
+
         // Check the new name first, because a delayed one may have appeared by the second call.
         let new_name = self.inode("to")?;
         let old_name = self.inode("from")?;
@@ -159,6 +162,7 @@ impl Trial<'_> {
             };
             self.refuse("rename", what);
         }
+
         if self.fs.read(&to, 64)? != b"new" {
             self.refuse("rename", "after a rename over a file, the target has the wrong contents");
         }
@@ -173,6 +177,7 @@ impl Trial<'_> {
         if self.inode("removed")?.is_some() {
             self.refuse("unlink", "a file is still visible after it was removed");
         }
+
         let mut bytes = [0; 7];
         let read = file.read_at(&mut bytes, 0);
         if !matches!(read, Ok(count) if count > 0 && bytes.starts_with(&b"read me"[..count])) {
@@ -193,6 +198,7 @@ impl Trial<'_> {
                 Ok(one) => self.write(other, b"other").map(|other| (one, other)),
                 Err(error) => Err(error),
             };
+
             match made {
                 Ok((one_inode, other_inode)) => {
                     let listed = self.fs.read_dir(self.directory)?;
@@ -221,6 +227,7 @@ impl Trial<'_> {
         self.write("synced", b"")?;
         let path = self.directory.join("synced");
         let file = self.fs.open_write(&path)?;
+
         let mut sync = Duration::MAX;
         let mut question = Duration::MAX;
         let mut ahead_ms = None;
@@ -233,17 +240,20 @@ impl Trial<'_> {
             let ended = (self.now)();
             sync = sync.min(ended.duration_since(started).unwrap_or_default());
             question = question.min(self.round_trip(&*file)?);
+
             let modified = self.fs.metadata(&path)?.modified;
             // The server sets the time between the write and the end of the sync, with a resolution of a few
             // milliseconds.
             ahead_ms = Some(milliseconds_between(started, ended, modified));
         }
         self.fs.sync_dir(self.directory)?;
+
         self.report.measured.sync = Some(sync);
         self.report.measured.clock_ahead_ms = ahead_ms;
         if self.report.mount.as_ref().is_some_and(Mount::is_nfs) {
             self.check_sync_time(sync, question);
         }
+
         if let Some(ahead) = ahead_ms.filter(|ahead| ahead.abs() > CLOCK_OFFSET_MAX_MS) {
             let side = if ahead > 0 { "ahead of" } else { "behind" };
             let by = ahead.unsigned_abs() as f64 / 1000.0;
@@ -283,6 +293,7 @@ impl Trial<'_> {
             sync.as_micros(),
             question.as_micros()
         );
+
         if sync < question / 2 {
             self.warn("async", format!("{took}: syncs do not reach the server"), change);
         } else if sync < question * 2 + DISK_SYNC_MIN {
@@ -313,6 +324,7 @@ impl Trial<'_> {
     fn space(&mut self) -> Result<()> {
         let space = self.fs.space(self.directory)?;
         self.report.measured.space = Some(space);
+
         let percent = space.available_bytes.saturating_mul(100) / space.total_bytes.max(1);
         if percent < FREE_PERCENT_LOW {
             let what = if percent < FREE_PERCENT_MIN {

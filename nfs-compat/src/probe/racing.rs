@@ -32,20 +32,31 @@ pub(super) fn run(fs: &dyn Fs, directory: &Path, report: &mut Report) {
 /// Runs the rounds of `write` on a thread, and repeats `read` until they finish. `read` runs at least once.
 fn race(write: impl Fn() -> Result<()> + Send + Sync, mut read: impl FnMut() -> Result<()>) -> Result<()> {
     let done = AtomicBool::new(false);
+    let write_all = || -> Result<()> {
+        for _ in 0..ROUNDS {
+            write()?;
+        }
+        Ok(())
+    };
+
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            let written = (0..ROUNDS).try_for_each(|_| write());
+            let written = write_all();
             done.store(true, Ordering::Release);
             written
         });
+
         let mut outcome = Ok(());
         loop {
             let is_last = done.load(Ordering::Acquire);
-            outcome = outcome.and_then(|()| read());
+            if outcome.is_ok() {
+                outcome = read();
+            }
             if is_last {
                 break;
             }
         }
+
         // If the writer panicked, it has already printed its message.
         writer.join().unwrap_or(Ok(())).and(outcome)
     })
@@ -54,11 +65,13 @@ fn race(write: impl Fn() -> Result<()> + Send + Sync, mut read: impl FnMut() -> 
 fn check_replace(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<()> {
     let path = directory.join("replaced");
     publish(fs, directory, "replaced", &[b'a'; 512])?;
+
     let toggle = AtomicBool::new(false);
     let write = || {
         let byte = if toggle.fetch_xor(true, Ordering::AcqRel) { b'a' } else { b'b' };
         publish(fs, directory, "replaced", &[byte; 512])
     };
+
     let mut missing = false;
     let mut mixed = false;
     let read = || {
@@ -74,6 +87,7 @@ fn check_replace(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<(
         Ok(())
     };
     race(write, read)?;
+
     for (seen, what) in [
         (missing, "while a file is replaced by a rename, its name is missing for a moment"),
         (mixed, "while a file is replaced by a rename, its name shows a mixture of both files"),
@@ -94,11 +108,13 @@ fn check_listing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<(
     }
     let names = [listed.join("moving:2,"), listed.join("moving:2,S")];
     drop(fs.create(&names[0])?);
+
     let at = AtomicBool::new(false);
     let write = || {
         let (from, to) = if at.fetch_xor(true, Ordering::AcqRel) { (1, 0) } else { (0, 1) };
         fs.rename(&names[from], &names[to])
     };
+
     let mut lists = 0_u64;
     let mut short = 0_u64;
     let mut odd = 0_u64;
@@ -112,6 +128,7 @@ fn check_listing(fs: &dyn Fs, directory: &Path, report: &mut Report) -> Result<(
         Ok(())
     };
     race(write, read)?;
+
     if short > 0 {
         let what = format!(
             "{short} of {lists} listings omitted unchanged files while another file was being renamed"

@@ -116,15 +116,18 @@ impl TwoNodeProbe {
             fs.create_dir_all(&self.base)?;
             fs.create_dir(&mine)
         })?;
+
         let held = fs.create(&mine.join("held"))?;
         held.write_at(b"held", 0)?;
         held.sync()?;
         let stamped = held.metadata()?.modified;
         self.ahead_ms = cases::milliseconds(stamped) - cases::milliseconds(now);
         self.held = Some(held);
+
         for case in StalenessCase::ALL {
             cases::prepare(fs, &mine, case)?;
         }
+
         // A node that is giving up at this moment removes these directories while they are empty.
         retry_not_found(|| {
             fs.create_dir_all(&self.base.join("contested"))?;
@@ -141,6 +144,7 @@ impl TwoNodeProbe {
             report.add(Finding::new(Severity::Warn, "together", what, change));
             return Ok(ProbeStep::Done(self.results()));
         }
+
         let phase = self.phase;
         match self.phase {
             Phase::Here => self.find_peer(fs, report)?,
@@ -197,12 +201,14 @@ impl TwoNodeProbe {
             self.changed_ms =
                 self.read_peer_mark(fs, Phase::Changed)?.lines().filter_map(cases::parse).collect();
         }
+
         let Some(other) = &self.other else { return Ok(()) };
         let theirs = self.base.join(other);
         let told = !self.changed_ms.is_empty();
         for seen in &mut self.watched {
             seen.poll(fs, &theirs, now, told);
         }
+
         let is_over = now.duration_since(self.since).unwrap_or_default() >= WATCH_TIMEOUT;
         if told && (is_over || self.watched.iter().all(|seen| seen.at.is_some())) {
             self.enter_phase(fs, Phase::Watched, "")?;
@@ -214,6 +220,7 @@ impl TwoNodeProbe {
         if !self.peer_reached(fs, Phase::Watched)? {
             return Ok(());
         }
+
         let mine = self.base.join(&self.me).join("held");
         for number in 0..CONTESTED {
             let contested = |kind: &str| self.base.join("contested").join(format!("{kind}.{number}"));
@@ -228,6 +235,7 @@ impl TwoNodeProbe {
                 Err(error) => return Err(error),
             }
         }
+
         self.open_peer_file(fs, now, report)?;
         let text = |won: &[usize]| won.iter().map(usize::to_string).collect::<Vec<_>>().join(" ");
         let won = format!("linked {}\ncreated {}\n", text(&self.won.linked), text(&self.won.created));
@@ -240,6 +248,7 @@ impl TwoNodeProbe {
         let file = fs.open_write(&self.base.join(other).join("held"))?;
         file.write_at(b"!", 4)?;
         file.sync()?;
+
         let stamped = cases::milliseconds(file.metadata()?.modified) - self.ahead_ms;
         let took = Duration::from_millis(u64::try_from(stamped - cases::milliseconds(now)).unwrap_or(0));
         if took > OPEN_MAX {
@@ -259,6 +268,7 @@ impl TwoNodeProbe {
         if !self.peer_reached(fs, Phase::Raced)? {
             return Ok(());
         }
+
         let received = self.read_peer_mark(fs, Phase::Raced)?;
         let numbers = |kind: &str| -> Vec<usize> {
             let line = received.lines().find_map(|line| line.strip_prefix(kind));
@@ -266,6 +276,7 @@ impl TwoNodeProbe {
         };
         let both =
             |mine: &[usize], theirs: &[usize]| mine.iter().filter(|number| theirs.contains(number)).count();
+
         let linked = both(&self.won.linked, &numbers("linked"));
         if linked > 0 {
             let what = format!(
@@ -275,6 +286,7 @@ impl TwoNodeProbe {
             let change = "use NFS 4.2 from a POSIX-compliant server";
             report.add(Finding::new(Severity::Refuse, "link", what, change));
         }
+
         let created = both(&self.won.created, &numbers("created"));
         if created > 0 {
             let what =
@@ -283,6 +295,7 @@ impl TwoNodeProbe {
              `vers=4.2` for other programs";
             report.add(Finding::new(Severity::Note, "create", what, change));
         }
+
         self.phase = Phase::Bye;
         // This must be the last call, because the peer may remove everything as soon as it sees the marker.
         fs.create(&self.mark(Phase::Bye, &self.me)).map(drop)
@@ -296,6 +309,7 @@ impl TwoNodeProbe {
             self.abandon(fs)?;
             return Ok(ProbeStep::Done(Vec::new()));
         };
+
         if self.me > other {
             if !self.peer_reached(fs, Phase::Bye)? {
                 return Ok(ProbeStep::RetryAfter(POLL_INTERVAL));
@@ -303,6 +317,7 @@ impl TwoNodeProbe {
             remove_all(fs, &self.base)?;
             self.remove_ancestors(fs, &self.base);
         }
+
         report.findings.extend(self.delays().filter_map(|(case, late)| cases::evaluate(case, late)));
         report.findings.sort_by_key(|finding| finding.severity);
         Ok(ProbeStep::Done(self.results()))

@@ -19,6 +19,7 @@ impl World {
     pub(super) fn crash(&mut self, seed: u64) {
         let mut rng = StdRng::seed_from_u64(seed);
         self.crash_names(&mut rng);
+
         for inode in self.inodes.values_mut() {
             match &mut inode.node {
                 Node::File(file) => crash_file(file, &mut rng),
@@ -30,6 +31,7 @@ impl World {
             inode.modified_durable = inode.modified;
             inode.change += 1;
         }
+
         self.drop_unreachable();
         self.boot += 1;
         self.faults.stop_after(None);
@@ -68,6 +70,7 @@ impl World {
                 }
             }
         }
+
         self.inodes.retain(|number, inode| {
             inode.links = links.get(number).copied().unwrap_or(0);
             inode.links > 0
@@ -110,6 +113,7 @@ fn mix_sectors(file: &mut FileBytes, rng: &mut StdRng) {
     let synced = file.durable.len();
     let length = rng.random_range(synced..=file.live.len().max(synced));
     file.durable.resize(length, 0);
+
     let sectors: BTreeSet<usize> = file
         .unsynced
         .iter()

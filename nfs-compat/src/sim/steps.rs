@@ -104,6 +104,7 @@ pub fn at_every_step<S, T>(
         sim.world().rng = StdRng::seed_from_u64(0);
         (sim, subject)
     };
+
     let (sim, mut subject) = prepare();
     let (sender, receiver) = mpsc::channel();
     // This predicate only records the calls. It fails none of them.
@@ -112,6 +113,7 @@ pub fn at_every_step<S, T>(
     sim.clear_faults();
     drop(subject);
     let calls: Vec<Operation> = receiver.try_iter().collect();
+
     for mishap in [StepFault::Kill, StepFault::PowerCut, StepFault::NoSpace, StepFault::Failure] {
         // Also inject the fault after the last call.
         let steps = (0..).zip(calls.iter().copied().map(Some).chain([None]));

@@ -277,6 +277,7 @@ impl World {
         if self.inode_at(&at)?.is_some() {
             return Err(Errno::EEXIST);
         }
+
         let inode = self.next_inode;
         self.next_inode += 1;
         let now = self.now;
@@ -284,6 +285,7 @@ impl World {
             inode,
             Inode { node, rights, links: 1, change: 0, modified: now, modified_durable: now, changed: now },
         );
+
         self.names_mut(at.0)?.live.insert(at.1.clone(), inode);
         self.touch(at.0)?;
         self.unsynced_names.push(NameChange::Add { at, inode });
@@ -319,6 +321,7 @@ impl World {
         if replaced == Some(inode) {
             return Ok(());
         }
+
         let is_directory = matches!(self.inode(inode)?.node, Node::Directory(_));
         if is_directory && self.is_ancestor(inode, to_slot.0) {
             return Err(Errno::EINVAL);
@@ -333,6 +336,7 @@ impl World {
             }
             self.drop_link(replaced)?;
         }
+
         self.names_mut(from_slot.0)?.live.remove(&from_slot.1);
         if self.has(ServerQuirk::RenamesInTwoSteps) {
             self.names_mut(to_slot.0)?.live.remove(&to_slot.1);
@@ -340,6 +344,7 @@ impl World {
         } else {
             self.names_mut(to_slot.0)?.live.insert(to_slot.1.clone(), inode);
         }
+
         self.touch(from_slot.0)?;
         self.touch(to_slot.0)?;
         if self.has(ServerQuirk::ListsWhileNamesChange) {
@@ -446,6 +451,7 @@ impl World {
                 held.saturating_add(usize::try_from(free).unwrap_or(usize::MAX))
             }
         };
+
         let fits = end.min(space);
         if let Some(bytes) = fits.checked_sub(start).and_then(|count| bytes.get(..count)) {
             self.put(inode, bytes, start)?;
@@ -501,6 +507,7 @@ impl World {
         if self.has(ServerQuirk::SyncsNothing) {
             return Ok(());
         }
+
         self.now += self.sync_duration;
         let file = self.file_mut(inode)?;
         file.durable.truncate(file.live.len());
@@ -510,6 +517,7 @@ impl World {
             }
             file.durable[written.range.clone()].copy_from_slice(&file.live[written.range]);
         }
+
         let inode = self.inode_mut(inode)?;
         inode.modified_durable = inode.modified;
         Ok(())
@@ -518,7 +526,9 @@ impl World {
     /// Records a failed sync. The next crash decides which of the affected writes survive.
     pub(super) fn fail_sync(&mut self, inode: InodeNumber) {
         if let Ok(file) = self.file_mut(inode) {
-            file.unsynced.iter_mut().for_each(|written| written.sync_failed = true);
+            for written in &mut file.unsynced {
+                written.sync_failed = true;
+            }
         }
     }
 
@@ -528,6 +538,7 @@ impl World {
         if self.has(ServerQuirk::SyncsNothing) {
             return Ok(());
         }
+
         let mut wanted: Vec<Slot> = Vec::new();
         let mut covered = vec![false; self.unsynced_names.len()];
         for (change, covered) in self.unsynced_names.iter().zip(&mut covered).rev() {
@@ -536,6 +547,7 @@ impl World {
                 wanted.extend(change.slots().cloned());
             }
         }
+
         let changes = std::mem::take(&mut self.unsynced_names);
         for (change, covered) in changes.into_iter().zip(covered) {
             if covered {

@@ -185,7 +185,10 @@ impl std::ops::BitOr for Rights {
 
 impl fmt::Display for Rights {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.iter().try_for_each(|right| write!(f, "{}", right.letter()))
+        for right in self.iter() {
+            write!(f, "{}", right.letter())?;
+        }
+        Ok(())
     }
 }
 

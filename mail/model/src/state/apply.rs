@@ -26,13 +26,16 @@ impl AccountState {
         if !self.facts.seen.advance(record.dot, digest) {
             return Applied::Gap;
         }
+
         self.facts.clock.observe(record.stamp);
         self.facts.newest = self.facts.newest.max(record.stamp);
+
         let mut effects = Effects::default();
         self.join(record, OpOrigin { dot: record.dot, stamp: record.stamp }, &mut effects);
         let found: Vec<_> = self.index.recovered_with_dot(record.dot).collect();
         self.drop_recovered_tags(found, &mut effects);
         self.facts.deliveries.prune(self.facts.newest);
+
         effects.entries.sort();
         effects.entries.dedup();
         effects.mailboxes.sort();
@@ -54,10 +57,12 @@ impl AccountState {
                 self.report_late(*mailbox, tags, *exposed_next, effects)
             }
             Op::Horizon { mailbox, uid_validity, horizon, lineage } => {
-                let uid_validity = *uid_validity;
-                let lineage = *lineage;
-                let horizon = *horizon;
-                let horizon = Horizon { uid_validity, lineage, horizon, dot: by.dot };
+                let horizon = Horizon {
+                    uid_validity: *uid_validity,
+                    lineage: *lineage,
+                    horizon: *horizon,
+                    dot: by.dot,
+                };
                 self.mailbox_changed(*mailbox, effects).join_horizon(horizon);
             }
             Op::MailboxCreate(claim) => self.claim(ClaimKind::Create, claim, by, effects),
@@ -132,9 +137,13 @@ impl AccountState {
         effects: &mut Effects,
     ) {
         let mut header = append.header.clone();
-        header.delivery = header.delivery.filter(|_| is_delivery);
-        header.base =
-            record.kept.as_ref().map_or(header.base, |location| std::sync::Arc::clone(&location.base));
+        if !is_delivery {
+            header.delivery = None;
+        }
+        if let Some(location) = &record.kept {
+            header.base = std::sync::Arc::clone(&location.base);
+        }
+
         self.touch(append.entry, effects);
         let entry =
             self.facts.entries.get_or_insert_with(append.entry, || Entry::new(&header, by.stamp, by.dot));
@@ -143,14 +152,21 @@ impl AccountState {
         for flag in &append.flags {
             entry.join_flag(self.facts.keywords.intern(flag), true, by.stamp);
         }
+
         let key_after = entry.header().delivery;
-        self.index.remove_key(key_before.filter(|_| key_before != key_after), append.entry);
+        if key_before != key_after {
+            self.index.remove_key(key_before, append.entry);
+        }
         self.index.add_key(key_after, append.entry);
+
         // An entry recovered after a journal loss may be dropped later, so it must not suppress a retried
         // delivery.
-        if let Some(key) = header.delivery.filter(|_| by.stamp != Stamp::ZERO) {
+        if by.stamp != Stamp::ZERO
+            && let Some(key) = header.delivery
+        {
             self.facts.deliveries.add(key, header.content, by.stamp, append.entry);
         }
+
         self.place_in(append.entry, append.mailbox, append.uid, by);
         if by.stamp == Stamp::ZERO {
             self.index.add_recovered(append.entry);
@@ -167,6 +183,7 @@ impl AccountState {
             if !self.index.take_recovered(id) {
                 continue;
             }
+
             self.touch(id, effects);
             let found: Vec<_> = self.tags(id).iter().filter(|tag| tag.is_recovered()).copied().collect();
             for tag in found {
@@ -211,6 +228,7 @@ impl AccountState {
     ) {
         let mut changes: Vec<_> = set.iter().map(|flag| (self.facts.keywords.intern(flag), true)).collect();
         changes.extend(clear.iter().map(|flag| (self.facts.keywords.intern(flag), false)));
+
         for id in entries {
             let Some(entry) = self.facts.entries.get_mut(*id) else { continue };
             let mut counts = false;
@@ -251,6 +269,7 @@ impl AccountState {
             // The reporting site has exposed no UID, so nothing can be late.
             return;
         }
+
         for (id, dot) in tags {
             if self.tags(*id).iter().any(|tag| tag.dot == *dot) {
                 let least = self.facts.late.entry((*id, *dot)).or_default();
@@ -264,7 +283,9 @@ impl AccountState {
     /// R-U0).
     fn place_in(&mut self, id: EntryId, mailbox: MailboxId, uid: Option<QualifiedUid>, by: OpOrigin) {
         let known = self.facts.mailboxes.entry(mailbox).or_default();
-        uid.into_iter().for_each(|uid| known.note_uid(uid));
+        if let Some(uid) = uid {
+            known.note_uid(uid);
+        }
         if let Some(entry) = self.facts.entries.get_mut(id) {
             entry.add_tag(EntryTag { dot: by.dot, mailbox, stamp: by.stamp, uid });
             self.index.add_tag(mailbox, id);
@@ -331,6 +352,7 @@ impl AccountState {
         mailbox.join_delete(observed, context, by.dot);
         let is_void = mailbox.is_void(by.dot, context);
         self.facts.left.entry(gone.clone()).or_default().insert(id);
+
         let hidden = self.touch_hidden(id, &before, effects);
         self.count_removed(by, hidden);
         if is_void {

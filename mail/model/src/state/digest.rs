@@ -57,7 +57,12 @@ impl CanonicalHasher {
         let mut sorted = dots.to_vec();
         sorted.sort();
         sorted.dedup();
-        sorted.iter().fold(self.count(sorted.len()), |canon, dot| canon.dot(*dot))
+
+        self.count(sorted.len());
+        for dot in sorted {
+            self.dot(dot);
+        }
+        self
     }
 
     pub(super) fn version(&mut self, version: &VersionVector) -> &mut Self {
@@ -108,26 +113,33 @@ impl AccountState {
         for (id, entry) in facts.entries.iter() {
             self.digest_entry(id, &entry, &mut canon);
         }
+
         // Ends the entries, each of which begins with a 1.
         canon.number(0).count(facts.mailboxes.len());
         for (id, mailbox) in &facts.mailboxes {
             canon.bytes(id.as_bytes());
             mailbox.digest_into(&mut canon);
         }
+
         canon.count(facts.left.len());
         for (path, left) in &facts.left {
             canon.path(path).count(left.len());
-            left.iter().for_each(|mailbox| _ = canon.bytes(mailbox.as_bytes()));
+            for mailbox in left {
+                canon.bytes(mailbox.as_bytes());
+            }
         }
+
         canon.count(usize::from(facts.home.is_some()));
         if let Some(home) = facts.home {
             canon.number(home.epoch).number(u64::from(home.site.slot()));
             canon.number(home.lineage.0).number(u64::from(home.lineage.1.slot()));
         }
+
         canon.count(facts.subscriptions.len());
         for (name, on) in &facts.subscriptions {
             canon.text(name).number(on.stamp().get()).number(u64::from(*on.get()));
         }
+
         canon.metadata(&facts.metadata);
         facts.scripts.digest_into(&mut canon);
         facts.deliveries.digest_into(&mut canon);
@@ -159,6 +171,7 @@ impl AccountState {
             canon.number(u64::from(validity)).number(u64::from(uid));
             canon.number(u64::from(self.facts.late.get(&(id, tag.dot)).copied().unwrap_or(0)));
         }
+
         let mut flags: Vec<_> = entry.flags().iter().map(|flag| (self.flag_name(flag.id), flag)).collect();
         flags.sort_by(|(a, _), (b, _)| a.cmp(b));
         canon.count(flags.len());

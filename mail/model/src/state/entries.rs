@@ -80,7 +80,9 @@ impl Entries {
     pub(super) fn retain(&mut self, is_kept: impl Fn(&EntryId) -> bool) {
         self.touched = DirtyEntries(None);
         let gone: Vec<_> = self.all.ids().filter(|id| !is_kept(id)).collect();
-        gone.into_iter().for_each(|id| _ = self.all.remove(id));
+        for id in gone {
+            self.all.remove(id);
+        }
     }
 }
 
@@ -94,8 +96,12 @@ impl StateLayer {
     /// in `changed`. `newer` must contain every changed entry that still exists.
     pub fn overlay(mut self, mut newer: Self, changed: &BTreeSet<EntryId>) -> Self {
         let all = &mut self.0.entries.all;
-        changed.iter().for_each(|entry| _ = all.remove(*entry));
-        newer.0.entries.iter().for_each(|(id, entry)| all.insert(id, entry.into_owned()));
+        for entry in changed {
+            all.remove(*entry);
+        }
+        for (id, entry) in newer.0.entries.iter() {
+            all.insert(id, entry.into_owned());
+        }
         newer.0.entries = self.0.entries;
         newer
     }
@@ -122,8 +128,11 @@ impl AccountState {
     pub fn layer(&mut self, entries: &BTreeSet<EntryId>) -> StateLayer {
         let all = std::mem::take(&mut self.facts.entries);
         let mut layer = self.facts.clone();
-        let some = entries.iter().filter_map(|id| Some((*id, all.get(*id)?)));
-        some.for_each(|(id, entry)| layer.entries.all.insert(id, entry.into_owned()));
+        for id in entries {
+            if let Some(entry) = all.get(*id) {
+                layer.entries.all.insert(*id, entry.into_owned());
+            }
+        }
         self.facts.entries = all;
         StateLayer(layer)
     }
@@ -166,7 +175,9 @@ impl AccountState {
 impl Serialize for Entries {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(self.len()))?;
-        self.iter().try_for_each(|(id, entry)| map.serialize_entry(&id, &entry))?;
+        for (id, entry) in self.iter() {
+            map.serialize_entry(&id, &entry)?;
+        }
         map.end()
     }
 }

@@ -175,7 +175,10 @@ impl Entry {
     /// not seen the previous write.
     pub(super) fn join_flag(&mut self, id: FlagId, on: bool, stamp: Stamp) -> bool {
         match self.flags.iter_mut().find(|flag| flag.id == id) {
-            Some(flag) if (stamp, on) > (flag.stamp, flag.on) => (flag.stamp, flag.on) = (stamp, on),
+            Some(flag) if (stamp, on) > (flag.stamp, flag.on) => {
+                flag.stamp = stamp;
+                flag.on = on;
+            }
             Some(_) => return false,
             None => {
                 self.flags.reserve_exact(1);

@@ -55,6 +55,7 @@ impl AccountState {
         };
         let mut tags: Vec<_> = known.tags().iter().map(tag).collect();
         tags.sort_by_key(|tag| (tag.hidden, std::cmp::Reverse((tag.stamp, tag.dot))));
+
         let removed = self.facts.removed.iter().filter(|(_, removed)| removed.entry == entry);
         let flag = |register: &super::entry::FlagRegister| {
             let flag = match register.id.system() {
@@ -63,6 +64,7 @@ impl AccountState {
             };
             Some((flag, register.on, register.stamp))
         };
+
         Some(EntryExplanation {
             header: known.header().clone(),
             created: known.creation(),

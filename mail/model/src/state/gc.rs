@@ -35,12 +35,14 @@ impl AccountState {
         if touched.is_empty() {
             return Vec::new();
         }
+
         let pending: BTreeSet<_> = self.facts.removed.values().map(|removed| removed.entry).collect();
         // Keep an entry that was recovered after a journal loss and whose creating operation is unknown.
         // Without the entry, its file would look like that of a message never seen before.
         let seen = &self.facts.seen;
         let is_known = |id: &EntryId| id.is_imported() || seen.covers(id.creation());
         touched.retain(|id| is_known(id) && !pending.contains(id) && self.is_removed(*id));
+
         for id in &touched {
             if let Some(entry) = self.facts.entries.remove(*id) {
                 self.index.remove_key(entry.header().delivery, *id);
@@ -63,7 +65,10 @@ impl AccountState {
                 hidden.extend(self.tags(entry).iter().filter(gone).map(|tag| (entry, tag.dot, *id)));
             }
         }
-        hidden.iter().for_each(|(entry, dot, mailbox)| self.drop_tag(*entry, *dot, *mailbox));
+
+        for (entry, dot, mailbox) in &hidden {
+            self.drop_tag(*entry, *dot, *mailbox);
+        }
         hidden.into_iter().map(|(entry, _, _)| entry).collect()
     }
 

@@ -49,15 +49,20 @@ impl EntryIndex {
         let mut index = Self::default();
         let mut keys = Vec::new();
         for (id, (tags, delivery)) in entries.prefixes() {
-            tags.iter().for_each(|tag| index.add_tag(tag.mailbox, id));
+            for tag in tags.iter() {
+                index.add_tag(tag.mailbox, id);
+            }
             keys.extend(delivery.map(|key| (key.short(), id)));
             if tags.iter().any(EntryTag::is_recovered) {
                 index.add_recovered(id);
             }
         }
+
         keys.sort_unstable();
         for same in keys.chunk_by(|(one, _), (other, _)| one == other) {
-            same.iter().for_each(|(key, id)| index.keyed.insert(pair(*key, *id), &[]));
+            for (key, id) in same {
+                index.keyed.insert(pair(*key, *id), &[]);
+            }
             index.duplicated.extend(same.get(1).map(|(key, _)| key));
         }
         index

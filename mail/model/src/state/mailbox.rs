@@ -266,22 +266,26 @@ impl Mailbox {
                 self.tags.push(tag.clone());
             }
         }
+
         for (dot, context) in &theirs.deletes {
             self.deletes.entry(*dot).or_default().join(context);
         }
         self.name = self.name.take().max(theirs.name.clone());
+
         self.uid_validity = self.uid_validity.max(theirs.uid_validity);
         for (uid_validity, uid) in &theirs.greatest_uid {
             let greatest = self.greatest_uid.entry(*uid_validity).or_default();
             *greatest = (*greatest).max(*uid);
         }
         self.note_exposed(theirs.exposed_next);
+
         for horizon in theirs.horizons.iter().filter(|horizon| sight.takes(horizon.dot)) {
             if !self.horizons.contains(horizon) {
                 self.horizons.push(*horizon);
             }
         }
         self.drop_superseded_horizons();
+
         Lww::merge(&mut self.special_use, theirs.special_use.as_ref());
         registers::merge_keys(&mut self.metadata, &theirs.metadata);
         self.acl.merge(&theirs.acl, sight);
@@ -306,20 +310,24 @@ impl Mailbox {
         for tag in tags {
             canon.dot(tag.dot).number(tag.kind as u64).dots(&tag.seen_deletes);
         }
+
         canon.count(self.deletes.len());
         for (dot, context) in &self.deletes {
             canon.dot(*dot).version(context);
         }
+
         canon.count(usize::from(self.name.is_some()));
         if let Some(name) = &self.name {
             canon.number(u64::from(name.moved)).number(name.stamp.get()).path(&name.path);
         }
+
         canon.number(u64::from(self.uid_validity.map_or(0, UidValidity::get)));
         canon.count(self.greatest_uid.len());
         for (uid_validity, uid) in &self.greatest_uid {
             canon.number(u64::from(uid_validity.get())).number(u64::from(*uid));
         }
         canon.number(u64::from(self.exposed_next));
+
         let mut horizons = self.horizons.clone();
         horizons.sort();
         canon.count(horizons.len());
@@ -327,6 +335,7 @@ impl Mailbox {
             canon.number(u64::from(horizon.uid_validity.get())).number(u64::from(horizon.horizon));
             canon.number(horizon.lineage.0).number(u64::from(horizon.lineage.1.slot())).dot(horizon.dot);
         }
+
         canon.count(usize::from(self.special_use.is_some()));
         if let Some(purpose) = &self.special_use {
             canon.number(purpose.stamp().get()).text(purpose.get().map_or("", SpecialUse::as_str));

@@ -88,6 +88,7 @@ impl AccountState {
         if !theirs.applies_to(&seen) {
             return Err(StateMergeError::Behind);
         }
+
         let unseen_there = theirs.version().forked_from(&seen);
         let unseen_here = seen.forked_from(theirs.version());
         let sight = MergeVersions {
@@ -98,10 +99,12 @@ impl AccountState {
             knows_theirs: seen.covers_all(theirs.version()),
             knows_ours: theirs.version().covers_all(before),
         };
+
         let mut changed = self.merge_mailboxes(&theirs.state, sight);
         self.merge_entries(theirs, sight, base, &mut changed.entries);
         self.merge_registers(theirs, sight);
         self.index = EntryIndex::of(&self.facts.entries);
+
         let mut effects = Effects { account: true, ..Effects::default() };
         self.drop_recovered_tags(self.index.all_recovered(), &mut effects);
         Ok(self.effects_of(changed, effects))
@@ -114,6 +117,7 @@ impl AccountState {
         let knows_theirs = self.facts.seen.covers_all(&theirs.facts.seen);
         let have_seen =
             |dot: Dot| !knows_theirs && theirs.facts.seen.covers(dot) && !forked.contains(&dot.rid());
+
         let is_gone = |id: &EntryId| {
             let here = self.tags(*id);
             let is_seen = |tag: &EntryTag| {
@@ -123,9 +127,11 @@ impl AccountState {
             theirs.tags(*id).is_empty() && here.iter().all(is_seen) && self.place(*id, &here).is_some()
         };
         let entries = self.facts.entries.ids().filter(|id| parts.covers(id.as_bytes()) && is_gone(id));
+
         let counted = theirs.facts.removed_total.iter().map(|(replica, total)| {
             total.saturating_sub(self.facts.removed_total.get(replica).copied().unwrap_or(0))
         });
+
         let is_forgotten = |id: &MailboxId, ours: &Mailbox| {
             // Deletions are never garbage-collected, so the peer would have a record of a real one.
             let other = theirs.facts.mailboxes.get(id);
@@ -134,6 +140,7 @@ impl AccountState {
             parts.covers(id.as_bytes()) && ours.is_live() && !is_known && seen
         };
         let mailboxes = self.facts.mailboxes.iter().filter(|(id, ours)| is_forgotten(id, ours));
+
         InferredRemovals {
             entries: entries.collect(),
             // Saturate, because corrupt counters could overflow.
@@ -178,6 +185,7 @@ impl AccountState {
                 changed.insert(id);
             }
         }
+
         // A tag that the peer has seen and does not hold was removed. That includes the tags of entries that
         // it has garbage-collected.
         let mut gone = Vec::new();
@@ -188,6 +196,7 @@ impl AccountState {
             let removed = here.iter().filter(|tag| !is_there(tag) && !sight.keeps(tag.dot));
             gone.extend(removed.map(|tag| (id, *tag)));
         }
+
         for (id, tag) in gone {
             self.drop_tag(id, tag.dot, tag.mailbox);
             // The peer knows the removing operation until the removal is stable. After that, any dot that the
@@ -197,6 +206,7 @@ impl AccountState {
             self.facts.removed.insert(tag.dot, RemovedTag { entry: id, mailbox: tag.mailbox, by });
             changed.insert(id);
         }
+
         for (dot, removed) in &theirs.facts.removed {
             if self.facts.entries.contains(removed.entry) {
                 self.facts.removed.entry(*dot).or_insert(*removed);
@@ -211,6 +221,7 @@ impl AccountState {
         let (created, creation) = other.creation();
         ours.join_header(other.header(), created, creation);
         let mut changed = ours.creation() != before;
+
         for tag in other.tags() {
             match (ours.tags().iter().find(|known| known.dot == tag.dot), tag.uid) {
                 (None, _) if sight.takes(tag.dot) => {
@@ -238,12 +249,14 @@ impl AccountState {
                 }
                 (Some(_), _) => {}
             }
+
             if let Some(least) = theirs.facts.late.get(&(id, tag.dot)) {
                 let known = self.facts.late.entry((id, tag.dot)).or_default();
                 changed |= *known < *least;
                 *known = (*known).max(*least);
             }
         }
+
         for flag in other.flags() {
             let named = match flag.id.system() {
                 Some(system) => Some(Flag::System(system)),
@@ -267,12 +280,14 @@ impl AccountState {
             let known = ours.removed_total.entry(*replica).or_default();
             *known = (*known).max(*total);
         }
+
         ours.home = ours.home.max(theirs.home);
         registers::merge_keys(&mut ours.subscriptions, &theirs.subscriptions);
         registers::merge_keys(&mut ours.metadata, &theirs.metadata);
         if parts.covers(&Register::Scripts.id()) {
             ours.scripts.merge(&theirs.scripts, sight);
         }
+
         ours.deliveries.merge(&theirs.deliveries);
         ours.clock.observe(theirs.newest);
         ours.newest = ours.newest.max(theirs.newest);
@@ -282,10 +297,14 @@ impl AccountState {
 
     fn effects_of(&self, changed: MergeChanges, mut effects: Effects) -> Effects {
         effects.mailboxes.extend(changed.mailboxes);
-        changed.entries.into_iter().for_each(|entry| self.touch(entry, &mut effects));
+        for entry in changed.entries {
+            self.touch(entry, &mut effects);
+        }
+
         // A mailbox that exists only because it contains entries may have lost its last one.
         let unclaimed = self.facts.mailboxes.iter().filter(|(_, mailbox)| !mailbox.is_live());
         effects.mailboxes.extend(unclaimed.map(|(id, _)| *id));
+
         effects.entries.sort();
         effects.entries.dedup();
         effects.mailboxes.sort();

@@ -261,6 +261,7 @@ impl AccountState {
         if !self.index.has_duplicates(key) {
             return None;
         }
+
         let mailbox = self.place(entry, this.tags())?.mailbox;
         // Entries recovered after a journal loss sort last: clients know the other entry, and a recovered one
         // may turn out never to have been committed.

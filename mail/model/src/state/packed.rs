@@ -31,12 +31,16 @@ pub(super) fn pack(id: EntryId, entry: &Entry, name: &mut Vec<u8>, into: &mut Ve
     let header = entry.header();
     let own = Some(header.message.as_bytes()).filter(|own| *own != id.as_bytes());
     let uidl = header.uidl.as_deref();
+
     out.array(&[header.delivery.map_or(0, |_| HAS_DELIVERY)
         | own.map_or(0, |_| HAS_OWN_MESSAGE)
         | uidl.map_or(0, |_| HAS_UIDL)]);
-    header.delivery.iter().for_each(|key| out.array(&key.0.to_le_bytes()));
+    if let Some(key) = header.delivery {
+        out.array(&key.0.to_le_bytes());
+    }
     out.number(created.0);
     pack_dot(&mut out, creation, id.creation());
+
     out.number(entry.tags().len() as u64);
     for tag in entry.tags() {
         out.array(tag.mailbox.as_bytes());
@@ -45,18 +49,28 @@ pub(super) fn pack(id: EntryId, entry: &Entry, name: &mut Vec<u8>, into: &mut Ve
         pack_dot(&mut out, tag.dot, creation);
         out.number(tag.stamp.0 ^ created.0);
     }
+
     out.number(entry.flags().len() as u64);
     for flag in entry.flags() {
         out.number(u64::from(flag.id.0) << 1 | u64::from(flag.on));
         out.number(flag.stamp.0 ^ created.0);
     }
+
     let EntryHeader { content, size, wire_size, internal_date, save_date, .. } = *header;
-    own.iter().for_each(|own| out.array(*own));
-    uidl.iter().for_each(|uidl| out.prefixed(uidl.as_bytes()));
+    if let Some(own) = own {
+        out.array(own);
+    }
+    if let Some(uidl) = uidl {
+        out.prefixed(uidl.as_bytes());
+    }
+
     out.array(content.as_bytes());
     out.number(size);
     out.number(wire_size ^ size);
-    [internal_date, save_date].iter().for_each(|date| out.number(date.cast_unsigned() ^ seconds(created)));
+    for date in [internal_date, save_date] {
+        out.number(date.cast_unsigned() ^ seconds(created));
+    }
+
     FileNameFields { entry: id, size, wire_size }.abridge(&header.base, name);
     out.array(name);
 }
@@ -69,14 +83,17 @@ pub(super) fn unpack(id: EntryId, packed: &[u8]) -> Entry {
         let stamp = Stamp(from.number() ^ created.0);
         FlagRegister { id: FlagId((flag >> 1) as u32), on: flag & 1 == 1, stamp }
     }));
+
     let message =
         MessageId::from_bytes(if has & HAS_OWN_MESSAGE == 0 { *id.as_bytes() } else { from.array() });
     let uidl = (has & HAS_UIDL != 0).then(|| from.text());
     let content = ContentId::from_bytes(from.array());
     let size = from.number();
     let wire_size = from.number() ^ size;
-    let [internal_date, save_date] = [(); 2].map(|()| (from.number() ^ seconds(created)).cast_signed());
+    let internal_date = (from.number() ^ seconds(created)).cast_signed();
+    let save_date = (from.number() ^ seconds(created)).cast_signed();
     let base = FileNameFields { entry: id, size, wire_size }.expand(&[from.0]);
+
     let header =
         EntryHeader { message, content, size, wire_size, internal_date, save_date, base, delivery, uidl };
     Entry::from_parts(header, (created, creation), tags, flags)

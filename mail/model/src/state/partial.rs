@@ -209,6 +209,7 @@ impl AccountState {
         for (dot, one) in &facts.removed {
             removed.entry(one.entry).or_default().push(*dot);
         }
+
         let mut items = Vec::with_capacity(facts.entries.len());
         items.extend(facts.entries.iter().map(|(id, entry)| {
             let removed = removed.get(&id).map_or(&[][..], Vec::as_slice);
@@ -218,13 +219,19 @@ impl AccountState {
             };
             StateItem { id: *id.as_bytes(), digest: digest(write) }
         }));
+
         items.extend(facts.mailboxes.iter().map(|(id, mailbox)| StateItem {
             id: *id.as_bytes(),
             digest: digest(|canon| mailbox.digest_into(canon)),
         }));
         items.extend(facts.left.iter().map(|(path, left)| {
-            Register::Left(path).item(|canon| left.iter().for_each(|id| _ = canon.bytes(id.as_bytes())))
+            Register::Left(path).item(|canon| {
+                for id in left {
+                    canon.bytes(id.as_bytes());
+                }
+            })
         }));
+
         items.extend(facts.subscriptions.iter().map(|(name, on)| {
             let write =
                 |canon: &mut CanonicalHasher| _ = canon.number(on.stamp().get()).number(u64::from(*on.get()));
@@ -236,6 +243,7 @@ impl AccountState {
             };
             Register::Metadata(key).item(write)
         }));
+
         items.extend(facts.deliveries.iter().map(|delivery| Register::Delivery(delivery).item(|_| {})));
         items.push(Register::Scripts.item(|canon| facts.scripts.digest_into(canon)));
         items

@@ -92,6 +92,7 @@ impl Acl {
             let is_there = |dot: &Dot| others.is_some_and(|others| others.contains_key(dot));
             values.retain(|dot, _| is_there(dot) || sight.keeps(*dot));
         }
+
         for (identifier, values) in &theirs.0 {
             let ours = self.0.entry(identifier.clone()).or_default();
             for (dot, value) in values.iter().filter(|(dot, _)| sight.takes(**dot)) {
@@ -212,6 +213,7 @@ impl ScriptRegisters {
             let is_there = |stamp: &Stamp| others.is_some_and(|others| others.contains_key(stamp));
             versions.retain(|stamp, version| is_there(stamp) || sight.keeps(version.dot));
         }
+
         for (name, versions) in &theirs.versions {
             for (stamp, version) in versions {
                 let is_here = self.versions.get(name).is_some_and(|versions| versions.contains_key(stamp));
@@ -220,6 +222,7 @@ impl ScriptRegisters {
                 }
             }
         }
+
         self.versions.retain(|_, versions| !versions.is_empty());
         Lww::merge(&mut self.active, theirs.active.as_ref());
     }

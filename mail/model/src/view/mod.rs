@@ -42,7 +42,7 @@ pub fn mailboxes(state: &AccountState) -> Vec<ShownMailbox> {
     let parents: BTreeSet<_> = names.iter().flat_map(|named| ancestors(&named.name)).collect();
     let mut shown: BTreeMap<MailboxName, ShownMailbox> = BTreeMap::new();
     for named in names {
-        let mailbox = state.mailbox(named.id).filter(|_| named.exists);
+        let mailbox = if named.exists { state.mailbox(named.id) } else { None };
         let one = ShownMailbox {
             id: named.id,
             selectable: named.exists,
@@ -52,6 +52,7 @@ pub fn mailboxes(state: &AccountState) -> Vec<ShownMailbox> {
             uid_validity: mailbox.and_then(Mailbox::uid_validity),
             name: named.name,
         };
+
         // An existing mailbox replaces a deleted one of the same name, and takes over its children. Of
         // several deleted ones, the first is shown.
         let known = shown.get(&one.name);
@@ -59,6 +60,7 @@ pub fn mailboxes(state: &AccountState) -> Vec<ShownMailbox> {
             shown.insert(one.name.clone(), one);
         }
     }
+
     shown.into_values().collect()
 }
 

@@ -65,7 +65,9 @@ impl Tree {
     fn add_deleted_ancestors(&mut self, state: &AccountState) {
         let mut wanted: Vec<_> = self.nodes.values().filter_map(|node| node.parent).collect();
         while let Some(id) = wanted.pop() {
-            if let Some(mailbox) = state.mailbox(id).filter(|_| !self.nodes.contains_key(&id)) {
+            if !self.nodes.contains_key(&id)
+                && let Some(mailbox) = state.mailbox(id)
+            {
                 let node = Node::of(id, mailbox, false);
                 wanted.extend(node.parent);
                 self.nodes.insert(id, node);
@@ -82,11 +84,15 @@ impl Tree {
             let mut path = Vec::new();
             let mut on_path = BTreeSet::new();
             let mut next = Some(start);
-            while let Some(id) = next.filter(|id| !walked.contains(id) && on_path.insert(*id)) {
+            while let Some(id) = next
+                && !walked.contains(&id)
+                && on_path.insert(id)
+            {
                 path.push(id);
                 next = self.nodes.get(&id).and_then(|node| node.parent);
             }
             walked.extend(&path);
+
             let Some(meeting) = next.filter(|id| on_path.contains(id)) else { continue };
             let cycle = path.iter().skip_while(|id| **id != meeting);
             let lowest = cycle.min_by_key(|id| self.nodes.get(id).map(|node| (node.rank.stamp, **id)));
@@ -107,6 +113,7 @@ impl Tree {
                 None => top.push(*id),
             }
         }
+
         let mut naming = NameAssigner { nodes: &self.nodes, names: BTreeMap::new(), taken: BTreeSet::new() };
         let mut misplaced = naming.descend(top, &children);
         while let Some(id) = misplaced.pop() {
@@ -114,6 +121,7 @@ impl Tree {
             let below = children.get(&id).cloned().unwrap_or_default();
             misplaced.extend(naming.descend(below, &children));
         }
+
         let named = |(id, name)| {
             let exists = self.nodes.get(&id).is_some_and(|node| node.exists);
             NamedNode { id, name, exists }
@@ -170,6 +178,7 @@ impl NameAssigner<'_> {
             depth = named.filter_map(|id| children.get(id)).flatten().copied().collect();
             misplaced.extend(lost);
         }
+
         // The caller pops from the end, so the oldest claim is named first.
         misplaced.sort_by_key(|id| std::cmp::Reverse(self.nodes.get(id).map(|node| node.rank)));
         misplaced
@@ -178,6 +187,7 @@ impl NameAssigner<'_> {
     fn name_one_depth(&mut self, depth: &[MailboxId]) -> BTreeSet<MailboxId> {
         let mut nodes: Vec<_> = depth.iter().filter_map(|id| Some((*id, self.nodes.get(id)?))).collect();
         nodes.sort_by_key(|(_, node)| (node.uprooted, node.rank));
+
         let mut lost = BTreeSet::new();
         let mut without = Vec::new();
         for (id, node) in nodes {
@@ -190,6 +200,7 @@ impl NameAssigner<'_> {
                 Some(name) => without.push((id, name)),
             }
         }
+
         for (id, name) in without {
             match self.suffixed(id, name.as_str()) {
                 Some(name) => self.assign(id, name),

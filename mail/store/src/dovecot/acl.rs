@@ -79,7 +79,9 @@ pub(super) fn of_mailbox(
 ) -> Result<LegacyAcl> {
     let called = index::join_path(&directory.below, FILE);
     let mut access = read(fs, &at.root.join(&directory.below), &called)?;
-    std::mem::take(&mut access.damage).into_iter().for_each(|line| damage.report(line, "skipped"));
+    for line in std::mem::take(&mut access.damage) {
+        damage.report(line, "skipped");
+    }
     Ok(access)
 }
 
@@ -135,6 +137,7 @@ fn entry(line: &str) -> std::result::Result<Entry, String> {
     };
     let plain = name.replacen(OVERRIDE, "group=", 1);
     Identifier::of_dovecot(&plain, "").map_err(|error| error.to_string())?;
+
     let (letters, words) = rest.split_once(':').unwrap_or((rest, ""));
     let letters = Rights::parse(letters.trim_matches([' ', '\t'])).map_err(|error| error.to_string())?;
     // Dovecot also ignores unknown right names.
@@ -177,10 +180,12 @@ impl LegacyAcl {
             let known = rights.entry((rank, subject)).or_default();
             *known = *known | entry.rights;
         }
+
         // Every user that Roost serves is authenticated.
         if granted.contains_key(&(Rank::Authenticated, AclSubject::Authenticated)) {
             granted.remove(&(Rank::Anyone, AclSubject::Anyone));
         }
+
         for ((rank, subject), rights) in &granted {
             let forgotten = match rank {
                 _ if self.adds_up => Rights::NONE,
@@ -192,6 +197,7 @@ impl LegacyAcl {
             let also = taken.entry((*rank, subject.clone())).or_default();
             *also = *also | forgotten.without(*rights);
         }
+
         let entries = |rights: BTreeMap<(Rank, AclSubject), Rights>, is_negative| {
             let identified = move |((_, subject), rights)| (Identifier { subject, is_negative }, rights);
             rights.into_iter().map(identified).filter(|(_, rights): &(_, Rights)| !rights.is_empty())
@@ -218,6 +224,7 @@ pub(super) fn text(list: &AccessList) -> Option<String> {
     if entries.iter().all(BTreeMap::is_empty) {
         return None;
     }
+
     // Dovecot before 2.3 applies `anyone` to the owner too.
     let mut text = format!("{} {}\n", AclSubject::Owner.dovecot(), Rights::ALL);
     let [granted, taken] = &entries;

@@ -84,13 +84,18 @@ fn values(
     field: Field,
     uids: &[Uid],
 ) -> Result<Vec<(usize, u32)>> {
-    let Some(identity) = index.cache_identity().filter(|_| !uids.is_empty()) else { return Ok(Vec::new()) };
+    let Some(identity) = index.cache_identity() else { return Ok(Vec::new()) };
+    if uids.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let file = match fs.open(&directory.join("dovecot.index.cache")) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         file => file?,
     };
     let cache = Cache::open(Window::new(&*file)?, field)?;
     let Some(cache) = cache.filter(|cache| cache.identity == identity) else { return Ok(Vec::new()) };
+
     let newest = |(number, uid): (usize, &Uid)| {
         Some((u32_at(index.message(uid.get())?.field(KnownExtension::Cache), 0)? as usize, number))
     };
@@ -117,12 +122,17 @@ impl<'a> Cache<'a> {
     /// Returns `None` if the file is not a cache or lacks `field`.
     fn open(mut window: Window<'a>, field: Field) -> Result<Option<Self>> {
         let header = window.at(0, HEADER_BYTES)?;
-        let identity = u32_at(header, 4).zip(u32_at(header, 8)).filter(|_| header.starts_with(&VERSION));
-        let (Some(identity), Some(mut at)) = (identity, list_at(header, FIRST_LIST)) else { return Ok(None) };
+        if !header.starts_with(&VERSION) {
+            return Ok(None);
+        }
+        let Some(identity) = u32_at(header, 4).zip(u32_at(header, 8)) else { return Ok(None) };
+        let Some(mut at) = list_at(header, FIRST_LIST) else { return Ok(None) };
+
         while let Some(next) = list_at(window.at(at as u64, LIST_HEADER_BYTES)?, 0).filter(|next| *next > at)
         {
             at = next;
         }
+
         let length = u32_at(window.at(at as u64, LIST_HEADER_BYTES)?, 4).unwrap_or(0) as usize;
         let fields = window
             .at(at as u64, length.min(LIST_BYTES_MAX))?
@@ -142,14 +152,16 @@ impl<'a> Cache<'a> {
             if !(HEADER_BYTES..end).contains(&offset) || !offset.is_multiple_of(4) {
                 continue;
             }
+
             let start = offset - offset % PIECE_BYTES;
             let piece = self.window.at(start as u64, (end - start).min(PIECE_BYTES + RECORD_BYTES_MAX))?;
             let record = piece.get(offset - start..).unwrap_or_default();
             let length = u32_at(record, 4).unwrap_or(0) as usize;
-            let Some(values) = record.get(8..length.min(RECORD_BYTES_MAX)).filter(|_| length <= end - offset)
-            else {
+            if length > end - offset {
                 continue;
-            };
+            }
+            let Some(values) = record.get(8..length.min(RECORD_BYTES_MAX)) else { continue };
+
             end = offset;
             match self.fields.find_value(values) {
                 Some(value) => found.push((number, value)),

@@ -87,6 +87,7 @@ impl Attachment {
         let is_below = path.split('/').all(|part| !matches!(part, "" | "." | ".."));
         let start = start.parse().ok()?;
         let length = length.parse().ok()?;
+
         let base64 = match options.strip_prefix('B') {
             None => None,
             Some(lines) => {

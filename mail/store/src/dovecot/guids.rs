@@ -41,6 +41,7 @@ impl Guids {
         if text.is_empty() {
             return Ok(());
         }
+
         fs.create_dir_all(&home.guids())?;
         publish::publish(fs, &home.guids(), &ContentId::of(text.as_bytes()).to_string(), text.as_bytes())
     }
@@ -59,6 +60,7 @@ impl Guids {
                 );
                 continue;
             }
+
             let line = |line: &str| {
                 let (id, guid) = line.split_once(' ')?;
                 Some((MessageId::parse_hex(id)?, Box::from(guid)))

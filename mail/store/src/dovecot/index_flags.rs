@@ -61,7 +61,9 @@ pub(super) fn apply_pending(
         }
         PendingChange::Keyword { uids, name, is_added } if uids.contains(&uid) => {
             keywords.retain(|keyword| !keyword.as_str().eq_ignore_ascii_case(name));
-            keywords.extend(Keyword::new(name).filter(|_| *is_added));
+            if *is_added {
+                keywords.extend(Keyword::new(name));
+            }
         }
         PendingChange::NoKeywords(uids) if uids.contains(&uid) => keywords.clear(),
         PendingChange::Expunge(_)

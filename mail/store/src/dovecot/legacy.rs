@@ -69,6 +69,7 @@ impl Location {
             }
             (StoreKind::Maildir, layout)
         };
+
         let alternative = has(ALTERNATIVE_LINK).then(|| root.join(ALTERNATIVE_LINK));
         Ok(Some(Self { kind, layout, root: root.to_owned(), alternative, attachments: None }))
     }

@@ -91,13 +91,18 @@ fn levels(index: &Index, names: &[(u32, &str)], uid: u32) -> Option<Vec<String>>
     let mut levels = Vec::new();
     let mut uid = uid;
     while uid != 0 {
-        let message = index.message(uid).filter(|_| levels.len() < LEVELS_MAX)?;
+        if levels.len() >= LEVELS_MAX {
+            return None;
+        }
+
+        let message = index.message(uid)?;
         let record = message.field(KnownExtension::Names);
         let name = u32_at(record, 0)?;
         let at = names.binary_search_by_key(&name, |(number, _)| *number).ok()?;
         levels.push(names[at].1.to_owned());
         uid = u32_at(record, 4)?;
     }
+
     levels.reverse();
     Some(levels)
 }

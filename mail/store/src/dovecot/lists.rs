@@ -24,6 +24,7 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
     let mut damage = DamageLog::default();
     let directory = Directory { name: name.clone(), below, listed: None };
     let mailbox = maildir::mailbox_with_uids(fs, &at, &directory, &mut damage)?;
+
     let mut lists = LegacyLists {
         uid_validity: mailbox.uid_validity,
         uid_next: Some(mailbox.uid_next),
@@ -31,6 +32,7 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
         damage: damage.into_reports(),
         ..LegacyLists::default()
     };
+
     let expunged = mailbox.expunged.into_iter().map(|message| (message, true));
     for (message, is_expunged) in mailbox.messages.into_iter().map(|message| (message, false)).chain(expunged)
     {
@@ -49,6 +51,7 @@ pub(crate) fn of_maildir(fs: &dyn Fs, root: &Path, below: String, name: &Mailbox
         lists.marks.push((file.base.into(), marks));
         lists.uids.push((message.uid.get(), file.base.into(), message.pop3_uidl));
     }
+
     lists.uids.sort_by_key(|(uid, ..)| *uid);
     Ok(lists)
 }

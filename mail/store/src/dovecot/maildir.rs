@@ -99,18 +99,19 @@ fn without_messages(
     let mut letters = Letters::default();
     letters.load(fs, &path)?;
     let read = index::read(fs, &path, "dovecot.index", called, damage)?;
+
     let mut courier = None;
     // Courier's files are stale if Dovecot has served the mailbox since.
     if uidlist.uid_validity.is_none()
         && read.is_none()
         && !letters.is_written()
         && !fs.exists(&path.join(lists::UIDLIST))?
+        && let Some(known) = courier::read(fs, &path, called)?
     {
-        courier = courier::read(fs, &path, called)?.map(|known| {
-            uidlist = known.uidlist;
-            known.keywords
-        });
+        uidlist = known.uidlist;
+        courier = Some(known.keywords);
     }
+
     for line in std::mem::take(&mut uidlist.damage) {
         damage.report(line, "skipped");
     }
@@ -121,6 +122,7 @@ fn without_messages(
     if is_indexed && uidlist.uid_validity.is_none() && !fs.exists(&path.join(lists::UIDLIST))? {
         damage.report(index::join_path(called, lists::UIDLIST), "it is gone");
     }
+
     let mut mailbox = LegacyMailbox::empty(directory.name.clone());
     // Dovecot stores some flags only in its index.
     let has_all_flags = courier.is_some() || read.as_ref().is_some_and(|read| !read.has_gap);
@@ -129,6 +131,7 @@ fn without_messages(
     if let Some(read) = &read {
         mailbox.highest_modseq = read.index.highest_modseq();
     }
+
     // If the UID list has a different UIDVALIDITY, the index describes other messages.
     let is_of_list = |index: &Index| uidlist.uid_validity.is_none_or(|valid| valid == index.uid_validity());
     let read = read.filter(|read| is_of_list(&read.index));
@@ -138,6 +141,7 @@ fn without_messages(
         index: read.index,
         pending: read.pending,
     });
+
     let lists = MaildirMetadata { uidlist, letters, indexed, courier };
     let index = lists.indexed.as_ref().map(|indexed| &indexed.index);
     let uid_validity = lists.uidlist.uid_validity.or(index.map(Index::uid_validity));
@@ -175,6 +179,7 @@ fn files(fs: &dyn Fs, mailbox: &Path) -> Result<Files> {
                 }
             }
         }
+
         if !is_moving || tries == TRIES {
             return Ok(files);
         }
@@ -206,6 +211,7 @@ impl MaildirMetadata {
             .saturating_add(1)
             .max(self.uidlist.uid_next.unwrap_or(1))
             .max(index.map_or(1, |index| index.uid_next()));
+
         let mut numbered: BTreeMap<u32, &Arc<str>> = BTreeMap::new();
         let mut unlisted = Vec::new();
         for base in files.keys() {
@@ -216,6 +222,7 @@ impl MaildirMetadata {
                 None => unlisted.push(base),
             }
         }
+
         unlisted.sort_by_cached_key(|base| (arrival_order(base), Arc::clone(base)));
         match self.recover_uids(&unlisted, files) {
             Some(uids) => numbered.extend(uids.into_iter().zip(unlisted)),
@@ -226,6 +233,7 @@ impl MaildirMetadata {
                 }
             }
         }
+
         if index.is_none() {
             // Opening a mailbox empties `new`, so everything up to the last message in `cur` has been seen.
             let seen = numbered.iter().rev().find(|(_, base)| files[**base].below.starts_with("cur/"));
@@ -241,6 +249,7 @@ impl MaildirMetadata {
         let listed: BTreeSet<u32> = self.uidlist.lines.iter().map(|line| line.uid).collect();
         let lost = indexed.index.messages().filter(|message| !listed.contains(&message.uid()));
         let lost: Vec<IndexRow<'_>> = lost.collect();
+
         let agrees = |(message, base): (&IndexRow<'_>, &&Arc<str>)| {
             let file = &files[*base];
             let known = message.wire_size().zip(filename::sizes(base).1);
@@ -248,6 +257,7 @@ impl MaildirMetadata {
             known.is_none_or(|(indexed, named)| indexed == named)
                 && flags == index_flags::flags(message.flags())
         };
+
         let is_certain = !self.uidlist.lines.is_empty()
             && lost.len() == unlisted.len()
             && lost.iter().zip(unlisted).all(agrees);
@@ -264,6 +274,7 @@ impl MaildirMetadata {
         let expunged = PendingExpunges::of(self.indexed.as_ref().map_or(&[], |indexed| &indexed.pending));
         let mut changes = 0;
         let indexed = |uid: u32| self.indexed.as_ref().and_then(|indexed| indexed.index.message(uid));
+
         for (uid, base) in numbered {
             let Some(uid) = Uid::new(*uid) else { continue };
             let file = &files[*base];
@@ -272,11 +283,13 @@ impl MaildirMetadata {
                 mailbox.expunged.push(legacy_message(uid, base, line, file, below));
                 continue;
             }
+
             let message = indexed(uid.get());
             let (flags, mut keywords) = self.effective_flags(file, message);
             if let Some(courier) = &self.courier {
                 keywords = courier.get(*base).cloned().unwrap_or_default();
             }
+
             let known = self.indexed.as_ref().zip(message).map(|(indexed, message)| {
                 (
                     index_flags::flags(message.flags()),
@@ -295,6 +308,7 @@ impl MaildirMetadata {
                     None
                 }
             };
+
             mailbox.messages.push(LegacyMessage {
                 uid,
                 flags,
@@ -304,6 +318,7 @@ impl MaildirMetadata {
                 ..legacy_message(uid, base, line, file, below)
             });
         }
+
         let is_gone = |message: &IndexRow<'_>| !numbered.contains_key(&message.uid());
         if let Some(indexed) = &self.indexed {
             // Changes since the index was written need a modseq that no client has seen. Dovecot uses at most
@@ -312,6 +327,7 @@ impl MaildirMetadata {
             mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(changes as u64);
             mailbox.has_last_modseqs &= changes == 0;
         }
+
         expunged.raise_modseq(mailbox);
         for message in mailbox.messages.iter_mut().filter(|message| message.modseq == 0) {
             message.modseq = mailbox.highest_modseq;
@@ -326,6 +342,7 @@ impl MaildirMetadata {
         if message.flags() & DIRTY != 0 {
             return (index_flags::flags(message.flags()), known);
         }
+
         let is_named = |letter: char| !letter.is_ascii_lowercase() || self.letters.meaning(letter).is_some();
         if filename::letters(&file.suffix).chars().all(is_named) {
             keywords.extend(known.into_iter().filter(|keyword| !self.letters.has_letter(keyword)));
@@ -333,6 +350,7 @@ impl MaildirMetadata {
             // The keyword table is lost, so take the keywords from the index.
             keywords = known;
         }
+
         for request in &indexed.pending {
             index_flags::apply_pending(request, message.uid(), &mut flags, &mut keywords);
         }
@@ -352,6 +370,7 @@ fn legacy_message(
 ) -> LegacyMessage {
     let stored = file.metadata.length;
     let size = filename::sizes(base).0.or(line.and_then(|line| line.size)).unwrap_or(stored);
+
     LegacyMessage {
         uid,
         flags: SystemFlags::NONE,

@@ -58,6 +58,7 @@ pub fn read(fs: &dyn Fs, at: &Location) -> Result<LegacyStore> {
         StoreKind::Sdbox => sdbox::read(fs, at, &mut damage)?,
         StoreKind::Maildir => maildir::read(fs, at, &mut damage)?,
     };
+
     let is_dotted = at.kind == StoreKind::Maildir && at.layout == Layout::MaildirPlusPlus;
     let separator = if is_dotted { '.' } else { '/' };
     let exists = |name: &_| mailboxes.iter().any(|mailbox| mailbox.name == *name);

@@ -43,14 +43,14 @@ pub fn legacy_scripts(fs: &dyn Fs, ScriptPaths { directory, active }: ScriptPath
     let mut legacy = LegacyScripts::default();
     // Only a listing tells a symlink from its target.
     let beside_active = entries(fs, active.parent().unwrap_or(&active))?;
-    let beside_directory = directory
-        .parent()
-        .filter(|parent| Some(*parent) != active.parent())
-        .map(|parent| entries(fs, parent))
-        .transpose()?;
+    let beside_directory = match directory.parent() {
+        Some(parent) if Some(parent) != active.parent() => Some(entries(fs, parent)?),
+        Some(_) | None => None,
+    };
     let kind = |path: &Path, beside: &[DirEntry]| {
         beside.iter().find(|entry| Some(&*entry.name) == path.file_name()).map(|entry| entry.kind)
     };
+
     let active_kind = kind(&active, &beside_active);
     let pointed_at = if active_kind.is_some() { target_metadata(fs, &active)? } else { None };
     let in_directory = match kind(&directory, beside_directory.as_ref().unwrap_or(&beside_active)) {
@@ -61,20 +61,25 @@ pub fn legacy_scripts(fs: &dyn Fs, ScriptPaths { directory, active }: ScriptPath
         }
         None => Vec::new(),
     };
+
     for entry in in_directory {
         let name = entry.name.to_str().and_then(|name| name.strip_suffix(".sieve"));
         let Some(name) = name.filter(|name| !name.is_empty() && !name.starts_with('.')) else { continue };
         let path = directory.join(&entry.name);
         let script = if entry.kind == EntryKind::File { target_metadata(fs, &path)? } else { None };
         let Some(script) = script else {
-            legacy.passed_over.extend(Some(path).filter(|path| *path != active));
+            if path != active {
+                legacy.passed_over.push(path);
+            }
             continue;
         };
+
         if pointed_at.is_some_and(|active| active.inode == script.inode) {
             legacy.active = Some(name.to_owned());
         }
         legacy.scripts.push((name.to_owned(), path));
     }
+
     if legacy.active.is_none() {
         match active_kind {
             Some(EntryKind::File) => legacy.add_standalone(active),
@@ -82,6 +87,7 @@ pub fn legacy_scripts(fs: &dyn Fs, ScriptPaths { directory, active }: ScriptPath
             None => {}
         }
     }
+
     legacy.scripts.sort();
     Ok(legacy)
 }

@@ -39,6 +39,7 @@ fn mailbox(
     if read.is_none() {
         damage.report(&directory.below, "it has no index any more; flags of its messages are lost");
     }
+
     let files = files(fs, at, directory)?;
     let mut mailbox = dbox::mailbox(fs, &at.root, directory, read.as_ref())?;
     mailbox.access = acl::of_mailbox(fs, at, directory, damage)?;
@@ -48,6 +49,7 @@ fn mailbox(
     if let Some(read) = &read {
         report_unindexed(&mut mailbox, read, &files, directory, damage);
     }
+
     for uid in uids(read.as_ref(), &files).into_iter().filter(|uid| !expunged.has(uid.get())) {
         let message = match files.get(&uid.get()) {
             Some(is_alternative) => message(fs, at, &mut mailbox, (directory, uid, *is_alternative), damage)?,
@@ -60,22 +62,26 @@ fn mailbox(
             mailbox.damaged.push(dbox::missing_message(uid, &file, indexed.zip(marks.as_ref())));
             continue;
         };
+
         match (indexed, &marks) {
             (Some(indexed), Some(marks)) => dbox::apply_index(&mut message, indexed, marks),
             (None | Some(_), None | Some(_)) => message.modseq = mailbox.highest_modseq,
         }
         mailbox.messages.push(message);
     }
+
     // Even an unreadable file has used up its UID.
     if let Some((last, _)) = files.last_key_value().filter(|(last, _)| **last >= mailbox.uid_next) {
         mailbox.uid_next = last.saturating_add(1);
         mailbox.is_vouched_for = false;
     }
+
     expunged.raise_modseq(&mut mailbox);
     if let Some(read) = &read {
         apply_save_dates(fs, &path, &read.index, &mut mailbox.messages)?;
         describe_missing(fs, &path, &read.index, &mut mailbox.damaged)?;
     }
+
     if lost.iter().any(|uid| !files.contains_key(uid)) {
         dbox::check_mounted(fs, at.alternative.as_deref())?;
     }
@@ -137,13 +143,14 @@ fn message(
     damage: &mut DamageLog,
 ) -> Result<Option<LegacyMessage>> {
     let file: Arc<str> = format!("{}/u.{uid}", directory.below).into();
-    let root = at.alternative.as_ref().filter(|_| is_alternative).unwrap_or(&at.root);
+    let root = if is_alternative && let Some(alternative) = &at.alternative { alternative } else { &at.root };
     let open = match fs.open(&root.join(&*file)) {
         Err(error) if error.is_not_found() => return Ok(None),
         open => open?,
     };
     let stored = scan(&mut Window::new(&*open)?, &file, damage)?;
     let Some(stored) = stored.first() else { return Ok(None) };
+
     let mut message = dbox::message(uid, stored, &SourceFile { file, is_alternative });
     mailbox.damaged.extend(dbox::truncated_message(&message, stored));
     let times = open.metadata()?;
@@ -151,6 +158,7 @@ fn message(
     if stored.metadata.received.is_none() {
         message.internal_date = unix_seconds(times.modified);
     }
+
     // A copy is a hard link to the same message file, but has its own links to the attachments.
     if let Some(guid) = mailbox.guid.map(MailboxId::from_bytes) {
         for attachment in &mut message.extent.attachments {

@@ -40,6 +40,7 @@ pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> R
         StoreKind::Mdbox | StoreKind::Sdbox => ("mailboxes", MAILS),
         StoreKind::Maildir => ("", "cur"),
     };
+
     let mut found = match at.layout {
         Layout::MaildirPlusPlus => {
             let below = |path: &Path| path.strip_prefix(&at.root).map(|below| below.display().to_string());
@@ -53,6 +54,7 @@ pub(super) fn mailboxes(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> R
         Layout::Directories => by_names(fs, &at.root, (top, mark), damage)?,
         Layout::Guids => by_guids(fs, &at.root, top, damage)?,
     };
+
     found.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(found)
 }
@@ -67,6 +69,7 @@ fn by_names(
 ) -> Result<Vec<Directory>> {
     let list = list_index::read(fs, root, damage)?;
     let list: HashMap<_, _> = list.iter().rev().map(|listed| (&listed.levels[..], listed)).collect();
+
     let mut names = NameAllocator::default();
     let mut found = Vec::new();
     let mut waiting: Vec<Vec<String>> = vec![Vec::new()];
@@ -81,6 +84,7 @@ fn by_names(
             let listed = list.get(levels).copied().cloned();
             found.push(Directory { name: names.assign(levels, &below, damage), below, listed });
         }
+
         if levels.len() < LEVELS_MAX {
             let is_level = |name: &String| match mark {
                 MAILS => name != MAILS && !name.ends_with(TRASHED),
@@ -97,6 +101,7 @@ fn by_names(
 fn by_guids(fs: &dyn Fs, root: &Path, top: &str, damage: &mut DamageLog) -> Result<Vec<Directory>> {
     let list = list_index::read(fs, root, damage)?;
     let list: HashMap<_, _> = list.iter().rev().map(|listed| (listed.guid, listed)).collect();
+
     let mut names = NameAllocator::default();
     let mut found = Vec::new();
     for directory in directories(fs, &root.join(top), top, damage)? {
@@ -118,6 +123,7 @@ fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut DamageLog) -
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         entries => entries?,
     };
+
     let mut names = Vec::new();
     for entry in entries {
         let is_directory = layout::is_directory(fs, path, &entry)?;
@@ -130,6 +136,7 @@ fn directories(fs: &dyn Fs, path: &Path, called: &str, damage: &mut DamageLog) -
             Ok(_) | Err(_) => {}
         }
     }
+
     names.sort();
     Ok(names)
 }

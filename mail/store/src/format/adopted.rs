@@ -176,13 +176,16 @@ impl AdoptedStore {
     }
 
     fn former_for(&self, base: &str) -> Option<&FormerStores> {
-        self.former.as_deref().filter(|_| !self.is_listed(base))
+        let former = self.former.as_deref()?;
+        if self.is_listed(base) { None } else { Some(former) }
     }
 
     fn open_decoded(&self, Reference { extent, .. }: &Reference) -> Result<DecodedMessage> {
-        let Some(at) = self.location()?.filter(|_| !extent.is_missing()) else {
-            return Err(missing("find message", &self.home.home().join(&*extent.file)));
+        let at = match self.location()? {
+            Some(at) if !extent.is_missing() => at,
+            Some(_) | None => return Err(missing("find message", &self.home.home().join(&*extent.file))),
         };
+
         // Roost wrote this file next to the legacy store before the account had a Maildir.
         if let Some(file) = extent.file.strip_prefix(HOME_PREFIX) {
             let home = Location { root: self.home.home().to_owned(), alternative: None, ..at.clone() };
@@ -209,6 +212,7 @@ impl AdoptedStore {
         self.fs.create_dir_all(&directory)?;
         let path = directory.join(format!("copy-{base}"));
         let file = self.fs.create_unique(&path)?;
+
         let copied = self
             .home
             .storage
@@ -216,6 +220,7 @@ impl AdoptedStore {
             .write(body, &*file, 0)
             .and_then(|_| file.sync())
             .and_then(|()| self.ours.stage(mailbox, base, Source::File(&path)));
+
         // The temporary name is no longer needed, whether or not staging succeeded.
         let removed = self.fs.unlink(&path);
         copied.and(removed)
@@ -436,6 +441,7 @@ impl LegacySource for AdoptedStore {
             let what = "the account's adopted store is missing: mount its volume, or restore it";
             return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
         }
+
         let mut store = dovecot::read(&*self.fs, at)?;
         let other = match self.other_with_mail(at)? {
             None if self.has_unadopted_mail(at)? => {
@@ -451,6 +457,7 @@ impl LegacySource for AdoptedStore {
             let what = format!("there is mail in {}, too: move the unused store away", other.display());
             return Err(Error::new("take over", &at.root, std::io::Error::other(what)));
         }
+
         if at.root == self.home.maildir() && at.layout != Layout::Guids {
             // The legacy root is also Roost's Maildir, so INBOX is served directly.
             store.mailboxes.retain(|mailbox| !mailbox.name.is_inbox());

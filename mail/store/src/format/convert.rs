@@ -128,6 +128,7 @@ impl ConvertedFormat {
             dbox.remove_unused_files(&[], now_unix_s)?;
             dbox.remove_directories()?;
         }
+
         let Some(maildir) = former.maildir else {
             return former.dboxes[0].remove_unused_objects(&[]).map(|()| 0);
         };
@@ -182,9 +183,12 @@ impl FormerStores {
     }
 
     pub(super) fn open(&self, mailbox: MailboxId, base: &str) -> Result<Body> {
-        if let Some(maildir) = self.maildir.as_ref().filter(|_| Reference::of(base).is_none()) {
+        if let Some(maildir) = &self.maildir
+            && Reference::of(base).is_none()
+        {
             return maildir.open_anywhere(mailbox, base);
         }
+
         let mut attempts =
             self.dboxes.iter().filter(|dbox| dbox.can_resolve(base)).map(|dbox| dbox.open(mailbox, base));
         attempts

@@ -118,6 +118,7 @@ impl Hold {
                 Err(error) if error.is_not_found() => continue,
                 entries => entries?,
             };
+
             let (mailboxes, files): (Vec<_>, Vec<_>) =
                 entries.into_iter().partition(|entry| entry.kind == EntryKind::Directory);
             let named = files.iter().filter_map(|entry| entry.name.to_str());
@@ -125,6 +126,7 @@ impl Hold {
             if let Some(path) = self.cache_on_hit(alone, base) {
                 return Ok(Some(path));
             }
+
             for mailbox in mailboxes {
                 let all = self.list_mailbox(&slot.join(&mailbox.name))?;
                 if let Some(path) = self.cache_on_hit(all, base) {
@@ -156,6 +158,7 @@ impl Hold {
                     held.extend(entry.name.to_str().and_then(|name| bases.get(base_of(name))).cloned());
                     continue;
                 }
+
                 for part in ["cur", "new", "tmp"] {
                     let names = match self.fs.read_dir(&slot.join(&entry.name).join(part)) {
                         Err(error) if error.is_not_found() => continue,
@@ -225,6 +228,7 @@ impl Hold {
         if !self.fs.exists(&to)? {
             self.fs.create_dir_all(&to)?;
         }
+
         let entries = self.fs.read_dir(from)?;
         for entry in entries.iter().take(limit) {
             let name = entry.name.to_string_lossy();
@@ -234,6 +238,7 @@ impl Hold {
             };
             ignore_missing(self.fs.rename(&from.join(&entry.name), &free))?;
         }
+
         self.fs.sync_dir(&to)?;
         ignore_missing(self.fs.sync_dir(from))?;
         if entries.len() <= limit {
@@ -254,6 +259,7 @@ impl Hold {
                 swept.kept += 1;
             }
         }
+
         if swept.kept == 0 {
             // Sync first, so that a file moved out of here is not lost with the directory in a power failure.
             ignore_missing(self.fs.sync_dir(directory))?;

@@ -90,12 +90,14 @@ fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(StoreKind, Origin)>>
     if home.has_maildir() {
         return Ok(Some((StoreKind::Maildir, Origin::Ours)));
     }
+
     // These directories decide the format, even if the legacy store has changed since adoption.
     for (files, kind) in [(DboxKind::OfMany, StoreKind::Mdbox), (DboxKind::OfOne, StoreKind::Sdbox)] {
         if fs.exists(&home.home().join(files.directory(Origin::Adopted)))? {
             return Ok(Some((kind, Origin::Adopted)));
         }
     }
+
     let former = || {
         let kind =
             AdoptedStore::new(Arc::clone(fs), home).location()?.map_or(StoreKind::Maildir, |at| at.kind);
@@ -104,6 +106,7 @@ fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(StoreKind, Origin)>>
     if home.configured_store().is_some() {
         return former();
     }
+
     for (name, kind) in
         [("mdbox", StoreKind::Mdbox), ("sdbox", StoreKind::Sdbox), ("mail", StoreKind::Maildir)]
     {
@@ -115,6 +118,7 @@ fn kind_of(fs: &Arc<dyn Fs>, home: &Home) -> Result<Option<(StoreKind, Origin)>>
             return if is_former { former() } else { Ok(Some((kind, Origin::Ours))) };
         }
     }
+
     // A legacy store directly in the home directory is read in place.
     if fs.exists(&home.home().join("mailboxes"))? { former() } else { Ok(None) }
 }

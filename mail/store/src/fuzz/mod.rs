@@ -76,12 +76,14 @@ pub fn store(data: &[u8]) {
         whole(data);
         return;
     }
+
     let fs: Arc<dyn Fs> = Arc::new(SimFs::new(1));
     for (number, files) in FILES.into_iter().enumerate() {
         let root = Path::new("/mail").join(number.to_string());
         for file in files {
             put(&*fs, &root.join(file), data);
         }
+
         let found = Location::recognise(&*fs, &root).unwrap_or_else(|error| panic!("{error}"));
         let Some(at) = found else { panic!("{} must be recognised as a store", root.display()) };
         drop(dovecot::MaildirQuota::read(&*fs, &root));
@@ -94,23 +96,30 @@ pub fn store(data: &[u8]) {
             read_as_owner(&fs, &root);
         }
     }
+
     mboxes(&*fs, data);
     dovecot::cache::exercise(data).unwrap_or_else(|error| panic!("{error}"));
+
     put(&*fs, Path::new("/mail/c/1.ckp"), data);
     drop(checkpoint::read_unpinned(&*fs, Path::new("/mail/c"), "1.ckp"));
     drop(checkpoint::dependencies(&*fs, Path::new("/mail/c"), "1.ckp"));
+
     put(&*fs, Path::new("/mail/ada/mdbox/storage/m.1"), data);
     put(&*fs, Path::new("/mail/ada/mdbox/counted"), data);
     let home = Home::recognise(&*fs, Path::new("/mail/ada")).unwrap_or_else(|error| panic!("{error}"));
     let ours = format::of_account(&fs, &home, dovecot::StoreKind::Mdbox, model::Epoch::new(1, 1));
     let ours = ours.unwrap_or_else(|error| panic!("{error}"));
+
     let outlives = ours.outlives_journal(0).unwrap_or_else(|error| panic!("{error}"));
     let found = ours.mailboxes(0).unwrap_or_default();
     assert_eq!(outlives, !found.is_empty(), "every recovered message must belong to a mailbox");
     for id in found.iter().filter_map(|mailbox| mailbox.id) {
         let files = ours.observe(id, 0, true).ok().flatten().unwrap_or_default().files;
-        files.iter().for_each(|file| drop(ours.examine(id, &file.base)));
+        for file in &files {
+            drop(ours.examine(id, &file.base));
+        }
     }
+
     read_side_files(&fs, &home, data);
 }
 
@@ -138,6 +147,7 @@ pub fn whole(data: &[u8]) -> Option<usize> {
         let path = root.join(name);
         fs.create_dir_all(path.parent()?).and_then(|()| fs.create(&path)?.write_at(octets, 0)).ok()?;
     }
+
     let at =
         Location { attachments: Some(root.join("attachments")), ..Location::recognise(&fs, root).ok()?? };
     let store = dovecot::read(&fs, &at).ok()?;
@@ -189,8 +199,10 @@ fn mboxes(fs: &dyn Fs, data: &[u8]) {
 }
 
 fn put(fs: &dyn Fs, path: &Path, data: &[u8]) {
-    let put = path.parent().map_or(Ok(()), |parent| fs.create_dir_all(parent));
-    let put = put.and_then(|()| fs.create(path)).and_then(|file| file.write_at(data, 0));
+    if let Some(parent) = path.parent() {
+        fs.create_dir_all(parent).unwrap_or_else(|error| panic!("{error}"));
+    }
+    let put = fs.create(path).and_then(|file| file.write_at(data, 0));
     put.unwrap_or_else(|error| panic!("{error}"));
 }
 

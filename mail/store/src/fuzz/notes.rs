@@ -40,10 +40,12 @@ pub fn expunged(list: &[u8]) -> Result<u64> {
         let records: String = texts.iter().map(record).collect();
         put(&*fs, &root.join(name), format!("2 M1e C6b0267f4\n{records}").as_bytes());
     }
+
     let Some(at) = Location::recognise(&*fs, &root)? else { panic!("the store must be recognised") };
     let store = dovecot::read(&*fs, &at)?;
     let stays = &store.mailboxes[0].messages[0];
     let base = AdoptedStore::base_of(EntryId::new(Dot::unpack(1), 0), stays, stays.extent.plain);
+
     let home = Home::recognise(&*fs, Path::new(HOME))?;
     let dbox = Dbox::new(Arc::clone(&fs), &home, (DboxKind::OfMany, Origin::Adopted), Epoch::new(1, 1));
     dbox.reconcile_mailboxes(&[], &|_| false, 0)?;
@@ -70,6 +72,7 @@ fn claim(claim: &[u8]) -> Result<()> {
     let account = AccountId::from_bytes([7; 16]);
     fs.create_dir_all(&Path::new(root).join("cur"))?;
     put(&fs, &Path::new("/claims").join(blake3::hash(root.as_bytes()).to_hex().as_str()), claim);
+
     let configured =
         ConfiguredLocation { kind: StoreKind::Maildir, layout: None, root: root.into(), alternative: None };
     let home = configured.apply(&fs, Path::new(HOME), account, Path::new("/claims"))?;

@@ -129,13 +129,18 @@ impl Cache {
     pub fn put_all<'a>(&self, values: impl IntoIterator<Item = (EntryId, &'a [u8])>) -> bool {
         let mut records = Records::default();
         let mut is_all = true;
-        values.into_iter().for_each(|(entry, value)| is_all &= records.push(entry, value));
+        for (entry, value) in values {
+            is_all &= records.push(entry, value);
+        }
         if records.octets.is_empty() {
             return is_all;
         }
-        let has_room =
-            |inner: &MutexGuard<'_, Inner>| inner.end + records.octets.len() as u64 <= FILE_BYTES_MAX;
-        self.lock().filter(has_room).is_some_and(|mut inner| inner.append(records).is_ok()) && is_all
+
+        let Some(mut inner) = self.lock() else { return false };
+        if inner.end + records.octets.len() as u64 > FILE_BYTES_MAX {
+            return false;
+        }
+        inner.append(records).is_ok() && is_all
     }
 
     /// True if about half of the file is superseded or belongs to removed messages.
@@ -166,6 +171,7 @@ impl Cache {
         let Some(mut inner) = self.lock() else { return Ok(0) };
         let mut entries: Vec<_> = inner.at.iter().map(|(entry, at)| (*at, *entry)).collect();
         entries.sort_unstable();
+
         let path = self.path.with_extension("new");
         let mut new = Inner::begin(&*self.fs, &path, &self.magic)?;
         let mut records = Records::default();
@@ -178,6 +184,7 @@ impl Cache {
             }
         }
         new.append(records)?;
+
         self.fs.rename(&path, &self.path)?;
         let free = inner.end.saturating_sub(new.end);
         *inner = new;
@@ -187,7 +194,10 @@ impl Cache {
     fn lock(&self) -> Option<MutexGuard<'_, Inner>> {
         let open = || {
             let opened = Inner::open(&*self.fs, &self.path, &self.magic);
-            opened.inspect_err(|error| tracing::warn!(%error, "cannot open the field cache; messages will be parsed on each request")).ok().map(Mutex::new)
+            if let Err(error) = &opened {
+                tracing::warn!(%error, "cannot open the field cache; messages will be parsed on each request");
+            }
+            opened.ok().map(Mutex::new)
         };
         self.inner.get_or_init(open);
         let mut inner = self.lock_if_open()?;
@@ -217,11 +227,12 @@ impl Records {
         if value.len() > VALUE_BYTES_MAX {
             return false;
         }
+
         let length = (value.len() as u32).to_le_bytes();
         let crc = crc_of(&[entry.as_bytes(), &length, value]).to_le_bytes();
-        [entry.as_bytes(), &length[..], &crc, value]
-            .iter()
-            .for_each(|part| self.octets.extend_from_slice(part));
+        for part in [entry.as_bytes(), &length[..], &crc, value] {
+            self.octets.extend_from_slice(part);
+        }
         self.each.push((entry, (ENTRY_BYTES + value.len()) as u32));
         true
     }
@@ -280,6 +291,7 @@ impl Inner {
             self.is_corrupt |= is_read;
             return None;
         };
+
         record.advance(ENTRY_BYTES);
         Some(record)
     }
@@ -301,6 +313,7 @@ impl Inner {
         if found.is_none_or(|found| found != magic[..]) {
             return Ok(false);
         }
+
         let mut chunk = Bytes::new();
         let mut chunk_at = self.end;
         // Only record headers are parsed here. Checksums are verified on lookup.
@@ -313,6 +326,7 @@ impl Inner {
                 chunk_at = self.end;
                 continue;
             };
+
             let mut id = [0; 16];
             id.copy_from_slice(&head[..16]);
             let value = u32::from_le_bytes([head[16], head[17], head[18], head[19]]) as usize;
@@ -325,6 +339,7 @@ impl Inner {
             if self.end + record > length {
                 break;
             }
+
             self.at.insert(EntryId::from_bytes(id), (self.end, record as u32));
             self.end += record;
         }
@@ -338,10 +353,12 @@ impl Inner {
         if known.is_some() {
             return Ok(known);
         }
+
         let before = std::mem::take(&mut self.ahead).octets;
         if !is_next {
             return self.read(offset, length, BytesMut::new());
         }
+
         let left = usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX);
         // Reuse the buffer if no caller holds a slice of it.
         let room = before.try_into_mut().unwrap_or_default();
@@ -368,7 +385,9 @@ impl Inner {
 
 fn crc_of(parts: &[&[u8]]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    parts.iter().for_each(|part| hasher.update(part));
+    for part in parts {
+        hasher.update(part);
+    }
     hasher.finalize()
 }
 

@@ -89,19 +89,29 @@ pub fn write(
     if !fs.exists(directory)? {
         fs.create_dir_all(directory)?;
     }
+
     let name = name(epoch, lsn);
     let bytes = encode(new);
     let paths = [Some(directory.join(&name)), new.bears.then(|| mirror_path(directory, &name))];
+
     let mut made = Vec::new();
-    let written = paths.iter().flatten().try_for_each(|path| {
-        let file = fs.create_unique(path)?;
-        made.push(path);
-        file.write_at(&bytes, 0).and_then(|()| fs.sync_new(&*file))
-    });
-    if let Err(error) = written {
+    let mut write_all = || -> Result<()> {
+        for path in paths.iter().flatten() {
+            let file = fs.create_unique(path)?;
+            made.push(path);
+            file.write_at(&bytes, 0)?;
+            fs.sync_new(&*file)?;
+        }
+        Ok(())
+    };
+
+    if let Err(error) = write_all() {
         // A partial checkpoint is useless, and the volume may be full.
-        if let Err(error) = made.into_iter().rev().try_for_each(|path| fs.unlink(path)) {
-            tracing::debug!(%error, "cannot remove a partial checkpoint");
+        for path in made.into_iter().rev() {
+            if let Err(error) = fs.unlink(path) {
+                tracing::debug!(%error, "cannot remove a partial checkpoint");
+                break;
+            }
         }
         return Err(error);
     }
@@ -134,7 +144,7 @@ pub fn dependencies(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Vec<Che
     let mut bytes = Bytes::from(read(directory.join(name)).or_else(|_| read(mirror_path(directory, name)))?);
     let is_run = bytes.len() >= HEADER_BYTES
         && bytes.split_to(HEADER_BYTES).get(8..12) == Some(&VERSION_INCREMENTAL.to_le_bytes());
-    Ok(is_run.then(|| references(&mut bytes)).flatten().unwrap_or_default())
+    Ok(if is_run { references(&mut bytes).unwrap_or_default() } else { Vec::new() })
 }
 
 /// Reads and verifies a checkpoint and its dependencies.
@@ -159,10 +169,12 @@ pub fn read_unpinned(fs: &dyn Fs, directory: &Path, name: &str) -> Result<Chain,
         if fs.metadata(path)?.length != length.saturating_add(HEADER_BYTES as u64) {
             return Err(CheckpointError::Corrupt(path.to_owned(), "its length does not match its header"));
         }
+
         let bytes = read_file(fs, path, BYTES_MAX)?;
         let found = CheckpointRef { name: name.to_owned(), length: bytes.len() as u64, hash: hash(&bytes) };
         decode(path, bytes).map(|(depends_on, payload)| (depends_on, (found, payload)))
     };
+
     let mut chain = Chain::default();
     let (depends_on, last) = chain.read_or_mirror(directory, name, read)?;
     chain.with_dependencies(fs, directory, depends_on, last)
@@ -245,15 +257,19 @@ fn encode(NewCheckpoint { payload, depends_on, .. }: NewCheckpoint<'_>) -> Vec<u
     let mut references = Vec::new();
     for CheckpointRef { name, length, hash } in depends_on {
         let (epoch, lsn) = parse_name(name).map_or((0, 0), |(epoch, lsn)| (epoch.get(), lsn));
-        [epoch, lsn, *length, *hash].into_iter().for_each(|number| references.put_u64_le(number));
+        for number in [epoch, lsn, *length, *hash] {
+            references.put_u64_le(number);
+        }
     }
     if !depends_on.is_empty() {
         // The count fits in a byte, because each increment is at most half the size of the previous one.
         references.insert(0, u8::try_from(depends_on.len()).unwrap_or(u8::MAX));
     }
+
     let mut crc = crc32fast::Hasher::new();
     crc.update(&references);
     crc.update(payload);
+
     let length = references.len() + payload.len();
     let mut bytes = Vec::with_capacity(HEADER_BYTES + length);
     bytes.put_slice(MAGIC);
@@ -274,6 +290,7 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
     if bytes.split_to(MAGIC.len()) != MAGIC[..] {
         return Err(corrupt("its magic number is wrong"));
     }
+
     let version = bytes.get_u32_le();
     let length = bytes.get_u64_le();
     let crc = bytes.get_u32_le();
@@ -288,6 +305,7 @@ fn decode(path: &Path, bytes: Vec<u8>) -> Result<Decoded, CheckpointError> {
     if crc32fast::hash(&bytes) != crc {
         return Err(corrupt("its checksum is wrong"));
     }
+
     let depends_on = if version == VERSION_INCREMENTAL { references(&mut bytes) } else { Some(Vec::new()) };
     Ok((depends_on.ok_or_else(|| corrupt("its dependency list is invalid"))?, bytes))
 }

@@ -62,7 +62,11 @@ impl Packs {
     pub fn write(&self, pack: &Pack, pages: &SpillFile, table: &[u8]) -> Result<()> {
         self.fs.create_dir_all(&self.directory)?;
         let path = self.path(pack.name);
-        fill(&*self.fs, &path, pack.octets.clone(), pages, table).inspect_err(|_| self.remove(pack.name))
+        let filled = fill(&*self.fs, &path, pack.octets.clone(), pages, table);
+        if filled.is_err() {
+            self.remove(pack.name);
+        }
+        filled
     }
 
     /// Returns a checkpoint's page table, or `None` if it is missing or unreadable.
@@ -105,7 +109,9 @@ impl Packs {
         let names =
             files.iter().filter_map(|file| checkpoint::parse_name(file.name.to_str()?.strip_suffix(SUFFIX)?));
         let is_spare = |name: &PackName| *name < newest && needed.iter().all(|pack| pack.name != *name);
-        names.filter(is_spare).for_each(|name| self.remove(name));
+        for name in names.filter(is_spare) {
+            self.remove(name);
+        }
     }
 }
 

@@ -89,6 +89,7 @@ impl Encoding {
         let size = body.size()?;
         let mut written = 0;
         let mut encoder = self.encoder(Some(size)).map_err(failed)?;
+
         loop {
             let piece = body.read_stored(encoder.consumed, COPY_BYTES)?;
             if encoder.consumed + piece.len() as u64 == size {
@@ -98,6 +99,7 @@ impl Encoding {
             if piece.is_empty() {
                 return Err(failed(io::ErrorKind::UnexpectedEof.into()));
             }
+
             let piece = encoder.push(&piece).map_err(failed)?;
             write(&piece, written)?;
             written += piece.len() as u64;
@@ -121,10 +123,10 @@ pub(crate) struct Encoder {
 impl Encoder {
     pub(crate) fn push(&mut self, piece: &[u8]) -> io::Result<Vec<u8>> {
         self.consumed += piece.len() as u64;
-        let output = self
-            .compressor
-            .as_mut()
-            .map_or_else(|| Ok(piece.to_vec()), |compressor| compressor.push(piece))?;
+        let output = match &mut self.compressor {
+            Some(compressor) => compressor.push(piece)?,
+            None => piece.to_vec(),
+        };
         Ok(self.encrypt(output))
     }
 
@@ -137,7 +139,9 @@ impl Encoder {
             let rest = compressor.finish(is_ambiguous)?;
             output.extend(self.encrypt(rest));
         }
-        output.extend(self.encryptor.into_iter().flat_map(Encryptor::finish));
+        if let Some(encryptor) = self.encryptor {
+            output.extend(encryptor.finish());
+        }
         Ok(output)
     }
 

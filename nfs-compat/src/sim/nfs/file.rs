@@ -45,7 +45,10 @@ impl File for NfsFile {
 
     fn sync(&self) -> Result<()> {
         let synced = self.usable(Operation::Sync)?.sync();
-        synced.inspect_err(|_| self.poisoned.store(true, Ordering::Release))
+        if synced.is_err() {
+            self.poisoned.store(true, Ordering::Release);
+        }
+        synced
     }
 
     /// NFS before 4.2 cannot preallocate, and an unsupported call returns `Ok`.

@@ -79,6 +79,7 @@ impl NfsClient {
         let name = at.name.to_owned();
         let missing = || Error::new("look up", at.path, Errno::ENOENT.into());
         let file = self.lookup(&mut host, at.directory, &name, at.path)?.ok_or_else(missing)?;
+
         let found = match self.attributes(&mut host, file, at.path) {
             // Another host removed the file, and the name may now refer to a different one.
             Err(error) if error.kind == ErrorKind::Stale => {
@@ -129,7 +130,8 @@ impl NfsClient {
     /// file, this returns `ESTALE` and the caller must repeat the lookup.
     pub fn open_file(&self, file: u64, named: Option<NameInDir<'_>>, path: &Path) -> Result<OpenFile> {
         let mut host = self.host();
-        if let Some(at) = named.filter(|_| self.options.version == NfsVersion::V4)
+        if self.options.version == NfsVersion::V4
+            && let Some(at) = named
             && self.server_lookup(&mut host, at.directory, &at.name.to_owned(), path)? != Some(file)
         {
             return Err(Error::new("open", path, Errno::ESTALE.into()));
@@ -148,12 +150,14 @@ impl NfsClient {
         let mut host = self.host();
         let is_old = self.options.version == NfsVersion::V3 && is_exclusive;
         let slot = at.slot();
+
         self.change(&mut host, Operation::Create, &[&slot], at.path, |world| {
             let there = world.slot_in(at.directory, at.name)?;
             let make = |world: &mut World| {
                 world.add_at(there.clone(), Node::File(FileBytes::default()), rights).map(drop)
             };
             let made = world.change(make);
+
             let inode = world.inode_at(&there)?;
             match (made, inode) {
                 (Ok(()), Some(inode)) if is_old => {
@@ -169,6 +173,7 @@ impl NfsClient {
                 (answer, _) => answer,
             }
         })?;
+
         let inode = host.names.get(&slot).and_then(|dentry| dentry.inode);
         let inode = inode.ok_or_else(|| Error::new("create", at.path, Errno::ESTALE.into()))?;
         let file = self.opened(&mut host, at.path, inode)?;
@@ -318,12 +323,14 @@ impl OpenFile {
         let pages = self.client.pages(&mut host, self.inode, &self.path)?;
         let start = offset.map_or(Ok(pages.bytes.len()), usize::try_from).map_err(|_| too_large())?;
         let end = start.checked_add(bytes.len()).ok_or_else(too_large)?;
+
         if pages.bytes.len() < end {
             pages.bytes.resize(end, 0);
         }
         pages.bytes[start..end].copy_from_slice(bytes);
         pages.dirty.push(start..end);
         self.has_written.store(true, Ordering::Release);
+
         if self.client.options.is_sync {
             self.client.flush(&mut host, self.inode, &self.path)?;
         }
@@ -364,6 +371,7 @@ impl Drop for OpenFile {
         if self.client.options.version == NfsVersion::V4 {
             self.client.volume.world().release(self.inode);
         }
+
         let opens = host.opens.entry(self.inode).or_default();
         *opens = opens.saturating_sub(1);
         if *opens == 0 {

@@ -71,6 +71,7 @@ impl NfsClient {
     pub fn lock(&self, file: u64, lock: Lock, path: &Path) -> Result<()> {
         let mut host = self.host();
         self.flush(&mut host, file, path)?;
+
         let is_free = self.rpc(&mut host, Operation::Lock, path, |world| {
             let is_free = world.locks.conflicting(file, self.identity, &lock).is_none();
             if is_free {
@@ -82,6 +83,7 @@ impl NfsClient {
         if !is_free {
             return Err(Error::new("lock", path, Errno::EAGAIN.into()));
         }
+
         host.pages.remove(&file);
         self.getattr(&mut host, file, path).map(drop)
     }

@@ -132,7 +132,10 @@ impl NfsClient {
         let mut host = self.host();
         let dirty: Vec<_> =
             host.pages.iter().filter(|(_, pages)| !pages.dirty.is_empty()).map(|(inode, _)| *inode).collect();
-        dirty.into_iter().try_for_each(|inode| self.flush(&mut host, inode, Path::new("")))
+        for inode in dirty {
+            self.flush(&mut host, inode, Path::new(""))?;
+        }
+        Ok(())
     }
 
     fn host(&self) -> MutexGuard<'_, Host> {
@@ -295,6 +298,7 @@ impl NfsClient {
                 before.push(self.server_attributes(world, *directory)?.stamp);
             }
             act(world)?;
+
             let mut learnt = Vec::new();
             for ((directory, name), before) in slots.iter().zip(before) {
                 world.sync_names(*directory)?;
@@ -303,18 +307,22 @@ impl NfsClient {
             }
             Ok(learnt)
         });
-        let learnt = learnt.inspect_err(|_| {
+
+        if learnt.is_err() {
             // The state of these names is unknown after a failure, so drop them from the cache.
             for slot in slots {
                 host.names.remove(*slot);
             }
-        })?;
+        }
+        let learnt = learnt?;
+
         for (slot, (before, inode, attributes)) in slots.iter().zip(learnt) {
             for ((at, _), dentry) in &mut host.names {
                 if *at == slot.0 && dentry.under == before {
                     dentry.under = attributes.stamp;
                 }
             }
+
             // A local change invalidates the cached listing even if the stamp is unchanged.
             host.listings.remove(&slot.0);
             self.cache_attributes(host, slot.0, attributes);
@@ -350,6 +358,7 @@ impl NfsClient {
         if dirty.is_empty() {
             return Ok(());
         }
+
         let bytes = pages.bytes.clone();
         let under = pages.under;
         let flushed = self.rpc(host, Operation::Sync, path, |world| {
@@ -360,6 +369,7 @@ impl NfsClient {
             world.sync(inode)?;
             Ok((before, self.server_attributes(world, inode)?))
         });
+
         match flushed {
             Ok((before, attributes)) => {
                 self.cache_attributes(host, inode, attributes);
@@ -394,6 +404,7 @@ impl NfsClient {
         if let Some((_, entries)) = host.listings.get(&directory).filter(|(under, _)| *under == stamp) {
             return Ok(entries.clone());
         }
+
         let (entries, attributes) = self.rpc(host, Operation::ReadDir, path, |world| {
             let names = world.listed(directory)?;
             let entry = |(name, inode)| Ok((inode, DirEntry { name, kind: kind(world.inode(inode)?) }));

@@ -63,6 +63,7 @@ impl NfsOptions {
                     .map(Duration::from_secs)
                     .map_err(|_| format!("{word}: expected a number of seconds"))
             };
+
             match (name, value) {
                 ("vers" | "nfsvers", "3") => options.version = NfsVersion::V3,
                 ("vers" | "nfsvers", "4" | "4.0" | "4.1" | "4.2") => options.version = NfsVersion::V4,
@@ -79,6 +80,7 @@ impl NfsOptions {
                 _ => return Err(format!("{word}: the simulated client has no such option")),
             }
         }
+
         let is_ordered = |(least, most): (Duration, Duration)| least <= most;
         if !is_ordered(options.files) || !is_ordered(options.directories) {
             return Err(format!("{words}: a minimum timeout is longer than its maximum"));

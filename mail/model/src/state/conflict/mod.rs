@@ -90,6 +90,7 @@ impl ConflictFinder {
     pub fn find(&mut self, state: &AccountState, record: &Record) -> Vec<Conflict> {
         let theirs = PeerChange { state, stamp: record.stamp };
         let goes_on = self.command == Some(record.stamp);
+
         match &record.op {
             Op::Append(append) => {
                 theirs.deliver(append.entry, &append.header, append.mailbox).into_iter().collect()
@@ -148,9 +149,10 @@ impl ConflictFinder {
                 theirs.move_to(id, mailbox)
             });
         }
+
         for (id, other) in &theirs.facts.mailboxes {
             let is_new = other.observed_tags().iter().any(|tag| !state.version().covers(*tag));
-            if let Some(NameClaim { moved, stamp, path }) = other.name().filter(|_| is_new) {
+            if is_new && let Some(NameClaim { moved, stamp, path }) = other.name() {
                 found.extend(PeerChange { state, stamp: *stamp }.claim(*id, path, *moved));
             }
         }
@@ -178,12 +180,16 @@ impl PeerChange<'_> {
     fn deliver(&self, entry: EntryId, header: &EntryHeader, mailbox: MailboxId) -> Option<Conflict> {
         let facts = &self.state.facts;
         let is_twin = |id: &EntryId| {
-            let Some(known) = facts.entries.get(*id).filter(|_| *id != entry) else { return false };
+            let Some(known) = facts.entries.get(*id) else { return false };
+            if *id == entry {
+                return false;
+            }
             let placement = self.state.place(*id, known.tags());
             self.is_before(known.created())
                 && known.header().is_same_delivery(header)
                 && placement.is_some_and(|placement| placement.mailbox == mailbox)
         };
+
         let twin = self.state.index.keyed(header.delivery?).find(is_twin)?;
         Some(Conflict::Delivered { entry: twin })
     }
@@ -206,23 +212,24 @@ impl PeerChange<'_> {
             written.filter_map(|(flag, on)| Some((facts.keywords.find(flag)?, flag, on))).collect();
         // A peer that only set `\Deleted` also wanted the message gone, so that is no conflict (row 4).
         let is_wanted = clear.contains(&DELETED) || set.iter().chain(clear).any(|flag| *flag != DELETED);
+
         let mut found = Vec::new();
         for id in entries {
             let Some(known) = facts.entries.get(*id) else { continue };
             if known.tags().is_empty() {
                 let from = facts.removed.get(&known.creation().1).map(|removed| removed.mailbox);
                 let undeleted = clear.contains(&DELETED);
-                found.extend(is_wanted.then_some(Conflict::Removed { entry: *id, from, undeleted }));
+                if is_wanted {
+                    found.push(Conflict::Removed { entry: *id, from, undeleted });
+                }
                 continue;
             }
+
             for register in known.flags().iter().filter(|register| self.is_before(register.stamp)) {
                 let differs = |(id, _, on): &&(_, &Flag, bool)| *id == register.id && *on != register.on;
-                let differing = written.iter().find(differs);
-                found.extend(differing.map(|(_, flag, on)| Conflict::Flag {
-                    entry: *id,
-                    flag: (*flag).clone(),
-                    on: !on,
-                }));
+                if let Some((_, flag, on)) = written.iter().find(differs) {
+                    found.push(Conflict::Flag { entry: *id, flag: (*flag).clone(), on: !on });
+                }
             }
         }
         found
@@ -237,6 +244,7 @@ impl PeerChange<'_> {
         if self.stamp == Stamp::ZERO {
             return None;
         }
+
         let name = known.and_then(Mailbox::name);
         let later = name.filter(|name| self.is_before(name.stamp) && known.is_some_and(Mailbox::is_live));
         if let Some(later) = later.filter(|later| later.moved == moved) {
@@ -246,6 +254,7 @@ impl PeerChange<'_> {
                 true => Some(Conflict::Renamed { mailbox, theirs: path.clone() }),
             };
         }
+
         let theirs = NameClaim { moved, stamp: self.stamp, path: path.clone() };
         if name.is_some_and(|name| *name > theirs) {
             return None;
@@ -283,8 +292,9 @@ impl PeerChange<'_> {
         let Some(known) = self.state.mailbox(mailbox) else { return Vec::new() };
         if known.is_void(record.dot, context) {
             let is_ours = known.name().is_some_and(|name| self.is_ours(name.stamp));
-            return is_ours.then_some(Conflict::Kept { mailbox }).into_iter().collect();
+            return if is_ours { vec![Conflict::Kept { mailbox }] } else { Vec::new() };
         }
+
         let is_new = |entry: &EntryId| {
             let placement = self.state.place_of(*entry).filter(|placement| placement.mailbox == mailbox);
             placement.is_some_and(|placement| !context.covers(placement.tag) && self.is_ours(placement.stamp))

@@ -82,8 +82,11 @@ impl DboxMetadata {
     pub(crate) fn write(&self) -> Vec<u8> {
         let mut text = String::new();
         let mut line = |key: char, value: Option<String>| {
-            value.into_iter().for_each(|value| text.push_str(&format!("{key}{value}\n")));
+            if let Some(value) = value {
+                text.push_str(&format!("{key}{value}\n"));
+            }
         };
+
         line('R', self.received.map(|received| format!("{received:x}")));
         line('Z', self.plain_size.map(|size| format!("{size:x}")));
         line('V', self.wire_size.map(|size| format!("{size:x}")));

@@ -93,20 +93,25 @@ pub(super) fn mailbox(
 ) -> Result<LegacyMailbox> {
     let listed = directory.listed.as_ref();
     let is_cut = read.is_some_and(|read| read.is_cut);
-    let was_marked =
-        listed.map_or(Ok(false), |listed| listed.is_current(fs, &root.join(&directory.below), is_cut))?;
+    let was_marked = match listed {
+        Some(listed) => listed.is_current(fs, &root.join(&directory.below), is_cut)?,
+        None => false,
+    };
+
     let index = read.map(|read| &read.index);
     let has_gap = read.is_none_or(|read| read.has_gap);
     let listed_uid_validity = listed.map_or(0, |listed| listed.uid_validity);
     let uid_validity = index.map_or(0, |index| index.uid_validity());
     let uid_validity = if uid_validity == 0 { listed_uid_validity } else { uid_validity };
     let is_whole = read.is_some_and(|read| is_whole(directory, read));
+
     // The list may be older than the index. Use it only if the UIDVALIDITY matches, and only to raise values.
     let listed = listed.filter(|listed| listed.uid_validity == uid_validity);
     let guid = index.and_then(|index| array_at(index.header(KnownExtension::DboxHeader), 4));
     let uid_next = index.map_or(1, |index| index.uid_next()).max(listed.map_or(1, |listed| listed.uid_next));
     let indexed_modseq = index.map_or(1, |index| index.highest_modseq());
     let listed_modseq = listed.map_or(1, |listed| listed.highest_modseq);
+
     Ok(LegacyMailbox {
         was_marked,
         uid_validity: Some(uid_validity).filter(|uid_validity| *uid_validity != 0),
@@ -116,7 +121,10 @@ pub(super) fn mailbox(
         has_last_modseqs: is_whole && listed_modseq <= indexed_modseq,
         highest_modseq: indexed_modseq.max(listed_modseq),
         guid: guid.or(directory.listed.as_ref().map(|listed| listed.guid)).filter(|guid| *guid != [0; 16]),
-        first_recent: index.filter(|_| !has_gap).map_or(uid_next, |index| index.first_recent()),
+        first_recent: match index {
+            Some(index) if !has_gap => index.first_recent(),
+            Some(_) | None => uid_next,
+        },
         ..LegacyMailbox::empty(directory.name.clone())
     })
 }
@@ -182,6 +190,7 @@ pub(super) fn missing_message(
         apply_index(&mut message, indexed, marks);
         message
     };
+
     DamagedMessage { uid, file: file.into(), is_cut: false, indexed: indexed.map(known) }
 }
 

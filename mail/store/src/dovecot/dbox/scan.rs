@@ -83,6 +83,7 @@ pub(in crate::dovecot) fn scan(
             FileHeader { length: 0, message_header: HEADER_BYTES_MIN }
         }
     };
+
     let mut found = Vec::new();
     let mut at = header.length as u64;
     while at < file.length {
@@ -97,6 +98,7 @@ pub(in crate::dovecot) fn scan(
             found.push(message);
             continue;
         }
+
         let next = search(file, at + 1)?;
         let repaired = recover_message(file, at, next.unwrap_or(file.length), header.message_header)?;
         let (message, what) = match (repaired, next) {
@@ -109,6 +111,7 @@ pub(in crate::dovecot) fn scan(
         };
         damage.report(name, format!("the message at {at} {what}"));
         found.extend(message);
+
         let Some(next) = next else { break };
         at = next;
     }
@@ -154,6 +157,7 @@ fn metadata_at(file: &mut Window<'_>, at: u64) -> Result<Option<(DboxMetadata, u
         if !metadata::MAGIC.starts_with(magic) || (magic.len() < metadata::MAGIC.len() && !is_at_end) {
             return Ok(None);
         }
+
         let (found, length) = metadata::parse(&bytes[magic.len()..]);
         match length {
             Some(length) => return Ok(Some((found, (magic.len() + length) as u64, true))),
@@ -175,6 +179,7 @@ fn search(file: &mut Window<'_>, from: u64) -> Result<Option<u64>> {
         if let Some(found) = finder.find_iter(bytes).find(is_header) {
             return Ok(Some(at + found as u64));
         }
+
         // Overlap the chunks, so that a header on a chunk boundary is found.
         let length = bytes.len() as u64;
         if at + length >= file.length || length <= HEADER_BYTES_MIN as u64 {
@@ -203,6 +208,7 @@ fn recover_message(file: &mut Window<'_>, at: u64, next: u64, header: usize) -> 
         if found >= next {
             break;
         }
+
         if let Some((metadata, length, is_whole)) = metadata_at(file, found)?
             && found + length == next
             && metadata.guid.is_some()

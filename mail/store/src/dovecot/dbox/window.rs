@@ -23,9 +23,11 @@ impl<'a> Window<'a> {
         if let Some(skip) = skip.filter(|skip| self.bytes.len().saturating_sub(*skip) >= length) {
             return Ok(&self.bytes[skip..]);
         }
+
         self.start = offset;
         let rest = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         self.bytes.resize(length.max(READ_BYTES).min(rest), 0);
+
         let mut filled = 0;
         while filled < self.bytes.len() {
             match self.file.read_at(&mut self.bytes[filled..], offset + filled as u64)? {

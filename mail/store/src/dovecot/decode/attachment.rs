@@ -27,6 +27,7 @@ impl AttachmentReader {
             let source = std::io::Error::other(what);
             return Err(Error::new("open attachment", attachment.file.as_ref().as_ref(), source));
         };
+
         let file = fs.open(&directory.join(&*attachment.file))?;
         let stored = file.metadata()?.length;
         let length = attachment.base64.map_or(stored, |lines| lines.encoded(stored));
@@ -43,6 +44,7 @@ impl AttachmentReader {
         let Some(lines) = self.base64 else { return self.file.read_at(buffer, offset) };
         let rest = self.length.saturating_sub(offset).min(ENCODED_BYTES);
         let length = buffer.len().min(usize::try_from(rest).unwrap_or(usize::MAX));
+
         // Three bytes encode to four characters, so align the range to whole groups.
         let first = lines.characters_before(offset) / 4;
         let last = lines.characters_before(offset + length as u64).div_ceil(4);
@@ -54,6 +56,7 @@ impl AttachmentReader {
                 count => filled += count,
             }
         }
+
         let text = STANDARD.encode(&octets[..filled]);
         for (octet, at) in buffer[..length].iter_mut().zip(offset..) {
             *octet = match lines.end_at(at) {

@@ -19,6 +19,7 @@ pub(super) fn decrypt(stored: &StoredRange, keys: &[PrivateKey]) -> Result<(Stor
         };
         Error::new("read the message in", stored.file.path(), io::Error::new(kind, error))
     };
+
     let mut buffer = vec![0; stored.length.clamp(HEADER_BYTES_MAX as u64, SKIP_BYTES as u64) as usize];
     let filled = stored.fill(&mut buffer[..HEADER_BYTES_MAX], 0)?;
     let Header { length: start, key, wrapped_for } = Header::read(&buffer[..filled], keys).map_err(failed)?;
@@ -26,6 +27,7 @@ pub(super) fn decrypt(stored: &StoredRange, keys: &[PrivateKey]) -> Result<(Stor
         stored.length.checked_sub((start + TAG_BYTES) as u64).ok_or_else(|| failed(CryptError::Damaged))?;
     let ciphertext =
         StoredRange { file: Arc::clone(&stored.file), offset: stored.offset + start as u64, length };
+
     let mut authenticator = key.authenticator();
     let mut offset = 0;
     while offset < length
@@ -34,12 +36,16 @@ pub(super) fn decrypt(stored: &StoredRange, keys: &[PrivateKey]) -> Result<(Stor
         authenticator.update(&buffer[..count]);
         offset += count as u64;
     }
+
     let filled = stored.fill(&mut buffer[..TAG_BYTES], start as u64 + length)?;
     if !authenticator.matches(&buffer[..filled]) {
         return Err(failed(CryptError::Damaged));
     }
+
     let plain = ReadOnlyFile::new(stored.file.path(), length, move |buffer, offset| {
-        ciphertext.read_at(buffer, offset).inspect(|count| key.apply(&mut buffer[..*count], offset))
+        let count = ciphertext.read_at(buffer, offset)?;
+        key.apply(&mut buffer[..count], offset);
+        Ok(count)
     });
     Ok((StoredRange { file: Arc::new(plain), offset: 0, length }, wrapped_for))
 }

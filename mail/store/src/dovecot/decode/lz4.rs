@@ -39,11 +39,13 @@ impl<R: Read> Lz4<R> {
                 count => there += count,
             }
         }
+
         let length = u32::from_be_bytes(length) as usize;
         // Incompressible data grows slightly.
         if length > self.chunk.len() + self.chunk.len() / 255 + 16 {
             return Err(invalid("an LZ4 chunk is larger than its header allows"));
         }
+
         let mut packed = vec![0; length];
         self.packed.read_exact(&mut packed)?;
         let filled = lz4_flex::block::decompress_into(&packed, &mut self.chunk);

@@ -39,6 +39,7 @@ impl<'a> Log<'a> {
         if major != MAJOR {
             return Err("unrecognized log format");
         }
+
         let header_size = u16_at(bytes, 2).map_or(0, usize::from);
         let field = |at: usize| if at + 4 <= header_size { u32_at(bytes, at) } else { Some(0) };
         let (Some(index_id), Some(sequence), Some(previous_sequence), Some(previous_size)) =
@@ -46,6 +47,7 @@ impl<'a> Log<'a> {
         else {
             return Err("its header is truncated");
         };
+
         if header_size < HEADER_BYTES_MIN || header_size > bytes.len() {
             return Err("invalid header size");
         }
@@ -55,9 +57,9 @@ impl<'a> Log<'a> {
         if index_id == 0 {
             return Err("it is marked as damaged");
         }
+
         let modseq = if header_size >= 32 { u64_at(bytes, 24).unwrap_or(0) } else { 0 };
         let modseq = modseq.max(1);
-        let minor = minor;
         Ok(Self { index_id, sequence, previous_sequence, previous_size, modseq, minor, header_size, bytes })
     }
 

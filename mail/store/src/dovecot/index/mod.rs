@@ -84,6 +84,7 @@ pub(super) fn read(
         let files = IndexFiles::read(fs, directory, name)?;
         let mut found = DamageLog::default();
         let read = rebuild(&files, &join_path(called, name), &mut found);
+
         // Retry, because a concurrent log rotation looks like a gap and a concurrent write looks like
         // truncation.
         if tries == TRIES || !read.as_ref().is_some_and(|read| read.has_gap || read.is_cut) {
@@ -113,7 +114,7 @@ struct ReplayPlan<'a> {
 pub(super) fn rebuild(files: &IndexFiles, name: &str, damage: &mut DamageLog) -> Option<LoadedIndex> {
     let snapshot = parse_snapshot(files.snapshot.as_deref(), name, damage);
     let is_backup_needed = snapshot.as_ref().is_none_or(|snapshot| snapshot.damage.is_some());
-    let backup = files.backup.as_deref().filter(|_| is_backup_needed);
+    let backup = if is_backup_needed { files.backup.as_deref() } else { None };
     let backup = parse_snapshot(backup, &format!("{name}.backup"), damage);
     let log = parse_log(files.log.as_deref(), &format!("{name}.log"), damage);
     let previous = parse_log(files.previous_log.as_deref(), &format!("{name}.log.2"), damage);
@@ -123,6 +124,7 @@ pub(super) fn rebuild(files: &IndexFiles, name: &str, damage: &mut DamageLog) ->
         .iter()
         .map(|(_, base)| plan_replay(base.as_ref().map(|base| &base.index), log.as_ref(), previous.as_ref()))
         .collect();
+
     let is_sound = |(number, base): &(usize, Option<Snapshot>)| {
         routes[*number].gap.is_none() && base.as_ref().is_none_or(|base| base.damage.is_none())
     };
@@ -134,6 +136,7 @@ pub(super) fn rebuild(files: &IndexFiles, name: &str, damage: &mut DamageLog) ->
         .or_else(|| bases.iter().position(leads_on))?;
     let (number, base) = bases.swap_remove(chosen);
     let route = &routes[number];
+
     if number == 1 && base.is_some() {
         damage.report(name, "the state of dovecot.index.backup is used instead");
     }
@@ -145,6 +148,7 @@ pub(super) fn rebuild(files: &IndexFiles, name: &str, damage: &mut DamageLog) ->
     if is_cut {
         damage.report(format!("{name}.log"), "the last record is incomplete; skipped");
     }
+
     let (index, broken) = replay(base.map(|base| base.index), route);
     if broken > 0 {
         damage.report(format!("{name}.log"), format!("{broken} records are invalid; skipped"));
@@ -163,8 +167,12 @@ fn parse_log<'a>(bytes: Option<&'a [u8]>, name: &str, damage: &mut DamageLog) ->
 
 fn replay(base: Option<Index>, route: &ReplayPlan<'_>) -> ((Index, Vec<PendingChange>), u64) {
     let id = route.steps.first().map_or(0, |(log, _)| log.index_id);
-    let base = base.filter(|_| !route.is_reset).unwrap_or_else(|| Index::empty(id));
+    let base = match base {
+        Some(base) if !route.is_reset => base,
+        Some(_) | None => Index::empty(id),
+    };
     let tail = (base.get(LOG_SEQUENCE), base.get(LOG_TAIL) as usize);
+
     let mut replay = Replay::new(base, tail);
     for (log, from) in &route.steps {
         replay.run(log, *from);
@@ -182,11 +190,13 @@ fn plan_replay<'a>(
     let gap = |steps, why| ReplayPlan { steps, is_reset: false, gap: Some(why) };
     let whole = |steps, is_reset| ReplayPlan { steps, is_reset, gap: None };
     let Some(log) = log else { return gap(Vec::new(), "its log is missing") };
+
     // The previous log, if `log` continues exactly where it ends.
     let before = previous.filter(|previous| {
         previous.index_id == log.index_id
             && (previous.sequence, previous.size()) == (log.previous_sequence, log.previous_size as usize)
     });
+
     let Some(base) = base else {
         return match before {
             _ if log.previous_sequence == 0 => whole(vec![(log, log.first())], false),
@@ -199,6 +209,7 @@ fn plan_replay<'a>(
             None => gap(vec![(log, log.first())], "its beginning is missing"),
         };
     };
+
     let sequence = base.get(LOG_SEQUENCE);
     let head = base.get(LOG_HEAD) as usize;
     if log.index_id != base.get(state::INDEX_ID) {
@@ -210,12 +221,14 @@ fn plan_replay<'a>(
     if log.sequence <= sequence {
         return gap(Vec::new(), "its log is older than the index");
     }
+
     if (log.previous_sequence, log.previous_size as usize) == (sequence, head) {
         return whole(vec![(log, log.first())], false);
     }
     if log.previous_sequence == 0 {
         return whole(vec![(log, log.first())], true);
     }
+
     match before {
         Some(before) if before.sequence == sequence && head <= before.size() => {
             whole(vec![(before, head), (log, log.first())], false)

@@ -75,7 +75,9 @@ impl Replay {
         let mut note = |request| self.requests.push((position, request));
         match record.change {
             Some(Change::Expunge | Change::ExpungeWithGuid) => {
-                record.expunged().for_each(|uids| note(PendingChange::Expunge(uids)));
+                for uids in record.expunged() {
+                    note(PendingChange::Expunge(uids));
+                }
             }
             Some(Change::Flags) => {
                 for update in record.flag_updates().filter(|update| !update.is_internal()) {
@@ -84,11 +86,15 @@ impl Replay {
             }
             Some(Change::Keyword) => {
                 if let Some((name, is_added, uids)) = record.keyword() {
-                    uids.for_each(|uids| note(PendingChange::Keyword { uids, name: name.into(), is_added }));
+                    for uids in uids {
+                        note(PendingChange::Keyword { uids, name: name.into(), is_added });
+                    }
                 }
             }
             Some(Change::KeywordReset) => {
-                ranges(record.payload).for_each(|uids| note(PendingChange::NoKeywords(uids)));
+                for uids in ranges(record.payload) {
+                    note(PendingChange::NoKeywords(uids));
+                }
             }
             None
             | Some(
@@ -115,7 +121,9 @@ impl Replay {
             Change::Expunge | Change::ExpungeWithGuid => {
                 if record.is_external {
                     for uids in record.expunged() {
-                        self.index.rows_of(&uids).for_each(|row| self.index.expunge(row));
+                        for row in self.index.rows_of(&uids) {
+                            self.index.expunge(row);
+                        }
                     }
                 }
                 Some(())
@@ -201,6 +209,7 @@ impl Replay {
                     *there = *byte;
                 }
             }
+
             self.index.set(NEXT_UID, self.index.get(NEXT_UID).max(uid_next));
             let tail = LOG_TAIL.checked_sub(at).and_then(|offset| u32_at(data, offset));
             if let Some(tail) = tail {
@@ -213,6 +222,7 @@ impl Replay {
     fn introduce(&mut self, payload: &[u8]) -> Option<()> {
         const BY_NAME: u32 = u32::MAX;
         const KEEPS_SIZE: u16 = 1;
+
         self.current = None;
         self.introduced = None;
         let mut rest = payload;
@@ -225,6 +235,7 @@ impl Replay {
             let end = 20 + usize::from(u16_at(rest, 18)?);
             let name = rest.get(20..end)?;
             rest = rest.get(padded(end, 4)..).unwrap_or_default();
+
             let number = if id == BY_NAME && !name.is_empty() {
                 let is_new = self.index.extensions.iter().all(|extension| *extension.name != *name);
                 let number = self.index.extension_named(name)?;
@@ -235,6 +246,7 @@ impl Replay {
             } else {
                 id as usize
             };
+
             let extension = self.index.extensions.get_mut(number)?;
             if record_size > extension.record_size || flags & KEEPS_SIZE == 0 {
                 extension.record_size = record_size;
@@ -242,6 +254,7 @@ impl Replay {
             if flags & KEEPS_SIZE == 0 {
                 extension.header.truncate(header_size as usize);
             }
+
             self.introduced = Some(number);
             self.current = (extension.reset_id == reset_id).then_some((number, record_size));
         }
@@ -253,11 +266,14 @@ impl Replay {
         let reset_id = u32_at(payload, 0)?;
         let keeps_data = payload.get(4).is_some_and(|keeps| *keeps != 0);
         let rows = self.index.rows_of(&(0..=u32::MAX));
+
         let extension = self.index.extensions.get_mut(number)?;
         extension.reset_id = reset_id;
         if !keeps_data {
             extension.header.clear();
-            rows.for_each(|row| extension.records.row_mut(row).fill(0));
+            for row in rows {
+                extension.records.row_mut(row).fill(0);
+            }
         }
         self.current = Some((number, extension.record_size));
         Some(())
@@ -267,10 +283,12 @@ impl Replay {
         let Some((number, _)) = self.current else { return Some(()) };
         let highest = |index: &Index| u64_at(index.header(KnownExtension::Modseq), 0).unwrap_or(0);
         let before = highest(&self.index);
+
         let extension = self.index.extensions.get_mut(number)?;
         for (at, data) in patches(payload, field) {
             extension.write_header(at, data);
         }
+
         let is_modseq = extension.known == Some(KnownExtension::Modseq);
         let after = highest(&self.index);
         self.index.highest_modseq = self.index.highest_modseq.max(after);
@@ -307,6 +325,7 @@ impl Replay {
         if self.index.extensions.get(number)?.known != Some(KnownExtension::References) {
             return Some(());
         }
+
         let mut all = Some(());
         for entry in payload.chunks_exact(8) {
             let difference = i64::from(u32_at(entry, 4)?.cast_signed());
@@ -331,6 +350,7 @@ impl Replay {
         // number.
         self.index.extension_named(b"keywords")?;
         let number = self.index.keyword(name)?;
+
         for uids in uids {
             for row in self.index.rows_of(&uids) {
                 if let Some(extension) = self.index.extension_mut(KnownExtension::Keywords)

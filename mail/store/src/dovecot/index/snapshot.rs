@@ -27,18 +27,15 @@ struct ExtensionSlot {
 
 pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     let base_size = check(bytes)?;
-    let (Some(header_size), Some(record_size), Some(count)) =
-        (u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, 32))
-    else {
-        return Err("its header is truncated");
-    };
-    let header_size = header_size as usize;
-    let record_size = record_size as usize;
-    let count = count as usize;
+    let field = |at| u32_at(bytes, at).ok_or("its header is truncated");
+    let header_size = field(4)? as usize;
+    let record_size = field(8)? as usize;
+    let count = field(32)? as usize;
     let header = bytes.get(..header_size).ok_or("its header is truncated")?;
     if record_size < RECORD_BYTES_MIN {
         return Err("invalid record size");
     }
+
     let mut index = Index::empty(0);
     let known = base_size.min(BASE_BYTES);
     index.base[..known].copy_from_slice(&bytes[..known]);
@@ -46,6 +43,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     if index.get(INDEX_ID) == 0 || uid_next == 0 || (index.get(UID_VALIDITY) == 0 && uid_next != 1) {
         return Err("invalid values in the header");
     }
+
     let parts = extensions(header, base_size, record_size, &mut index)?;
     let mut damage = None;
     let mut there = 0;
@@ -66,6 +64,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Snapshot, &'static str> {
     if there < count {
         damage = Some("it is truncated in the middle of its message records");
     }
+
     let modseq = index.header(KnownExtension::Modseq);
     index.highest_modseq = u64_at(modseq, 0).unwrap_or(0);
     Ok(Snapshot { index, damage })
@@ -96,6 +95,7 @@ fn extensions(
     index: &mut Index,
 ) -> Result<Vec<ExtensionSlot>, &'static str> {
     const BROKEN: &str = "its extensions cannot be read";
+
     let mut parts = Vec::new();
     let mut at = padded(base_size, 8);
     while at.saturating_add(16) <= header.len() {
@@ -105,6 +105,7 @@ fn extensions(
         let offset = field(8)?;
         let extension_size = field(10)?;
         let name_length = field(14)?;
+
         let name = header.get(at + 16..at + 16 + name_length).ok_or(BROKEN)?;
         let data_at = padded(at + 16 + name_length, 8);
         let data_end = data_at.checked_add(size).ok_or(BROKEN)?;
@@ -112,10 +113,12 @@ fn extensions(
         if name.is_empty() || (extension_size > 0 && offset + extension_size > record_size) {
             return Err(BROKEN);
         }
+
         let count = index.extensions.len();
         if index.extension_named(name) != Some(count) {
             return Err("duplicate extension name");
         }
+
         let extension = &mut index.extensions[count];
         extension.reset_id = reset_id;
         extension.record_size = extension_size;
@@ -124,6 +127,7 @@ fn extensions(
             index.keywords = keywords(data).ok_or("its keywords cannot be read")?;
             index.widen_keywords(extension_size);
         }
+
         if index.extensions[count].known.is_some() && extension_size > 0 {
             parts.push(ExtensionSlot { number: count, offset, size: extension_size });
         }

@@ -233,6 +233,7 @@ impl Index {
         if self.extensions.len() >= EXTENSIONS_MAX {
             return None;
         }
+
         let known = KnownExtension::of(name);
         let (width, header_max) = known.map_or((0, 0), |(_, width, header_max)| (width, header_max));
         self.extensions.push(Extension {

@@ -84,6 +84,7 @@ pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<Mbo
     let mut letters = Vec::new();
     let mut open: Option<PartialEntry> = None;
     let mut follows_blank = true;
+
     while let Some(line) = lines.next()? {
         let may_begin = line.is_start && open.as_ref().is_none_or(|open| line.at >= open.ends_at);
         let text = if line.at == 0 { without_bom(line.octets) } else { line.octets };
@@ -104,6 +105,7 @@ pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<Mbo
                 open.entry.doubtful_line.get_or_insert(line.at);
             }
         }
+
         if open.is_none() && text.trim_ascii().is_empty() {
             continue;
         }
@@ -111,6 +113,7 @@ pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<Mbo
         follows_blank = line.is_start && is_blank(line.octets);
         open.push_line(file, &line)?;
     }
+
     letters.extend(open.map(PartialEntry::end));
     Ok(Some(letters))
 }
@@ -122,6 +125,7 @@ pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>>
     if lines.next()?.and_then(|line| parse_from_line(without_bom(line.octets))).is_none() {
         return Ok(None);
     }
+
     let mut header = Vec::new();
     while let Some(line) = lines.next()? {
         if line.is_start && is_blank(line.octets) {
@@ -134,6 +138,7 @@ pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>>
             break;
         }
     }
+
     let text = lines.offset;
     Ok(Some((split(&header).0, text)))
 }
@@ -177,6 +182,7 @@ impl PartialEntry {
             }
             return Ok(());
         };
+
         if !is_blank {
             header.extend_from_slice(line.octets);
         }
@@ -185,6 +191,7 @@ impl PartialEntry {
             if is_blank {
                 self.count(line.octets);
             }
+
             let text = line.at + line.octets.len() as u64;
             if let Some(end) = self.entry.notes.length.and_then(|length| text.checked_add(length))
                 && is_message_end(file, end)?
@@ -280,6 +287,7 @@ fn parse_from_line(line: &[u8]) -> Option<FromLineDate> {
     let is_weekday =
         |word: &&str| DAYS.iter().any(|day| day.eq_ignore_ascii_case(word.trim_end_matches(',')));
     let at = words.iter().rposition(is_weekday)?;
+
     let is_year = |word: &&&str| word.len() == 4 && word.bytes().all(|byte| byte.is_ascii_digit());
     let (day, month, year, time, rest) = match &words[at + 1..] {
         // Prose such as "From Mon 2 Mar 2026 10:00 on" has no sender.
@@ -289,6 +297,7 @@ fn parse_from_line(line: &[u8]) -> Option<FromLineDate> {
         [month, day, time, rest @ ..] => (day, month, rest.iter().find(is_year)?, time, rest),
         _ => return None,
     };
+
     let is_zone = |word: &&&str| word.starts_with(['+', '-']) || matches!(**word, "GMT" | "UTC" | "UT");
     let zone = rest.iter().find(is_zone);
     let text = format!("{day} {month} {year} {time} {}", zone.unwrap_or(&"+0000"));
@@ -315,6 +324,7 @@ fn split(header: &[u8]) -> (Vec<u8>, InternalHeaders) {
         }
         rest = behind;
     }
+
     // Any sender can forge `X-IMAP`, so the field alone must not hide a message.
     if let Some(numbers) = &mut notes.numbers {
         numbers.is_pseudo_message &= memchr::memmem::find(&shown, PSEUDO_SUBJECT).is_some();
@@ -329,9 +339,13 @@ impl InternalHeaders {
         let Some((name, value)) = field.split_once(':') else { return false };
         let mut words = value.split_ascii_whitespace();
         let mut flags = |letters: &[(char, SystemFlag)]| {
-            let has = |(letter, _): &&(char, SystemFlag)| value.contains(*letter);
-            letters.iter().filter(has).for_each(|(_, flag)| self.flags.set(*flag, true));
+            for (letter, flag) in letters {
+                if value.contains(*letter) {
+                    self.flags.set(*flag, true);
+                }
+            }
         };
+
         match name.to_ascii_lowercase().as_str() {
             "status" => flags(&[('R', SystemFlag::Seen)]),
             "x-status" => flags(&STATUS_LETTERS),
@@ -387,6 +401,7 @@ impl<'a> Lines<'a> {
             if waiting.len() == self.buffer.len() {
                 break waiting.len();
             }
+
             let waits = waiting.len();
             self.buffer.copy_within(self.consumed..self.filled, 0);
             self.consumed = 0;
@@ -397,6 +412,7 @@ impl<'a> Lines<'a> {
                 count => self.filled += count,
             }
         };
+
         let octets = &self.buffer[self.consumed..self.consumed + length];
         let line = Line { at: self.offset, octets, is_start: self.is_start };
         self.consumed += length;

@@ -87,6 +87,7 @@ impl MboxReader<'_> {
         let mut waiting: Vec<Vec<String>> = vec![Vec::new()];
         // Guards against symlink cycles.
         let mut entered = HashSet::new();
+
         while let Some(levels) = waiting.pop() {
             let here = levels.join("/");
             let path = at(self.root, &here);
@@ -100,12 +101,14 @@ impl MboxReader<'_> {
                         continue;
                     }
                 };
+
             let mut inside: Vec<_> = entries
                 .iter()
                 .filter_map(|entry| entry.name.to_str())
                 .filter(|name| is_mailbox_name(name))
                 .collect();
             inside.sort_unstable();
+
             for name in inside {
                 let levels: Vec<String> = levels.iter().cloned().chain([name.to_owned()]).collect();
                 let below = index::join_path(&here, name);
@@ -121,6 +124,7 @@ impl MboxReader<'_> {
                 }
             }
         }
+
         mailboxes.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(mailboxes)
     }
@@ -162,6 +166,7 @@ impl MboxReader<'_> {
         let shown = letters
             .get(usize::from(numbers.is_some_and(|numbers| numbers.is_pseudo_message))..)
             .unwrap_or_default();
+
         mailbox.uid_validity = numbers.map(|numbers| numbers.uid_validity).filter(|validity| *validity != 0);
         mailbox.is_whole = numbers.is_some();
         let (uids, next) = assign_uids(shown, numbers);
@@ -169,6 +174,7 @@ impl MboxReader<'_> {
         mailbox.messages =
             uids.into_iter().zip(shown).map(|(uid, letter)| self.message(uid, letter, below)).collect();
         mailbox.messages.sort_by_key(|message| message.uid);
+
         self.apply_index(below, &mut mailbox)?;
         Ok(mailbox)
     }
@@ -210,6 +216,7 @@ impl MboxReader<'_> {
         if file.is_empty() {
             return Ok(());
         }
+
         let read = index::read(self.fs, &self.root.join(&called), "dovecot.index", &called, self.damage)?;
         // An empty file has no header for its UIDVALIDITY.
         if mailbox.uid_validity.is_none() && mailbox.messages.is_empty() {
@@ -219,16 +226,19 @@ impl MboxReader<'_> {
         let Some(read) = read.filter(|read| Some(read.index.uid_validity()) == mailbox.uid_validity) else {
             return Ok(());
         };
+
         let keywords = Keywords::of(&read.index, &called, self.damage);
         let dirty = |index: &Index, uid: Uid| {
             let message = index.message(uid.get()).filter(|message| message.flags() & DIRTY != 0)?;
             Some((index_flags::flags(message.flags()), keywords.of_message(message)))
         };
         for message in &mut mailbox.messages {
-            if let Some(marks) = dirty(&read.index, message.uid) {
-                (message.flags, message.keywords) = marks;
+            if let Some((flags, keywords)) = dirty(&read.index, message.uid) {
+                message.flags = flags;
+                message.keywords = keywords;
             }
         }
+
         mailbox.uid_next = mailbox.uid_next.max(read.index.uid_next());
         mailbox.highest_modseq = read.index.highest_modseq();
         Ok(())
@@ -254,6 +264,7 @@ fn assign_uids(letters: &[MboxEntry], numbers: Option<ImapBase>) -> (Vec<Uid>, u
         }
         Uid::new(uid)
     };
+
     // No file holds four billion messages, so the UIDs cannot run out.
     let uids = letters.iter().filter_map(&mut number).collect();
     (uids, next)

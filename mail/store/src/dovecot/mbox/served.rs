@@ -81,7 +81,10 @@ impl MboxStore {
                 below,
             });
         };
-        self.inbox.iter().for_each(|path| add(&["INBOX".to_owned()], path.clone()));
+        if let Some(path) = &self.inbox {
+            add(&["INBOX".to_owned()], path.clone());
+        }
+
         while let Some(levels) = directories.pop() {
             let directory = self.root.join(levels.join("/"));
             let mut entries = match fs.read_dir(&directory) {
@@ -89,6 +92,7 @@ impl MboxStore {
                 entries => entries?,
             };
             entries.sort_by(|one, other| one.name.cmp(&other.name));
+
             for entry in entries {
                 let name = entry.name.to_string_lossy().into_owned();
                 let path = directory.join(&entry.name);
@@ -96,6 +100,7 @@ impl MboxStore {
                 if !is_mailbox_name(&name) || Some(&path) == self.inbox.as_ref() {
                     continue;
                 }
+
                 let levels = [levels.clone(), vec![name]].concat();
                 match entry.kind {
                     EntryKind::Directory if !is_own && levels.len() < LEVELS_MAX => directories.push(levels),
@@ -137,6 +142,7 @@ impl MboxStore {
         if cursor.is_some_and(|cursor| (cursor.offset, cursor.modified) == (before.length, before.modified)) {
             return Ok(None);
         }
+
         let age =
             |metadata: Metadata| unix_time(now_unix_s).duration_since(metadata.modified).unwrap_or_default();
         if fs.metadata(&at.path.with_added_extension("lock")).is_ok_and(|lock| age(lock) < LOCK_AGE_MAX)
@@ -147,6 +153,7 @@ impl MboxStore {
         if compressed::is_compressed(&*file)? {
             return self.scan_compressed(fs, at, &file, before);
         }
+
         let appended = match cursor {
             Some(cursor) if tail(&*file, cursor.offset)? == cursor.tail => {
                 file::scan_messages(&*file, cursor.offset)?
@@ -158,6 +165,7 @@ impl MboxStore {
         else {
             return Ok(None);
         };
+
         // Not every program ends a file with an empty line, so an existing file only has to end with a whole line.
         let is_finished = age(before) > WRITER_PAUSE_MAX
             || cursor.is_none() && read_at(&*file, before.length.saturating_sub(1), 1)? == b"\n";
@@ -170,12 +178,15 @@ impl MboxStore {
             tail: tail(&*file, offset)?,
             last: cursor.and_then(|cursor| cursor.last),
         };
+
         if file.metadata()?.length != before.length {
             return Err(locked(&at.path));
         }
         if cursor.is_some_and(|cursor| is_continuation && cursor.offset > 0) {
             // A sender can write the fields that hold flags and UIDs.
-            entries.iter_mut().for_each(|entry| entry.notes = Default::default());
+            for entry in &mut entries {
+                entry.notes = Default::default();
+            }
         }
         Ok(Some(MboxScan { is_continuation, ..self.assemble(fs, at, file, &entries, next)? }))
     }

@@ -35,6 +35,7 @@ impl Map {
                 is_whole: false,
             });
         };
+
         let uid_next = read.index.uid_next();
         let is_whole = !read.has_gap && !read.is_cut;
         let mut map = Self { positions: HashMap::new(), by_position: HashMap::new(), uid_next, is_whole };

@@ -68,12 +68,14 @@ pub(super) fn read(fs: &dyn Fs, at: &Location, damage: &mut DamageLog) -> Result
         }
         opened.push(IndexedMailbox { directory, read });
     }
+
     let map = Map::read(fs, &at.root, damage)?;
     let mut storage = Storage::read(fs, at, damage)?;
     let mut mailboxes = Vec::with_capacity(opened.len());
     for opened in &opened {
         mailboxes.push(mailbox(fs, at, opened, &map, &mut storage, damage)?);
     }
+
     let lost = opened
         .iter()
         .filter_map(|opened| Some((opened.directory.name.clone(), IncompleteIndex::of(opened)?)));
@@ -95,6 +97,7 @@ fn mailbox(
     let (Some(read), Some(marks)) = (read, IndexContext::of(read.as_ref(), directory, damage)) else {
         return Ok(mailbox);
     };
+
     let expunged = PendingExpunges::of(&read.pending);
     let mut lost: BTreeMap<Option<u32>, Vec<u32>> = BTreeMap::new();
     for indexed in read.index.messages() {
@@ -102,11 +105,15 @@ fn mailbox(
         if !mailbox.is_whole && map.is_expunged(map_uid(indexed)) {
             continue;
         }
+
         let found = find(indexed, map, storage);
-        found.into_iter().for_each(|slot| storage.add_reference(slot));
+        if let Some(slot) = found {
+            storage.add_reference(slot);
+        }
         if expunged.has(uid.get()) {
             continue;
         }
+
         let Some(slot) = found else {
             let number = map.place(map_uid(indexed)).map(|(file, _)| file);
             lost.entry(number).or_default().push(uid.get());
@@ -114,6 +121,7 @@ fn mailbox(
             mailbox.damaged.push(dbox::missing_message(uid, &file, Some((indexed, &marks))));
             continue;
         };
+
         let mut message = dbox::message(uid, storage.stored(slot), storage.source(slot));
         dbox::apply_index(&mut message, indexed, &marks);
         message.save_date = u32_at(indexed.field(KnownExtension::Mdbox), 4).map(i64::from);
@@ -123,11 +131,14 @@ fn mailbox(
         if storage.stored(slot).metadata.received.is_none() {
             message.internal_date = message.save_date.unwrap_or(0);
         }
+
         mailbox.damaged.extend(dbox::truncated_message(&message, storage.stored(slot)));
         mailbox.messages.push(message);
     }
+
     describe_missing(fs, &at.root.join(&directory.below), &read.index, &mut mailbox.damaged)?;
     expunged.raise_modseq(&mut mailbox);
+
     if lost.keys().any(|file| file.is_none_or(|file| !storage.has(file))) {
         dbox::check_mounted(fs, at.alternative.as_deref())?;
     }

@@ -50,17 +50,21 @@ pub(super) fn recover(
         if count == 0 {
             continue;
         }
+
         let mailbox = mailbox_of(mailboxes, &name);
         let first = match lost.get(&name) {
             Some(lost) => first_uid(lost, &mut arrivals, map, mailbox),
             None => mailbox.uid_next,
         };
+
         // The index is incomplete even if it looked complete: its log may be truncated between two records.
         mailbox.is_whole = false;
         mailbox.highest_modseq = mailbox.highest_modseq.saturating_add(1);
         for (uid, arrival) in (first..u32::MAX).zip(arrivals) {
             mailbox.uid_next = mailbox.uid_next.max(uid + 1);
-            if let Some(uid) = Uid::new(uid).filter(|_| !arrival.is_gone) {
+            if !arrival.is_gone
+                && let Some(uid) = Uid::new(uid)
+            {
                 let stored = storage.stored(arrival.slot);
                 let mut message = dbox::message(uid, stored, storage.source(arrival.slot));
                 message.modseq = mailbox.highest_modseq;
@@ -68,6 +72,7 @@ pub(super) fn recover(
                 mailbox.messages.push(message);
             }
         }
+
         damage
             .report("storage", format!("{count} messages belonged to no mailbox; they are added to {name}"));
     }
@@ -112,6 +117,7 @@ fn find(
         if !is_stray && lost.is_empty() {
             continue;
         }
+
         let order = map.order(place);
         let saved_to = original_mailbox(stored);
         let came_late = lost.get(&saved_to).is_some_and(|lost| order > lost.last_known);
@@ -122,9 +128,11 @@ fn find(
             // The extra reference comes from a mailbox that lost its index, and it is unknown which one.
             None => continue,
         };
+
         let is_copy = lost.contains_key(&name) && !(came_late && name == saved_to);
         found.entry(name).or_default().push(Arrival { order, slot, is_gone: !is_stray, is_copy });
     }
+
     if !found.is_empty() {
         remove_duplicates(storage, &mut found);
     }
@@ -155,8 +163,13 @@ fn candidate_mailbox(
     saved_to: &MailboxName,
     lost: &HashMap<MailboxName, IncompleteIndex>,
 ) -> Option<MailboxName> {
-    let only = || lost.keys().next().filter(|_| lost.len() == 1).cloned();
-    if lost.contains_key(saved_to) { Some(saved_to.clone()) } else { only() }
+    if lost.contains_key(saved_to) {
+        Some(saved_to.clone())
+    } else if lost.len() == 1 {
+        lost.keys().next().cloned()
+    } else {
+        None
+    }
 }
 
 /// Returns the mailbox that a message was first saved to, or INBOX if that is unknown.

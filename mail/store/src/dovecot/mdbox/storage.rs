@@ -37,15 +37,21 @@ impl Storage {
             found.extend(list(fs, alternative, true)?);
         }
         found.sort_unstable();
+
         let mut files = Vec::with_capacity(found.len());
         for (number, is_alternative) in found {
             let below = format!("storage/m.{number}");
-            let root = at.alternative.as_ref().filter(|_| is_alternative).unwrap_or(&at.root);
+            let root = if is_alternative && let Some(alternative) = &at.alternative {
+                alternative
+            } else {
+                &at.root
+            };
             let file = match fs.open(&root.join(&below)) {
                 // The file was purged after the listing, so its messages are in a newer file.
                 Err(error) if error.is_not_found() => continue,
                 file => file?,
             };
+
             let messages = scan(&mut Window::new(&*file)?, &below, damage)?;
             let uses = vec![0; messages.len()];
             let source = SourceFile { file: below.into(), is_alternative };

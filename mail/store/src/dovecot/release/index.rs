@@ -73,6 +73,7 @@ impl Encoder {
                 end = offsets[number] + usize::from(extension.record_size);
             }
         }
+
         let widest = extensions.iter().map(|extension| usize::from(extension.alignment)).max();
         let record_size = padded(end, widest.unwrap_or(4).max(4));
         Self { extensions, offsets, record_size, records: Vec::new(), messages: 0, seen: 0, deleted: 0 }
@@ -108,6 +109,7 @@ impl Encoder {
                 snapshot.resize(padded(snapshot.len(), 8), 0);
             }
         }
+
         let header_size = (snapshot.len() as u32).to_le_bytes();
         snapshot[4..8].copy_from_slice(&header_size);
         snapshot.extend(self.records);
@@ -119,6 +121,7 @@ impl Encoder {
         header[..2].copy_from_slice(&INDEX_VERSION);
         header[2..4].copy_from_slice(&BASE_BYTES.to_le_bytes());
         header[12] = LITTLE_ENDIAN;
+
         let log_end = u32::from(LOG_BYTES);
         for (offset, value) in [
             (8, self.record_size as u32),

@@ -30,6 +30,7 @@ impl MailboxIndexWriter {
             let record_size = mailbox.keywords.len().div_ceil(8) as u16;
             extensions.push(Extension { name: "keywords", header, record_size, alignment: 1 });
         }
+
         let head = IndexHeader {
             id: now_unix_s,
             uid_validity: mailbox.uid_validity.get(),
@@ -49,6 +50,7 @@ impl MailboxIndexWriter {
                 bits[number / 8] |= 1 << (number % 8);
             }
         }
+
         let modseq = message.modseq.to_le_bytes();
         let fields: Vec<&[u8]> =
             [&modseq[..]].into_iter().chain(own.iter().copied()).chain([&bits[..]]).collect();

@@ -44,12 +44,16 @@ pub(super) fn layout(names: &[&MailboxName]) -> Layout {
 
 /// Checks that `layout` can represent `name`. The error gives the reason.
 pub(super) fn check(name: &MailboxName, layout: Layout) -> Result<(), String> {
+    if layout != Layout::Directories {
+        return Ok(());
+    }
+
     let is_taken = |level: &String| {
         RESERVED_NAMES.contains(&level.as_str())
             || [".", "dovecot-", "dovecot."].iter().any(|beginning| level.starts_with(beginning))
             || level.len() > ENTRY_BYTES_MAX
     };
-    match name.levels().map(encode_utf7).find(is_taken).filter(|_| layout == Layout::Directories) {
+    match name.levels().map(encode_utf7).find(is_taken) {
         Some(level) => {
             Err(format!("the account has names that need LAYOUT=fs, where no folder can be called {level}"))
         }
@@ -87,15 +91,18 @@ impl MaildirMailbox {
         for part in ["tmp", "new", "cur"] {
             fs.create_dir(&path.join(part))?;
         }
+
         let mut letters = Keywords::default();
         // Assign letters to the first 26 keywords.
         letters.letters(&*fs, &path, &mailbox.keywords)?;
+
         let uidlist = Uidlist {
             uid_validity: Some(mailbox.uid_validity.get()),
             uid_next: Some(mailbox.uid_next.get()),
             guid: Some(*mailbox.guid.as_bytes()),
             ..Uidlist::default()
         };
+
         let marks = MailboxIndexWriter::new(mailbox, now_unix_s, vec![SaveDates::extension()]);
         let first_recent = mailbox.first_recent;
         let save_dates = SaveDates::default();
@@ -110,6 +117,7 @@ impl MaildirMailbox {
         let is_fresh = message.uid.get() >= self.first_recent && suffix == ":2,";
         let name = if is_fresh { format!("new/{base}") } else { format!("cur/{base}{suffix}") };
         self.store(&self.path.join(name), message, body, encoding)?;
+
         let named = filename::sizes(&base);
         // Fields in the UID list cannot contain spaces.
         let guid = (message.guid != base).then(|| {
@@ -124,6 +132,7 @@ impl MaildirMailbox {
             size: named.0.is_none().then_some(size),
             wire_size: named.1.is_none().then_some(message.wire_size),
         });
+
         self.marks.push(message, &[&self.save_dates.push(message.save_date)]);
         Ok(())
     }
@@ -141,6 +150,7 @@ impl MaildirMailbox {
             unix_seconds(opened.changed) < i64::from(self.now_unix_s) - WRITTEN_BACK_S
                 || file.set_modified(opened.modified).is_ok() && file.sync().is_ok()
         };
+
         if is_message
             && encoding.is_plain()
             && shows_date
@@ -149,6 +159,7 @@ impl MaildirMailbox {
         {
             return Ok(());
         }
+
         let copied = self.fs.create(to)?;
         encoding.write(body, &*copied, 0)?;
         copied.set_modified(unix_time(message.internal_date))?;
@@ -169,8 +180,10 @@ impl MaildirMailbox {
 /// Returns the flag suffix of the message's current file name, if the file is in a Maildir.
 fn old_suffix(body: &Body) -> &str {
     let path = body.file().path();
-    let name = path.file_name().filter(|_| path.parent().is_some_and(|directory| directory.ends_with("cur")));
-    match name.map(filename::read) {
+    if !path.parent().is_some_and(|directory| directory.ends_with("cur")) {
+        return "";
+    }
+    match path.file_name().map(filename::read) {
         Some(ParsedFileName::Message(name)) => name.suffix,
         Some(ParsedFileName::Broken | ParsedFileName::Ignored) | None => "",
     }
@@ -183,6 +196,7 @@ fn base(message: &Message<'_>, size: u64) -> String {
     let (named, named_wire) = filename::sizes(message.base);
     let is_true =
         named.is_none_or(|named| named == size) && named_wire.is_none_or(|named| named == message.wire_size);
+
     match filename::read(message.base.as_ref()) {
         ParsedFileName::Message(name) if is_foreign && is_true => name.base.to_owned(),
         ParsedFileName::Message(_) | ParsedFileName::Broken | ParsedFileName::Ignored => {

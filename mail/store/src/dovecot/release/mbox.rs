@@ -41,11 +41,13 @@ impl MboxMailbox {
         if mailbox.name.is_inbox() {
             path.push("inbox");
         } else {
-            path.extend(
-                mailbox.name.levels().map(encode_utf7).chain(in_directories.then(|| MBOX_FILE.to_owned())),
-            );
+            path.extend(mailbox.name.levels().map(encode_utf7));
+            if in_directories {
+                path.push(MBOX_FILE);
+            }
         }
         fs.create_dir_all(path.parent().unwrap_or(root))?;
+
         let base = format!(
             "{} {:010}{}",
             mailbox.uid_validity,
@@ -61,6 +63,7 @@ impl MboxMailbox {
             text.extend(line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n")).unwrap_or(line));
             text.push(b'\n');
         }
+
         let header_end = text
             .split_inclusive(|byte| *byte == b'\n')
             .take_while(|line| *line != b"\n")
@@ -68,12 +71,14 @@ impl MboxMailbox {
             .sum();
         let header = without_internal_fields(&text[..header_end]);
         let text = text.get(header_end + 1..).unwrap_or_default();
+
         let status =
             [('R', message.flags.contains(SystemFlag::Seen)), ('O', message.uid.get() < self.first_recent)];
         let more = STATUS_LETTERS.map(|(letter, flag)| (letter, message.flags.contains(flag)));
         let letters = |all: &[(char, bool)]| -> String {
             all.iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect()
         };
+
         let base = self.base.take().map(|base| format!("X-IMAPbase: {base}\n")).unwrap_or_default();
         let fields = format!(
             "{base}X-UID: {}\nStatus: {}\nX-Status: {}\nX-Keywords:{}\nContent-Length: {}\n\n",

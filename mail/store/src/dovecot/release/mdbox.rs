@@ -107,6 +107,7 @@ impl Storage {
                 return Ok(*number);
             }
         }
+
         let stored = self.append(
             body,
             encoding,
@@ -154,6 +155,7 @@ impl Storage {
         if let Some((file, _)) = &self.file {
             file.sync()?;
         }
+
         let mut header = self.files.to_le_bytes().to_vec();
         // The store's rebuild count.
         header.extend(0_u32.to_le_bytes());
@@ -165,6 +167,7 @@ impl Storage {
             let place = [stored.file, stored.offset, stored.size].map(u32::to_le_bytes).concat();
             encoder.push(number, 0, &[&place, &stored.references.to_le_bytes()]);
         }
+
         let uid_next = self.map.len() as u32 + 1;
         let index = encoder.finish(&IndexHeader {
             id: self.now_unix_s,
@@ -173,6 +176,7 @@ impl Storage {
             first_recent: uid_next,
             highest_modseq: 1,
         });
+
         let directory = self.root.join("storage");
         put(&*self.fs, &directory, "dovecot.map.index", &index.snapshot)?;
         put(&*self.fs, &directory, "dovecot.map.index.log", &index.log)?;

@@ -156,6 +156,7 @@ impl Release {
             };
             checked.map_err(|why| ReleaseError::Name { name: name.clone(), why })?;
         }
+
         let there = names(&*fs, root)?;
         if there.iter().any(|name| name == UNFINISHED) {
             return Err(ReleaseError::Unfinished(root.to_owned()));
@@ -163,9 +164,11 @@ impl Release {
         if !there.is_empty() {
             return Err(ReleaseError::NotEmpty(root.to_owned()));
         }
+
         fs.create_dir_all(root)?;
         put(&*fs, root, UNFINISHED, UNFINISHED_TEXT)?;
         fs.sync_dir(root)?;
+
         let messages = match to {
             ReleaseFormat::Maildir => Messages::Maildirs(layout),
             ReleaseFormat::Mdbox => Messages::Together(Storage::begin(Arc::clone(&fs), root, now_unix_s)?),
@@ -251,6 +254,7 @@ impl Release {
         if let Messages::Together(storage) = messages {
             storage.finish()?;
         }
+
         write_subscriptions(&*fs, &root, "/", subscriptions)?;
         if is_mbox {
             // Every file without a leading dot would be a mailbox.
@@ -261,6 +265,7 @@ impl Release {
             put(&*fs, &root, "dovecot-uidvalidity", last.as_bytes())?;
             put(&*fs, &root, &format!("dovecot-uidvalidity.{last}"), b"")?;
         }
+
         fs.sync_dir(&root)?;
         fs.unlink(&root.join(UNFINISHED))?;
         fs.sync_dir(&root)

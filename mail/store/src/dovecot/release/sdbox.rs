@@ -34,6 +34,7 @@ impl SdboxMailbox {
         let levels: Vec<String> = mailbox.name.levels().map(encode_utf7).collect();
         let path = root.join("mailboxes").join(levels.join("/")).join(MAILS);
         fs.create_dir_all(&path)?;
+
         // The header starts with the mailbox's rebuild count.
         let mut header = 0_u32.to_le_bytes().to_vec();
         header.extend(mailbox_header(mailbox));
@@ -41,6 +42,7 @@ impl SdboxMailbox {
             Extension { name: "dbox-hdr", header, record_size: 0, alignment: 0 },
             SaveDates::extension(),
         ];
+
         Ok(Self {
             fs,
             path,

@@ -99,6 +99,7 @@ impl AltMove {
             AltMoveDirection::Back => (dbox.root.clone(), None),
         };
         let is_out = before_unix_s.is_some();
+
         let mut files: BTreeMap<u32, FileToMove> = BTreeMap::new();
         let at_home: BTreeSet<_> =
             dbox.tiers.names(&StorageTier::below(&dbox.root, 0))?.into_iter().collect();
@@ -114,9 +115,11 @@ impl AltMove {
             }
         }
         files.retain(|_, load| !load.has_new_mail);
+
         if is_out && !files.is_empty() {
             dbox.register_alternative(&to, now_unix_us)?;
         }
+
         for tier in dbox.tiers.all()? {
             let names = dbox.tiers.names(&tier)?;
             dbox.remove_temporaries(&tier.directory, &names)?;
@@ -128,8 +131,16 @@ impl AltMove {
             }
         }
         files.retain(|_, load| load.tiers.iter().any(|tier| tier.is_alternative() != is_out));
-        let (made, moved) = Default::default();
-        Ok(Self { dbox, is_out, to, files, made, began_unix_us: now_unix_us, moved })
+
+        Ok(Self {
+            dbox,
+            is_out,
+            to,
+            files,
+            made: Default::default(),
+            began_unix_us: now_unix_us,
+            moved: Default::default(),
+        })
     }
 
     /// Returns the number of files left to process.
@@ -147,6 +158,7 @@ impl AltMove {
         let dbox = Arc::clone(&self.dbox);
         let name = format!("{}{number}", dbox.prefix);
         dbox.writer.lock().close(number);
+
         let mut copies = Vec::new();
         let mut source = None;
         for tier in &load.tiers {
@@ -158,7 +170,9 @@ impl AltMove {
                 source = Some(file);
             }
         }
-        let (Some(source), Some(last)) = (source, copies.last()) else { return Ok(()) };
+        let Some(source) = source else { return Ok(()) };
+        let Some(last) = copies.last() else { return Ok(()) };
+
         // Redo any copy that an interrupted move left at the destination.
         let next = last.number.saturating_add(u32::from(last.is_alternative() != self.is_out));
         let target = StorageTier::below(&self.to, next);
@@ -167,9 +181,11 @@ impl AltMove {
             return Ok(());
         };
         drop(source);
+
         for tier in copies.into_iter().filter(|tier| tier.number < target.number) {
             self.vacate(tier, &name)?;
         }
+
         // The old file's space is freed only when it is closed.
         dbox.close_read_files();
         self.moved.files += 1;
@@ -194,6 +210,7 @@ impl AltMove {
             }
             self.made.insert(target.number);
         }
+
         let temporary = self.temporary(target, name);
         let put = copy_and_check(&self.dbox, source, &temporary, load).and_then(|length| {
             if length.is_some() {
@@ -215,7 +232,10 @@ impl AltMove {
         if tier.number == 0 {
             let empty = self.temporary(tier, name);
             drop(fs.create_unique(&empty)?);
-            fs.rename(&empty, &path).inspect_err(|_| drop(fs.unlink(&empty)))?;
+            if let Err(error) = fs.rename(&empty, &path) {
+                drop(fs.unlink(&empty));
+                return Err(error);
+            }
         } else if let Err(error) = fs.unlink(&path)
             && !error.is_not_found()
         {
@@ -246,6 +266,7 @@ impl Dbox {
             }
             None => {}
         }
+
         for tier in self.tiers.tiers_in(alternative)? {
             if !self.tiers.names(&tier)?.is_empty() {
                 let note = note.display();
@@ -255,6 +276,7 @@ impl Dbox {
                 ));
             }
         }
+
         self.fs.create_dir_all(alternative)?;
         let own = self.ensure_marker(&self.root, format!("{now_unix_us}\n").as_bytes())?;
         // Another account's tiers may be empty now, but its purge would treat our files there as its own.
@@ -263,6 +285,7 @@ impl Dbox {
                 "it belongs to another account, perhaps a former one of this name: move it away".to_owned(),
             );
         }
+
         self.fs.create_dir_all(&StorageTier::below(alternative, 1).directory)?;
         publish_new(
             &*self.fs,
@@ -299,10 +322,12 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
         fs.create_dir_all(directory)?;
         publish(fs, directory, &name.to_string_lossy(), text)
     };
+
     let mark = paths::alternative_mark(alternative);
     let memory = paths::alternative_used(root);
     let name = alternative.as_os_str().as_bytes();
     let was_used = read(&memory)?.is_some_and(|used| used == name);
+
     match read(&mark)? {
         Some(whose) if whose == site.as_bytes() => {}
         Some(whose) => {
@@ -325,6 +350,7 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
         }
         None => write(&mark, site.as_bytes())?,
     }
+
     if was_used { Ok(()) } else { write(&memory, name) }
 }
 
@@ -333,6 +359,7 @@ pub fn recognise_volume(fs: &dyn Fs, root: &Path, alternative: &Path, site: &str
 fn copy_and_check(dbox: &Dbox, source: &dyn File, to: &Path, load: &FileToMove) -> Result<Option<u64>> {
     let fs = &*dbox.fs;
     let length = copy(source, &*fs.create_unique(to)?)?;
+
     // Read back from the volume, bypassing this host's cache.
     fs.revalidate(to)?;
     let copied: Arc<dyn File> = fs.open(to)?.into();
@@ -343,6 +370,7 @@ fn copy_and_check(dbox: &Dbox, source: &dyn File, to: &Path, load: &FileToMove) 
             return Err(Error::new("copy", source.path(), io::Error::other(what)));
         }
     }
+
     for (extent, content) in &load.messages {
         match dbox.decode(Arc::clone(&copied), extent.offset, extent, true).and_then(|body| examine(&body, 0))
         {

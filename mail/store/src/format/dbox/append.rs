@@ -37,6 +37,7 @@ impl Dbox {
                 (AppendSource::Stored(&opened), Some(self.stored_date(mailbox, base)?))
             }
         };
+
         let (octets, stored) = octets.encoded(&self.encoding, new.size)?;
         let metadata = self.metadata(mailbox, &new, stored, received.unwrap_or(now_unix_s.into()));
         let (file, offset) = if as_object {

@@ -81,16 +81,16 @@ impl CommitMarker {
         let mut epochs = Vec::new();
         if let Some(before) = before.filter(|before| before.committed.site == committed.site) {
             // Committed operations stay committed, even if the journal has lost them.
-            before
-                .committed
-                .last
-                .into_iter()
-                .for_each(|(incarnation, last)| committed.raise(incarnation, last));
+            for (incarnation, last) in before.committed.last {
+                committed.raise(incarnation, last);
+            }
             epochs = before.epochs;
         }
-        match epochs.last_mut().filter(|_| !begins) {
-            Some(last) => last.end = epoch,
-            None => epochs.push(epoch..epoch),
+
+        if !begins && let Some(last) = epochs.last_mut() {
+            last.end = epoch;
+        } else {
+            epochs.push(epoch..epoch);
         }
         Self { epochs, committed }
     }
@@ -143,10 +143,13 @@ impl Dbox {
                 Ok(()) | Err(_) => {}
             }
         }
+
         let is_noted = before.as_ref().and_then(CommitMarker::epoch) == Some(epoch);
-        let Some(counted) = counted.filter(|_| !is_noted && !self.rescan_state.lock().is_searched) else {
+        let Some(counted) = counted else { return Ok(()) };
+        if is_noted || self.rescan_state.lock().is_searched {
             return Ok(());
-        };
+        }
+
         let made = if before.is_none() { self.fs.create_dir_all(&self.root) } else { Ok(()) };
         let text = CommitMarker::next(before, epoch, counted(), begins).text();
         if let Err(error) = made.and_then(|()| publish(&*self.fs, &self.root, MARKER_FILE, text.as_bytes())) {

@@ -39,6 +39,7 @@ impl Dbox {
         self.close_files();
         let numbers: HashSet<u32> = needed.iter().filter_map(|base| self.file_number(base)).collect();
         let own = self.writer.lock().epoch();
+
         for tier in self.tiers.all()? {
             for name in self.tiers.names(&tier)? {
                 let path = tier.directory.join(&name);
@@ -46,12 +47,14 @@ impl Dbox {
                 if name.starts_with(STANDALONE_PREFIX) && needed.is_empty() {
                     self.hold.move_in(&path, &name, now_unix_s)?;
                 }
+
                 let Some(number) = self.number_of(&name).filter(|number| !numbers.contains(number)) else {
                     continue;
                 };
                 if FileHeader::read(&*self.fs.open(&path)?)?.is_none_or(|header| header.epoch > own) {
                     continue;
                 }
+
                 if i64::from(number) < now_unix_s || needed.is_empty() {
                     found(self.fs.unlink(&path))?;
                 } else {

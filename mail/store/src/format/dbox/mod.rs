@@ -165,6 +165,7 @@ impl Dbox {
         };
         let root = home.home().join(name);
         let writer = Writer::new(Arc::clone(&fs), root.join(STORAGE), (prefix, most), epoch);
+
         Self {
             adopted: AdoptedStore::new(Arc::clone(&fs), home),
             hold: Hold::new(Arc::clone(&fs), home.hold()),
@@ -250,6 +251,7 @@ impl Dbox {
         let Some(at) = extent.offset.checked_sub(HEADER_BYTES) else {
             return Err(missing("find message", &path));
         };
+
         let (file, header) = match read_at(&*file, at, salvage::first_read_len(extent)) {
             // Another host has replaced the file with a purged version.
             Err(error) if error.kind == ErrorKind::Stale => {
@@ -260,11 +262,15 @@ impl Dbox {
             }
             header => (file, header?),
         };
-        let stored =
-            salvage::check_complete(&*file, extent, header).inspect_err(|_| self.close_read_files())?;
-        Ok(self
-            .decode(file, extent.offset, extent, *is_wire)?
-            .with_stored(stored.filter(|_| extent.stored == extent.plain)))
+
+        let stored = salvage::check_complete(&*file, extent, header);
+        if stored.is_err() {
+            self.close_read_files();
+        }
+        let stored = stored?;
+
+        let body = self.decode(file, extent.offset, extent, *is_wire)?;
+        Ok(body.with_stored(if extent.stored == extent.plain { stored } else { None }))
     }
 
     /// Opens the body at `offset`. One that cannot be decoded counts as absent, so that a repaired copy is tried.
@@ -287,6 +293,7 @@ impl Dbox {
             }
             file => file?,
         };
+
         let metadata = file.metadata()?;
         if metadata.length == size {
             return Ok(Body::new(file, is_wire).with_size(size));
@@ -472,10 +479,14 @@ impl BodyStore for Dbox {
         if let BaseTarget::Elsewhere = self.resolve(base) {
             return self.adopted.stage(mailbox, base, source);
         }
+
         match source {
             Source::Spooled { message, date } => {
                 self.link_standalone(message.durable_path()?, base)?;
-                date.map_or(Ok(()), |date| self.fs.set_modified(&self.standalone_path(base), unix_time(date)))
+                if let Some(date) = date {
+                    self.fs.set_modified(&self.standalone_path(base), unix_time(date))?;
+                }
+                Ok(())
             }
             Source::Body { body, .. } => self.copy_standalone(body, base),
             Source::File(path) => self.link_standalone(path, base),

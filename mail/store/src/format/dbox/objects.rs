@@ -46,14 +46,20 @@ pub(super) struct PendingUploads {
 impl PendingUploads {
     fn wait(&mut self) {
         self.bytes = 0;
-        if let Err(error) = self.running.drain(..).try_for_each(|upload| upload()) {
-            self.failure = Some(error);
+        for upload in self.running.drain(..) {
+            if let Err(error) = upload() {
+                self.failure = Some(error);
+                break;
+            }
         }
     }
 
     pub(super) fn finish(&mut self) -> Result<()> {
         self.wait();
-        self.failure.take().map_or(Ok(()), Err)
+        match self.failure.take() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }
 
@@ -75,11 +81,13 @@ impl Dbox {
         if uploads.running.len() >= UPLOADS_MAX || uploads.bytes >= UPLOAD_BYTES_MAX {
             uploads.wait();
         }
+
         // The directory tells later owners the account's format.
         if !uploads.has_directory {
             self.fs.create_dir_all(&self.root)?;
             uploads.has_directory = true;
         }
+
         let mut object = (FileHeader { created_unix_s: now_unix_s, epoch: new.epoch, purged: 0 }.line()
             + &header(size))
             .into_bytes();
@@ -94,6 +102,7 @@ impl Dbox {
             return Err(changed(&self.root));
         }
         object.extend_from_slice(metadata);
+
         // An imported or converted entry can be uploaded twice in one second.
         let name = format!("{}-{now_unix_s}-{}-{:06}", new.epoch, new.entry, new.unix_us % 1_000_000);
         uploads.bytes += object.len();

@@ -136,7 +136,10 @@ impl Dbox {
     ) -> Result<Freed> {
         self.removed.lock().force_pass(quiet_unix_s);
         let current = self.writer.lock().current();
-        current.into_iter().for_each(|number| self.writer.lock().close(number));
+        if let Some(number) = current {
+            self.writer.lock().close(number);
+        }
+
         let pass = self.run_purge_pass(before_unix_s, all)?;
         let waiting_octets = self.removed.lock().octets;
         match pass {
@@ -161,15 +164,19 @@ impl Dbox {
             return Ok(None);
         }
         let Some(lately) = self.removed.lock().begin_pass(before_unix_s) else { return Ok(None) };
+
         let all = all();
         let recent: HashSet<u32> = lately.iter().map(|(number, _)| *number).collect();
         let mut kept: HashMap<u32, Vec<Range>> = HashMap::new();
-        lately.into_iter().for_each(|(number, range)| kept.entry(number).or_default().push(range));
+        for (number, range) in lately {
+            kept.entry(number).or_default().push(range);
+        }
         for base in &all {
             if let BaseTarget::Written(number, reference) = self.resolve(base) {
                 kept.entry(number).or_default().push((reference.extent.offset, reference.extent.stored));
             }
         }
+
         let mut pass = PurgePass {
             kept,
             before_unix_s,
@@ -184,10 +191,12 @@ impl Dbox {
             self.hold_unknown(&tier.directory, &names, &all)?;
         }
         *self.last.lock() = None;
+
         // The alternative volume comes last, so primary space is reclaimed even if it is unmounted.
         for tier in self.tiers.alternative_tiers()? {
             self.purge_tier(&tier, &mut pass)?;
         }
+
         // An object shares its number with those of the same second, so a recent removal protects all of them.
         let is_old = |created: u32| i64::from(created) < before_unix_s && !recent.contains(&created);
         let (freed, is_done) = self.collect_objects(&all, &is_old, REMOVED_AT_ONCE)?;
@@ -212,6 +221,7 @@ impl Dbox {
                 pass.is_done = false;
                 break;
             }
+
             match self.purge_file(tier, name, pass.kept.get(&number).cloned().unwrap_or_default()) {
                 Ok(FilePurgeOutcome::Unchanged) => {}
                 Ok(FilePurgeOutcome::Removed(octets)) => {
@@ -230,6 +240,7 @@ impl Dbox {
                 }
             }
         }
+
         self.remove_temporaries(&tier.directory, &names)?;
         Ok(names)
     }
@@ -243,15 +254,18 @@ impl Dbox {
         if taken > FILE_BYTES_MAX / 2 || (!kept.is_empty() && self.files == DboxKind::OfOne) {
             return Ok(FilePurgeOutcome::Unchanged);
         }
+
         let length = self.fs.metadata(path)?.length;
         if !kept.is_empty() && (length.saturating_sub(taken) < RECLAIM_BYTES_MIN || taken > length / 2) {
             return Ok(FilePurgeOutcome::Unchanged);
         }
+
         let file = self.fs.open(path)?;
         let epoch = self.writer.lock().epoch();
         let Some(header) = FileHeader::read(&*file)?.filter(|header| header.epoch <= epoch) else {
             return Ok(FilePurgeOutcome::Unchanged);
         };
+
         if kept.is_empty() {
             self.fs.unlink(path)?;
             // Remove the empty placeholder too. It has no header, so its epoch is known only here.
@@ -261,11 +275,13 @@ impl Dbox {
             }
             return Ok(FilePurgeOutcome::Removed(length));
         }
+
         let space = length.saturating_sub(taken).saturating_sub(u64::from(header.purged));
         if space < RECLAIM_BYTES_MIN {
             return Ok(FilePurgeOutcome::Unchanged);
         }
         let Some(records) = records(&*file, &kept)? else { return Ok(FilePurgeOutcome::Unchanged) };
+
         let left: u64 = records.iter().map(|(_, size)| size).sum();
         // The new file ends with its last live message.
         let end = records.last().map_or(0, |(offset, size)| offset + size);

@@ -103,18 +103,21 @@ impl Dbox {
             return Ok(0);
         }
         let Some(lately) = self.left.lock().removed.begin_pass(before_unix_s) else { return Ok(0) };
+
         let mut list = self.read_list()?;
         let at = if list.is_empty() { None } else { self.adopted.location()? };
         let Some(at) = at else {
             self.left.lock().removed.end_pass(true);
             return Ok(0);
         };
+
         // While the alternative storage looks unmounted, readers would keep waiting for a file removed here.
         check_mounted(&*self.fs, at.alternative.as_deref())?;
         let due = self.purge_candidates(&list, lately, &all());
         if !due.is_empty() && !self.was_legacy_purged()? {
             publish(&*self.fs, &self.root, PURGED, b"")?;
         }
+
         let mut space = 0;
         let mut removed = 0;
         let mut rewritten = 0;
@@ -124,12 +127,17 @@ impl Dbox {
             if rewritten == REWRITTEN_AT_ONCE || removed == REMOVED_AT_ONCE {
                 break;
             }
+
             let path = at.root.join(&**name);
             match self.purge_legacy_file(&path, dead) {
                 Ok(FilePurgeOutcome::Unchanged) => {}
-                Ok(FilePurgeOutcome::Removed(octets)) => (removed, space) = (removed + 1, space + octets),
+                Ok(FilePurgeOutcome::Removed(octets)) => {
+                    removed += 1;
+                    space += octets;
+                }
                 Ok(FilePurgeOutcome::Rewritten(octets)) => {
-                    (rewritten, space) = (rewritten + 1, space + octets)
+                    rewritten += 1;
+                    space += octets;
                 }
                 Err(error) if error.is_not_found() => {}
                 // Continue with the other files.
@@ -138,10 +146,12 @@ impl Dbox {
                     continue;
                 }
             }
+
             directories.extend(path.parent().map(Path::to_owned));
             list.entry(Arc::clone(name)).or_default().retain(|range| dead.binary_search(range).is_err());
             done += 1;
         }
+
         // Make the removals durable before dropping them from the list.
         for directory in &directories {
             found(self.fs.sync_dir(directory))?;
@@ -151,6 +161,7 @@ impl Dbox {
             self.remove_temporaries(&storage, &names(&*self.fs, &storage)?)?;
             self.write_list(&list)?;
         }
+
         self.left.lock().removed.end_pass(done == due.len());
         Ok(space)
     }
@@ -169,11 +180,13 @@ impl Dbox {
             | BaseTarget::Standalone
             | BaseTarget::Elsewhere => None,
         });
+
         let mut kept: HashMap<Arc<str>, BTreeMap<u64, u64>> = HashMap::new();
         let there = there.map(|extent| (extent.file, (extent.offset, extent.stored)));
         for (file, (offset, size)) in there.chain(lately).filter(|(file, _)| list.contains_key(file)) {
             kept.entry(file).or_default().insert(offset, size);
         }
+
         let worth = |(file, left): (&Arc<str>, &BTreeSet<Range>)| {
             let kept = kept.remove(file).unwrap_or_default();
             let dead: Vec<_> =
@@ -189,6 +202,7 @@ impl Dbox {
         self.fs.revalidate(path)?;
         let file = self.fs.open(path)?;
         let length = file.metadata()?.length;
+
         let mut holes = Vec::new();
         for range in dead.iter().filter(|(offset, _)| (HEADER_BYTES..=length).contains(offset)) {
             let header = read_at(&*file, range.0 - HEADER_BYTES, HEADER_BYTES as usize)?;
@@ -199,6 +213,7 @@ impl Dbox {
         if holes.is_empty() {
             return Ok(FilePurgeOutcome::Unchanged);
         }
+
         let space = holes.iter().map(|(_, size)| size).sum();
         if is_all_holes(&*file, length, &holes)? {
             // Close first, because NFS silly-renames a file that is unlinked while open.
@@ -206,6 +221,7 @@ impl Dbox {
             self.fs.unlink(path)?;
             return Ok(FilePurgeOutcome::Removed(space));
         }
+
         // An sdbox file holds one message, so any other content is damage.
         if self.files == DboxKind::OfOne {
             return Ok(FilePurgeOutcome::Unchanged);

@@ -97,8 +97,11 @@ impl RescanState {
             Some(mailbox) => mailbox == id || is_named_so(mailbox),
             None => left.name == *name,
         };
+
         let bases: Vec<_> = left.iter().filter(is_in).map(|left| Arc::clone(&left.base)).collect();
-        bases.into_iter().for_each(|base| self.show(id, base));
+        for base in bases {
+            self.show(id, base);
+        }
     }
 
     pub(super) fn observed(&mut self, mailbox: MailboxId) -> Option<Observed> {
@@ -134,6 +137,7 @@ impl Dbox {
     pub(super) fn clear_search_marker(&self, is_whole: bool, now_unix_s: i64) -> Result<()> {
         /// Files unreadable for this long are assumed lost, so that purging can resume.
         const SEARCH_MAX_S: i64 = 7 * 24 * 60 * 60;
+
         let note = self.root.join(SEARCH);
         if !is_whole || self.rescan_state.lock().has_unread {
             let begun = unix_seconds(self.fs.metadata(&note)?.modified);
@@ -141,10 +145,12 @@ impl Dbox {
                 return Ok(());
             }
         }
+
         match self.fs.unlink(&note) {
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(()) | Err(_) => {}
         }
+
         let mut found = self.rescan_state.lock();
         found.is_searched = false;
         found.forget();
@@ -180,6 +186,7 @@ impl Dbox {
         for tier in self.tiers.all()? {
             names.extend(self.tiers.names(&tier)?);
         }
+
         let mut left = Vec::new();
         let note = self.read_marker();
         for name in &names {
@@ -210,6 +217,7 @@ impl Dbox {
                 }
             }
         }
+
         if let Some(bucket) = &self.bucket
             && (self.files == DboxKind::Objects || self.fs.exists(&self.root)?)
         {

@@ -55,6 +55,7 @@ pub(super) fn check_complete(
             "no message begins where it was written",
         ));
     }
+
     if extent.stored > AT_ONCE_BYTES {
         let last = read_at(file, extent.offset.saturating_add(extent.stored - 1), 1)?;
         return if last.is_empty() { Err(cut()) } else { Ok(None) };
@@ -75,6 +76,7 @@ impl Dbox {
         if found(self.open_record(&reference))? || self.fs.exists(&self.standalone_path(base))? {
             return Ok(false);
         }
+
         let extent = &reference.extent;
         let path = self.path_of(extent);
         let file = match self.file(&path) {
@@ -82,6 +84,7 @@ impl Dbox {
             file => file?,
         };
         let length = file.metadata()?.length;
+
         let mut scanned = self.scanned.lock();
         let scan = match scanned.take().filter(|scan| scan.file == extent.file && scan.length == length) {
             Some(scan) => scan,
@@ -91,6 +94,7 @@ impl Dbox {
                 Scanned { file: Arc::clone(&extent.file), length, messages }
             }
         };
+
         let as_long = scanned.insert(scan).messages.iter().filter(|(_, size)| *size == extent.stored);
         let offsets = [extent.offset].into_iter().chain(as_long.map(|(offset, _)| *offset));
         for offset in offsets.filter(|offset| offset.saturating_add(extent.stored) <= length) {

@@ -69,6 +69,7 @@ impl StorageTiers {
         if let Some(file) = self.open_non_empty(path)? {
             return Ok(file);
         }
+
         let name = path.file_name().unwrap_or_default();
         let used = self.used.lock().clone();
         // Errors can be ignored here. They recur below unless the file is on another tier.
@@ -76,6 +77,7 @@ impl StorageTiers {
         if let Some(file) = found {
             return Ok(file);
         }
+
         let mut tried = self.primary_tiers()?;
         loop {
             // Files move only to higher tiers, so an ascending search can miss one only if its tier is new.
@@ -87,6 +89,7 @@ impl StorageTiers {
                     return Ok(file);
                 }
             }
+
             let all = self.all()?;
             if all == tried {
                 return Err(missing("open", path));

@@ -170,6 +170,7 @@ impl Writer {
             Some(_) | None => self.begin(now_unix_s)?,
         };
         write(&*file, end, message, size, metadata)?;
+
         if !self.unsynced.iter().any(|unsynced| Arc::ptr_eq(unsynced, &file)) {
             if self.unsynced.len() == UNSYNCED_MAX {
                 self.sync_files()?;
@@ -193,6 +194,7 @@ impl Writer {
         file.write_at(line.as_bytes(), 0)?;
         // Close first, because NFS silly-renames a file that is unlinked while open.
         drop(file);
+
         self.number = self.number.saturating_add(1).max(now_unix_s);
         while let Err(error) = self.fs.link(&temporary, &self.path(self.number)) {
             if !error.is_exists() {
@@ -201,6 +203,7 @@ impl Writer {
             self.number = self.number.saturating_add(1);
         }
         self.has_new_names = true;
+
         self.fs.unlink(&temporary)?;
         let file = self.fs.open_write(&self.path(self.number))?.into();
         Ok(CurrentDboxFile { file, end: line.len() as u64 })
@@ -247,7 +250,10 @@ impl Writer {
     fn sync_files(&mut self) -> Result<()> {
         // A file that fails to sync stays in the list, so its messages are never committed.
         while let Some(file) = self.unsynced.last() {
-            file.sync().inspect_err(|_| self.open = None)?;
+            if let Err(error) = file.sync() {
+                self.open = None;
+                return Err(error);
+            }
             self.unsynced.pop();
         }
         Ok(())
@@ -269,6 +275,7 @@ fn write(file: &dyn File, at: u64, message: &AppendSource<'_>, size: u64, metada
     let mut octets = header(size).into_bytes();
     octets.reserve(first.len() + metadata.len());
     octets.extend_from_slice(&first);
+
     let mut copied = first.len() as u64;
     let mut written = at;
     while copied < size {
@@ -283,6 +290,7 @@ fn write(file: &dyn File, at: u64, message: &AppendSource<'_>, size: u64, metada
     if copied != size {
         return Err(changed(file.path()));
     }
+
     octets.extend_from_slice(metadata);
     file.write_at(&octets, written)
 }

@@ -19,7 +19,10 @@ impl Maildir {
             self.fs.rename(&temporary, &path)?;
             self.fs.sync_dir(path.parent().unwrap_or(&self.root))
         });
-        replaced.inspect_err(|_| drop(self.fs.unlink(&temporary)))
+        if replaced.is_err() {
+            drop(self.fs.unlink(&temporary));
+        }
+        replaced
     }
 
     /// Opens a message in a Maildir that no longer follows moves, so that any mailbox can have its file.
@@ -43,6 +46,7 @@ impl Maildir {
             filename::base_epoch(base).map_or(foreign.contains(base), |written| written <= epoch)
         };
         self.hold.sweep(i64::MAX, &is_converted)?;
+
         let mut directories = layout::scan(&*self.fs, &self.root)?;
         let mut remaining = 0;
         directories.sort_by_key(|(_, directory)| *directory == self.root);
@@ -59,6 +63,7 @@ impl Maildir {
                 // A power cut must not bring files back into a directory that is no longer a mailbox.
                 found(self.fs.sync_dir(part))?;
             }
+
             if remaining == 0 && parts.iter().all(|part| found(self.fs.remove_dir(part)).is_ok()) {
                 crate::format::convert::remove_metadata(&*self.fs, &directory)?;
             }

@@ -48,6 +48,7 @@ impl Maildir {
         {
             return Ok(Arc::clone(&found.mailboxes));
         }
+
         let entries = self.root_entries()?;
         let mut mailboxes = Vec::new();
         let mut is_regular = !entries.iter().any(is_aside);
@@ -60,6 +61,7 @@ impl Maildir {
                 mailboxes.push(FoundMailbox { name, id });
             }
         }
+
         // Cache only if all ids are present, because writing an id does not change the root's mtime.
         let is_whole = mailboxes.iter().all(|found| found.id.is_some());
         let mailboxes = Arc::from(mailboxes);
@@ -90,6 +92,7 @@ impl Maildir {
             mailboxes.len() == by_id.len() && mailboxes.iter().all(is_wanted)
         });
         *self.reconciled.lock() = None;
+
         // An owner lists the root just before this first call. Later calls follow errors, and must not trust it.
         let is_first = self.mailboxes.lock().is_empty();
         let made = if is_first && listing.as_ref().is_some_and(|listing| listing.is_regular) {
@@ -100,7 +103,8 @@ impl Maildir {
         } else {
             self.reconcile_all(wanted, is_gone, now_unix_s)?
         };
-        *self.found.lock() = listing.filter(|_| made.is_empty());
+
+        *self.found.lock() = if made.is_empty() { listing } else { None };
         *self.reconciled.lock() = Some(by_id);
         Ok(made)
     }
@@ -114,6 +118,7 @@ impl Maildir {
         made: &mut Vec<MailboxId>,
     ) -> Result<bool> {
         let Some(mut arranged) = self.reconciled.lock().take() else { return Ok(false) };
+
         let mut changed = Vec::new();
         let mut carried = DirectoriesById::new();
         for (id, name) in moved {
@@ -124,6 +129,7 @@ impl Maildir {
             if before == *name {
                 continue;
             }
+
             *self.found.lock() = None;
             changed.extend(name.clone().map(|name| (*id, name)));
             match self.verified_directory(*id)? {
@@ -132,6 +138,7 @@ impl Maildir {
                 None => {}
             }
         }
+
         made.extend(self.reconcile_each(&changed, &mut carried, now_unix_s)?);
         // A directory that is still set aside should belong to a deleted mailbox.
         let is_strange = |(id, (name, _)): (&MailboxId, &(Option<MailboxName>, PathBuf))| {
@@ -140,6 +147,7 @@ impl Maildir {
         if carried.iter().any(is_strange) {
             return Ok(false);
         }
+
         self.retire_deleted(carried, &changed, is_gone, now_unix_s)?;
         *self.reconciled.lock() = Some(arranged);
         Ok(true)
@@ -168,10 +176,12 @@ impl Maildir {
         if !self.fs.exists(&self.root)? {
             self.fs.create_dir_all(&self.root)?;
         }
+
         let mut all = self.directories_with_ids()?;
         if self.merge_duplicates(&all, wanted, now_unix_s)? {
             all = self.directories_with_ids()?;
         }
+
         let mut carried = all.into_iter().map(|(id, name, directory)| (id, (name, directory))).collect();
         let made = self.reconcile_each(wanted, &mut carried, now_unix_s)?;
         self.retire_deleted(carried, wanted, is_gone, now_unix_s)?;
@@ -203,6 +213,7 @@ impl Maildir {
                     self.create_mailbox(*id, name)?
                 }
             };
+
             // Later iterations must find the directory under its temporary name.
             carried.extend(aside.map(|(id, directory)| (id, (None, directory))));
         }
@@ -252,6 +263,7 @@ impl Maildir {
         if from == to {
             return Ok(None);
         }
+
         let mut aside = None;
         if self.fs.exists(&to)? {
             if layout::read_id(&*self.fs, &to)?.is_some_and(|theirs| theirs != id) {
@@ -262,6 +274,7 @@ impl Maildir {
                 self.hold.move_in_directory(&to, id, now_unix_s)?;
             }
         }
+
         self.fs.rename(from, &to)?;
         self.fs.sync_dir(&self.root)?;
         if let Some(mailbox) = self.mailboxes.lock().get(&id) {
@@ -293,7 +306,10 @@ impl Maildir {
     }
 
     fn move_parts(&self, from: &Path, to: &Path) -> Result<()> {
-        ["tmp", "new", "cur"].iter().try_for_each(|part| self.move_files(&from.join(part), &to.join(part)))
+        for part in ["tmp", "new", "cur"] {
+            self.move_files(&from.join(part), &to.join(part))?;
+        }
+        Ok(())
     }
 
     /// Lists all directories that contain an id, including those moved aside.
@@ -306,6 +322,7 @@ impl Maildir {
                 carried.push((id, None, directory));
             }
         }
+
         for (name, directory) in layout::mailboxes_among(&*self.fs, &self.root, &entries)? {
             if let Some(id) = layout::read_id(&*self.fs, &directory)? {
                 carried.push((id, Some(name), directory));
@@ -323,7 +340,10 @@ impl Maildir {
         now_unix_s: i64,
     ) -> Result<bool> {
         let mut by_id: HashMap<_, Vec<_>> = HashMap::new();
-        all.iter().for_each(|(id, name, directory)| by_id.entry(id).or_default().push((name, directory)));
+        for (id, name, directory) in all {
+            by_id.entry(id).or_default().push((name, directory));
+        }
+
         let mut has_merged = false;
         for (id, name) in wanted {
             let Some(twins) = by_id.get(id).filter(|twins| twins.len() > 1) else { continue };

@@ -70,6 +70,7 @@ pub(crate) fn flags(suffix: &str, keywords: &Keywords) -> (SystemFlags, Vec<Keyw
             }
         }
     }
+
     named.sort();
     named.dedup();
     (system, named)

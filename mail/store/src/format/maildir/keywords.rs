@@ -63,12 +63,12 @@ impl Keywords {
     fn parse(&mut self, bytes: &[u8]) {
         for line in crate::text::decoded(bytes).lines() {
             let Some((number, name)) = line.trim().split_once([' ', '\t']) else { continue };
-            let (Ok(number), Some(name)) = (number.parse::<usize>(), Keyword::new(name.trim_start())) else {
-                continue;
-            };
+            let Ok(number) = number.parse::<usize>() else { continue };
+            let Some(name) = Keyword::new(name.trim_start()) else { continue };
             if number >= NUMBERS_MAX {
                 continue;
             }
+
             if self.names.len() <= number {
                 self.names.resize(number + 1, None);
             }
@@ -115,6 +115,7 @@ impl Keywords {
                 greatest = greatest.max(number + 1);
             }
         }
+
         if greatest > self.written {
             if let Err(error) = self.write(fs, mailbox) {
                 self.names.truncate(before);

@@ -30,11 +30,13 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
     if name.levels().any(|level| level.contains('.')) {
         return Err(NameError::Store("'.' cannot be part of a name in a Maildir++ tree"));
     }
+
     let mut directory = String::new();
     for level in name.levels() {
         directory.push('.');
         directory.push_str(&encode_utf7(level));
     }
+
     if directory == STATE_DIRECTORY {
         return Err(NameError::Store("this name is kept for the server's own files"));
     }
@@ -46,11 +48,16 @@ pub(crate) fn directory_name(name: &MailboxName) -> Result<Option<String>, NameE
 
 /// Returns the mailbox name for a directory entry, or `None` if no valid name maps to it.
 pub(super) fn mailbox_name(entry: &str) -> Option<MailboxName> {
-    let levels = entry.strip_prefix('.').filter(|_| entry != STATE_DIRECTORY)?;
+    if entry == STATE_DIRECTORY {
+        return None;
+    }
+
+    let levels = entry.strip_prefix('.')?;
     let decoded = decode_utf7(levels.as_bytes()).ok()?;
     if decoded.contains('/') {
         return None;
     }
+
     let name = MailboxName::new(&decoded.replace('.', "/")).ok()?;
     // `.INBOX` is never shown, and `.inbox.lower` does not round-trip.
     let leads_back = directory_name(&name).ok().flatten().as_deref() == Some(entry);
@@ -134,6 +141,7 @@ pub(super) fn mailboxes_among(
             found.push((name, root.join(text)));
         }
     }
+
     found.sort();
     Ok(found)
 }
@@ -144,6 +152,7 @@ pub(crate) fn unmapped_directories(fs: &dyn Fs, root: &Path) -> Result<Vec<PathB
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         entries => entries?,
     };
+
     let mut found = Vec::new();
     let all: HashSet<_> = entries.iter().filter_map(|entry| entry.name.to_str()).collect();
     let is_there = |name: &str| all.contains(name);
@@ -154,11 +163,13 @@ pub(crate) fn unmapped_directories(fs: &dyn Fs, root: &Path) -> Result<Vec<PathB
         if text.starts_with('.') && !text.starts_with("..") && text != STATE_DIRECTORY && !is_named() {
             let directory = root.join(&entry.name);
             match fs.exists(&directory.join("cur")) {
-                Err(error) if is_broken_path(&error) => {}
-                is_there => found.extend(is_there?.then_some(directory)),
+                Ok(true) => found.push(directory),
+                Err(error) if !is_broken_path(&error) => return Err(error),
+                Ok(false) | Err(_) => {}
             }
         }
     }
+
     found.sort();
     Ok(found)
 }
@@ -222,6 +233,7 @@ pub(super) fn create(fs: &dyn Fs, root: &Path, name: &MailboxName, id: MailboxId
         fs.rename(&former, &directory)?;
         fs.sync_dir(root)?;
     }
+
     fs.create_dir_all(&directory)?;
     for part in ["tmp", "new", "cur"] {
         match fs.create_dir(&directory.join(part)) {
@@ -236,6 +248,7 @@ pub(super) fn create(fs: &dyn Fs, root: &Path, name: &MailboxName, id: MailboxId
         }
     }
     fs.sync_dir(&directory)?;
+
     if read_id(fs, &directory)? != Some(id) {
         write_id(fs, &directory, id)?;
     }

@@ -75,6 +75,7 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
             lists.damage.push(format!("{name}:{line}: {what}"));
         }
     };
+
     let bytes = text::normalized(bytes);
     let whole = bytes.is_empty() || bytes.ends_with(b"\n");
     let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).enumerate().peekable();
@@ -93,6 +94,7 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
             damage(index + 1, "not UTF-8", &mut lists);
             continue;
         };
+
         if index == 0 {
             match parse_header(line, &mut lists) {
                 Some(found) => version = found,
@@ -105,8 +107,10 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
             None => damage(index + 1, "line is not understood", &mut lists),
         }
     }
+
     let descent = read.windows(2).find(|pair| pair[0].1.uid > pair[1].1.uid);
     lists.disorder = descent.map(|pair| format!("{name}:{}: the lines are out of order", pair[1].0));
+
     // For a duplicate name the last line wins. For a duplicate UID the first line wins.
     let last: HashMap<Arc<str>, usize> =
         read.iter().map(|(at, line)| (Arc::clone(&line.base), *at)).collect();
@@ -161,6 +165,7 @@ fn parse_line(line: &str, version: u32) -> Option<UidlistLine> {
     if base.is_empty() || base.contains('/') {
         return None;
     }
+
     let mut line = UidlistLine { uid, base, ..UidlistLine::default() };
     for field in fields.split(' ') {
         let value = field.get(1..).unwrap_or_default();
@@ -196,6 +201,7 @@ pub(crate) fn uidlist_text(list: &Uidlist) -> String {
     push_field(&mut text, 'N', list.uid_next);
     push_field(&mut text, 'G', list.guid.map(MailboxId::from_bytes));
     text.push('\n');
+
     for line in &list.lines {
         text.push_str(&line.uid.to_string());
         push_field(&mut text, 'G', line.guid.as_ref());
@@ -276,6 +282,7 @@ pub(crate) fn write_subscriptions(
     let version_1 = beginning.lines().next().is_some_and(|line| !is_version_2(line));
     let (mut text, separator) =
         if version_1 { (String::new(), separator) } else { (VERSION_2.to_owned(), "\t") };
+
     for name in names {
         let levels: Vec<String> = name.levels().map(encode_utf7).collect();
         text.push_str(&levels.join(separator));

@@ -220,8 +220,9 @@ impl Mailbox {
             if watch.changing || watch.explained.is_none() {
                 continue;
             }
+
             let is_watched = is_large || self.last_scan.is_some_and(|looked| now < looked + UNWATCHED);
-            let modified = is_watched.then(|| self.modified(fs, part).ok()).flatten();
+            let modified = if is_watched { self.modified(fs, part).ok() } else { None };
             watch.explained = watch.explained.filter(|explained| modified == Some(*explained));
             watch.changing = watch.explained.is_some();
             if is_large && watch.explained == Some(watch.listed) {
@@ -262,6 +263,7 @@ impl Mailbox {
             .into_iter()
             .filter(|part| writeback[*part as usize] != ListingDue::Not)
             .collect();
+
         let mut stirred = None;
         if writeback.contains(&ListingDue::Hidden) {
             // A failure is harmless, because an unwritable directory has not changed.
@@ -274,15 +276,18 @@ impl Mailbox {
             times = [self.modified(fs, MaildirSubdir::New)?, self.modified(fs, MaildirSubdir::Cur)?];
             due = MaildirSubdir::BOTH.to_vec();
         }
+
         if due.is_empty() {
             return Ok(None);
         }
         if self.unlisted.is_some() {
             due = MaildirSubdir::BOTH.to_vec();
         }
+
         let is_anothers = self.scanned.is_some() && writeback.contains(&ListingDue::Changed) && !thorough;
         let kept = if is_anothers { EXTERNAL_NAMES_TTL } else { NAMES_TTL };
         self.keeps_names_until = self.keeps_names_until.max(now.checked_add(kept));
+
         self.keywords.load(fs, &self.directory)?;
         let mut listing = self.list(fs, &due)?;
         if let [part] = due[..]
@@ -293,6 +298,7 @@ impl Mailbox {
             listing = self.list(fs, &due)?;
         }
         self.merge_listing(fs, &due, &mut listing)?;
+
         let before = self.scanned;
         let watch = |part: MaildirSubdir| match before {
             Some(watches) if !due.contains(&part) => watches[part as usize],
@@ -342,9 +348,11 @@ impl Mailbox {
             let again = self.list(fs, parts)?;
             listing.files.extend(again.files);
         }
+
         for (base, place) in &mut listing.files {
             place.known = self.files.get(base).and_then(|before| before.known.clone());
         }
+
         let listed = std::mem::take(&mut listing.files);
         if is_whole {
             self.files = listed;
@@ -363,7 +371,8 @@ impl Mailbox {
     fn list(&self, fs: &dyn Fs, parts: &[MaildirSubdir]) -> Result<Listing> {
         let mut listing = Listing::default();
         for part in parts {
-            let (part, fresh) = (part.name(), *part == MaildirSubdir::New);
+            let fresh = *part == MaildirSubdir::New;
+            let part = part.name();
             for entry in layout::files(fs, &self.directory.join(part))? {
                 match filename::read(&entry.name) {
                     ParsedFileName::Ignored => {}

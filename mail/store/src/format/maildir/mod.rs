@@ -78,23 +78,16 @@ pub struct Maildir {
 
 impl Maildir {
     pub fn new(fs: Arc<dyn Fs>, home: &Home) -> Self {
-        let hold = Hold::new(Arc::clone(&fs), home.hold());
-        let keywords = Mutex::new(Arc::from([]));
-        let root = home.maildir().to_owned();
-        let mailboxes = Mutex::default();
-        let found = Mutex::default();
-        let reconciled = Mutex::default();
-        let (changing, linked) = Default::default();
         Self {
+            root: home.maildir().to_owned(),
+            hold: Hold::new(Arc::clone(&fs), home.hold()),
             fs,
-            root,
-            hold,
-            mailboxes,
-            found,
-            reconciled,
-            changing,
-            linked,
-            keywords,
+            mailboxes: Mutex::default(),
+            found: Mutex::default(),
+            reconciled: Mutex::default(),
+            changing: Mutex::default(),
+            linked: Mutex::default(),
+            keywords: Mutex::new(Arc::from([])),
             encoding: home.storage.encoding.clone(),
         }
     }
@@ -105,7 +98,9 @@ impl Maildir {
         let path = self.mailbox(mailbox)?.lock().tmp(base);
         let file = self.fs.create_unique(&path)?;
         file.write_at(octets, 0)?;
-        date.map_or(Ok(()), |date| file.set_modified(unix_time(date)))?;
+        if let Some(date) = date {
+            file.set_modified(unix_time(date))?;
+        }
         self.fs.sync_new(&*file)
     }
 
@@ -172,11 +167,13 @@ impl Maildir {
         mailbox.keywords.load(&*self.fs, &directory)?;
         mailbox.keywords.assign_in_order(&self.keywords.lock());
         let letters = mailbox.keywords.letters(&*self.fs, &directory, flags.keywords)?;
+
         let bare = flags.system == model::SystemFlags::NONE && letters.is_empty() && old.is_empty();
         let fresh = flags.fresh && bare;
         let suffix = if fresh { String::new() } else { filename::suffix(old, flags.system, &letters) };
         let suffix: Arc<str> = suffix.into();
         let place = MaildirEntry { fresh, suffix: Arc::clone(&suffix), known: Some(suffix) };
+
         let to = mailbox.path_at(base, &place);
         if at != to {
             mailbox.begin_change(&*self.fs, &[at, &to], now);
@@ -198,6 +195,7 @@ impl Maildir {
             } else if attempt > 0 {
                 break;
             }
+
             let staged = mailbox.tmp(base);
             if attempt == 0 && self.fs.exists(&staged)? {
                 return Ok((staged, "".into()));
@@ -300,10 +298,14 @@ impl BodyStore for Maildir {
     fn stage(&self, mailbox: MailboxId, base: &str, source: Source<'_>) -> Result<()> {
         let to = self.mailbox(mailbox)?.lock().tmp(base);
         self.linked.lock().insert(mailbox);
+
         match source {
             Source::Spooled { message, date } => {
                 self.fs.link(message.durable_path()?, &to)?;
-                date.map_or(Ok(()), |date| self.fs.set_modified(&to, unix_time(date)))
+                if let Some(date) = date {
+                    self.fs.set_modified(&to, unix_time(date))?;
+                }
+                Ok(())
             }
             Source::Body { body, date } => self.write_body(&to, body, unix_time(date)),
             Source::File(path) => self.fs.link(path, &to),
@@ -368,6 +370,7 @@ impl BodyStore for Maildir {
         let found = self.mailbox(mailbox)?;
         self.changing.lock().insert(mailbox);
         let mut mailbox = found.lock();
+
         for _ in 0..TRIES {
             let (path, _) = self.expected_path(&mut mailbox, base)?;
             mailbox.begin_change(&*self.fs, &[&path], unix_time(now_unix_s));
@@ -396,6 +399,7 @@ impl BodyStore for Maildir {
         let may_go =
             |base: &str| filename::read_own(base).is_none_or(|(_, epoch)| epoch <= own) && !is_live(base);
         let mut removed = self.hold.sweep(before_unix_s, &may_go)?;
+
         let foreign_before = unix_time(before_unix_s).checked_sub(FOREIGN_STAGE);
         for (_, directory) in layout::scan(&*self.fs, &self.root)? {
             removed += self.sweep_unpublished(&directory, foreign_before)?;
@@ -404,6 +408,7 @@ impl BodyStore for Maildir {
                 Err(error) if error.is_not_found() => continue,
                 entries => entries?,
             };
+
             for entry in entries {
                 let path = stage.join(&entry.name);
                 let name = entry.name.to_string_lossy();
@@ -456,6 +461,7 @@ impl ExternalChanges for Maildir {
         let found = self.mailbox(mailbox)?;
         self.changing.lock().insert(mailbox);
         let mut mailbox = found.lock();
+
         for _ in 0..TRIES {
             let (path, suffix) = self.expected_path(&mut mailbox, base)?;
             if let Some(untold) = mailbox.unreported_suffix(base) {
@@ -469,6 +475,7 @@ impl ExternalChanges for Maildir {
                     return Ok(false);
                 }
             }
+
             match self.rename_into_place(&mut mailbox, base, (&path, &suffix), flags, unix_time(now_unix_s)) {
                 Err(error) if error.is_not_found() => mailbox.relist(&*self.fs)?,
                 outcome => return outcome.map(|()| true),
@@ -491,9 +498,14 @@ impl ExternalChanges for Maildir {
         let mut mailbox = mailbox.lock();
         let now = SystemTime::UNIX_EPOCH + Duration::from_micros(now_unix_us);
         let Some(error) = mailbox.scan(&*self.fs, now, thorough)? else { return Ok(None) };
+
         let healed = repair::repair_names(&*self.fs, &self.hold, &mut mailbox, error, now_unix_us);
-        // On failure the results go unreported, so force another scan.
-        let healed = healed.inspect_err(|_| mailbox.scanned = None)?;
+        if healed.is_err() {
+            // The results go unreported, so force another scan.
+            mailbox.scanned = None;
+        }
+        let healed = healed?;
+
         mailbox.keywords.assign_in_order(&self.keywords.lock());
         let keywords = mailbox.keywords.clone();
         let mut observed = Observed { files: Vec::with_capacity(mailbox.files.len()), healed };
@@ -549,6 +561,7 @@ impl ExternalChanges for Maildir {
             }
             file => file?,
         };
+
         let body = self.body(file, base, None)?;
         let modified = body.file().metadata()?.modified;
         super::examine(&body, unix_seconds(modified))

@@ -67,9 +67,12 @@ impl Mailbox {
 
     fn summarize_names(&self) -> NameSummary {
         let mut counts = BTreeMap::<_, usize>::new();
-        self.files.values().for_each(|place| *counts.entry((place.fresh, &*place.suffix)).or_default() += 1);
+        for place in self.files.values() {
+            *counts.entry((place.fresh, &*place.suffix)).or_default() += 1;
+        }
         let mut seen: Vec<_> = counts.into_iter().collect();
         seen.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+
         let mut endings = self.unlisted.as_ref().map_or_else(Vec::new, |unlisted| unlisted.endings.clone());
         for ((fresh, suffix), _) in seen {
             if endings.len() < GUESSES_MAX
@@ -78,6 +81,7 @@ impl Mailbox {
                 endings.push((fresh, suffix.to_owned()));
             }
         }
+
         // Always include the suffixes of newly delivered and newly seen mail.
         for new in [(true, String::new()), (false, ":2,".to_owned())] {
             if !endings.contains(&new) {
@@ -119,7 +123,10 @@ impl Maildir {
     ) -> DirectoryTimes {
         let glance = |(id, mailbox): (MailboxId, Arc<parking_lot::Mutex<Mailbox>>)| {
             let mailbox = mailbox.lock();
-            let watches = mailbox.scanned.filter(|_| mailbox.count() >= files_min && is_taken_in(id))?;
+            let watches = mailbox.scanned?;
+            if mailbox.count() < files_min || !is_taken_in(id) {
+                return None;
+            }
             Some((id, watches, mailbox.summarize_names()))
         };
         DirectoryTimes(self.cached_mailboxes().into_iter().filter_map(glance).collect())

@@ -25,6 +25,7 @@ impl Maildir {
     ) -> Result<()> {
         let target = self.mailbox(mailbox)?;
         self.changing.lock().extend(from.iter().chain([&mailbox]));
+
         let is_there = !from.is_empty() && filename::read_own(base).is_some() && {
             // A new owner replays its predecessor's moves. One listing of the target avoids a listing per
             // message.
@@ -34,6 +35,7 @@ impl Maildir {
             }
             target.files.contains_key(base)
         };
+
         let mut unchecked = Vec::new();
         for from in from.iter().filter(|from| !is_there && **from != mailbox) {
             // The source mailbox may have been deleted, in which case its directory is in the hold.
@@ -44,6 +46,7 @@ impl Maildir {
                 return Ok(());
             }
         }
+
         if self.place_within(&mut target.lock(), base, flags, now)? {
             return Ok(());
         }
@@ -52,6 +55,7 @@ impl Maildir {
                 return Ok(());
             }
         }
+
         let (path, suffix) = self.find_misplaced(base)?;
         self.rename_into_place(&mut target.lock(), base, (&path, &suffix), flags, now)
     }

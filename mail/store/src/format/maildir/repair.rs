@@ -26,6 +26,7 @@ pub(super) fn repair_names(
                 let base = fresh_base(now_unix_us, number);
                 let place = MaildirEntry { fresh: true, suffix: "".into(), known: None };
                 fs.rename(&from, &mailbox.path_at(&base, &place))?;
+
                 let renamed = format!("it is new/{base} now");
                 done.push(Healed::new(
                     DamageKind::BrokenName,
@@ -36,19 +37,17 @@ pub(super) fn repair_names(
                 mailbox.files.insert(base, place);
             }
             FileNameProblem::Twice { base, first, second } => {
-                done.extend(
-                    match resolve_duplicate(fs, mailbox, &base, &first, second, now_unix_us, number)? {
-                        DuplicateNameOutcome::No => None,
-                        DuplicateNameOutcome::Distinct(what) => Some(what),
-                        DuplicateNameOutcome::SameFile(other) => {
-                            // Do not unlink it. Another owner may have removed the other name in the meantime.
-                            hold.move_in(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
-                            let wrong = "one message has two names";
-                            let done = "this name is removed";
-                            Some(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done))
-                        }
-                    },
-                );
+                match resolve_duplicate(fs, mailbox, &base, &first, second, now_unix_us, number)? {
+                    DuplicateNameOutcome::No => {}
+                    DuplicateNameOutcome::Distinct(what) => done.push(what),
+                    DuplicateNameOutcome::SameFile(other) => {
+                        // Do not unlink it. Another owner may have removed the other name in the meantime.
+                        hold.move_in(&other, &base, i64::try_from(now_unix_us / 1_000_000).unwrap_or(0))?;
+                        let wrong = "one message has two names";
+                        let removed = "this name is removed";
+                        done.push(Healed::new(DamageKind::TwoFiles, other.display(), wrong, removed));
+                    }
+                }
             }
         }
     }
@@ -85,10 +84,12 @@ fn resolve_duplicate(
     if kept_at == other_at {
         return Ok(DuplicateNameOutcome::SameFile(other));
     }
+
     let new_base = fresh_base(now_unix_us, number);
     let place = MaildirEntry { known: None, ..second };
     fs.rename(&other, &mailbox.path_at(&new_base, &place))?;
     mailbox.files.insert(Arc::clone(&new_base), place);
+
     let done = format!("this one is renamed to {new_base}, and is a message of its own");
     let wrong = "two files have the name of one message";
     Ok(DuplicateNameOutcome::Distinct(Healed::new(DamageKind::TwoFiles, other.display(), wrong, done)))

@@ -23,9 +23,8 @@ use nfs_compat::{Error, ErrorKind, File, Fs, Result};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::body::Body;
-use crate::dovecot::DecodedMessage;
 use crate::dovecot::dbox::read_at;
-use crate::transform::{Encoder, Encoding};
+use crate::transform::{DecodedBody, Encoder, Encoding, Magic};
 
 /// Bytes buffered before the file is created, and between writes.
 pub const MEMORY_MAX: usize = 128 * 1024;
@@ -154,12 +153,8 @@ impl Spooled {
         if let Some(body) = &*decoded {
             return body.read_stored(offset, bytes_max);
         }
-        let message = DecodedMessage::of_range(
-            self.fs.open(&self.path)?.into(),
-            (0, length),
-            self.size,
-            &self.encoding,
-        )?;
+        let message =
+            DecodedBody::of_range(self.fs.open(&self.path)?.into(), (0, length), self.size, &self.encoding)?;
         decoded
             .insert(Box::new(message.into_body(false, SystemTime::UNIX_EPOCH)))
             .read_stored(offset, bytes_max)
@@ -172,7 +167,7 @@ impl Spooled {
         }
         let file = self.fs.open(&self.path)?;
         let length = file.metadata()?.length;
-        if length != self.size && DecodedMessage::sniff(&*file)? == (false, false) {
+        if length != self.size && Magic::sniff(&*file)? == Magic::Plain {
             return Err(self.write_error(ErrorKind::Failed));
         }
         Ok(*self.stored_size.get_or_init(|| length))

@@ -36,8 +36,7 @@ mod sdbox;
 mod tree;
 
 pub use acl::LegacyAcl;
-pub(crate) use decode::compression::LZ4_MAGIC;
-pub use decode::{DecodedMessage, compression::CompressionFormat};
+pub use decode::DecodedMessage;
 pub use extent::{Attachment, Base64Lines, BodyExtent};
 pub use guids::Guids;
 pub(crate) use legacy::names;

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use flate2::write::GzEncoder;
 
-use crate::dovecot::{CompressionFormat, LZ4_MAGIC};
+use super::decompress::{CompressionFormat, LZ4_MAGIC};
 
 const LZ4_CHUNK_BYTES: usize = 64 << 10;
 /// At least this much is kept for the last chunk, so that it can be split.

@@ -1,4 +1,4 @@
-//! Reads the original bytes of a message from a Dovecot store, undoing encryption, compression and attachment extraction.
+//! Reads a stored body, undoing encryption and then compression.
 //!
 //! Invariants:
 //! - A range of an uncompressed body is read directly from its file.
@@ -10,73 +10,54 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use nfs_compat::{Error, ErrorKind, File, Fs, Result};
+use nfs_compat::{Error, File, Result};
 use parking_lot::Mutex;
 
-use super::dbox::metadata::MAGIC;
-use super::dbox::{HEADER_BYTES, read_at};
-use super::extent::{Attachment, BodyExtent};
-use super::legacy::Location;
+use super::decompress::{CompressionFormat, MAGIC_BYTES_MAX};
+use super::decrypt::decrypt;
+use super::{Encoding, StoredForm};
+use crate::body::Body;
+use crate::dovecot::dbox::read_at;
 use crate::read_only::ReadOnlyFile;
-use crate::transform::{Encoding, StoredForm};
-use attachment::AttachmentReader;
-use compression::{CompressionFormat, MAGIC_BYTES_MAX};
 
-mod attachment;
-pub(super) mod compression;
-mod decrypt;
-mod lz4;
-
-const SKIP_BYTES: usize = 64 * 1024;
+pub(super) const SKIP_BYTES: usize = 64 * 1024;
 /// A body that looks compressed and has no known decoded size is decompressed once to measure it. If it
 /// exceeds this size, it is treated as uncompressed.
 const UNKNOWN_BYTES_MAX: u64 = 1 << 30;
 
-/// A message that is open for reading.
-pub struct DecodedMessage {
-    body: Body,
-    /// Contiguous ranges that cover the whole message, in order.
-    parts: Vec<DecodedRange>,
-    size: u64,
-    form: StoredForm,
+/// What the first bytes of a file look like. A plain message can start with any magic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Magic {
+    Plain,
+    Compressed,
+    Encrypted,
 }
 
-struct DecodedRange {
-    start: u64,
-    length: u64,
-    source: Source,
-}
-
-enum Source {
-    /// The stored body, starting at this offset in it.
-    Body(u64),
-    Attached(AttachmentReader),
-}
-
-impl DecodedMessage {
-    /// Opens a message of the store at `at`.
-    pub fn open(fs: &dyn Fs, at: &Location, extent: &BodyExtent, encoding: &Encoding) -> Result<Self> {
-        let stored =
-            StoredRange { file: open_file(fs, at, extent)?, offset: extent.offset, length: extent.stored };
-        stored.check_not_purged()?;
-        let attached = extent.attachments.iter().fold(0, |sum: u64, part| sum.saturating_add(part.length));
-        // If the store records the stored length as the size, it may not know the decoded one.
-        let recorded = Some(extent.plain.saturating_sub(attached)).filter(|size| *size != extent.stored);
-        let body = Self::of_encoded(stored.file, (stored.offset, stored.length), recorded, encoding)?;
-        let size = body.size.saturating_add(attached);
-        Ok(Self { parts: lay_out(fs, at, &extent.attachments, body.size, size)?, size, ..body })
-    }
-
-    /// Returns whether the file starts with the magic of encryption, and whether with that of compression.
-    pub(crate) fn sniff(file: &dyn File) -> Result<(bool, bool)> {
+impl Magic {
+    pub(crate) fn sniff(file: &dyn File) -> Result<Self> {
         Ok(Self::sniff_start(&read_at(file, 0, MAGIC_BYTES_MAX)?))
     }
 
     /// Like [`Self::sniff`], for the first bytes of a file.
-    pub(crate) fn sniff_start(start: &[u8]) -> (bool, bool) {
-        (start.starts_with(crypt::MAGIC), CompressionFormat::of(start).is_some())
+    pub(crate) fn sniff_start(start: &[u8]) -> Self {
+        if start.starts_with(crypt::MAGIC) {
+            Self::Encrypted
+        } else if CompressionFormat::of(start).is_some() {
+            Self::Compressed
+        } else {
+            Self::Plain
+        }
     }
+}
 
+/// A stored body that is open for reading.
+pub(crate) struct DecodedBody {
+    reader: Reader,
+    size: u64,
+    form: StoredForm,
+}
+
+impl DecodedBody {
     /// Returns up to `limit` bytes from the start of a compressed file, or nothing if it is not compressed.
     pub(crate) fn decompress_start(file: Arc<dyn File>, limit: usize) -> Result<Vec<u8>> {
         let mut start = Vec::new();
@@ -98,7 +79,11 @@ impl DecodedMessage {
         if length != size {
             return Self::of_encoded(file, (offset, length), Some(size), encoding);
         }
-        Ok(Self::whole(Body::Plain(StoredRange { file, offset, length }), size, StoredForm::default()))
+        Ok(Self {
+            reader: Reader::Plain(StoredRange { file, offset, length }),
+            size,
+            form: StoredForm::default(),
+        })
     }
 
     /// Opens a range by its magic. Without a `size`, it is decompressed once to measure it, and is taken verbatim if that fails.
@@ -112,10 +97,14 @@ impl DecodedMessage {
         let mut form = StoredForm::default();
         let mut first = [0; MAGIC_BYTES_MAX];
         let mut filled = stored.fill(&mut first, 0)?;
+
         if first.starts_with(crypt::MAGIC) {
-            let (plain, key) = decrypt::decrypt(&stored, &encoding.private_keys)?;
-            (filled, stored, form.key) = (plain.fill(&mut first, 0)?, plain, Some(key));
+            let (plain, key) = decrypt(&stored, &encoding.private_keys)?;
+            filled = plain.fill(&mut first, 0)?;
+            stored = plain;
+            form.key = Some(key);
         }
+
         let length = stored.length;
         if let Some(packing) = CompressionFormat::of(&first[..filled])
             && let Some(size) = match size {
@@ -128,22 +117,14 @@ impl DecodedMessage {
             }
         {
             form.compression = Some(packing);
-            return Ok(Self::whole(
-                Body::Packed { unpacked: unpack(&stored, packing)?, stored, packing },
-                size,
-                form,
-            ));
+            let reader = Reader::Packed { unpacked: unpack(&stored, packing)?, stored, packing };
+            return Ok(Self { reader, size, form });
         }
-        Ok(Self::whole(Body::Plain(stored), length, form))
+        Ok(Self { reader: Reader::Plain(stored), size: length, form })
     }
 
-    fn whole(body: Body, size: u64, form: StoredForm) -> Self {
-        Self {
-            body,
-            parts: vec![DecodedRange { start: 0, length: size, source: Source::Body(0) }],
-            size,
-            form,
-        }
+    pub(crate) fn path(&self) -> &Path {
+        self.reader.path()
     }
 
     pub(crate) fn form(&self) -> StoredForm {
@@ -151,26 +132,26 @@ impl DecodedMessage {
     }
 
     /// `modified` is the modification time that the body's file will report.
-    pub fn into_body(self, is_wire: bool, modified: SystemTime) -> crate::body::Body {
-        let path = self.body.path().to_owned();
+    pub(crate) fn into_body(self, is_wire: bool, modified: SystemTime) -> Body {
+        let path = self.path().to_owned();
         let size = self.size;
         let form = self.form;
+
         let message = Mutex::new(self);
         let mut file =
             ReadOnlyFile::new(&path, size, move |buffer, offset| message.lock().read_at(buffer, offset));
         file.modified = modified;
-        crate::body::Body::new(Box::new(file), is_wire).with_form(form)
+        Body::new(Box::new(file), is_wire).with_form(form)
     }
 
     /// Returns the decoded size in bytes, with the stored line endings.
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
-    /// Fails if the file ends before the message does, so that the error does not occur midway through
-    /// reading.
+    /// Fails if the file ends before the stored body does.
     pub(crate) fn check_length(&self) -> Result<()> {
-        let (Body::Plain(stored) | Body::Packed { stored, .. }) = &self.body;
+        let (Reader::Plain(stored) | Reader::Packed { stored, .. }) = &self.reader;
         if stored.file.metadata()?.length < stored.offset.saturating_add(stored.length) {
             return Err(invalid(stored.file.path(), "the message is truncated"));
         }
@@ -178,104 +159,37 @@ impl DecodedMessage {
     }
 
     /// Reads up to the buffer's length and returns 0 only at the end. A truncated message is an error.
-    pub fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
-        let number = self.parts.partition_point(|part| part.start.saturating_add(part.length) <= offset);
-        let Some(part) = self.parts.get(number) else { return Ok(0) };
-        let skip = offset.saturating_sub(part.start);
-        let rest = usize::try_from(part.length - skip).unwrap_or(usize::MAX).min(buffer.len());
-        let buffer = &mut buffer[..rest];
-        let count = match &part.source {
-            Source::Body(start) => self.body.read_at(buffer, start + skip)?,
-            Source::Attached(attached) => attached.read_at(buffer, skip)?,
-        };
+    pub(crate) fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        if offset >= self.size {
+            return Ok(0);
+        }
+
+        let rest = usize::try_from(self.size - offset).unwrap_or(usize::MAX).min(buffer.len());
+        let count = self.reader.read_at(&mut buffer[..rest], offset)?;
         if count == 0 && !buffer.is_empty() {
-            return Err(invalid(self.body.path(), "the message is truncated"));
+            return Err(invalid(self.path(), "the message is truncated"));
         }
         Ok(count)
     }
 }
 
-/// Tries the storage in which the file was seen, then the other one, because whole files move between them.
-fn open_file(fs: &dyn Fs, at: &Location, extent: &BodyExtent) -> Result<Arc<dyn File>> {
-    let primary = Some(at.root.as_path());
-    let alternative = at.alternative.as_deref();
-    let roots = if extent.is_alternative { [alternative, primary] } else { [primary, alternative] };
-    let mut missing = None;
-    for root in roots.into_iter().flatten() {
-        match fs.open(&root.join(&*extent.file)) {
-            Ok(file) => return Ok(file.into()),
-            Err(error) if error.is_not_found() => missing = missing.or(Some(error)),
-            Err(error) => return Err(error),
-        }
-    }
-    // Do not report the file as missing if the alternative storage is unmounted.
-    super::dbox::check_mounted(fs, alternative)?;
-    Err(missing
-        .unwrap_or_else(|| invalid(Path::new(&*extent.file), "there is no storage directory to search")))
-}
-
-/// Interleaves ranges of the stored body with the external attachments.
-fn lay_out(
-    fs: &dyn Fs,
-    at: &Location,
-    attachments: &[Attachment],
-    body_size: u64,
-    size: u64,
-) -> Result<Vec<DecodedRange>> {
-    let mut parts = Vec::new();
-    let mut start = 0;
-    let mut taken = 0;
-    for attachment in attachments {
-        let before = attachment.start.checked_sub(start).filter(|before| *before <= body_size - taken);
-        let before =
-            before.ok_or_else(|| invalid(Path::new(&*attachment.file), "invalid attachment offset"))?;
-        parts.push(DecodedRange { start, length: before, source: Source::Body(taken) });
-        taken += before;
-        let attached = AttachmentReader::open(fs, at, attachment)?;
-        parts.push(DecodedRange {
-            start: attachment.start,
-            length: attachment.length,
-            source: Source::Attached(attached),
-        });
-        start = attachment.start.saturating_add(attachment.length);
-    }
-    parts.push(DecodedRange { start, length: size.saturating_sub(start), source: Source::Body(taken) });
-    parts.retain(|part| part.length > 0);
-    Ok(parts)
-}
-
 /// A range of a file.
 #[derive(Clone)]
-struct StoredRange {
-    file: Arc<dyn File>,
-    offset: u64,
-    length: u64,
+pub(super) struct StoredRange {
+    pub(super) file: Arc<dyn File>,
+    pub(super) offset: u64,
+    pub(super) length: u64,
 }
 
 impl StoredRange {
-    /// Fails if Roost has purged the message. A purge zeroes its header, body and metadata, and the zeros
-    /// must not be served as the message.
-    fn check_not_purged(&self) -> Result<()> {
-        let is_hole = |at| Ok(read_at(&*self.file, at, MAGIC.len())? == [0; MAGIC.len()]);
-        let Some(header) = self.offset.checked_sub(HEADER_BYTES) else { return Ok(()) };
-        if is_hole(header)? && is_hole(self.offset.saturating_add(self.length))? {
-            let source = std::io::Error::new(std::io::ErrorKind::NotFound, "the message has been purged");
-            return Err(Error {
-                kind: ErrorKind::NotFound,
-                ..Error::new("find message in", self.file.path(), source)
-            });
-        }
-        Ok(())
-    }
-
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+    pub(super) fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let rest = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let length = buffer.len().min(rest);
         self.file.read_at(&mut buffer[..length], self.offset.saturating_add(offset))
     }
 
     /// Reads until the buffer is full or the range ends.
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+    pub(super) fn fill(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let mut filled = 0;
         while filled < buffer.len() {
             match self.read_at(&mut buffer[filled..], offset + filled as u64)? {
@@ -305,7 +219,7 @@ impl std::io::Read for Stream {
 }
 
 /// A stored body, read either verbatim or through a decompressor.
-enum Body {
+enum Reader {
     Plain(StoredRange),
     Packed { stored: StoredRange, packing: CompressionFormat, unpacked: Decompressor },
 }
@@ -316,7 +230,7 @@ struct Decompressor {
     at: u64,
 }
 
-impl Body {
+impl Reader {
     fn path(&self) -> &Path {
         match self {
             Self::Plain(stored) | Self::Packed { stored, .. } => stored.file.path(),
@@ -330,6 +244,7 @@ impl Body {
                 if offset < unpacked.at {
                     *unpacked = unpack(stored, *packing)?;
                 }
+
                 let mut skipped =
                     vec![0; SKIP_BYTES.min(usize::try_from(offset - unpacked.at).unwrap_or(SKIP_BYTES))];
                 while unpacked.at < offset {
@@ -371,9 +286,7 @@ fn unpacked_size(stored: &StoredRange, packing: CompressionFormat, limit: u64) -
     Some(unpacked.at)
 }
 
-fn invalid(path: &Path, what: &'static str) -> Error {
+/// The error for stored bytes that do not form the message.
+pub(crate) fn invalid(path: &Path, what: &'static str) -> Error {
     Error::new("read message in", path, std::io::Error::new(std::io::ErrorKind::InvalidData, what))
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,5 +1,5 @@
-//! Decompresses bodies written by Dovecot's zlib plugin. The format is detected from the first bytes, because
-//! a store can mix formats.
+//! Decompresses bodies in the formats of Dovecot's zlib plugin. The format is detected from the first bytes,
+//! because a store can mix formats.
 
 use std::io::{self, BufReader, Read};
 
@@ -9,7 +9,7 @@ use super::lz4::Lz4;
 const WINDOW_BYTES_MAX: u32 = 128 << 20;
 /// Length of the longest magic.
 pub(super) const MAGIC_BYTES_MAX: usize = 15;
-pub(crate) const LZ4_MAGIC: &[u8; 15] = b"Dovecot-LZ4\x0d\x2a\x9b\xc5";
+pub(super) const LZ4_MAGIC: &[u8; 15] = b"Dovecot-LZ4\x0d\x2a\x9b\xc5";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompressionFormat {

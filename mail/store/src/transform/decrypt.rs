@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crypt::{CryptError, HEADER_BYTES_MAX, Header, KeyId, PrivateKey, TAG_BYTES};
 use nfs_compat::{Error, Result};
 
-use super::{SKIP_BYTES, StoredRange};
+use super::decode::{SKIP_BYTES, StoredRange};
 use crate::read_only::ReadOnlyFile;
 
 pub(super) fn decrypt(stored: &StoredRange, keys: &[PrivateKey]) -> Result<(StoredRange, KeyId)> {

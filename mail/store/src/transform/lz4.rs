@@ -3,7 +3,7 @@
 
 use std::io::{self, Read};
 
-use super::compression::LZ4_MAGIC;
+use super::decompress::LZ4_MAGIC;
 
 /// Dovecot writes 64 KiB and refuses more than this.
 const CHUNK_BYTES_MAX: usize = 4 << 20;

@@ -1,4 +1,4 @@
-//! Compresses and then encrypts new messages, as Dovecot's plugins do. `dovecot::decode` reverses both.
+//! Compresses and then encrypts new messages, as Dovecot's plugins do. `decode` reverses both.
 //!
 //! Invariants:
 //! - Each step changes the length of a message. Bytes with the length that the journal records are therefore the
@@ -6,6 +6,10 @@
 //! - Sizes and content ids describe the decoded message, so two sites may encode differently.
 
 mod compress;
+mod decode;
+mod decompress;
+mod decrypt;
+mod lz4;
 mod stored_file;
 #[cfg(test)]
 mod tests;
@@ -17,8 +21,9 @@ use crypt::{Encryptor, Header, KeyId, MessageKey, PrivateKey, PublicKey, TAG_BYT
 use nfs_compat::{Error, File, Result};
 
 use crate::body::Body;
-pub use crate::dovecot::CompressionFormat;
 use compress::Compressor;
+pub(crate) use decode::{DecodedBody, Magic, invalid};
+pub use decompress::CompressionFormat;
 
 const COPY_BYTES: usize = 1 << 20;
 

@@ -7,9 +7,8 @@ use std::time::SystemTime;
 
 use nfs_compat::{Error, Result};
 
-use super::{COPY_BYTES, Encoding, StoredForm};
+use super::{COPY_BYTES, DecodedBody, Encoding, Magic, StoredForm};
 use crate::body::Body;
-use crate::dovecot::DecodedMessage;
 use crate::read_only::ReadOnlyFile;
 use crate::spool::{Incoming, Spooled};
 
@@ -42,8 +41,7 @@ impl Encoding {
         if start.starts_with(DBOX_MAGIC) {
             return Err(invalid("it is a dbox file; restore from its home with `roost dsync sync`"));
         }
-        let (is_encrypted, is_compressed) = DecodedMessage::sniff_start(&start);
-        if !is_encrypted && !is_compressed {
+        if Magic::sniff_start(&start) == Magic::Plain {
             return Ok(None);
         }
 
@@ -53,7 +51,7 @@ impl Encoding {
             buffer[..piece.len()].copy_from_slice(&piece);
             Ok(piece.len())
         });
-        let message = DecodedMessage::of_encoded(Arc::new(file), (0, input.size), None, self)?;
+        let message = DecodedBody::of_encoded(Arc::new(file), (0, input.size), None, self)?;
         if message.form() == StoredForm::default() {
             return Err(invalid("the compressed data is damaged"));
         }

@@ -5,9 +5,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use nfs_compat::{Error, File, Fs, Result};
 
-use super::invalid;
 use crate::dovecot::extent::{Attachment, Base64Lines};
 use crate::dovecot::legacy::Location;
+use crate::transform::invalid;
 
 /// Maximum number of encoded bytes that one read produces.
 const ENCODED_BYTES: u64 = 64 * 1024;

@@ -8,18 +8,16 @@ use std::sync::Arc;
 use nfs_compat::{Error, File, Result};
 use parking_lot::Mutex;
 
-use crate::dovecot::DecodedMessage;
 use crate::dovecot::dbox::read_at;
 use crate::read_only::ReadOnlyFile;
-use crate::transform::Encoding;
+use crate::transform::{DecodedBody, Encoding, Magic};
 
 /// The window holds between this much and twice as much.
 const WINDOW_BYTES: usize = 16 << 20;
 const BLOCK_BYTES: usize = 64 << 10;
 
 pub(super) fn is_compressed(file: &dyn File) -> Result<bool> {
-    let (_, is_compressed) = DecodedMessage::sniff(file)?;
-    Ok(is_compressed)
+    Ok(Magic::sniff(file)? == Magic::Compressed)
 }
 
 /// The first bytes of a file, decompressed if necessary.
@@ -27,13 +25,13 @@ pub(super) fn plain_start(file: &Arc<dyn File>) -> Result<Vec<u8>> {
     if !is_compressed(&**file)? {
         return read_at(&**file, 0, BLOCK_BYTES);
     }
-    DecodedMessage::decompress_start(Arc::clone(file), BLOCK_BYTES)
+    DecodedBody::decompress_start(Arc::clone(file), BLOCK_BYTES)
 }
 
 /// Returns the contents of a compressed file, which is read once to check and measure it.
 pub(super) fn decompress(file: &Arc<dyn File>) -> Result<Arc<dyn File>> {
     let whole = (0, file.metadata()?.length);
-    let source = DecodedMessage::of_encoded(Arc::clone(file), whole, None, &Encoding::default())?;
+    let source = DecodedBody::of_encoded(Arc::clone(file), whole, None, &Encoding::default())?;
     if source.form().compression.is_none() {
         let why = std::io::Error::other("it is damaged, or holds more than 1 GiB");
         return Err(Error::new("decompress", file.path(), why));
@@ -47,7 +45,7 @@ pub(super) fn decompress(file: &Arc<dyn File>) -> Result<Arc<dyn File>> {
 }
 
 struct Window {
-    source: DecodedMessage,
+    source: DecodedBody,
     /// The offset of `bytes` in the decompressed file.
     start: u64,
     bytes: Vec<u8>,

@@ -40,9 +40,9 @@ use crate::body::Body;
 use crate::bucket::Bucket;
 use crate::dovecot::dbox::metadata;
 use crate::dovecot::dbox::{HEADER_BYTES, read_at};
-use crate::dovecot::{BodyExtent, DecodedMessage, LegacyStore, MaildirQuota};
+use crate::dovecot::{BodyExtent, LegacyStore, MaildirQuota};
 use crate::paths::Home;
-use crate::transform::Encoding;
+use crate::transform::{DecodedBody, Encoding};
 use purge::PurgeTracker;
 use purge_adopted::LegacyRemovals;
 use rescan::RescanState;
@@ -275,7 +275,7 @@ impl Dbox {
 
     /// Opens the body at `offset`. One that cannot be decoded counts as absent, so that a repaired copy is tried.
     fn decode(&self, file: Arc<dyn File>, offset: u64, extent: &BodyExtent, is_wire: bool) -> Result<Body> {
-        match DecodedMessage::of_range(file, (offset, extent.stored), extent.plain, &self.encoding) {
+        match DecodedBody::of_range(file, (offset, extent.stored), extent.plain, &self.encoding) {
             Err(error) if error.source.kind() == std::io::ErrorKind::InvalidData => {
                 Err(nfs_compat::Error { kind: ErrorKind::NotFound, ..error })
             }
@@ -298,7 +298,7 @@ impl Dbox {
         if metadata.length == size {
             return Ok(Body::new(file, is_wire).with_size(size));
         }
-        Ok(DecodedMessage::of_range(file.into(), (0, metadata.length), size, &self.encoding)?
+        Ok(DecodedBody::of_range(file.into(), (0, metadata.length), size, &self.encoding)?
             .into_body(is_wire, metadata.modified))
     }
 

@@ -16,9 +16,10 @@ use nfs_compat::{File, Result, publish};
 use super::commit_marker::CommitMarker;
 use super::writer::FileHeader;
 use super::{Dbox, DboxKind, NewBody, STANDALONE_PREFIX, STORAGE, objects, reference, unix_seconds};
+use crate::dovecot::dbox;
 use crate::dovecot::dbox::scan::DboxRecord;
-use crate::dovecot::{DecodedMessage, dbox};
 use crate::format::{FoundMailbox, Observed, ObservedFile};
+use crate::transform::DecodedBody;
 
 /// The search marker's file name in the store's root.
 const SEARCH: &str = "search";
@@ -193,7 +194,7 @@ impl Dbox {
             if let Some(entry) = name.strip_prefix(STANDALONE_PREFIX).and_then(EntryId::parse_hex) {
                 let file = self.fs.open(&directory.join(name))?;
                 let length = file.metadata()?.length;
-                let size = match DecodedMessage::of_encoded(file.into(), (0, length), None, &self.encoding) {
+                let size = match DecodedBody::of_encoded(file.into(), (0, length), None, &self.encoding) {
                     Err(error) if super::is_unmounted(&error) => return Err(error),
                     message => message.map_or(length, |message| message.size()),
                 };

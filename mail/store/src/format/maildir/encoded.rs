@@ -8,10 +8,10 @@ use nfs_compat::{File, Result};
 
 use super::{Maildir, filename};
 use crate::body::Body;
-use crate::dovecot::DecodedMessage;
 use crate::dovecot::dbox::read_at;
 use crate::format::dbox::is_unmounted;
 use crate::format::examine;
+use crate::transform::{DecodedBody, Magic};
 
 /// A file up to this size is read whole by the call that detects its encoding.
 const FIRST_READ_BYTES: u64 = 16 << 10;
@@ -26,20 +26,28 @@ impl Maildir {
         let measured = measured.or(own.and(named.0.zip(named.1)));
         let size = measured.map(|(size, _)| size);
         let has_plain_length = size.or(named.0) == Some(length);
+
         let mut stored = None;
-        let is_encoded = !(own.is_some() && has_plain_length) && {
+        let mut is_encoded = false;
+        if own.is_none() || !has_plain_length {
             let start = read_at(&*file, 0, length.min(FIRST_READ_BYTES) as usize)?;
-            let (is_encrypted, is_compressed) = DecodedMessage::sniff_start(&start);
-            stored = Some(start).filter(|start| start.len() as u64 == length);
-            is_encrypted || is_compressed && !has_plain_length
-        };
+            is_encoded = match Magic::sniff_start(&start) {
+                Magic::Plain => false,
+                Magic::Compressed => !has_plain_length,
+                Magic::Encrypted => true,
+            };
+            if start.len() as u64 == length {
+                stored = Some(start);
+            }
+        }
         if !is_encoded {
             return Ok(Body::new(file, measured == Some((length, length)))
                 .with_size(length)
                 .with_stored(stored));
         }
+
         let file: Arc<dyn File> = file.into();
-        let open = |size| DecodedMessage::of_encoded(Arc::clone(&file), (0, length), size, &self.encoding);
+        let open = |size| DecodedBody::of_encoded(Arc::clone(&file), (0, length), size, &self.encoding);
         let mut message = open(size)?;
         // A damaged stream must fail when it is read, instead of being taken for the message.
         if message.form() == Default::default() {

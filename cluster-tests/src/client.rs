@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use account::Request;
 use account::api::{Append, EditFlags, Expunge, FlagEdit, NewMessage};
 use account::snapshot::{MailboxView, Snapshot};
+use account::{Change, Maintenance, Request, Scan};
 use model::{ContentId, DeliveryKey, Flag, Keyword, MailboxId, MailboxName, SystemFlag, Uid};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -49,19 +49,23 @@ pub fn plan_request(
         56..63 => PlannedRequest::Other(expunge(rng, &snapshot)),
         63..70 => {
             let (from, uids) = some_messages(rng, &snapshot);
-            PlannedRequest::Other(Request::Copy { from: from.into(), uids, to: name(rng) })
+            PlannedRequest::Other(Request::Change(Change::Copy { from: from.into(), uids, to: name(rng) }))
         }
         70..78 => {
             let (from, uids) = some_messages(rng, &snapshot);
-            PlannedRequest::Other(Request::Move { from: from.into(), uids, to: name(rng) })
+            PlannedRequest::Other(Request::Change(Change::Move { from: from.into(), uids, to: name(rng) }))
         }
-        78..83 => PlannedRequest::Other(Request::Create { name: name(rng), special_use: None }),
-        83..86 => PlannedRequest::Other(Request::Delete { name: name(rng) }),
-        86..89 => PlannedRequest::Other(Request::Rename { from: name(rng), to: name(rng) }),
-        89..91 => PlannedRequest::Other(Request::Subscribe { name: name(rng), on: rng.random() }),
-        91..97 => PlannedRequest::Other(Request::Observe { mailbox: None }),
-        97..99 => PlannedRequest::Other(Request::Settle),
-        _ => PlannedRequest::Other(Request::RebuildIndex),
+        78..83 => {
+            PlannedRequest::Other(Request::Change(Change::Create { name: name(rng), special_use: None }))
+        }
+        83..86 => PlannedRequest::Other(Request::Change(Change::Delete { name: name(rng) })),
+        86..89 => PlannedRequest::Other(Request::Change(Change::Rename { from: name(rng), to: name(rng) })),
+        89..91 => {
+            PlannedRequest::Other(Request::Change(Change::Subscribe { name: name(rng), on: rng.random() }))
+        }
+        91..97 => PlannedRequest::Other(Request::Scan(Scan::Messages { mailbox: None })),
+        97..99 => PlannedRequest::Other(Request::Maintenance(Maintenance::Flush)),
+        _ => PlannedRequest::Other(Request::Maintenance(Maintenance::RebuildIndex)),
     }
 }
 
@@ -88,7 +92,7 @@ pub fn request(planned: PlannedRequest, bodies: Vec<Arc<Spooled>>) -> Request {
                 internal_date,
             };
             let messages = bodies.into_iter().zip(messages).map(message).collect();
-            Request::Append(Append { messages, ..append })
+            Request::Change(Change::Append(Append { messages, ..append }))
         }
     }
 }
@@ -249,13 +253,13 @@ fn edit(rng: &mut StdRng, snapshot: &Snapshot) -> Request {
     let highest =
         snapshot.by_id(mailbox).and_then(|(_, entry)| entry.view.as_ref()).map(|view| view.highest_modseq);
     let unchanged_since = highest.filter(|_| rng.random_bool(0.1));
-    Request::EditFlags(EditFlags {
+    Request::Change(Change::EditFlags(EditFlags {
         mailbox: mailbox.into(),
         uids,
         edit,
         flags: some_flags(rng),
         unchanged_since,
-    })
+    }))
 }
 
 fn expunge(rng: &mut StdRng, snapshot: &Snapshot) -> Request {
@@ -265,5 +269,5 @@ fn expunge(rng: &mut StdRng, snapshot: &Snapshot) -> Request {
         2 => Expunge::DeletedAmong(uids),
         _ => Expunge::Exactly(uids),
     };
-    Request::Expunge { mailbox: mailbox.into(), which }
+    Request::Change(Change::Expunge { mailbox: mailbox.into(), which })
 }

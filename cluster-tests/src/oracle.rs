@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use account::api::{Expunge, FlagEdit};
 use account::snapshot::{MessageView, Snapshot};
-use account::{Refused, Request};
+use account::{Change, Refused, Request};
 use model::{
     ContentId, DeliveryKey, EntryId, Flag, MailboxId, MailboxName, MessageId, ModSeq, SystemFlag, Uid,
 };
@@ -132,8 +132,8 @@ impl Oracle {
         let (mut deletes, mut removes) = (false, false);
         for request in &requests {
             self.permit_one(request, first);
-            deletes |= matches!(request, Request::Delete { .. });
-            removes |= matches!(request, Request::Delete { .. } | Request::Expunge { .. });
+            deletes |= matches!(request, Request::Change(Change::Delete { .. }));
+            removes |= matches!(request, Request::Change(Change::Delete { .. } | Change::Expunge { .. }));
         }
         if removes {
             requests.iter().for_each(|request| self.may_go_unseen(request));
@@ -144,10 +144,12 @@ impl Oracle {
         }
         // One batch can find a neighbour's delivery, move it away by renaming INBOX, and delete the new mailbox.
         let is_deleted = |to: &MailboxName| {
-            requests.iter().any(|request| matches!(request, Request::Delete { name } if name == to))
+            requests
+                .iter()
+                .any(|request| matches!(request, Request::Change(Change::Delete { name }) if name == to))
         };
         if requests.iter().any(
-            |request| matches!(request, Request::Rename { from, to } if from.is_inbox() && is_deleted(to)),
+            |request| matches!(request, Request::Change(Change::Rename { from, to }) if from.is_inbox() && is_deleted(to)),
         ) {
             self.arrivals.clear();
         }
@@ -167,8 +169,10 @@ impl Oracle {
     }
 
     fn permit_one(&mut self, request: &Request, first: bool) {
-        match request {
-            Request::Append(append) => {
+        // There is no other site in these histories.
+        let Request::Change(change) = request else { return };
+        match change {
+            Change::Append(append) => {
                 if append.create {
                     self.permit_name(&append.mailbox);
                 }
@@ -178,14 +182,14 @@ impl Oracle {
                     }
                 }
             }
-            Request::Replace { from, uid, append } => {
+            Change::Replace { from, uid, append } => {
                 let messages = append.messages.iter().filter(|_| first);
                 messages.for_each(|message| self.mark_requested(message.body.content));
                 self.permit_expunge(from.mailbox, &Expunge::Exactly(vec![*uid]));
             }
-            Request::Copy { from, uids, .. } if first => self.permit_copies(from.mailbox, uids),
-            Request::Copy { .. } => {}
-            Request::Move { from, uids, .. } => {
+            Change::Copy { from, uids, .. } if first => self.permit_copies(from.mailbox, uids),
+            Change::Copy { .. } => {}
+            Change::Move { from, uids, .. } => {
                 if first {
                     self.permit_copies(from.mailbox, uids);
                 }
@@ -195,41 +199,27 @@ impl Oracle {
                     known.may_go |= account_of(&known.base).is_none();
                 }
             }
-            Request::EditFlags(edit) => {
+            Change::EditFlags(edit) => {
                 for known in self.entries_with_uids(edit.mailbox.mailbox, &edit.uids) {
                     permit_edit(known, edit.edit, &edit.flags);
                 }
             }
-            Request::Expunge { mailbox, which } => self.permit_expunge(mailbox.mailbox, which),
-            Request::Create { name, .. } => self.permit_name(name),
-            Request::Delete { name } => self.permit_delete(name),
-            Request::Rename { from, to } => self.permit_rename(from, to),
-            // There is no other site in these histories.
-            Request::Subscribe { .. }
-            | Request::Annotate { .. }
-            | Request::Grant { .. }
-            | Request::Script(_)
-            | Request::Remember(_)
-            | Request::Discover
-            | Request::Observe { .. }
-            | Request::Settle
-            | Request::RebuildIndex
-            | Request::Purge
-            | Request::Convert(_)
-            | Request::Restore(_)
-            | Request::Exchange(_)
-            | Request::Import(_)
-            | Request::Explain(_)
-            | Request::Translate { .. }
-            | Request::Number
-            | Request::MoveHomes { .. } => {}
+            Change::Expunge { mailbox, which } => self.permit_expunge(mailbox.mailbox, which),
+            Change::Create { name, .. } => self.permit_name(name),
+            Change::Delete { name } => self.permit_delete(name),
+            Change::Rename { from, to } => self.permit_rename(from, to),
+            Change::Subscribe { .. }
+            | Change::Annotate { .. }
+            | Change::Grant { .. }
+            | Change::EditScript(_)
+            | Change::RecordSieveHistory(_) => {}
         }
     }
 
     /// Records that the batch may remove a delivery before any snapshot shows it. A retry does not store it
     /// again.
     fn may_go_unseen(&mut self, request: &Request) {
-        let Request::Append(append) = request else { return };
+        let Request::Change(Change::Append(append)) = request else { return };
         for message in &append.messages {
             let token = self.tokens.get_mut(&message.body.content).filter(|token| token.key.is_some());
             token.into_iter().for_each(|token| token.may_have_gone = true);
@@ -346,7 +336,7 @@ impl Oracle {
     /// applied first, then unknown outcomes, then acknowledgements.
     pub fn record_replies(&mut self, answered: &[(Request, Result<(), Refused>)]) {
         let contents = |request: &Request| {
-            let Request::Append(append) = request else { return Vec::new() };
+            let Request::Change(Change::Append(append)) = request else { return Vec::new() };
             append.messages.iter().map(|message| message.body.content).collect()
         };
         let ranked = |answer: &Result<(), Refused>| match answer {

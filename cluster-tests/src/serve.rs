@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use account::api::fencing::Volume;
 use account::api::open_retry::{OpenRetry, RetryVerdict};
-use account::api::{AccountResponse, Append, Expunge, NewMessage};
-use account::{Now, Owner, Refused, Request, Shortfall};
+use account::api::{AccountResponse, Expunge, NewMessage};
+use account::{Change, Maintenance, Now, Owner, Refused, Request, Scan, Shortfall};
 use nfs_compat::Fs;
 use rand::RngExt;
 
@@ -211,7 +211,7 @@ impl Sim {
 
     fn commit(&self, process: &mut Process, now: Now, requests: Vec<Request>, takeovers: u64) {
         let Some(owner) = &mut process.owner else { return };
-        let asked: Vec<Request> = requests.iter().map(clone_request).collect();
+        let asked = requests.clone();
         if self.state().takeovers == takeovers {
             let state = &mut *self.state();
             asked.iter().for_each(|request| {
@@ -250,13 +250,15 @@ impl Sim {
     /// Checks the replies of a process that was fenced during the commit. Every acknowledged append must have
     /// committed before the takeover.
     fn check_late_replies(&self, requests: &[Request], answers: &[Result<AccountResponse, Refused>]) {
-        let removes = |request: &Request| matches!(request, Request::Delete { .. } | Request::Expunge { .. });
+        let removes = |request: &Request| {
+            matches!(request, Request::Change(Change::Delete { .. } | Change::Expunge { .. }))
+        };
         if requests.iter().any(removes) {
             return;
         }
         let acknowledged = requests.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
         for (request, _) in acknowledged {
-            let Request::Append(append) = request else { continue };
+            let Request::Change(Change::Append(append)) = request else { continue };
             for message in &append.messages {
                 let is_lost = {
                     let state = &mut *self.state();
@@ -437,8 +439,12 @@ impl Sim {
             self.record_verdict(Err("liveness: a message cannot be spooled".to_owned()));
             return;
         };
-        let rescan = if round == 0 { Request::Observe { mailbox: None } } else { Request::RebuildIndex };
-        for request in [rescan, delivery, Request::Settle] {
+        let rescan = if round == 0 {
+            Request::Scan(Scan::Messages { mailbox: None })
+        } else {
+            Request::Maintenance(Maintenance::RebuildIndex)
+        };
+        for request in [rescan, delivery, Request::Maintenance(Maintenance::Flush)] {
             let name = describe_request(&request, &self.state().oracle);
             self.commit_now(process, now, request, takeovers, &name);
         }
@@ -492,65 +498,10 @@ fn unlink_early(fs: &dyn Fs, owner: &Owner, requests: &[Request]) {
 }
 
 fn doomed(request: &Request) -> Option<(model::MailboxId, &[model::Uid])> {
-    let Request::Expunge { mailbox, which: Expunge::Exactly(uids) } = request else { return None };
+    let Request::Change(Change::Expunge { mailbox, which: Expunge::Exactly(uids) }) = request else {
+        return None;
+    };
     Some((mailbox.mailbox, uids))
-}
-
-fn clone_request(request: &Request) -> Request {
-    match request {
-        Request::Append(append) => {
-            let copy = |message: &NewMessage| NewMessage {
-                body: Arc::clone(&message.body),
-                flags: message.flags.clone(),
-                internal_date: message.internal_date,
-            };
-            let Append { mailbox, create, messages, delivery, ignores_quota } = append;
-            let messages = messages.iter().map(copy).collect();
-            Request::Append(Append {
-                mailbox: mailbox.clone(),
-                create: *create,
-                messages,
-                delivery: *delivery,
-                ignores_quota: *ignores_quota,
-            })
-        }
-        Request::Replace { from, uid, append } => {
-            Request::Replace { from: *from, uid: *uid, append: append.clone() }
-        }
-        Request::Copy { from, uids, to } => Request::Copy { from: *from, uids: uids.clone(), to: to.clone() },
-        Request::Move { from, uids, to } => Request::Move { from: *from, uids: uids.clone(), to: to.clone() },
-        Request::EditFlags(edit) => Request::EditFlags(edit.clone()),
-        Request::Expunge { mailbox, which } => Request::Expunge { mailbox: *mailbox, which: which.clone() },
-        Request::Create { name, special_use } => {
-            Request::Create { name: name.clone(), special_use: *special_use }
-        }
-        Request::Delete { name } => Request::Delete { name: name.clone() },
-        Request::Rename { from, to } => Request::Rename { from: from.clone(), to: to.clone() },
-        Request::Subscribe { name, on } => Request::Subscribe { name: name.clone(), on: *on },
-        Request::Annotate { mailbox, changes } => {
-            Request::Annotate { mailbox: mailbox.clone(), changes: changes.clone() }
-        }
-        Request::Grant { mailbox, grants } => {
-            Request::Grant { mailbox: mailbox.clone(), grants: grants.clone() }
-        }
-        Request::Script(edit) => Request::Script(edit.clone()),
-        Request::Remember(states) => Request::Remember(states.clone()),
-        Request::Discover => Request::Discover,
-        Request::Observe { mailbox } => Request::Observe { mailbox: *mailbox },
-        Request::Settle => Request::Settle,
-        Request::RebuildIndex => Request::RebuildIndex,
-        Request::Purge => Request::Purge,
-        Request::Convert(conversion) => Request::Convert(*conversion),
-        Request::Restore(wanted) => Request::Restore(wanted.clone()),
-        Request::Exchange(sync_request) => Request::Exchange(sync_request.clone()),
-        Request::Import(import) => Request::Import(import.clone()),
-        Request::Explain(wanted) => Request::Explain(wanted.clone()),
-        Request::Translate { mailbox, reported, opens } => {
-            Request::Translate { mailbox: *mailbox, reported: *reported, opens: *opens }
-        }
-        Request::Number => Request::Number,
-        Request::MoveHomes { to } => Request::MoveHomes { to: *to },
-    }
 }
 
 /// Formats a shortfall for the history. Omits hashes, because two checkpoints of the same state can have
@@ -562,7 +513,7 @@ fn describe_shortfall(shortfall: &Shortfall) -> String {
 
 /// Formats a request for the history.
 fn describe_request(request: &Request, oracle: &Oracle) -> String {
-    let Request::Append(append) = request else { return format!("{request:?}") };
+    let Request::Change(Change::Append(append)) = request else { return format!("{request:?}") };
     let number =
         |message: &NewMessage| oracle.tokens.get(&message.body.content).map_or(0, |token| token.number);
     let numbers: Vec<_> = append.messages.iter().map(number).collect();

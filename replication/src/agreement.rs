@@ -12,8 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use account::api::replication::{SyncReply, SyncRequest};
-use account::{Reply, Request};
 use futures::future::join_all;
 use model::VersionVector;
 
@@ -111,6 +109,5 @@ impl PeerSite {
 }
 
 async fn version(account: &Arc<dyn Replica>) -> Option<VersionVector> {
-    let reply = account.request(Request::Exchange(SyncRequest::Seen)).await.ok()?.reply;
-    if let Reply::Exchanged(SyncReply::Joined { version, .. }) = reply { Some(version) } else { None }
+    Some(account.sync_status().await.ok()?.version)
 }

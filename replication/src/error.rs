@@ -33,8 +33,6 @@ pub enum ReplicationError {
     NoOwner,
     #[error("the account has moved to another node")]
     Moved,
-    #[error("unexpected reply from the account")]
-    UnexpectedReply,
     #[error("an account state of {octets} bytes is too large to accept")]
     StateTooLarge { octets: u64 },
     #[error("the resume offset is beyond the end of the message")]

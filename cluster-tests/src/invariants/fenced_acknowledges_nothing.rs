@@ -12,7 +12,7 @@ pub fn check(lsn: u64, answers: &[Result<AccountResponse, Refused>]) -> Result<(
         Reply::Copied { .. } => "a copy or move",
         Reply::FlagsEdited { .. } => "a change of flags",
         Reply::Expunged { .. } => "an expunge",
-        Reply::Exchanged(_) => "a replication request",
+        Reply::Synced(_) => "a replication request",
         Reply::Imported(_) => "an import",
         Reply::Explained(_) => "an explain request",
         Reply::Restored(_) => "a restore",

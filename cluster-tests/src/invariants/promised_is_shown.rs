@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use account::api::{AccountResponse, EditFlags, FlagEdit};
-use account::{Reply, Request};
+use account::{Change, Reply, Request};
 use model::rights::Right;
 use model::{ContentId, Flag, MailboxId};
 
@@ -21,7 +21,7 @@ pub fn check(
 ) -> Result<(), String> {
     let failed = |what: String| format!("promised_is_shown (L-CM1): {what}");
     match (request, &response.reply) {
-        (Request::Append(append), Reply::Appended { uids, .. }) => {
+        (Request::Change(Change::Append(append)), Reply::Appended { uids, .. }) => {
             // An empty UID list means that an earlier attempt stored the message. It may have been removed
             // before any snapshot showed it.
             let may_be_gone = |content: &ContentId| {
@@ -32,17 +32,18 @@ pub fn check(
                 .find(|content| is_last && !is_stored(oracle, response, *content) && !may_be_gone(content));
             lost.map_or(Ok(()), |content| Err(failed(format!("{content} was acknowledged, but is missing"))))
         }
-        (Request::EditFlags(edit), Reply::FlagsEdited { modified }) if is_last => {
+        (Request::Change(Change::EditFlags(edit)), Reply::FlagsEdited { modified }) if is_last => {
             let mut meant = edit.uids.iter().copied().filter(|uid| !modified.contains(uid));
             meant.try_for_each(|uid| edited(edit, uid, response)).map_err(failed)
         }
-        (Request::Expunge { mailbox, .. }, Reply::Expunged { uids }) => {
+        (Request::Change(Change::Expunge { mailbox, .. }), Reply::Expunged { uids }) => {
             let still = uids.iter().find(|uid| shows(response, mailbox.mailbox, **uid));
             still.map_or(Ok(()), |uid| Err(failed(format!("UID {uid} was expunged, but still exists"))))
         }
-        (Request::Copy { from, to, .. } | Request::Move { from, to, .. }, Reply::Copied { uids, .. })
-            if is_last =>
-        {
+        (
+            Request::Change(Change::Copy { from, to, .. } | Change::Move { from, to, .. }),
+            Reply::Copied { uids, .. },
+        ) if is_last => {
             let target = response.snapshot.by_name(to).and_then(|entry| entry.view.as_ref());
             let source = |uid| oracle.entries.values().find(move |known| is_at(known, from.mailbox, uid));
             for (old, new) in uids {
@@ -51,13 +52,15 @@ pub fn check(
                 if copy.map(|copy| copy.content.id()) != content && content.is_some() {
                     return Err(failed(format!("UID {old} was copied to {new}, but the copy is missing")));
                 }
-                if matches!(request, Request::Move { .. }) && shows(response, from.mailbox, *old) {
+                if matches!(request, Request::Change(Change::Move { .. }))
+                    && shows(response, from.mailbox, *old)
+                {
                     return Err(failed(format!("UID {old} was moved, but is still in the source")));
                 }
             }
             Ok(())
         }
-        (Request::Create { name, .. }, Reply::Created { mailbox }) if is_last => {
+        (Request::Change(Change::Create { name, .. }), Reply::Created { mailbox }) if is_last => {
             let made = response.snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
             if made.is_some_and(|view| view.id == *mailbox) {
                 Ok(())
@@ -65,11 +68,11 @@ pub fn check(
                 Err(failed(format!("{name} is missing")))
             }
         }
-        (Request::Delete { name }, Reply::Done) if is_last => {
+        (Request::Change(Change::Delete { name }), Reply::Done) if is_last => {
             let view = response.snapshot.by_name(name).and_then(|entry| entry.view.as_ref());
             view.map_or(Ok(()), |_| Err(failed(format!("{name} was deleted, but still exists"))))
         }
-        (Request::Rename { to, .. }, Reply::Done) if is_last => response
+        (Request::Change(Change::Rename { to, .. }), Reply::Done) if is_last => response
             .snapshot
             .by_name(to)
             .map_or_else(|| Err(failed(format!("rename target {to} is missing"))), |_| Ok(())),

@@ -3,8 +3,8 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
-use account::api::import::{Import, ImportChanges, ImportOutcome, ImportedMessage, SourceUids};
-use account::{Refused, Request};
+use account::api::import::{ImportChanges, ImportedMessage, SourceUids};
+use account::{Change, Refused};
 use model::{MailboxId, Uid, UidValidity};
 
 use super::plan::{MailboxTask, SyncPlan, VanishedMailbox};
@@ -67,12 +67,12 @@ impl SyncRun<'_> {
         let subscriptions = &planned.subscriptions;
         for (names, on) in [(&subscriptions.on, true), (&subscriptions.off, false)] {
             for name in names {
-                self.account.request(Request::Subscribe { name: name.clone(), on }).await?;
+                self.account.change(Change::Subscribe { name: name.clone(), on }).await?;
             }
         }
         if subscriptions.is_new {
             let notes = vec![planned.remembered.subscriptions_entry(&subscriptions.at_source)];
-            self.import(Import::Changes(ImportChanges { notes, ..ImportChanges::default() })).await?;
+            self.import_changes(ImportChanges { notes, ..ImportChanges::default() }).await?;
         }
         planned.report_rest(&mut report);
         Ok(report)
@@ -126,8 +126,7 @@ impl SyncRun<'_> {
         if !notes.is_empty() {
             let numbers = numbers(task.status.uid_validity, next).filter(|_| is_complete);
             let uid_next = numbers.map(|numbers| (here, numbers));
-            self.import(Import::Changes(ImportChanges { uid_next, notes, ..ImportChanges::default() }))
-                .await?;
+            self.import_changes(ImportChanges { uid_next, notes, ..ImportChanges::default() }).await?;
         }
         task.report
             .troubles
@@ -146,7 +145,7 @@ impl SyncRun<'_> {
             && name.as_ref() == Some(from)
         {
             let to = task.mailbox.name.clone();
-            self.account.request(Request::Rename { from: from.clone(), to }).await?;
+            self.account.change(Change::Rename { from: from.clone(), to }).await?;
         }
         let is_needed = task.sync_state.is_none() || !task.work.to_copy.is_empty();
         if let Some(here) = task.local.filter(|_| !is_needed) {
@@ -166,20 +165,13 @@ impl SyncRun<'_> {
         let special_use = task.mailbox.special_use;
         let until = time::now() + PEER_WAIT;
         loop {
-            let import = Import::Mailbox { name: name.clone(), special_use, numbers };
-            match self.import(import).await?.0 {
-                ImportOutcome::Mailbox { mailbox, .. } => return Ok(mailbox),
-                ImportOutcome::Unheard if time::now() < until => tokio::time::sleep(PEER_POLL).await,
-                ImportOutcome::Unheard => {
+            match self.account.import_mailbox(name.clone(), special_use, numbers).await? {
+                Some(mailbox) => return Ok(mailbox),
+                None if time::now() < until => tokio::time::sleep(PEER_POLL).await,
+                None => {
                     let why = "no peer site has reported whether it has the account: see `roost replication \
                      status`";
                     return Err(Refused::Unavailable(why.into()).into());
-                }
-                ImportOutcome::Recalled(_)
-                | ImportOutcome::Imported { .. }
-                | ImportOutcome::Changed
-                | ImportOutcome::Outdated(_) => {
-                    return Err(Refused::MailboxGone.into());
                 }
             }
         }
@@ -302,10 +294,10 @@ impl SyncRun<'_> {
         }
         sync_state.head.settled = None;
         let mailbox = sync_state.head.here;
-        let notes = sync_state.pending_entries();
-        let (taken, _) = self.import(Import::Messages { mailbox, messages: imported, notes }).await?;
+        let notes = self.notes_to_store(sync_state.pending_entries());
+        let renumbered = self.account.import_messages(mailbox, imported, notes).await?;
         sync_state.mark_written();
-        if let ImportOutcome::Imported { renumbered: 1.., .. } = taken {
+        if renumbered > 0 {
             task.report.same_uids = false;
             let why = "their source UIDs are already used or skipped here";
             task.report.because.get_or_insert_with(|| why.to_owned());
@@ -335,8 +327,10 @@ impl SyncRun<'_> {
                     uid_next: None,
                     notes: sync_state.pending_entries(),
                 };
-                let (outcome, _) = self.import(Import::Changes(changes)).await?;
-                let ImportOutcome::Outdated(outdated) = outcome else { break };
+                let outdated = self.import_changes(changes).await?;
+                if outdated.is_empty() {
+                    break;
+                }
                 is_incomplete = true;
                 let outdated: HashSet<_> = outdated.into_iter().collect();
                 let is_outdated =
@@ -364,13 +358,13 @@ impl SyncRun<'_> {
             is_empty = found.and_then(|(_, entry)| entry.view.as_ref()).is_none_or(|view| view.is_empty());
         }
         if let Some(name) = gone.name.clone().filter(|_| gone.is_removed && is_empty) {
-            self.account.request(Request::Delete { name }).await?;
+            self.account.change(Change::Delete { name }).await?;
         }
         if let Some(sync_state) = &gone.sync_state {
-            self.import(Import::Changes(ImportChanges {
+            self.import_changes(ImportChanges {
                 notes: sync_state.removal_entries(),
                 ..ImportChanges::default()
-            }))
+            })
             .await?;
         }
         Ok(())

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use account::api::Reply;
-use account::api::import::{Import, ImportChanges, ImportOutcome};
-use account::{MailboxView, MessageView, Refused, Request, Snapshot};
-use model::{MailboxId, MailboxName, SpecialUse, wildcard};
+use account::api::AccountResponse;
+use account::api::import::{ImportChanges, ImportNote};
+use account::{MailboxView, MessageView, Snapshot};
+use model::{EntryId, MailboxId, MailboxName, SpecialUse, wildcard};
 
 use super::views::Originals;
 use super::{SyncError, SyncRun};
@@ -71,29 +71,21 @@ pub(super) struct SubscriptionPlan {
 }
 
 impl SyncRun<'_> {
-    pub(super) async fn import(
-        &self,
-        mut import: Import,
-    ) -> Result<(ImportOutcome, Arc<Snapshot>), SyncError> {
-        // A restore leaves no sync state.
-        if self.job.restore.is_some()
-            && let Import::Messages { notes, .. } | Import::Changes(ImportChanges { notes, .. }) = &mut import
-        {
-            notes.clear();
-        }
-        let response = self.account.request(Request::Import(import)).await?;
-        let Reply::Imported(outcome) = response.reply else {
-            return Err(Refused::Unavailable("unexpected reply from the account".into()).into());
-        };
-        Ok((outcome, response.snapshot))
+    /// Applies the changes, unless some messages are outdated. Returns those.
+    pub(super) async fn import_changes(&self, mut changes: ImportChanges) -> Result<Vec<EntryId>, SyncError> {
+        changes.notes = self.notes_to_store(changes.notes);
+        Ok(self.account.import_changes(changes).await?)
+    }
+
+    /// A restore leaves no sync state.
+    pub(super) fn notes_to_store(&self, notes: Vec<ImportNote>) -> Vec<ImportNote> {
+        if self.job.restore.is_some() { Vec::new() } else { notes }
     }
 
     pub(super) async fn plan(&mut self) -> Result<SyncPlan, SyncError> {
         let mut survey = self.source.survey(!self.job.only.is_empty()).await?;
         let prefix = SourceState::prefix(&self.job.label);
-        let (ImportOutcome::Recalled(notes), snapshot) = self.import(Import::Recall { prefix }).await? else {
-            return Err(Refused::Unavailable("the account did not return its sync state".into()).into());
-        };
+        let AccountResponse { reply: notes, snapshot } = self.account.recall_notes(prefix).await?;
         let remembered = SourceState::read(&self.job.label, notes);
         let here = views(&snapshot).map(|(name, view)| (name.clone(), view.id)).collect();
         let holds_every_name = self.account.reader().is_some_and(|reader| reader.supports_every_name());

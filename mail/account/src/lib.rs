@@ -21,7 +21,7 @@ pub mod virtual_mailbox;
 
 pub use api::fencing::{Fencing, Witness};
 pub use api::open_retry::{OpenRetry, Shortfall};
-pub use api::{Refused, Reply, Request, Ticket};
+pub use api::{Change, Maintenance, Numbering, Refused, Reply, Request, Scan, Ticket};
 pub use owner::open::OpenError;
 pub use owner::{Limits, Now, Owner, Setup};
 pub use reader::cache::fields::Fields;

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use account::api::fencing::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
 use account::api::now::Now;
-use account::api::{Append, NewMessage, Request};
+use account::api::{Append, Change, Maintenance, NewMessage, Request};
 use account::owner::Owner;
 use account::owner::replica::rollback::RollbackState;
 use account::owner::setup::{Limits, NoPeerSites, Setup};
@@ -174,11 +174,13 @@ impl Account {
                 delivery: None,
                 ignores_quota: false,
             };
-            if let BackendReply::Account(Err(refused)) = self.request(Request::Append(append))? {
+            if let BackendReply::Account(Err(refused)) =
+                self.request(Request::Change(Change::Append(append)))?
+            {
                 return Err(refused.into());
             }
         }
-        self.request(Request::Settle).map(drop)
+        self.request(Request::Maintenance(Maintenance::Flush)).map(drop)
     }
 
     /// Serves a backend request as a node would, but on the calling thread.

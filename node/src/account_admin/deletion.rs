@@ -15,8 +15,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use account::api::admin::{Restore, Restored};
-use account::{Reply, Request, Snapshot};
+use account::Snapshot;
+use account::handle::AccountHandle;
 use auth::UserRecord;
 use model::AccountId;
 use nfs_compat::Fs;
@@ -121,11 +121,10 @@ async fn check_unprotected(services: &Services, account: &Account) -> Result<(),
     if !is_listed && account.retention().is_zero() && account.snapshot().is_none() {
         return Ok(());
     }
-    match account.request(Request::Restore(Restore::Protection)).await.map(|response| response.reply) {
-        Ok(Reply::Restored(Restored::Protected(why))) => {
-            why.map_or(Ok(()), |why| Err(AccountAdminError::Protected(why)))
-        }
-        Ok(_) | Err(_) => Err(AccountAdminError::Protected(
+    match account.deletion_obstacle().await {
+        Ok(None) => Ok(()),
+        Ok(Some(why)) => Err(AccountAdminError::Protected(why)),
+        Err(_) => Err(AccountAdminError::Protected(
             "it cannot be opened to check its legal hold and retention period",
         )),
     }

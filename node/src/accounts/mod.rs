@@ -22,7 +22,6 @@ pub mod observers;
 pub mod open_retry;
 pub mod quota;
 pub mod registry;
-mod request_kind;
 pub(crate) mod sieve_lock;
 pub mod witness;
 
@@ -37,7 +36,7 @@ use account::api::fencing::{Fencing, Volume, Witness};
 use account::owner::admin::verify::BodyVerifier;
 use account::owner::ops::auto_create::ConfiguredMailbox;
 use account::reader::Reader;
-use account::{Limits, Now, Owner, Refused, Request, Setup, Snapshot};
+use account::{Change, Limits, Now, Owner, Refused, Request, Setup, Snapshot};
 use futures::StreamExt as _;
 use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
@@ -65,12 +64,10 @@ use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use crate::volume::monitor::VolumeMonitor;
-use admission::rescans::is_rescan;
 use admission::{rollback_check, uid_wait};
 use homes::{caches, storage};
 use observers::{announce, attention, text_index, virtuals};
 use registry::timers::AccountTimers;
-use request_kind::is_user_change;
 
 /// Maximum requests per commit. They share one sync.
 const BATCH_MAX: usize = 256;
@@ -410,8 +407,8 @@ impl Account {
     /// Sends a request to the owner. A successful reply means that the change is durable.
     pub async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
         let watch = &self.shared.monitor;
-        let looks = is_rescan(&request);
-        if is_user_change(&request)
+        let looks = request.is_scan();
+        if request.is_user_change()
             && let Some(why) = self.shared.standby.reason()
         {
             return Err(Refused::Unavailable(why.into()));
@@ -431,7 +428,7 @@ impl Account {
         if watch.is_suspended() {
             return self.reply_while_suspended(looks);
         }
-        let adds = request.added().is_some() || matches!(request, Request::Copy { .. });
+        let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
         if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
             return Err(Refused::Unavailable(why));
         }
@@ -631,7 +628,7 @@ impl Account {
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
 
-        let usage_before = self.usage_for_warnings().filter(|_| requests.iter().any(is_user_change));
+        let usage_before = self.usage_for_warnings().filter(|_| requests.iter().any(Request::is_user_change));
         let answers = self.commit_announced(owner, requests);
         self.note_outcomes(owner, &answers);
         self.assign_fallback_uids(owner);

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use account::api::admin::{ExpungedMail, Restore, Restored};
+use account::api::admin::ExpungedMail;
+use account::handle::AccountHandle;
 use account::reader::Reader;
 use account::{MailboxView, MessageView};
 use clap::Args;
 use model::{MailboxName, Uid};
 
-use super::commands::undelete::{request_restore, unexpected_reply};
 use super::exit::{Exit, Failure};
 use super::output::Context;
 use super::query::ParsedQuery;
@@ -55,9 +55,7 @@ pub(crate) fn current_mailboxes(one: &SelectedAccount) -> Result<SearchedMailbox
 
 /// Returns the retained expunged messages, under their former mailbox names and UIDs.
 pub(crate) async fn expunged(context: &Context, one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
-    let Restored::Expunged(ExpungedMail(mailboxes)) = request_restore(one, Restore::Expunged).await? else {
-        return Err(unexpected_reply());
-    };
+    let ExpungedMail(mailboxes) = one.account.list_expunged().await?;
     if mailboxes.is_empty()
         && context.running.config.mail.hold_expunged.is_zero()
         && one.account.retention().is_zero()

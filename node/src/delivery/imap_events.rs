@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use account::api::{AccountResponse, Append, EditFlags, FlagEdit, NewMessage, Reply};
-use account::{MailboxView, MessageView, Refused, Request, Snapshot};
+use account::handle::AccountHandle;
+use account::{Change, MailboxView, MessageView, Refused, Request, Snapshot};
 use config::{ImapCause, ImapSieve};
 use model::{EntryId, Flag, MailboxName, SystemFlag, Uid};
 use session::Envelope;
@@ -87,9 +88,9 @@ impl Filter {
         let before = account.snapshot()?;
         let name_of = |id| before.by_id(id).map(|(name, _)| name);
         let (cause, mailbox, source, uids) =
-            if let Request::Copy { from, to, .. } | Request::Move { from, to, .. } = request {
+            if let Request::Change(Change::Copy { from, to, .. } | Change::Move { from, to, .. }) = request {
                 (ImapCause::Copy, to, name_of(from.mailbox), &[][..])
-            } else if let Request::EditFlags(edit) = request {
+            } else if let Request::Change(Change::EditFlags(edit)) = request {
                 (ImapCause::Flag, name_of(edit.mailbox.mailbox)?, None, &edit.uids[..])
             } else {
                 (ImapCause::Append, &request.added()?.mailbox, None, &[][..])
@@ -111,7 +112,7 @@ impl Filter {
 
         let mut entries = BTreeSet::new();
         // A moved message keeps its entry, so the reply does not name it.
-        if let Request::Move { from, uids, .. } = request {
+        if let Request::Change(Change::Move { from, uids, .. }) = request {
             let source = before.by_id(from.mailbox)?.1.view.as_ref()?;
             entries.extend(uids.iter().filter_map(|uid| Some(source.by_uid(*uid)?.entry)));
         }
@@ -223,7 +224,7 @@ impl Filter {
                 let uids = vec![message.uid];
                 let flags = flags.into_iter().collect();
                 account
-                    .request(Request::EditFlags(EditFlags {
+                    .change(Change::EditFlags(EditFlags {
                         mailbox: view.into(),
                         uids,
                         edit,

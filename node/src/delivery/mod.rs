@@ -29,8 +29,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use account::api::{Append, NewMessage};
+use account::handle::AccountHandle;
 use account::snapshot::sieve_history::{SieveHistoryEntry, SieveHistoryKey};
-use account::{Refused, Request};
+use account::{Change, Refused};
 use anyhow::Result;
 use codec::imap::MailboxNaming;
 use model::{DeliveryKey, Flag, MailboxName};
@@ -284,7 +285,7 @@ impl Filter {
             Some(envelope) if !scripts.is_empty() => envelope,
             Some(_) | None => {
                 let mailbox = append.mailbox.clone();
-                account.request(Request::Append(append)).await?;
+                account.change(Change::Append(append)).await?;
                 report.stored(&mailbox);
                 return Ok(());
             }
@@ -317,9 +318,9 @@ impl Filter {
         if !self.may_create(name) {
             return Ok(false);
         }
-        match account.request(Request::Create { name: name.clone(), special_use: None }).await {
+        match account.change(Change::Create { name: name.clone(), special_use: None }).await {
             Ok(_) if self.lmtp.subscribe_mailboxes => {
-                account.request(Request::Subscribe { name: name.clone(), on: true }).await.map(|_| true)
+                account.change(Change::Subscribe { name: name.clone(), on: true }).await.map(|_| true)
             }
             Ok(_) | Err(Refused::MailboxExists(_)) => Ok(true),
             Err(refused) if is_mailbox_error(&refused) => Ok(false),
@@ -520,7 +521,7 @@ impl Filter {
         for message in &mut delivery.messages {
             message.body = self.with_header(arrival, &message.body, store.header.as_ref()).await?;
         }
-        arrival.account.request(Request::Append(delivery)).await?;
+        arrival.account.change(Change::Append(delivery)).await?;
         arrival.report.stored(&store.mailbox);
         Ok(())
     }
@@ -634,7 +635,7 @@ impl Filter {
         if states.is_empty() {
             return Ok(());
         }
-        let written = arrival.account.request(Request::Remember(states)).await.map(drop);
+        let written = arrival.account.change(Change::RecordSieveHistory(states)).await.map(drop);
         if let Err(why) = &written {
             tracing::warn!(user = arrival.account.user, %why, "cannot record the Sieve history; the script's actions may be repeated");
         }

@@ -453,7 +453,12 @@ impl ClientConnection {
                         self.registration.set_remote(remote);
                         self.resuming.connection.remote = remote;
                     }
-                    if matches!(request, session::BackendRequest::Account(account::Request::Observe { .. })) {
+                    if matches!(
+                        request,
+                        session::BackendRequest::Account(account::Request::Scan(
+                            account::Scan::Messages { .. }
+                        ))
+                    ) {
                         self.backend.note_selection(|| self.session.activity().mailbox);
                     }
                     if let Some(work) = Box::pin(self.backend.submit(ticket, request)).await {

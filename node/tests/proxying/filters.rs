@@ -1,8 +1,8 @@
 //! Sieve at delivery. Scripts run on the account's owner, whichever node receives the message.
 
-use account::Request;
 use account::api::scripts::EditScript;
 use account::snapshot::scripts::ScriptName;
+use account::{Change, Request};
 
 use crate::mta::{Mta, THEN_HANG_UP};
 use crate::world::{ADA, BOB, Client, EVE, InProcessNode, eventually, world};
@@ -25,7 +25,13 @@ fn edit(node: &InProcessNode, user: &str, edit: EditScript) {
     let services = &node.running().services;
     node.block_on(async {
         let record = services.auth.lookup(user).await.unwrap().unwrap();
-        services.open(&record).await.unwrap().request(Request::Script(edit)).await.unwrap();
+        services
+            .open(&record)
+            .await
+            .unwrap()
+            .request(Request::Change(Change::EditScript(edit)))
+            .await
+            .unwrap();
     });
 }
 

@@ -13,9 +13,6 @@ pub(crate) mod scrub;
 
 use std::sync::Arc;
 
-use account::Request;
-use account::api::Reply;
-use account::api::replication::{SyncReply, SyncRequest};
 use account::owner::replica::outbound::{decode_state, encode_state};
 use bytes::Bytes;
 use dsync::Report;
@@ -158,15 +155,6 @@ async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
     tokio::task::spawn_blocking(work).await.map_err(|died| SiteCallError(died.to_string()))
 }
 
-/// Returns a copy of the account's current state.
-pub(crate) async fn state(account: &Arc<dyn Replica>) -> Result<Box<AccountState>, ReplicationError> {
-    let state = account.request(Request::Exchange(SyncRequest::State)).await?;
-    let Reply::Exchanged(SyncReply::State(state)) = state.reply else {
-        return Err(ReplicationError::UnexpectedReply);
-    };
-    Ok(state)
-}
-
 /// Computes the state's digest and returns both.
 pub(crate) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState>, Bytes), ReplicationError> {
     let digest = move || {
@@ -178,7 +166,7 @@ pub(crate) async fn digest(state: Box<AccountState>) -> Result<(Box<AccountState
 
 /// Builds the summary from which a peer's range queries are answered.
 pub(crate) async fn summary(account: &Arc<dyn Replica>) -> Result<Arc<StateSummary>, ReplicationError> {
-    let state = state(account).await?;
+    let state = account.state().await?;
     compute(move || Arc::new(StateSummary::of(&state))).await.map_err(ReplicationError::from)
 }
 
@@ -196,7 +184,7 @@ pub(crate) async fn encode_ranges(
     account: &Arc<dyn Replica>,
     wanted: Bytes,
 ) -> Result<Bytes, ReplicationError> {
-    let state = state(account).await?;
+    let state = account.state().await?;
     let show = move || {
         let wanted = wire::decode_wanted(&wanted)?;
         encode_state(&wanted.extract(*state)).map(Bytes::from).map_err(ReplicationError::from)

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use account::Request;
-use account::api::Reply;
-use account::api::replication::{BlockedRemoval, SyncReply, SyncRequest};
+use account::api::replication::{BlockedRemoval, SyncStatus};
 use dsync::Report;
 use model::VersionVector;
 use serde::Serialize;
@@ -55,22 +53,18 @@ impl SyncBacklog {
 }
 
 impl Replicator {
-    /// Returns the removals in the peer's state that the removal guard blocked (R-L3G). With `believe`, they
+    /// Returns the removals in the peer's state that the removal guard blocked (R-L3G). With `approve`, they
     /// are accepted the next time that state arrives.
     pub async fn guarded_removals(
         &self,
         account: &Arc<dyn Replica>,
         site: &str,
-        believe: bool,
+        approve: bool,
     ) -> Result<Vec<BlockedRemoval>, ReplicationError> {
         let site =
             self.slot_of(site).ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
-        let asked = Request::Exchange(SyncRequest::BlockedRemovals { site, believe });
-        let reply = account.request(asked).await?;
-        let Reply::Exchanged(SyncReply::BlockedRemovals(blocked)) = reply.reply else {
-            return Err(ReplicationError::UnexpectedReply);
-        };
-        if believe && !blocked.is_empty() {
+        let blocked = account.blocked_removals(site, approve).await?;
+        if approve && !blocked.is_empty() {
             let user = account.user();
             let site = self.site_name(site);
             tracing::warn!(target: AUDIT, user, site, "an operator overrode the removal guard; messages that the peer site lacks will also \
@@ -88,10 +82,7 @@ impl Replicator {
         let began = time::now();
         let peer = self.peers.iter().find(|peer| peer.name == site);
         let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
-        let reply = account.request(Request::Exchange(SyncRequest::Seen)).await?;
-        let Reply::Exchanged(SyncReply::Joined { version: here, pending_bodies }) = reply.reply else {
-            return Err(ReplicationError::UnexpectedReply);
-        };
+        let SyncStatus { version: here, pending_bodies } = account.sync_status().await?;
         let PeerProbe { seen: there, pending_bodies: awaited_there, round_trips, .. } =
             probe_peer(self, peer, account, &here).await?;
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -114,7 +105,7 @@ impl Replicator {
     ) -> Result<[SitePlan; 2], ReplicationError> {
         let peer = self.peers.iter().find(|peer| peer.name == site);
         let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
-        let state = compare::state(account).await?;
+        let state = account.state().await?;
         let mut there = probe_peer(self, peer, account, state.version()).await?;
         let reports = compare::plan(&mut there.call, peer, *state, &there.seen).await;
         let [here, there] = reports?;

@@ -17,10 +17,9 @@ pub(crate) mod removal_guard;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use account::Request;
-use account::api::Reply;
-use account::api::replication::{ReceivedRecord, SyncReply, SyncRequest};
-use account::snapshot::{Snapshot, VisibleVersion};
+use account::api::replication::{ReceivedRecord, SyncStatus};
+use account::api::{AccountResponse, Refused};
+use account::snapshot::VisibleVersion;
 use auth::UserRecord;
 use bytes::Bytes;
 use config::SiteRole;
@@ -56,7 +55,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const FULL: &str = "the mail volume is full: message bodies are accepted when it has free space";
 /// The sender matches this prefix and then checks whether it still has the user itself.
 pub(crate) const NO_USER: &str = "there is no user";
-const UNEXPECTED_REPLY: &str = "unexpected reply from the account";
 const RESUMED_ELSEWHERE: &str = "another stream has resumed this message";
 
 /// Maximum number of parallel I/O jobs that write or sync one batch.
@@ -264,8 +262,8 @@ impl InboundStream<'_> {
         frames: &mut FrameReceiver,
         receipts: &ReceiptSender,
     ) -> Result<(), Receipt> {
-        let nothing = SyncRequest::Join { from: self.from.slot, received: Vec::new(), shown: None };
-        let mut joined = self.apply(nothing).await?;
+        let applied = self.account.apply_received(self.from.slot, Vec::new(), None).await;
+        let mut joined = self.acknowledge(applied.map_err(refusal_receipt)?).map_err(Receipt::unavailable)?;
         self.compare_versions(there, &joined);
         let begun = self.replicator.partial_bodies.lock().offsets(self.key());
         joined.resume_offsets =
@@ -341,9 +339,7 @@ impl InboundStream<'_> {
         if policy.allows_any_origin() {
             return Ok(());
         }
-        let (SyncReply::Joined { version, .. }, _) = self.exchange(SyncRequest::Seen).await? else {
-            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
-        };
+        let version = self.account.sync_status().await.map_err(refusal_receipt)?.version;
         let refusal_of = |(record, _): &(Record, _)| {
             if version.covers(record.dot) { None } else { policy.origin_refusal(record.dot.rid().site()) }
         };
@@ -631,24 +627,12 @@ impl InboundStream<'_> {
         done?.map_err(ReplicationError::from)
     }
 
-    async fn exchange(&self, request: SyncRequest) -> Result<(SyncReply, Arc<Snapshot>), Receipt> {
-        let response = self.account.request(Request::Exchange(request)).await.map_err(|error| {
-            let why = error.to_string();
-            if error.is_retryable() { Receipt::NotYet(why) } else { Receipt::Unavailable(why) }
-        })?;
-        let Reply::Exchanged(reply) = response.reply else {
-            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
-        };
-        Ok((reply, response.snapshot))
-    }
-
-    async fn apply(&self, request: SyncRequest) -> Result<BatchAck, Receipt> {
-        let (SyncReply::Joined { version, pending_bodies }, snapshot) = self.exchange(request).await? else {
-            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
-        };
+    /// Builds the acknowledgement of what the account has applied.
+    fn acknowledge(&self, applied: AccountResponse<SyncStatus>) -> Result<BatchAck, ReplicationError> {
+        let AccountResponse { reply: SyncStatus { version, pending_bodies }, snapshot } = applied;
         let shown = snapshot.shown.as_ref().filter(|shown| shown.seen == version);
         let reported = shown.map(|shown| shown.modseq.0);
-        let seen = wire::encode_version(&version).map_err(|error| Receipt::Unavailable(error.to_string()))?;
+        let seen = wire::encode_version(&version)?;
         let pending_bodies = pending_bodies.iter().map(|entry| *entry.as_bytes()).collect();
         let full = self.receiver.host.volume().is_full();
         let bodiless = !self.accepts_bodies();
@@ -657,7 +641,7 @@ impl InboundStream<'_> {
 
     /// The account's digest at version `seen`. Empty if the account has changed since.
     async fn digest(&self, seen: &[u8]) -> Result<Bytes, ReplicationError> {
-        let (state, digest) = compare::digest(compare::state(&self.account).await?).await?;
+        let (state, digest) = compare::digest(self.account.state().await?).await?;
         let is_that = wire::decode_version(seen).is_ok_and(|seen| seen == *state.version());
         Ok(if is_that { digest } else { Bytes::new() })
     }
@@ -667,9 +651,7 @@ impl InboundStream<'_> {
         if waited.is_empty() {
             return Ok(Vec::new());
         }
-        let (SyncReply::Located(held), _) = self.exchange(SyncRequest::Locate(waited)).await? else {
-            return Err(Receipt::Unavailable(UNEXPECTED_REPLY.into()));
-        };
+        let held = self.account.locate(waited).await.map_err(refusal_receipt)?;
         Ok(held.iter().map(|held| *held.entry.as_bytes()).collect())
     }
 
@@ -693,24 +675,25 @@ impl InboundStream<'_> {
         let tells_of_bytes =
             |one: &ReceivedRecord| matches!(&one.record.op, Op::Filled { entries } if !entries.is_empty());
         let may_lack_bytes = received.iter().any(tells_of_bytes);
-        let mut requests = Vec::new();
-        requests.extend(state.map(SyncRequest::Merge));
+
+        let mut applied = None;
+        if let Some(state) = state {
+            applied = Some(self.account.merge(state).await.map_err(refusal_receipt)?);
+            self.from.guards.release(&self.account, &self.from.name);
+            // The peer may also lack data that only this site has, so schedule a digest comparison.
+            self.from.scrub.request(self.account.id());
+        }
         if !bodies.is_empty() {
-            requests.push(SyncRequest::Fill(bodies));
+            applied = Some(self.account.receive_bodies(bodies).await.map_err(refusal_receipt)?);
         }
-        if !received.is_empty() || shown.is_some() || requests.is_empty() {
-            requests.push(SyncRequest::Join { from: self.from.slot, received, shown });
-        }
-        let mut joined = BatchAck::default();
-        for request in requests {
-            let is_state = matches!(request, SyncRequest::Merge(_));
-            joined = self.apply(request).await?;
-            if is_state {
-                self.from.guards.release(&self.account, &self.from.name);
-                // The peer may also lack data that only this site has, so schedule a digest comparison.
-                self.from.scrub.request(self.account.id());
+        let applied = match applied {
+            Some(applied) if received.is_empty() && shown.is_none() => applied,
+            _ => {
+                self.account.apply_received(self.from.slot, received, shown).await.map_err(refusal_receipt)?
             }
-        }
+        };
+        let mut joined = self.acknowledge(applied).map_err(Receipt::unavailable)?;
+
         if may_lack_bytes && let Some(replicator) = self.receiver.replicator.upgrade() {
             replicator.request_body_check(&self.from, &self.account);
         }
@@ -723,6 +706,10 @@ impl InboundStream<'_> {
         }
         Ok(joined)
     }
+}
+
+fn refusal_receipt(refused: Refused) -> Receipt {
+    if refused.is_retryable() { Receipt::not_yet(refused) } else { Receipt::unavailable(refused) }
 }
 
 fn decode_shown(shown: rpc::replication::ClientVisible) -> Result<VisibleVersion, ReplicationError> {

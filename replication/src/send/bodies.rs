@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use account::api::replication::{BodyRef, SyncReply, SyncRequest};
+use account::api::replication::BodyRef;
 use model::EntryId;
 use rpc::replication::{self as line_protocol, ReplicationFrame};
 use store::volume_io::IoClass;
@@ -22,10 +22,7 @@ impl StreamSender {
         pending: &[EntryId],
         in_flight: &mut InFlightBatches,
     ) -> Result<BodySendOutcome, StreamEnd> {
-        let SyncReply::Located(mut located) = self.exchange(SyncRequest::Locate(pending.to_vec())).await?
-        else {
-            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
-        };
+        let mut located = self.stream.account.locate(pending.to_vec()).await?;
         let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
         in_flight.bodies.extend(pending.iter().filter(|entry| !here.contains(entry)));
         let mut octets = 0;

@@ -24,9 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use account::Request;
-use account::api::Reply;
-use account::api::replication::{OutgoingRecord, PeerBacklog, SyncReply, SyncRequest};
+use account::api::replication::{OutgoingRecord, PeerBacklog};
 use account::snapshot::VisibleVersion;
 use bytes::Bytes;
 use model::ownership::OwnerNode;
@@ -483,10 +481,7 @@ impl StreamSender {
     }
 
     async fn local_version(&self) -> Result<VersionVector, StreamEnd> {
-        let SyncReply::Joined { version, .. } = self.exchange(SyncRequest::Seen).await? else {
-            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
-        };
-        Ok(version)
+        Ok(self.stream.account.sync_status().await?.version)
     }
 
     /// Asks the owner what the peer lacks. `had` is the local version from before the peer was last queried.
@@ -499,11 +494,7 @@ impl StreamSender {
         let site = self.peer.slot;
         let seen = there.acked.seen.clone();
         let reported = there.reported.take();
-        let asked = SyncRequest::Missing { site, seen, reported, had, in_flight: in_flight.sent() };
-        let SyncReply::Missing(missing) = self.exchange(asked).await? else {
-            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
-        };
-        Ok(missing)
+        Ok(self.stream.account.backlog(site, seen, reported, had, in_flight.sent()).await?)
     }
 
     /// Processes the receipt for the oldest batch in flight.
@@ -589,9 +580,8 @@ impl StreamSender {
 
     /// Compares digests with a peer that has caught up. If they differ, the two states are merged.
     async fn scrub(&self, call: &mut line_protocol::ReplicationCall) -> Result<PeerReceipt, StreamEnd> {
-        let state = compare::state(&self.stream.account)
-            .await
-            .map_err(|error| StreamEnd::Refused(error.to_string()))?;
+        let state =
+            self.stream.account.state().await.map_err(|error| StreamEnd::Refused(error.to_string()))?;
         let (state, here) =
             compare::digest(state).await.map_err(|error| StreamEnd::Refused(error.to_string()))?;
         self.end_batch(call, self.shown(), true).await?;
@@ -639,14 +629,6 @@ impl StreamSender {
                 tracing::info!(user, site, octets, questions, "what differs of an account is sent");
             }
         }
-    }
-
-    async fn exchange(&self, request: SyncRequest) -> Result<SyncReply, StreamEnd> {
-        let reply = self.stream.account.request(Request::Exchange(request)).await?.reply;
-        let Reply::Exchanged(told) = reply else {
-            return Err(StreamEnd::Refused("unexpected reply from the account".into()));
-        };
-        Ok(told)
     }
 
     async fn open(&self, seen: &VersionVector) -> Result<OpenedStream, StreamEnd> {

@@ -14,7 +14,7 @@ mod query;
 use std::sync::Arc;
 
 use account::reader::query::Query;
-use account::{MailboxView, Refused, Request, Snapshot};
+use account::{MailboxView, Refused, Snapshot};
 use model::{MailboxName, wildcard};
 use store::volume_io::IoClass;
 
@@ -103,7 +103,7 @@ impl SyncRun<'_> {
         let mut survey = source.survey().await?;
         let store = source.scanned().await?;
 
-        let snapshot = self.account.request(Request::Observe { mailbox: None }).await?.snapshot;
+        let snapshot = self.account.rescan().await?;
         let reader = self.account.reader().ok_or(Refused::NotOwner)?;
         let here = snapshot.mailboxes.views().map(|(name, view)| (name.clone(), view.id)).collect();
         crate::names::adapt(&mut survey.mailboxes, &here, reader.supports_every_name());

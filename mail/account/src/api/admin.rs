@@ -53,24 +53,24 @@ pub enum MessageVisibility {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Restore {
     /// Counts the messages whose bodies are missing. Read-only.
-    Lost,
+    CountMissingBodies,
     /// Expunges those messages at all sites, because their files were removed on purpose.
-    GiveUpLost,
+    ExpungeMissingBodies,
     /// Counts the messages that were missing or truncated before adoption. With `accept`, they are no longer
     /// reported.
-    LegacyDamage { accept: bool },
+    ReviewLegacyDamage { accept: bool },
     /// Salvages the damaged or missing bodies of these messages, or requests them from peer sites.
-    Fetch(Vec<(MailboxName, Uid)>),
+    RepairBodies(Vec<(MailboxName, Uid)>),
     /// Lists the deleted mailboxes that can be restored. Read-only.
-    Held,
+    ListDeletedMailboxes,
     /// Restores a deleted mailbox under `name`.
     Undelete { mailbox: MailboxId, name: MailboxName },
     /// Lists the expunged messages that can be restored. Read-only.
-    Expunged,
+    ListExpunged,
     /// Lists those, and the messages of deleted mailboxes. Read-only.
-    AllRetained,
+    ListAllRetained,
     /// Says whether a legal hold or a retention period forbids deleting the account. Read-only.
-    Protection,
+    DeletionObstacle,
     /// Restores expunged messages into a mailbox.
     Unexpunge { messages: Vec<EntryId>, into: MailboxName },
 }
@@ -79,14 +79,17 @@ pub enum Restore {
 pub enum Restored {
     /// The number of messages in each mailbox whose bodies are missing, or were until this request wrote them
     /// off.
-    Lost(BTreeMap<MailboxName, u64>),
-    Held(Vec<RetainedMailbox>),
+    MissingBodies(MissingBodyCounts),
+    DeletedMailboxes(Vec<RetainedMailbox>),
     /// The number of messages restored.
     Undeleted(u64),
     Expunged(ExpungedMail),
     /// Why the account must not be deleted.
-    Protected(Option<&'static str>),
+    DeletionObstacle(Option<&'static str>),
 }
+
+/// The number of messages with missing bodies, by mailbox.
+pub type MissingBodyCounts = BTreeMap<MailboxName, u64>;
 
 /// A deleted mailbox that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -38,9 +38,79 @@ use crate::snapshot::{MailboxView, Snapshot};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A change, query or maintenance task for an account's owner.
-#[derive(Debug)]
+/// A request to an account's owner, by subject.
+#[derive(Clone, Debug)]
 pub enum Request {
+    Change(Change),
+    Scan(Scan),
+    Maintenance(Maintenance),
+    Numbering(Numbering),
+    /// A step of replication with a peer site.
+    Sync(SyncRequest),
+    /// A step in migrating mail from another server.
+    Import(Import),
+    /// Explains why a message is visible or hidden. Read-only.
+    Explain(ExplainTarget),
+    /// Translates a mod-sequence that a client got from a peer site. `opens` is true if the client is
+    /// selecting the mailbox, and so must get a higher one.
+    Translate {
+        mailbox: MailboxId,
+        reported: ModSeq,
+        opens: bool,
+    },
+}
+
+impl Request {
+    /// The messages that the request adds, if any.
+    pub fn added(&self) -> Option<&Append> {
+        let Self::Change(Change::Append(append) | Change::Replace { append, .. }) = self else { return None };
+        Some(append)
+    }
+
+    /// Whether the request changes a user's data. A standby site accepts such changes only through replication.
+    pub fn is_user_change(&self) -> bool {
+        matches!(self, Self::Change(_) | Self::Import(_))
+            && !matches!(self, Self::Import(Import::Recall { .. }))
+    }
+
+    pub fn is_scan(&self) -> bool {
+        matches!(self, Self::Scan(_))
+    }
+
+    /// Whether the request counts as a use of the account at this site, and so needs the rollback check and the
+    /// configured mailboxes first. Replication does not, because it completes that check.
+    pub fn uses_account(&self) -> bool {
+        !matches!(self, Self::Sync(_) | Self::Maintenance(Maintenance::Flush) | Self::Explain(_))
+    }
+}
+
+impl From<Change> for Request {
+    fn from(change: Change) -> Self {
+        Self::Change(change)
+    }
+}
+
+impl From<Scan> for Request {
+    fn from(scan: Scan) -> Self {
+        Self::Scan(scan)
+    }
+}
+
+impl From<Maintenance> for Request {
+    fn from(maintenance: Maintenance) -> Self {
+        Self::Maintenance(maintenance)
+    }
+}
+
+impl From<Numbering> for Request {
+    fn from(numbering: Numbering) -> Self {
+        Self::Numbering(numbering)
+    }
+}
+
+/// A change that a client, a delivery or an operator makes on the user's behalf.
+#[derive(Clone, Debug)]
+pub enum Change {
     /// Adds messages to a mailbox atomically: delivery, APPEND, `roost save`.
     Append(Append),
     /// Adds a message and removes `uid`, atomically (RFC 8508).
@@ -93,36 +163,38 @@ pub enum Request {
         mailbox: MailboxName,
         grants: Vec<Grant>,
     },
-    Script(EditScript),
+    EditScript(EditScript),
     /// Records Sieve actions for later script runs.
-    Remember(Vec<SieveHistoryEntry>),
-    /// Scans for mailboxes that other programs created, without rescanning known ones.
-    Discover,
-    /// Scans one mailbox, or all, for files that other programs delivered or renamed.
-    Observe {
-        mailbox: Option<MailboxId>,
-    },
+    RecordSieveHistory(Vec<SieveHistoryEntry>),
+}
+
+impl Change {
+    /// The mailbox that receives messages, if any.
+    pub(crate) fn destination(&self) -> Option<&MailboxName> {
+        if let Self::Append(append) | Self::Replace { append, .. } = self {
+            Some(&append.mailbox)
+        } else if let Self::Copy { to, .. } | Self::Move { to, .. } = self {
+            Some(to)
+        } else {
+            None
+        }
+    }
+}
+
+/// A search of the store for the changes of other programs. It may be skipped, because a later one finds them too.
+#[derive(Clone, Copy, Debug)]
+pub enum Scan {
+    /// Finds new mailboxes, without rescanning known ones.
+    NewMailboxes,
+    /// Finds delivered and renamed files in one mailbox, or in all.
+    Messages { mailbox: Option<MailboxId> },
+}
+
+/// Work on the account's files.
+#[derive(Clone, Debug)]
+pub enum Maintenance {
     /// Flushes pending write-back and writes a checkpoint now.
-    Settle,
-    /// A replication request.
-    Exchange(SyncRequest),
-    /// A step in migrating mail from another server.
-    Import(Import),
-    /// Explains why a message is visible or hidden. Read-only.
-    Explain(ExplainTarget),
-    /// Translates a mod-sequence that a client got from a peer site. `opens` is true if the client is
-    /// selecting the mailbox, and so must get a higher one.
-    Translate {
-        mailbox: MailboxId,
-        reported: ModSeq,
-        opens: bool,
-    },
-    /// Assigns UIDs that clients are waiting for, as a fallback if the mailbox's home site does not answer.
-    Number,
-    /// Makes `to` the home of the mailboxes whose home is this site.
-    MoveHomes {
-        to: SiteId,
-    },
+    Flush,
     /// Rebuilds the derived files of the store and the index from the journal and the messages.
     RebuildIndex,
     /// Reclaims the space of removed messages in shared files, a few files at a time.
@@ -133,11 +205,13 @@ pub enum Request {
     Restore(Restore),
 }
 
-impl Request {
-    /// The messages that the request adds, if any.
-    pub fn added(&self) -> Option<&Append> {
-        if let Self::Append(append) | Self::Replace { append, .. } = self { Some(append) } else { None }
-    }
+/// A decision about which site assigns UIDs.
+#[derive(Clone, Copy, Debug)]
+pub enum Numbering {
+    /// Assigns UIDs that clients are waiting for, as a fallback if the mailbox's home site does not answer.
+    AssignUids,
+    /// Makes `to` the home of the mailboxes whose home is this site.
+    MoveHomes { to: SiteId },
 }
 
 #[derive(Clone, Debug)]
@@ -244,15 +318,10 @@ pub enum Reply {
     Created {
         mailbox: MailboxId,
     },
-    Exchanged(SyncReply),
+    Synced(SyncReply),
     Imported(ImportOutcome),
     Explained(Vec<Explanation>),
-    /// How many mailboxes have a new home, and how many must wait until all sites agree on their current
-    /// home.
-    HomesMoved {
-        moved: usize,
-        staying: usize,
-    },
+    HomesMoved(HomesMoved),
     Restored(Restored),
     Purged(Freed),
     Converted(admin::ConversionProgress),
@@ -264,10 +333,27 @@ pub enum Reply {
     Done,
 }
 
+/// The UIDs of appended messages.
+#[derive(Debug)]
+pub struct AppendedUids {
+    pub uid_validity: UidValidity,
+    /// Empty if the UIDs have yet to be assigned.
+    pub uids: Vec<Uid>,
+}
+
+/// The result of [`Numbering::MoveHomes`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct HomesMoved {
+    /// Mailboxes that have a new home.
+    pub moved: usize,
+    /// Mailboxes that must wait until all sites agree on their current home.
+    pub staying: usize,
+}
+
 /// A reply and a snapshot that includes its change.
 #[derive(Debug)]
-pub struct AccountResponse {
-    pub reply: Reply,
+pub struct AccountResponse<T = Reply> {
+    pub reply: T,
     pub snapshot: Arc<Snapshot>,
 }
 

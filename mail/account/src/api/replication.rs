@@ -13,13 +13,13 @@ use crate::snapshot::VisibleVersion;
 #[derive(Clone, Debug)]
 pub enum SyncRequest {
     /// Apply a peer's operations, and record what its clients could see when it sent them.
-    Join { from: SiteId, received: Vec<ReceivedRecord>, shown: Option<VisibleVersion> },
+    ApplyReceived { from: SiteId, received: Vec<ReceivedRecord>, shown: Option<VisibleVersion> },
     /// Merge a peer's state, or the parts of it that differ.
     Merge(Box<PartialState>),
     /// Store pending or missing bodies.
-    Fill(Vec<(EntryId, Arc<Spooled>)>),
+    ReceiveBodies(Vec<(EntryId, Arc<Spooled>)>),
     /// Return this site's version vector and the bodies that it lacks. Read-only.
-    Seen,
+    Status,
     /// Create INBOX and the configured mailboxes where they are missing, because the account is about to be used here.
     /// `has_heard_peers` is true if this site has everything that every peer site had a moment ago.
     FirstUse { has_heard_peers: bool },
@@ -30,7 +30,7 @@ pub enum SyncRequest {
     ///   version vector from before the peer was asked.
     /// - The mod-sequence is the highest that the peer's clients had seen at the time.
     /// - Operations in `in_flight` are in flight and are not returned again.
-    Missing {
+    Backlog {
         site: SiteId,
         seen: VersionVector,
         reported: Option<ModSeq>,
@@ -41,23 +41,27 @@ pub enum SyncRequest {
     State,
     /// Return the locations of these bodies. Read-only.
     Locate(Vec<EntryId>),
-    /// List the removals that block a merge from `site`. With `believe`, approve them for the next merge.
+    /// List the removals that block a merge from `site`. With `approve`, approve them for the next merge.
     /// Removes nothing itself.
-    BlockedRemovals { site: SiteId, believe: bool },
+    BlockedRemovals { site: SiteId, approve: bool },
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum SyncReply {
-    /// This site's version vector, and some of the messages whose bodies it lacks.
-    Joined {
-        version: VersionVector,
-        pending_bodies: Vec<EntryId>,
-    },
-    Missing(PeerBacklog),
+    Status(SyncStatus),
+    Backlog(PeerBacklog),
     State(Box<AccountState>),
     /// The requested bodies that this site has.
     Located(Vec<BodyRef>),
     BlockedRemovals(Vec<BlockedRemoval>),
+}
+
+/// What this site has of an account.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SyncStatus {
+    pub version: VersionVector,
+    /// Some of the messages whose bodies this site lacks.
+    pub pending_bodies: Vec<EntryId>,
 }
 
 /// What a peer site lacks.

@@ -38,7 +38,7 @@ use rand::{RngExt, SeedableRng};
 use store::heal::Healed;
 
 use crate::api::high_water::HighWaterMarks;
-use crate::api::{AccountResponse, Refused, Reply, Request};
+use crate::api::{AccountResponse, Change, Maintenance, Numbering, Refused, Reply, Request, Scan};
 use crate::owner::migrate::legacy_modseq::LegacyModSeqs;
 use crate::owner::ops::retained_messages::RemovalBurst;
 use crate::owner::ops::uid::Renumbered;
@@ -174,14 +174,14 @@ impl Owner {
     ) -> Self {
         let random = StdRng::seed_from_u64(seed(&setup, now));
         let snapshot = Snapshot::empty(setup.account);
-        let feed = OutboundBuffer::after(image.state.version());
-        let doubts_past = setup.sites.count() > 0 && image.state.version().seq(replica) > 0;
+        let outbound = OutboundBuffer::after(image.state.version());
+        let suspects_rollback = setup.sites.count() > 0 && image.state.version().seq(replica) > 0;
         Self {
             replication: ReplicationState {
-                outbound: feed,
+                outbound,
                 peer_versions: BTreeMap::new(),
                 peer_visible: None,
-                suspects_rollback: doubts_past,
+                suspects_rollback,
                 recovers_own_operations: false,
                 bodies_deadline_ms: 0,
                 conflicts: Conflicts::default(),
@@ -269,46 +269,25 @@ impl Owner {
     }
 
     fn needs_commit_before(&mut self, request: &Request) -> bool {
-        let to = match request {
-            Request::Append(append) | Request::Replace { append, .. } => &append.mailbox,
-            Request::Copy { to, .. } | Request::Move { to, .. } => to,
-            // These examine the disk, which must reflect all earlier requests.
-            Request::Discover
-            | Request::Observe { .. }
-            | Request::Settle
-            | Request::RebuildIndex
-            | Request::Purge
-            | Request::Convert(_)
-            | Request::Restore(_) => return true,
-            // Replication and import also need all earlier requests committed.
-            Request::Exchange(_) | Request::Import(_) => return true,
-            Request::EditFlags(_)
-            | Request::Expunge { .. }
-            | Request::Create { .. }
-            | Request::Delete { .. }
-            | Request::Rename { .. }
-            | Request::Subscribe { .. }
-            | Request::Annotate { .. }
-            | Request::Grant { .. }
-            | Request::Script(_)
-            | Request::Remember(_)
-            | Request::Explain(_)
-            | Request::Translate { .. }
-            | Request::Number
-            | Request::MoveHomes { .. } => return false,
-        };
-        let named = self.image.view_builder.named(&self.image.state, to);
-        named.is_none_or(|named| !named.exists || self.batch.created.contains(&named.id))
+        match request {
+            Request::Change(change) => change.destination().is_some_and(|to| {
+                let named = self.image.view_builder.named(&self.image.state, to);
+                named.is_none_or(|named| !named.exists || self.batch.created.contains(&named.id))
+            }),
+            // These examine the disk or the committed state, which must reflect all earlier requests.
+            Request::Scan(_) | Request::Maintenance(_) | Request::Sync(_) | Request::Import(_) => true,
+            Request::Numbering(_) | Request::Explain(_) | Request::Translate { .. } => false,
+        }
     }
 
     /// Creates an append's mailbox if the append asks for that. Returns the error on failure.
     fn create_for(&mut self, now: Now, request: &Request) -> Option<Refused> {
-        let Request::Append(append) = request else { return None };
+        let Request::Change(Change::Append(append)) = request else { return None };
         let known = self.image.view_builder.named(&self.image.state, &append.mailbox);
         if !append.create || known.is_some_and(|named| named.exists) {
             return None;
         }
-        let create = Request::Create { name: append.mailbox.clone(), special_use: None };
+        let create = Request::Change(Change::Create { name: append.mailbox.clone(), special_use: None });
         let decided = self.dispatch(now, create);
         self.finish_batch(now, vec![decided]).into_iter().find_map(Result::err)
     }
@@ -316,35 +295,57 @@ impl Owner {
     fn dispatch(&mut self, now: Now, request: Request) -> Result<Reply, Refused> {
         self.check_healthy()?;
         match request {
-            Request::Append(append) => self.append(now, append),
-            Request::Replace { from, uid, append } => self.replace(now, from, uid, append),
-            Request::Copy { from, uids, to } => self.copy(now, from, &uids, &to),
-            Request::Move { from, uids, to } => self.move_messages(now, from, &uids, &to),
-            Request::EditFlags(edit) => self.edit_flags(now, &edit),
-            Request::Expunge { mailbox, which } => self.expunge(now, mailbox, which),
-            Request::Create { name, special_use } => self.create(now, &name, special_use),
-            Request::Delete { name } => self.delete(now, &name),
-            Request::Rename { from, to } => self.rename(now, &from, &to),
-            Request::Subscribe { name, on } => self.subscribe(now, &name, on),
-            Request::Annotate { mailbox, changes } => self.annotate(now, mailbox.as_ref(), changes),
-            Request::Grant { mailbox, grants } => self.grant(now, &mailbox, &grants),
-            Request::Script(edit) => self.edit_script(now, edit),
-            Request::Remember(states) => self.record_sieve_history(now, states),
-            Request::Discover => self.follow_mboxes(now, None).and_then(|()| self.scan_for_mailboxes(now)),
-            Request::Observe { mailbox } => {
-                self.follow_mboxes(now, mailbox).and_then(|()| self.rescan(now, mailbox))
-            }
-            Request::Settle => self.flush(now),
-            Request::Exchange(sync_request) => self.handle_sync(now, sync_request),
+            Request::Change(change) => self.change(now, change),
+            Request::Scan(scan) => self.scan_store(now, scan),
+            Request::Maintenance(task) => self.maintain(now, task),
+            Request::Sync(sync_request) => self.handle_sync(now, sync_request),
             Request::Import(import) => self.import(now, import),
             Request::Explain(wanted) => Ok(self.explain(&wanted)),
             Request::Translate { mailbox, reported, opens } => self.translate(now, mailbox, reported, opens),
-            Request::Number => self.assign_pending_uids(now, true),
-            Request::MoveHomes { to } => Ok(self.move_homes(now, to)),
-            Request::RebuildIndex => self.rebuild_index(now),
-            Request::Purge => self.purge(now),
-            Request::Convert(wanted) => self.convert(now, wanted),
-            Request::Restore(wanted) => self.restore(now, wanted),
+            Request::Numbering(Numbering::AssignUids) => self.assign_pending_uids(now, true),
+            Request::Numbering(Numbering::MoveHomes { to }) => Ok(self.move_homes(now, to)),
+        }
+    }
+
+    fn change(&mut self, now: Now, change: Change) -> Result<Reply, Refused> {
+        match change {
+            Change::Append(append) => self.append(now, append),
+            Change::Replace { from, uid, append } => self.replace(now, from, uid, append),
+            Change::Copy { from, uids, to } => self.copy(now, from, &uids, &to),
+            Change::Move { from, uids, to } => self.move_messages(now, from, &uids, &to),
+            Change::EditFlags(edit) => self.edit_flags(now, &edit),
+            Change::Expunge { mailbox, which } => self.expunge(now, mailbox, which),
+            Change::Create { name, special_use } => self.create(now, &name, special_use),
+            Change::Delete { name } => self.delete(now, &name),
+            Change::Rename { from, to } => self.rename(now, &from, &to),
+            Change::Subscribe { name, on } => self.subscribe(now, &name, on),
+            Change::Annotate { mailbox, changes } => self.annotate(now, mailbox.as_ref(), changes),
+            Change::Grant { mailbox, grants } => self.grant(now, &mailbox, &grants),
+            Change::EditScript(edit) => self.edit_script(now, edit),
+            Change::RecordSieveHistory(states) => self.record_sieve_history(now, states),
+        }
+    }
+
+    fn scan_store(&mut self, now: Now, scan: Scan) -> Result<Reply, Refused> {
+        match scan {
+            Scan::NewMailboxes => {
+                self.follow_mboxes(now, None)?;
+                self.scan_for_mailboxes(now)
+            }
+            Scan::Messages { mailbox } => {
+                self.follow_mboxes(now, mailbox)?;
+                self.rescan(now, mailbox)
+            }
+        }
+    }
+
+    fn maintain(&mut self, now: Now, task: Maintenance) -> Result<Reply, Refused> {
+        match task {
+            Maintenance::Flush => self.flush(now),
+            Maintenance::RebuildIndex => self.rebuild_index(now),
+            Maintenance::Purge => self.purge(now),
+            Maintenance::Convert(wanted) => self.convert(now, wanted),
+            Maintenance::Restore(wanted) => self.restore(now, wanted),
         }
     }
 

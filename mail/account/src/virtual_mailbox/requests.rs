@@ -5,44 +5,36 @@ use std::collections::BTreeMap;
 use model::{MailboxName, Uid};
 
 use super::VirtualMailbox;
-use crate::api::{AccountResponse, EditFlags, Expunge, MailboxRef, Refused, Reply, Request};
+use crate::api::{AccountResponse, Change, EditFlags, Expunge, MailboxRef, Refused, Reply, Request};
 use crate::snapshot::MailboxView;
 
 type Outcome = Result<AccountResponse, Refused>;
 /// Changes nothing, and returns the current snapshot.
-const SNAPSHOT: Request = Request::Annotate { mailbox: None, changes: Vec::new() };
+const SNAPSHOT: Request = Request::Change(Change::Annotate { mailbox: None, changes: Vec::new() });
 
 impl Request {
     /// The mailbox that the request names by id, and those that it names by name.
     fn mailboxes(&self) -> (Option<MailboxRef>, Vec<&MailboxName>) {
-        match self {
-            Self::Append(append) => (None, vec![&append.mailbox]),
-            Self::Replace { from, append, .. } => (Some(*from), vec![&append.mailbox]),
-            Self::Copy { from, to, .. } | Self::Move { from, to, .. } => (Some(*from), vec![to]),
-            Self::EditFlags(EditFlags { mailbox, .. }) | Self::Expunge { mailbox, .. } => {
+        if let Self::Translate { mailbox, .. } = self {
+            return (Some((*mailbox).into()), Vec::new());
+        }
+        let Self::Change(change) = self else { return (None, Vec::new()) };
+
+        match change {
+            Change::Append(append) => (None, vec![&append.mailbox]),
+            Change::Replace { from, append, .. } => (Some(*from), vec![&append.mailbox]),
+            Change::Copy { from, to, .. } | Change::Move { from, to, .. } => (Some(*from), vec![to]),
+            Change::EditFlags(EditFlags { mailbox, .. }) | Change::Expunge { mailbox, .. } => {
                 (Some(*mailbox), Vec::new())
             }
-            Self::Translate { mailbox, .. } => (Some((*mailbox).into()), Vec::new()),
-            Self::Create { name, .. } | Self::Delete { name } | Self::Grant { mailbox: name, .. } => {
+            Change::Create { name, .. } | Change::Delete { name } | Change::Grant { mailbox: name, .. } => {
                 (None, vec![name])
             }
-            Self::Rename { from, to } => (None, vec![from, to]),
-            Self::Annotate { mailbox, .. } => (None, mailbox.iter().collect()),
-            Self::Subscribe { .. }
-            | Self::Script(_)
-            | Self::Remember(_)
-            | Self::Discover
-            | Self::Observe { .. }
-            | Self::Settle
-            | Self::Exchange(_)
-            | Self::Import(_)
-            | Self::Explain(_)
-            | Self::Number
-            | Self::MoveHomes { .. }
-            | Self::RebuildIndex
-            | Self::Purge
-            | Self::Convert(_)
-            | Self::Restore(_) => (None, Vec::new()),
+            Change::Rename { from, to } => (None, vec![from, to]),
+            Change::Annotate { mailbox, .. } => (None, mailbox.iter().collect()),
+            Change::Subscribe { .. } | Change::EditScript(_) | Change::RecordSieveHistory(_) => {
+                (None, Vec::new())
+            }
         }
     }
 }
@@ -54,12 +46,12 @@ impl VirtualMailbox {
         if !request.mailboxes().1.contains(&name) {
             return Ok(request);
         }
-        if matches!(&request, Request::Annotate { changes, .. } if changes.is_empty())
-            || matches!(&request, Request::Grant { grants, .. } if grants.is_empty())
+        if matches!(&request, Request::Change(Change::Annotate { changes, .. }) if changes.is_empty())
+            || matches!(&request, Request::Change(Change::Grant { grants, .. }) if grants.is_empty())
         {
             return Ok(SNAPSHOT);
         }
-        Err(if matches!(request, Request::Create { .. }) {
+        Err(if matches!(request, Request::Change(Change::Create { .. })) {
             Refused::MailboxExists(name.clone())
         } else {
             Refused::CannotDo {
@@ -85,15 +77,17 @@ impl VirtualMailbox {
             .view()
             .filter(|view| known.is_none_or(|known| known == view.uid_validity))
             .ok_or(Refused::MailboxGone)?;
-        let reply = if let Request::EditFlags(edit) = request {
+        let reply = if let Request::Change(Change::EditFlags(edit)) = request {
             self.edit_flags(&view, edit, &send).await?
-        } else if let Request::Expunge { which, .. } = request {
+        } else if let Request::Change(Change::Expunge { which, .. }) = request {
             self.expunge(&view, which, &send).await?
-        } else if let Request::Copy { uids, to, .. } | Request::Move { uids, to, .. } = &request {
-            self.copy(uids, to, matches!(request, Request::Move { .. }), &send).await?
-        } else if let Request::Replace { uid, append, .. } = request {
+        } else if let Request::Change(Change::Copy { uids, to, .. } | Change::Move { uids, to, .. }) =
+            &request
+        {
+            self.copy(uids, to, matches!(request, Request::Change(Change::Move { .. })), &send).await?
+        } else if let Request::Change(Change::Replace { uid, append, .. }) = request {
             let (from, uid) = self.origin(uid).ok_or(Refused::MailboxGone)?;
-            return send(Request::Replace { from, uid, append }).await;
+            return send(Request::Change(Change::Replace { from, uid, append })).await;
         } else {
             Reply::Translated { known_to: None }
         };
@@ -131,11 +125,11 @@ impl VirtualMailbox {
             .filter(|uid| view.rank_of(*uid).is_ok())
             .partition(is_newer);
         for (mailbox, group) in self.by_source(&uids) {
-            let response = send(Request::EditFlags(EditFlags {
+            let response = send(Request::Change(Change::EditFlags(EditFlags {
                 mailbox,
                 uids: group.keys().copied().collect(),
                 ..edit.clone()
-            }))
+            })))
             .await?;
             if let Reply::FlagsEdited { modified } = response.reply {
                 failed.extend(modified.iter().filter_map(|real| group.get(real)));
@@ -158,8 +152,11 @@ impl VirtualMailbox {
         };
         let mut expunged = Vec::new();
         for (mailbox, group) in self.by_source(&uids) {
-            let response =
-                send(Request::Expunge { mailbox, which: among(group.keys().copied().collect()) }).await?;
+            let response = send(Request::Change(Change::Expunge {
+                mailbox,
+                which: among(group.keys().copied().collect()),
+            }))
+            .await?;
             if let Reply::Expunged { uids } = response.reply {
                 expunged.extend(uids.iter().filter_map(|real| group.get(real)));
             }
@@ -181,9 +178,9 @@ impl VirtualMailbox {
             let uids = group.keys().copied().collect();
             match (
                 send(if moves {
-                    Request::Move { from, uids, to: to.clone() }
+                    Request::Change(Change::Move { from, uids, to: to.clone() })
                 } else {
-                    Request::Copy { from, uids, to: to.clone() }
+                    Request::Change(Change::Copy { from, uids, to: to.clone() })
                 })
                 .await,
                 target,
@@ -197,7 +194,7 @@ impl VirtualMailbox {
                 (Ok(_), _) => {}
                 // A failed COPY leaves no copies (RFC 3501 §6.4.7). A MOVE may stop halfway (RFC 6851 §3.3).
                 (Err(refused), Some(mailbox)) if !moves => {
-                    send(Request::Expunge { mailbox, which: Expunge::These(copies) })
+                    send(Request::Change(Change::Expunge { mailbox, which: Expunge::These(copies) }))
                         .await
                         .or(Err(Refused::Unknown))?;
                     return Err(refused);

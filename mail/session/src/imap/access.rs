@@ -5,9 +5,9 @@
 //! - A user who may not administer a mailbox learns nothing about its ACL. A user who may not see the mailbox
 //!   does not learn that it exists (RFC 4314 §6).
 
-use account::Request;
 use account::api::acl::Grant;
 use account::owner::ops::acl::RightsUpdate;
+use account::{Change, Request};
 use codec::imap::access::{AclEntry, SetAcl};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
 use model::rights::{AclSubject, Identifier, Right, Rights};
@@ -59,7 +59,7 @@ impl Imap {
     fn query_rights(&mut self, mailbox: &WireMailbox, what: AclQueryKind) -> StartResult {
         let name = self.name(mailbox)?;
         // An empty change returns a snapshot that includes the changes of all sessions.
-        let rescan = Request::Grant { mailbox: name.clone(), grants: Vec::new() };
+        let rescan = Request::Change(Change::Grant { mailbox: name.clone(), grants: Vec::new() });
         self.request_account(rescan, OnReply::Rights(Box::new(AclQuery { name, what })))
     }
 
@@ -131,7 +131,7 @@ impl Imap {
             return Err(no(Code::Cannot, "The owner of a mailbox always has all rights in it"));
         }
         let grants = vec![Grant { identifier: identifier.to_string(), change, rights }];
-        let request = Request::Grant { mailbox: mailbox.clone(), grants };
+        let request = Request::Change(Change::Grant { mailbox: mailbox.clone(), grants });
         self.request_account(request, OnReply::Granted { mailbox, identifier, done })
     }
 

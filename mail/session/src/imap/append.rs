@@ -15,9 +15,9 @@
 
 use std::sync::Arc;
 
-use account::Request;
 use account::api::{self, MailboxRef, NewMessage, Reply};
 use account::snapshot::MailboxKind;
+use account::{Change, Request};
 use bytes::Bytes;
 use codec::imap::command::{
     AppendCommand, AppendLiteral, AppendMessage, BadCommand, MessagePart, PartPosition, PartSource,
@@ -386,10 +386,11 @@ impl Imap {
                 let append =
                     api::Append { mailbox, create: false, messages, delivery: None, ignores_quota: false };
                 let (request, then) = match replaced {
-                    None => (Request::Append(append), OnReply::Append),
-                    Some(Replaced { from, uid, by_uid }) => {
-                        (Request::Replace { from, uid, append }, OnReply::Replace { uid: by_uid })
-                    }
+                    None => (Request::Change(Change::Append(append)), OnReply::Append),
+                    Some(Replaced { from, uid, by_uid }) => (
+                        Request::Change(Change::Replace { from, uid, append }),
+                        OnReply::Replace { uid: by_uid },
+                    ),
                 };
                 match self.request_account(request, then) {
                     Ok(what) => self.suspend(tag, name, what),

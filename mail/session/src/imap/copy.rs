@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use account::Request;
+use account::Change;
 use account::api::{Expunge, Reply};
 use codec::imap::{Code, SequenceSet, Status, Tag, WireMailbox};
 use model::Uid;
@@ -50,9 +50,9 @@ impl Imap {
             return self.transfer(host, mailbox, (from, messages), (uid, moves));
         }
         if moves {
-            self.request_account(Request::Move { from, uids, to }, OnReply::Move { uid })
+            self.request_account(Change::Move { from, uids, to }, OnReply::Move { uid })
         } else {
-            self.request_account(Request::Copy { from, uids, to }, OnReply::Copy { uid })
+            self.request_account(Change::Copy { from, uids, to }, OnReply::Copy { uid })
         }
     }
 
@@ -84,7 +84,7 @@ impl Imap {
             }
         };
         let mailbox = (&*selected.held).into();
-        self.request_account(Request::Expunge { mailbox, which }, OnReply::Expunge { uid: set.is_some() })
+        self.request_account(Change::Expunge { mailbox, which }, OnReply::Expunge { uid: set.is_some() })
     }
 
     pub(super) fn expunged(&mut self, tag: &Tag, uid: bool, reply: &Reply) {

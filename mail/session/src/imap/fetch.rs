@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use account::api::{EditFlags, FlagEdit};
-use account::{Fields, MailboxView, MessageView, Request};
+use account::{Change, Fields, MailboxView, MessageView, Request};
 use bytes::{Bytes, BytesMut};
 use codec::imap::command::{FetchCommand, PartialRange};
 use codec::imap::{Code, FetchItem, Tag};
@@ -331,13 +331,13 @@ impl Imap {
             return self.describe_batch(fetch);
         }
         fetch.wait = FetchWait::Seen;
-        self.request(BackendRequest::Account(Request::EditFlags(EditFlags {
+        self.request(BackendRequest::Account(Request::Change(Change::EditFlags(EditFlags {
             mailbox: (&*fetch.held).into(),
             uids: unseen,
             edit: FlagEdit::Add,
             flags: vec![Flag::System(SystemFlag::Seen)],
             unchanged_since: None,
-        })));
+        }))));
     }
 
     fn describe_batch(&mut self, fetch: &mut Fetch) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use account::snapshot::{MailboxEntry, MailboxKind};
-use account::{MailboxView, Request, Snapshot};
+use account::{MailboxView, Request, Scan, Snapshot};
 use codec::imap::command::{ListCommand, ListReturn, ListSelection, StatusItem};
 use codec::imap::response::{ListAttribute, ListEntry};
 use codec::imap::{Code, Encoder, ListPattern, MailboxError, MailboxNaming, NameEncoding, Tag, WireMailbox};
@@ -64,9 +64,9 @@ impl Imap {
         // Other programs can create mailboxes and deliver to unselected ones. Scan messages only if STATUS
         // counts are requested.
         let request = if listing.returns.status.is_some() {
-            Request::Observe { mailbox: None }
+            Request::Scan(Scan::Messages { mailbox: None })
         } else {
-            Request::Discover
+            Request::Scan(Scan::NewMailboxes)
         };
         self.request_account(request, OnReply::List(Box::new(listing)))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use account::api::Reply;
 use account::snapshot::MailboxKind;
-use account::{MailboxView, Request};
+use account::{Change, MailboxView, Scan};
 use codec::imap::command::StatusItem;
 use codec::imap::response::{Namespace, StatusValue};
 use codec::imap::{Code, Status, Tag, WireMailbox};
@@ -25,7 +25,7 @@ impl Imap {
     /// NOOP and CHECK scan the selected mailbox for changes made by other programs.
     pub(super) fn noop(&mut self) -> StartResult {
         match self.selected().map(|selected| selected.held.id) {
-            Some(id) => self.request_account(Request::Observe { mailbox: Some(id) }, OnReply::SendUpdates),
+            Some(id) => self.request_account(Scan::Messages { mailbox: Some(id) }, OnReply::SendUpdates),
             None => Err(ok("Nothing new")),
         }
     }
@@ -53,7 +53,7 @@ impl Imap {
             [purpose] => Some(*purpose),
             [_, ..] => return Err(no(Code::UseAttr, "A mailbox has one special use at most")),
         };
-        self.request_account(Request::Create { name, special_use }, OnReply::Create)
+        self.request_account(Change::Create { name, special_use }, OnReply::Create)
     }
 
     pub(super) fn created(&mut self, tag: &Tag, reply: &Reply) {
@@ -65,7 +65,7 @@ impl Imap {
 
     pub(super) fn delete(&mut self, mailbox: &WireMailbox) -> StartResult {
         let name = self.name(mailbox)?;
-        self.request_account(Request::Delete { name: name.clone() }, OnReply::Delete(name))
+        self.request_account(Change::Delete { name: name.clone() }, OnReply::Delete(name))
     }
 
     /// Completes DELETE. A session that deletes its selected mailbox deselects it and stays connected.
@@ -82,13 +82,13 @@ impl Imap {
         if self.is_shared_prefix(&to) {
             return Err(reserved_name());
         }
-        self.request_account(Request::Rename { from, to }, OnReply::RespondOk("Mailbox renamed"))
+        self.request_account(Change::Rename { from, to }, OnReply::RespondOk("Mailbox renamed"))
     }
 
     pub(super) fn subscribe(&mut self, mailbox: &WireMailbox, on: bool) -> StartResult {
         let name = self.name(mailbox)?;
         let text = if on { "Subscribed" } else { "Unsubscribed" };
-        self.request_account(Request::Subscribe { name, on }, OnReply::RespondOk(text))
+        self.request_account(Change::Subscribe { name, on }, OnReply::RespondOk(text))
     }
 
     pub(super) fn status(&mut self, mailbox: &WireMailbox, items: Vec<StatusItem>) -> StartResult {
@@ -98,7 +98,7 @@ impl Imap {
         }
         // Scan all mailboxes if the name is unknown, because another program may have created it.
         let mailbox = self.view_of(&name).map(|view| view.id);
-        self.request_account(Request::Observe { mailbox }, OnReply::Status(PendingStatus { name, items }))
+        self.request_account(Scan::Messages { mailbox }, OnReply::Status(PendingStatus { name, items }))
     }
 
     pub(super) fn status_answered(&mut self, tag: &Tag, status: &PendingStatus) {

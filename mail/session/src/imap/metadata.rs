@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use account::api::metadata::{Annotation, VALUE_BYTES_MAX};
 use account::snapshot::metadata::{KeyError, MetadataKey};
-use account::{Request, Snapshot};
+use account::{Change, Request, Snapshot};
 use codec::imap::metadata::{Depth, GetMetadata, MetadataValue, SetMetadata};
 use codec::imap::{Code, Encoder, Tag, WireMailbox};
 use model::{MailboxName, SpecialUse};
@@ -33,7 +33,7 @@ impl Imap {
     pub(super) fn get_metadata(&mut self, get: GetMetadata) -> StartResult {
         let name = self.name_or_server(&get.mailbox)?;
         // An empty change returns a snapshot that includes the changes of all sessions.
-        let rescan = Request::Annotate { mailbox: name.clone(), changes: Vec::new() };
+        let rescan = Request::Change(Change::Annotate { mailbox: name.clone(), changes: Vec::new() });
         self.request_account(rescan, OnReply::Metadata(Box::new(MetadataQuery { name, get })))
     }
 
@@ -70,7 +70,7 @@ impl Imap {
         let change = |(entry, value)| annotation(mailbox.as_ref(), entry, value);
         let changes = set.values.into_iter().map(change).collect::<Result<_, _>>()?;
         self.request_account(
-            Request::Annotate { mailbox, changes },
+            Change::Annotate { mailbox, changes },
             OnReply::RespondOk("Setmetadata completed"),
         )
     }

@@ -392,8 +392,8 @@ impl Imap {
         self.waiting = Some(self.out.request(request));
     }
 
-    fn request_account(&mut self, request: Request, then: OnReply) -> StartResult {
-        let request = self.authorize(request)?;
+    fn request_account(&mut self, request: impl Into<Request>, then: OnReply) -> StartResult {
+        let request = self.authorize(request.into())?;
         self.request(BackendRequest::Account(request));
         Ok(CommandState::Account(then))
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use account::Request;
+use account::Scan;
 use account::snapshot::MailboxKind;
 use codec::imap::command::SearchCommand;
 use codec::imap::notify::MailboxFilter;
@@ -56,7 +56,7 @@ impl Imap {
             unreadable: None,
             progress: None,
         };
-        self.request_account(Request::Observe { mailbox: None }, OnReply::MultiSearch(Box::new(multi)))
+        self.request_account(Scan::Messages { mailbox: None }, OnReply::MultiSearch(Box::new(multi)))
     }
 
     pub(super) fn multi_search_answered(&mut self, tag: &Tag, mut multi: Box<MultiSearch>) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use account::reader::query::uid_ranges;
 use account::snapshot::{MailboxChange, MailboxKind};
-use account::{MailboxView, Request, Snapshot};
+use account::{MailboxView, Scan, Snapshot};
 use bytes::BytesMut;
 use codec::imap::command::StatusItem;
 use codec::imap::notify::{Event, EventGroup, MailboxFilter, NotifySet};
@@ -69,7 +69,7 @@ impl Imap {
             .selected()
             .map(|selected| selected.held.id)
             .filter(|_| set.groups.iter().all(|group| group.filter.is_selected()));
-        self.request_account(Request::Observe { mailbox }, OnReply::Notify(set))
+        self.request_account(Scan::Messages { mailbox }, OnReply::Notify(set))
     }
 
     pub(super) fn notify_answered(&mut self, tag: &Tag, set: NotifySet) {

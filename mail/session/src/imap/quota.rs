@@ -5,7 +5,7 @@
 //!   has no root.
 //! - Only the account's own user sees its usage. Shared mailboxes are reported without a root.
 
-use account::Request;
+use account::{Change, Request};
 use codec::imap::quota::QuotaResource;
 use codec::imap::{Code, Tag, WireMailbox};
 use model::MailboxName;
@@ -38,7 +38,7 @@ impl Imap {
 
     fn query_quota(&mut self, wanted: QuotaQuery) -> StartResult {
         // An empty change returns a snapshot that includes the changes of all sessions.
-        let rescan = Request::Annotate { mailbox: None, changes: Vec::new() };
+        let rescan = Request::Change(Change::Annotate { mailbox: None, changes: Vec::new() });
         self.request_account(rescan, OnReply::Quota(wanted))
     }
 

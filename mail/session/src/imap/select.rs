@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use account::api::{Expunge, Reply};
 use account::snapshot::MailboxKind;
-use account::{MailboxView, Request};
+use account::{Change, MailboxView, Request, Scan};
 use codec::imap::command::{QresyncParameters, Select, SelectParameters};
 use codec::imap::{Code, Status, Tag};
 use model::rights::Right;
@@ -42,7 +42,7 @@ impl Imap {
         let id = self.view_of(&name).map(|view| view.id);
         let scanned_all = id.is_none();
         let selecting = PendingSelect { name, parameters, read_only, scanned_all, remote_modseq: None };
-        self.request_account(Request::Observe { mailbox: id }, OnReply::Select(selecting))
+        self.request_account(Scan::Messages { mailbox: id }, OnReply::Select(selecting))
     }
 
     pub(super) fn selected_answered(&mut self, tag: Tag, name: &'static str, selecting: PendingSelect) {
@@ -56,7 +56,7 @@ impl Imap {
             }
             // Another program has just renamed or recreated the mailbox.
             let again = PendingSelect { scanned_all: true, ..selecting };
-            self.request(crate::BackendRequest::Account(Request::Observe { mailbox: None }));
+            self.request(crate::BackendRequest::Account(Request::Scan(Scan::Messages { mailbox: None })));
             return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         };
         if view.kind == MailboxKind::Unloaded {
@@ -170,7 +170,7 @@ impl Imap {
         match selected.map(|(read_only, mailbox)| (read_only || !may_expunge(mailbox), mailbox)) {
             Some((false, mailbox)) => {
                 let mailbox = mailbox.into();
-                self.request_account(Request::Expunge { mailbox, which: Expunge::Deleted }, OnReply::Close)
+                self.request_account(Change::Expunge { mailbox, which: Expunge::Deleted }, OnReply::Close)
             }
             Some((true, _)) | None => {
                 self.unselect().ok();

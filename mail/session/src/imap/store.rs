@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use account::api::{EditFlags, FlagEdit, Reply};
-use account::{MessageView, Request};
+use account::{Change, MessageView};
 use codec::imap::command::{StoreAction, StoreCommand};
 use codec::imap::{Code, Tag};
 use model::{Flag, ModSeq, Uid};
@@ -84,7 +84,7 @@ impl Imap {
             unchanged_since: of_here.or(unchanged_since.map(|since| self.client_modseq(since).modseq())),
         };
         self.request_account(
-            Request::EditFlags(request),
+            Change::EditFlags(request),
             OnReply::Store(PendingStore { uid, silent, edit, flags, uids }),
         )
     }
@@ -96,7 +96,7 @@ impl Imap {
             | Reply::Copied { .. }
             | Reply::Expunged { .. }
             | Reply::Created { .. }
-            | Reply::Exchanged(_)
+            | Reply::Synced(_)
             | Reply::Imported(_)
             | Reply::Explained(_)
             | Reply::Restored(_)

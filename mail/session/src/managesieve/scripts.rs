@@ -5,7 +5,7 @@ use std::sync::Arc;
 use account::api::metadata::Annotation;
 use account::api::scripts::{EditScript, ScriptRefused};
 use account::snapshot::scripts::{ScriptName, Scripts};
-use account::{Refused, Request, Snapshot, api};
+use account::{Change, Refused, Request, Snapshot, api};
 use codec::managesieve::{Code, Command, bare_string, script_line};
 
 use super::{ManageSieve, State};
@@ -114,13 +114,13 @@ impl ManageSieve {
     }
 
     fn edit(&mut self, edit: EditScript, done: &'static str) {
-        self.request(Request::Script(edit), OnScriptReply::RespondOk(done));
+        self.request(Request::Change(Change::EditScript(edit)), OnScriptReply::RespondOk(done));
     }
 
     /// Sends an empty change, which returns a snapshot that includes the changes of all sessions.
     fn refresh(&mut self, then: OnScriptReply) {
         let changes: Vec<Annotation> = Vec::new();
-        self.request(Request::Annotate { mailbox: None, changes }, then);
+        self.request(Request::Change(Change::Annotate { mailbox: None, changes }), then);
     }
 
     fn request(&mut self, request: Request, then: OnScriptReply) {

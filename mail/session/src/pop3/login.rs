@@ -254,7 +254,7 @@ impl Pop3 {
         let LoggedIn { user, snapshot, final_data: _ } = logged_in;
         self.user = Some(user);
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.as_ref());
-        let request = api::Request::Observe { mailbox: inbox.map(|view| view.id) };
+        let request = api::Request::Scan(api::Scan::Messages { mailbox: inbox.map(|view| view.id) });
         let ticket = self.out.request(BackendRequest::Account(request));
         self.state = State::Observing(ticket);
     }

@@ -335,7 +335,7 @@ impl Pop3 {
             return self.close(CloseReason::LoggedOut);
         };
         let which = api::Expunge::These(marked);
-        let expunge = api::Request::Expunge { mailbox: mailbox.into(), which };
+        let expunge = api::Request::Change(api::Change::Expunge { mailbox: mailbox.into(), which });
         let ticket = self.out.request(BackendRequest::Account(expunge));
         self.state = State::Updating(ticket);
     }

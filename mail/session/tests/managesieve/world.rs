@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use account::Snapshot;
 use account::api::scripts::{EditScript, ScriptRefused};
-use account::api::{AccountResponse, Refused, Reply, Request};
+use account::api::{AccountResponse, Change, Refused, Reply, Request};
 use account::owner::ops::scripts::ShownScript;
 use account::snapshot::scripts::Scripts;
 use model::{AccountId, Stamp};
@@ -209,8 +209,8 @@ impl World {
             return Err(refused);
         }
         match request {
-            Request::Annotate { mailbox: None, changes } => assert_eq!(changes, []),
-            Request::Script(edit) => self.edit(edit).map_err(Refused::Script)?,
+            Request::Change(Change::Annotate { mailbox: None, changes }) => assert_eq!(changes, []),
+            Request::Change(Change::EditScript(edit)) => self.edit(edit).map_err(Refused::Script)?,
             other => panic!("ManageSieve does not want {other:?}"),
         }
         Ok(AccountResponse { reply: Reply::Done, snapshot: self.snapshot() })

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use account::api::{AccountResponse, Expunge, Refused, Reply, Request};
+use account::api::{AccountResponse, Change, Expunge, Refused, Reply, Request, Scan};
 use account::snapshot::MailboxEntry;
 use account::{MailboxView, MessageView, Snapshot};
 use model::{
@@ -286,12 +286,12 @@ impl World {
 
     fn request(&mut self, request: Request) -> Result<AccountResponse, Refused> {
         let (refused, reply) = match request {
-            Request::Observe { mailbox } => {
+            Request::Scan(Scan::Messages { mailbox }) => {
                 assert_eq!(mailbox, Some(INBOX));
                 self.messages.append(&mut self.unseen);
                 (self.observe.take(), Reply::Done)
             }
-            Request::Expunge { mailbox, which: Expunge::These(entries) } => {
+            Request::Change(Change::Expunge { mailbox, which: Expunge::These(entries) }) => {
                 assert_eq!(mailbox.mailbox, INBOX);
                 let refused = self.expunge.take();
                 let gone = self.messages.keys().filter(|uid| entries.contains(&entry(**uid)));

@@ -12,7 +12,6 @@ use account::{Refused, Reply, Request};
 use locking::QuorumStatus;
 
 use crate::accounts::Account;
-use crate::accounts::admission::rescans::is_rescan;
 use crate::time;
 
 /// Maximum wait for a change, regardless of `cluster.lease`. An election takes up to two seconds, and a lease
@@ -41,7 +40,7 @@ impl Account {
                 QuorumStatus::None => false,
             };
 
-            if is_rescan(request) {
+            if request.is_scan() {
                 // A later rescan picks up external changes.
                 let snapshot = self.snapshot().ok_or(Refused::NoMajority);
                 return Some(snapshot.map(|snapshot| AccountResponse { reply: Reply::Done, snapshot }));

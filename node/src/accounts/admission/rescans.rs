@@ -6,26 +6,21 @@
 use std::sync::atomic::Ordering;
 
 use account::api::{AccountResponse, Reply};
-use account::{Owner, Request};
+use account::{Owner, Request, Scan};
 
 use crate::accounts::Account;
 use crate::time;
 
-/// Whether the request only scans for external changes.
-pub(in crate::accounts) fn is_rescan(request: &Request) -> bool {
-    matches!(request, Request::Discover | Request::Observe { .. })
-}
-
 impl Account {
     /// The reply to a rescan that can find nothing. Returns `None` if the owner has to see the request.
     pub(in crate::accounts) fn skip_rescan(&self, request: &Request) -> Option<AccountResponse> {
-        if !is_rescan(request) || self.needs_rescans.load(Ordering::Acquire) || self.has_moved() {
+        if !request.is_scan() || self.needs_rescans.load(Ordering::Acquire) || self.has_moved() {
             return None;
         }
 
         let snapshot = self.servable_snapshot()?;
         // The owner refuses a mailbox that is gone.
-        if let Request::Observe { mailbox: Some(id) } = request {
+        if let Request::Scan(Scan::Messages { mailbox: Some(id) }) = request {
             snapshot.by_id(*id)?;
         }
 
@@ -50,7 +45,7 @@ impl Account {
         let snapshot = owner.snapshot();
         let selected = self.activity.selected();
         let selected = selected.iter().filter_map(|name| Some(snapshot.by_name(name)?.view.as_ref()?.id));
-        let rescans = selected.map(|id| Request::Observe { mailbox: Some(id) }).collect();
+        let rescans = selected.map(|id| Request::Scan(Scan::Messages { mailbox: Some(id) })).collect();
         for refused in self.commit_announced(owner, rescans).into_iter().filter_map(Result::err) {
             tracing::warn!(user = %self.user, %refused, "cannot rescan a mailbox for external changes");
         }

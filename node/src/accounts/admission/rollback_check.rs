@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
-use account::api::replication::{SyncReply, SyncRequest};
-use account::{Reply, Request};
+use account::Request;
+use account::handle::AccountHandle;
 use model::{MailboxName, SiteId, VersionVector};
 use replication::agreement::Agreement;
 use replication::host::RETURN_WAIT;
@@ -109,18 +109,15 @@ impl Account {
         }
 
         let has_heard_peers = agreement == Agreement::Reached;
-        let response = match self.request(Request::Exchange(SyncRequest::FirstUse { has_heard_peers })).await
-        {
-            Ok(response) => response,
+        let status = match self.first_use(has_heard_peers).await {
+            Ok(status) => status,
             // Mail stays readable while nothing can be committed, and the next use tries again.
             Err(_) if self.snapshot().is_some_and(|shown| shown.by_name(&MailboxName::inbox()).is_some()) => {
                 return Ok(());
             }
             Err(refused) => return Err(refused.into()),
         };
-        if let Reply::Exchanged(SyncReply::Joined { version, .. }) = response.reply {
-            replicator.agree(&self.replica(), &version, until).await;
-        }
+        replicator.agree(&self.replica(), &status.version, until).await;
         known.end_agreement();
         Ok(())
     }
@@ -160,7 +157,7 @@ impl Account {
 
     /// Waits for the rollback check, if the request depends on it and a peer site is reachable.
     pub(in crate::accounts) async fn wait_for_rollback_check(&self, request: &Request) {
-        if *self.rollback_check.wait.borrow() == RollbackWait::Settled || !shows_or_changes(request) {
+        if *self.rollback_check.wait.borrow() == RollbackWait::Settled || !request.uses_account() {
             return;
         }
 
@@ -179,10 +176,4 @@ impl Account {
 
         self.end_rollback_wait();
     }
-}
-
-/// Whether a request must wait for the rollback check. Replication requests must not, because they complete
-/// it.
-fn shows_or_changes(request: &Request) -> bool {
-    !matches!(request, Request::Exchange(_) | Request::Settle | Request::Explain(_))
 }

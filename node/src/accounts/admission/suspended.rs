@@ -8,7 +8,6 @@ use account::api::fencing::WatchedVolume;
 use account::api::{AccountResponse, Reply};
 use store::volume_io::SUSPENDED;
 
-use crate::accounts::admission::rescans::is_rescan;
 use crate::accounts::{Account, Registry};
 use crate::volume::monitor::VolumeMonitor;
 
@@ -45,7 +44,7 @@ impl Account {
     fn refuse_waiting(&self) {
         for (request, sender) in std::mem::take(&mut self.queue.lock().waiting) {
             // The caller may have stopped waiting.
-            let _ = sender.send(self.reply_while_suspended(is_rescan(&request)));
+            let _ = sender.send(self.reply_while_suspended(request.is_scan()));
         }
     }
 }

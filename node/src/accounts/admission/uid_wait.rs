@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use account::api::AccountResponse;
-use account::{Owner, Refused, Request};
+use account::{Change, Numbering, Owner, Refused, Request, Scan};
 
 use crate::accounts::Account;
 
@@ -15,7 +15,11 @@ const WAIT: Duration = Duration::from_secs(1);
 /// Whether the client expects new messages to be visible in the reply. Deliveries do not wait for UIDs.
 pub(in crate::accounts) fn waits_for_uids(request: &Request) -> bool {
     let appends = request.added().is_some_and(|append| !append.create);
-    appends || matches!(request, Request::Copy { .. } | Request::Move { .. } | Request::Observe { .. })
+    appends
+        || matches!(
+            request,
+            Request::Change(Change::Copy { .. } | Change::Move { .. }) | Request::Scan(Scan::Messages { .. })
+        )
 }
 
 impl Account {
@@ -54,7 +58,10 @@ impl Account {
         if !self.has_audience() || !owner.is_healthy() || !owner.has_assignable_uids() {
             return;
         }
-        for refused in self.commit_announced(owner, vec![Request::Number]).into_iter().filter_map(Result::err)
+        for refused in self
+            .commit_announced(owner, vec![Request::Numbering(Numbering::AssignUids)])
+            .into_iter()
+            .filter_map(Result::err)
         {
             log(&self.user, &refused);
         }

@@ -7,7 +7,7 @@
 //!   names another store.
 
 use account::api::fencing::Volume;
-use account::{Owner, Request, Setup};
+use account::{Owner, Request, Scan, Setup};
 use auth::UserName;
 use auth::passdb::AccountStorage as _;
 use model::user::account_id;
@@ -106,7 +106,10 @@ impl Account {
         match self.configured_location() {
             Ok(Some(configured)) if configured.is_unused(fs, home, self.id, claims).unwrap_or(false) => {
                 // Another program may have delivered into the old store.
-                owner.commit(now(), vec![Request::Observe { mailbox: None }]).iter().all(Result::is_ok)
+                owner
+                    .commit(now(), vec![Request::Scan(Scan::Messages { mailbox: None })])
+                    .iter()
+                    .all(Result::is_ok)
                     && is_unused(owner)
             }
             Ok(_) | Err(_) => {

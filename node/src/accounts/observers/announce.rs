@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use account::api::AccountResponse;
 use account::snapshot::quota::QuotaAmount;
-use account::{MailboxView, Owner, Refused, Request, Snapshot};
+use account::{MailboxView, Maintenance, Owner, Refused, Request, Snapshot};
 use config::EventKind;
 use model::{EntryId, Uid};
 use serde_json::json;
@@ -43,11 +43,10 @@ impl Cause {
     fn of(request: &Request) -> Self {
         let is_from_elsewhere = matches!(
             request,
-            Request::Exchange(_)
-                | Request::Number
-                | Request::MoveHomes { .. }
+            Request::Sync(_)
+                | Request::Numbering(_)
                 | Request::Import(_)
-                | Request::RebuildIndex
+                | Request::Maintenance(Maintenance::RebuildIndex)
         );
         if is_from_elsewhere { Self::Elsewhere } else { Self::Local }
     }

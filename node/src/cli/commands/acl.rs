@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use account::Request;
+use account::Change;
 use account::api::acl::Grant;
+use account::handle::AccountHandle;
 use account::owner::ops::acl::RightsUpdate;
 use clap::{Args, Subcommand};
 use model::rights::{AclSubject, Identifier, Right, Rights};
@@ -159,11 +160,10 @@ impl AclMailbox {
             rights.map(|rights| Grant { identifier, change, rights })
         };
         let grants = sides.into_iter().zip([false, true]).filter_map(grant).collect();
-        let response =
-            self.one.account.request(Request::Grant { mailbox: self.name.clone(), grants }).await?;
-        let view = response.snapshot.by_name(&self.name).and_then(|entry| entry.view.as_ref());
+        let snapshot = self.one.account.change(Change::Grant { mailbox: self.name.clone(), grants }).await?;
+        let view = snapshot.by_name(&self.name).and_then(|entry| entry.view.as_ref());
         if let (AclSubject::User(to), Some(view)) = (subject, view) {
-            let on = response.snapshot.access.is_visible_to(view.id, to);
+            let on = snapshot.access.is_visible_to(view.id, to);
             self.one.services.announce_share(
                 self.one.account.user.clone(),
                 self.name.clone(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use account::Request;
+use account::handle::AccountHandle;
 use auth::UserRecord;
 use clap::Args;
 use nfs_compat::{DiskFs, EntryKind, Fs};
@@ -83,7 +83,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
     }
     if !args.dry_run {
         // Rescan to resume an adoption that a read error interrupted, even if the account is already open.
-        open(context, record, false).await?.account.request(Request::Observe { mailbox: None }).await?;
+        open(context, record, false).await?.account.rescan().await?;
     }
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
     context.respond(text, value).await

@@ -1,8 +1,7 @@
 //! `roost replication conflicts`: lists conflicting changes that two sites made to an account concurrently.
 
-use account::api::import::{Import, ImportOutcome};
+use account::handle::AccountHandle;
 use account::owner::replica::conflicts::{CONFLICTS_PREFIX, ConflictRecord, decode};
-use account::{Reply, Request};
 use clap::Args;
 use model::SiteId;
 use serde_json::{Value, json};
@@ -20,12 +19,7 @@ pub(crate) struct ConflictsArgs {
 pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit, Failure> {
     let one = open(context, find_user(context, &args.user).await?, false).await?;
     // Each site writes its own conflict list, and all lists are replicated to every site.
-    let recall = Import::Recall { prefix: CONFLICTS_PREFIX.to_owned() };
-    let Reply::Imported(ImportOutcome::Recalled(lists)) =
-        one.account.request(Request::Import(recall)).await?.reply
-    else {
-        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
-    };
+    let lists = one.account.recall_notes(CONFLICTS_PREFIX.to_owned()).await?.reply;
     let mut all: Vec<ConflictRecord> = lists.values().flat_map(|list| decode(list)).collect();
     all.sort_by_key(|conflict| conflict.unix_ms);
     let site = |site| context.running.replicator.site_name(site);

@@ -1,14 +1,13 @@
 //! `roost convert` changes the format and encoding of an account's stored mail.
 
 use account::api::admin::{Conversion, ConversionProgress};
-use account::{Reply, Request};
+use account::handle::AccountHandle;
 use auth::UserRecord;
 use clap::{Args, ValueEnum};
 use futures::FutureExt as _;
 use serde_json::json;
 use store::format::dbox::DboxKind;
 
-use super::undelete::unexpected_reply;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, for_each_user};
@@ -94,9 +93,7 @@ pub(super) async fn convert(
     let _session = one.account.activity.join();
     loop {
         let started = crate::time::now();
-        let Reply::Converted(progress) = one.account.request(Request::Convert(wanted)).await?.reply else {
-            return Err(unexpected_reply());
-        };
+        let progress = one.account.convert(wanted).await?;
         context.out.progress(progress.checked, progress.total, "messages", one.name()).await?;
         if progress.is_finished {
             return Ok(progress);

@@ -1,7 +1,7 @@
 //! `roost explain USER MESSAGE`: shows the recorded state of one message and why it is or is not visible.
 
 use account::api::admin::{ExplainTarget, Explanation, MessageVisibility};
-use account::{Reply, Request};
+use account::handle::AccountHandle;
 use model::{EntryId, MailboxId, MailboxName, SiteId, Stamp, Uid};
 use serde_json::{Value, json};
 
@@ -13,10 +13,8 @@ use crate::time::format;
 pub(crate) async fn run(context: &Context, user: &str, message: &str) -> Result<Exit, Failure> {
     let wanted = parse(message)?;
     let one = open(context, find_user(context, user).await?, false).await?;
-    let response = one.account.request(Request::Explain(wanted.clone())).await?;
-    let Reply::Explained(found) = response.reply else {
-        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
-    };
+    let response = one.account.explain(wanted.clone()).await?;
+    let found = response.reply;
     if found.is_empty() {
         return Err(Failure::new(Exit::NotFound, not_found_reason(&wanted, &response.snapshot)));
     }

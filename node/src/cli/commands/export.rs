@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use account::api::admin::{ExpungedMail, Restore, Restored};
+use account::api::admin::ExpungedMail;
+use account::handle::AccountHandle;
 use account::reader::Reader;
 use account::{MessageView, ReadError};
 use clap::Args;
@@ -12,7 +13,6 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use store::body::Body;
 
-use super::undelete::{request_restore, unexpected_reply};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{BlockingOutput, Context};
 use crate::cli::paths::absolute_argument;
@@ -59,10 +59,7 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Fa
     let _session = one.account.activity.join();
     let mut found = [search_account(&one, &query).await?, Vec::new()];
     if args.retained {
-        let Restored::Expunged(ExpungedMail(mailboxes)) = request_restore(&one, Restore::AllRetained).await?
-        else {
-            return Err(unexpected_reply());
-        };
+        let ExpungedMail(mailboxes) = one.account.list_all_retained().await?;
         found[1] = search_in(&one, mailboxes.into_iter().collect(), &query).await?;
     }
     let fs = Arc::clone(&context.running.fs);

@@ -1,7 +1,7 @@
 //! `roost expunge` removes the messages that match a query.
 
-use account::Request;
-use account::api::{Expunge, Reply};
+use account::api::Expunge;
+use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
 use serde_json::json;
@@ -52,11 +52,7 @@ async fn expunge(one: &SelectedAccount, typed: &ParsedQuery) -> Result<UserOutpu
     for found in search_account(one, typed).await? {
         for uids in found.uids().chunks(CHANGE_BATCH) {
             let which = Expunge::Exactly(uids.to_vec());
-            let response =
-                one.account.request(Request::Expunge { mailbox: (&*found.view).into(), which }).await?;
-            if let Reply::Expunged { uids } = response.reply {
-                expunged += uids.len();
-            }
+            expunged += one.account.expunge((&*found.view).into(), which).await?.len();
         }
     }
     Ok(UserOutput { text: one.line(&format!("{expunged} expunged")), value: json!({ "expunged": expunged }) })

@@ -1,7 +1,8 @@
 //! `roost flags add|remove|replace` edits the flags of matching messages.
 
-use account::Request;
+use account::Change;
 use account::api::{EditFlags, FlagEdit};
+use account::handle::AccountHandle;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use model::Flag;
@@ -93,7 +94,7 @@ async fn change(
             let mailbox = (&*found.view).into();
             let flags = flags.to_vec();
             let edit = EditFlags { mailbox, uids: uids.to_vec(), edit, flags, unchanged_since: None };
-            one.account.request(Request::EditFlags(edit)).await?;
+            one.account.change(Change::EditFlags(edit)).await?;
             messages += uids.len();
         }
     }

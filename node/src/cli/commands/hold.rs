@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use account::Request;
-use account::api::import::{Import, ImportChanges};
+use account::api::import::ImportChanges;
+use account::handle::AccountHandle;
 use account::owner::ops::retention::LEGAL_HOLD;
 use clap::Subcommand;
 use replication::AUDIT;
@@ -63,10 +63,10 @@ async fn change(context: &Context, user: &str, reason: Option<&str>) -> Result<E
     let value =
         reason.map(|reason| format!("{}\n{reason}", time::format::rfc3339(time::unix_s())).into_bytes());
     one.account
-        .request(Request::Import(Import::Changes(ImportChanges {
+        .import_changes(ImportChanges {
             notes: vec![(LEGAL_HOLD.to_owned(), value)],
             ..ImportChanges::default()
-        })))
+        })
         .await?;
     if reason.is_none() {
         // A crash during an earlier release can have left the file.

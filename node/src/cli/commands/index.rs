@@ -1,6 +1,6 @@
 //! `roost index` builds the data that is derived from an account's journal and messages.
 
-use account::Request;
+use account::handle::AccountHandle;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use serde_json::json;
@@ -57,7 +57,7 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, Failure> {
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     for_each_account(context, chosen, |one| {
         async move {
-            let messages = one.account.request(Request::Observe { mailbox: None }).await?.snapshot.messages;
+            let messages = one.account.rescan().await?.messages;
             let fts::Backlog { indexed, unreadable, .. } = one
                 .account
                 .index_text()
@@ -84,15 +84,13 @@ async fn rebuild(context: &Context, args: &IndexArgs) -> Result<Exit, Failure> {
     let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
     for_each_account(context, chosen, |one| {
         async move {
-            let response = one.account.request(Request::RebuildIndex).await?;
-            let messages = response.snapshot.messages;
-            let text = one.line(&format!(
-                "rebuilt: {messages} messages in {} mailboxes",
-                response.snapshot.mailboxes.len()
-            ));
+            let snapshot = one.account.rebuild_index().await?;
+            let messages = snapshot.messages;
+            let text =
+                one.line(&format!("rebuilt: {messages} messages in {} mailboxes", snapshot.mailboxes.len()));
             Ok(UserOutput {
                 text,
-                value: json!({ "messages": messages, "mailboxes": response.snapshot.mailboxes.len() }),
+                value: json!({ "messages": messages, "mailboxes": snapshot.mailboxes.len() }),
             })
         }
         .boxed()

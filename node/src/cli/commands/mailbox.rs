@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use account::{MailboxView, Request};
+use account::handle::AccountHandle;
+use account::{Change, MailboxView, Request};
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use model::{MailboxName, SpecialUse};
@@ -127,7 +128,7 @@ pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Ex
         MailboxCommand::Create(args) => create(context, &args).await,
         MailboxCommand::Delete(args) => {
             let chosen = selected_users(context, &args).await?;
-            let delete = |name: &MailboxName| vec![Request::Delete { name: name.clone() }];
+            let delete = |name: &MailboxName| vec![Request::Change(Change::Delete { name: name.clone() })];
             change(context, chosen, "deleted", delete).await
         }
         MailboxCommand::Undelete(args) => undelete::run(context, selected_users(context, &args).await?).await,
@@ -244,8 +245,9 @@ async fn create(context: &Context, args: &CreateArgs) -> Result<Exit, Failure> {
     let subscribe = args.subscribe;
     let chosen = selected_users(context, &args.words).await?;
     change(context, chosen, "created", move |name| {
-        let mut requests = vec![Request::Create { name: name.clone(), special_use }];
-        requests.extend(subscribe.then(|| Request::Subscribe { name: name.clone(), on: true }));
+        let mut requests = vec![Request::Change(Change::Create { name: name.clone(), special_use })];
+        requests
+            .extend(subscribe.then(|| Request::Change(Change::Subscribe { name: name.clone(), on: true })));
         requests
     })
     .await
@@ -254,7 +256,10 @@ async fn create(context: &Context, args: &CreateArgs) -> Result<Exit, Failure> {
 async fn subscribe(context: &Context, args: &UserAndOperands, on: bool) -> Result<Exit, Failure> {
     let chosen = selected_users(context, args).await?;
     let done = if on { "subscribed" } else { "unsubscribed" };
-    change(context, chosen, done, move |name| vec![Request::Subscribe { name: name.clone(), on }]).await
+    change(context, chosen, done, move |name| {
+        vec![Request::Change(Change::Subscribe { name: name.clone(), on })]
+    })
+    .await
 }
 
 /// Sends `requests` for each named mailbox. Within an account, it stops at the first failure.
@@ -293,7 +298,7 @@ async fn rename(context: &Context, args: &UserAndOperands) -> Result<Exit, Failu
         let from = from.clone();
         let to = to.clone();
         async move {
-            one.account.request(Request::Rename { from: from.clone(), to: to.clone() }).await?;
+            one.account.change(Change::Rename { from: from.clone(), to: to.clone() }).await?;
             let text = one.line(&format!("{from} is {to} now"));
             Ok(UserOutput { text, value: json!({ "from": from.as_str(), "to": to.as_str() }) })
         }

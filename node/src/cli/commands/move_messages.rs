@@ -1,7 +1,6 @@
 //! `roost move` moves matching messages to another mailbox.
 
-use account::Request;
-use account::api::Reply;
+use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
 use model::MailboxName;
@@ -70,10 +69,7 @@ async fn relocate(
             continue;
         }
         for uids in found.uids().chunks(CHANGE_BATCH) {
-            let request = Request::Move { from: (&*found.view).into(), uids: uids.to_vec(), to: to.clone() };
-            if let Reply::Copied { uids, awaited, .. } = one.account.request(request).await?.reply {
-                moved += uids.len() + awaited.len();
-            }
+            moved += one.account.move_messages((&*found.view).into(), uids.to_vec(), to.clone()).await?;
         }
     }
     Ok(UserOutput { text: one.line(&format!("{moved} moved")), value: json!({ "moved": moved }) })

@@ -1,7 +1,8 @@
 //! `roost password add|list|revoke` manages a user's app passwords.
 
-use account::Request;
+use account::Change;
 use account::api::metadata::Annotation;
+use account::handle::AccountHandle;
 use account::snapshot::metadata::MetadataKey;
 use auth::app_password::{AppPassword, SERVICES};
 use auth::{AppAccess, UserRecord};
@@ -139,7 +140,7 @@ async fn check_usable(
 async fn store(one: &SelectedAccount, label: &str, value: Option<Vec<u8>>) -> Result<(), Failure> {
     let action = if value.is_some() { "added" } else { "revoked" };
     let changes = vec![Annotation::Value { key: MetadataKey::of_app_password(label), value }];
-    one.account.request(Request::Annotate { mailbox: None, changes }).await?;
+    one.account.change(Change::Annotate { mailbox: None, changes }).await?;
     tracing::info!(target: replication::AUDIT, user = one.name(), label, "app password {action}");
     Ok(())
 }

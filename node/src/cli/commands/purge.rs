@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use account::{Reply, Request};
+use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
 use serde_json::json;
 use store::format::dbox::Freed;
 
-use super::undelete::unexpected_reply;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::select_users::{
@@ -81,9 +80,7 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Fai
 async fn purge(one: &SelectedAccount) -> Result<Freed, Failure> {
     let mut octets = 0;
     loop {
-        let Reply::Purged(freed) = one.account.request(Request::Purge).await?.reply else {
-            return Err(unexpected_reply());
-        };
+        let freed = one.account.purge().await?;
         if freed.octets == 0 {
             return Ok(Freed { octets, ..freed });
         }

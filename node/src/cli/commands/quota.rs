@@ -1,6 +1,6 @@
 //! `roost quota get|recalc` reports an account's usage and limits.
 
-use account::Request;
+use account::handle::AccountHandle;
 use account::snapshot::quota::QuotaAmount;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
@@ -52,7 +52,7 @@ pub(crate) async fn run(context: &Context, command: &QuotaCommand) -> Result<Exi
     for_each_account(context, chosen, |one| {
         async move {
             if looks {
-                one.account.request(Request::Observe { mailbox: None }).await?;
+                one.account.rescan().await?;
             }
             usage_report(&one)
         }

@@ -1,7 +1,7 @@
 //! `roost save` stores a message from standard input.
 
-use account::Request;
-use account::api::{Append, NewMessage, Reply};
+use account::api::{Append, AppendedUids, NewMessage};
+use account::handle::AccountHandle;
 use clap::Args;
 use model::MailboxName;
 use serde_json::json;
@@ -44,10 +44,7 @@ pub(crate) async fn run(context: &mut Context, args: &SaveArgs) -> Result<Exit, 
         delivery: None,
         ignores_quota: false,
     };
-    let response = one.account.request(Request::Append(append)).await?;
-    let Reply::Appended { uid_validity, uids, .. } = response.reply else {
-        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
-    };
+    let AppendedUids { uid_validity, uids } = one.account.append(append).await?;
     let uid = uids.first().map_or(0, |uid| uid.get());
     let text = format!("saved to {mailbox}, UID {uid}\n");
     let value = json!({ "mailbox": mailbox.as_str(), "uidvalidity": uid_validity.get(), "uid": uid });

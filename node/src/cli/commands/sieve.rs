@@ -1,7 +1,8 @@
 //! `roost sieve list|get|put|activate|delete` manages a user's Sieve scripts.
 
-use account::Request;
+use account::Change;
 use account::api::scripts::{EditScript, SCRIPT_BYTES_MAX};
+use account::handle::AccountHandle;
 use account::snapshot::scripts::ScriptName;
 use clap::{Args, Subcommand};
 use futures::FutureExt as _;
@@ -92,13 +93,13 @@ pub(crate) async fn run(context: &mut Context, command: SieveCommand) -> Result<
                 None => "no script is active\n".to_owned(),
             };
             let active = args.script;
-            one.account.request(Request::Script(EditScript::Activate { name: script })).await?;
+            one.account.change(Change::EditScript(EditScript::Activate { name: script })).await?;
             context.respond(text, json!({ "active": active })).await
         }
         SieveCommand::Delete(args) => {
             let script = name(&args.script)?;
             let one = account(context, &args.user).await?;
-            one.account.request(Request::Script(EditScript::Delete { name: script })).await?;
+            one.account.change(Change::EditScript(EditScript::Delete { name: script })).await?;
             context.respond(format!("{} deleted\n", args.script), json!({ "deleted": args.script })).await
         }
     }
@@ -159,9 +160,9 @@ async fn put(context: &mut Context, args: &PutArgs) -> Result<Exit, Failure> {
     let text = receive(context).await?;
     check(&text)?;
     let edit = EditScript::Put { name: script.clone(), text: text.into() };
-    one.account.request(Request::Script(edit)).await?;
+    one.account.change(Change::EditScript(edit)).await?;
     if args.activate {
-        one.account.request(Request::Script(EditScript::Activate { name: Some(script) })).await?;
+        one.account.change(Change::EditScript(EditScript::Activate { name: Some(script) })).await?;
     }
     let more = if args.activate { ", and is active" } else { "" };
     let value = json!({ "name": args.script, "activated": args.activate });

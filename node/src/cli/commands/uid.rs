@@ -1,8 +1,6 @@
 //! `roost uid show` shows a mailbox's UID counters and which site assigns them.
 
-use account::Request;
-use account::api::Reply;
-use account::api::replication::{SyncReply, SyncRequest};
+use account::handle::AccountHandle;
 use account::snapshot::MailboxView;
 use clap::{Args, Subcommand};
 use model::MailboxName;
@@ -86,10 +84,7 @@ async fn home(
     if context.running.config.replication.site.is_empty() {
         return Ok(None);
     }
-    let response = one.account.request(Request::Exchange(SyncRequest::State)).await?;
-    let Reply::Exchanged(SyncReply::State(state)) = response.reply else {
-        return Err(Failure::new(Exit::Software, "internal error: unexpected reply from the account"));
-    };
+    let state = one.account.state().await?;
     let home = state.mailbox(view.id).and_then(|mailbox| mailbox.home(view.uid_validity));
     Ok(home.map(|(site, up_to)| (context.running.replicator.site_name(site), up_to)))
 }

@@ -1,7 +1,7 @@
 //! `roost replication home` moves the assignment of an account's UIDs to another site.
 
-use account::Request;
-use account::api::Reply;
+use account::api::HomesMoved;
+use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
 use serde_json::json;
@@ -51,13 +51,7 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Fail
     for_each_account(context, chosen, |one| {
         let name = name.clone();
         async move {
-            let response = one.account.request(Request::MoveHomes { to }).await?;
-            let Reply::HomesMoved { moved, staying } = response.reply else {
-                return Err(Failure::new(
-                    Exit::Software,
-                    "internal error: unexpected reply from the account",
-                ));
-            };
+            let HomesMoved { moved, staying } = one.account.move_homes(to).await?;
             let stay = match staying {
                 0 => String::new(),
                 _ => format!(

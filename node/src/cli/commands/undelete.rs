@@ -1,14 +1,14 @@
 //! `roost mailbox list --deleted` and `roost mailbox undelete` find and restore deleted mailboxes.
 
-use account::api::admin::{Restore, Restored, RetainedMailbox};
-use account::{Reply, Request};
+use account::api::admin::RetainedMailbox;
+use account::handle::AccountHandle;
 use futures::FutureExt as _;
 use serde_json::json;
 
 use super::mailbox::{matches_patterns, parse_names};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
-use crate::cli::select_users::{SelectedAccount, SelectedUsers, UserOutput, for_each_account};
+use crate::cli::select_users::{SelectedUsers, UserOutput, for_each_account};
 use crate::time::format;
 
 pub(crate) async fn list(context: &Context, chosen: SelectedUsers) -> Result<Exit, Failure> {
@@ -16,7 +16,7 @@ pub(crate) async fn list(context: &Context, chosen: SelectedUsers) -> Result<Exi
     for_each_account(context, chosen, |one| {
         let patterns = patterns.clone();
         async move {
-            let held = retained_mailboxes(&one).await?;
+            let held = one.account.list_deleted_mailboxes().await?;
             let held: Vec<_> = held.iter().filter(|held| matches_patterns(&patterns, &held.name)).collect();
             let text = held.iter().map(|held| one.line(&line(held))).collect();
             let value = |held: &&RetainedMailbox| {
@@ -53,41 +53,23 @@ pub(crate) async fn run(context: &Context, chosen: SelectedUsers) -> Result<Exit
         async move {
             let is_it =
                 |held: &RetainedMailbox| held.name.as_str() == wanted || held.mailbox.to_string() == wanted;
-            let held =
-                retained_mailboxes(&one).await?.into_iter().filter(is_it).max_by_key(|held| held.deleted);
+            let held = one
+                .account
+                .list_deleted_mailboxes()
+                .await?
+                .into_iter()
+                .filter(is_it)
+                .max_by_key(|held| held.deleted);
             let Some(RetainedMailbox { mailbox, name, .. }) = held else {
                 let why = format!("no deleted mailbox {wanted} is kept: see `roost mailbox list --deleted`");
                 return Err(Failure::new(Exit::NotFound, why));
             };
             let name = new.unwrap_or(name);
-            let Restored::Undeleted(messages) =
-                request_restore(&one, Restore::Undelete { mailbox, name: name.clone() }).await?
-            else {
-                return Err(unexpected_reply());
-            };
+            let messages = one.account.undelete(mailbox, name.clone()).await?;
             let text = one.line(&format!("{name} is back with {messages} messages"));
             Ok(UserOutput { text, value: json!({ "mailbox": name.as_str(), "messages": messages }) })
         }
         .boxed()
     })
     .await
-}
-
-async fn retained_mailboxes(one: &SelectedAccount) -> Result<Vec<RetainedMailbox>, Failure> {
-    let Restored::Held(held) = request_restore(one, Restore::Held).await? else {
-        return Err(unexpected_reply());
-    };
-    Ok(held)
-}
-
-/// Sends a restore request to the account and returns its reply.
-pub(crate) async fn request_restore(one: &SelectedAccount, wanted: Restore) -> Result<Restored, Failure> {
-    let Reply::Restored(restored) = one.account.request(Request::Restore(wanted)).await?.reply else {
-        return Err(unexpected_reply());
-    };
-    Ok(restored)
-}
-
-pub(crate) fn unexpected_reply() -> Failure {
-    Failure::new(Exit::Software, "internal error: unexpected reply from the account")
 }

@@ -1,12 +1,11 @@
 //! `roost undelete` restores expunged messages that are still retained.
 
-use account::api::admin::{Restore, Restored};
+use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
 use model::{EntryId, MailboxName};
 use serde_json::json;
 
-use super::undelete::{request_restore, unexpected_reply};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::query::ParsedQuery;
@@ -73,11 +72,7 @@ async fn restore_messages(
         let entries: Vec<EntryId> = found.messages.iter().map(|message| message.entry).collect();
         for entries in entries.chunks(CHANGE_BATCH) {
             let into = into.as_ref().unwrap_or(&found.name).clone();
-            let wanted = Restore::Unexpunge { messages: entries.to_vec(), into };
-            let Restored::Undeleted(count) = request_restore(one, wanted).await? else {
-                return Err(unexpected_reply());
-            };
-            back += count;
+            back += one.account.unexpunge(entries.to_vec(), into).await?;
         }
     }
     Ok(UserOutput { text: one.line(&format!("{back} are back")), value: json!({ "undeleted": back }) })

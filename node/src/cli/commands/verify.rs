@@ -1,12 +1,11 @@
 //! `roost verify` checks an account's files against its journal.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use account::Request;
-use account::api::admin::{Restore, Restored};
+use account::api::admin::MissingBodyCounts;
+use account::handle::AccountHandle;
 use account::owner::admin::verify::{Problem, Verified};
 use account::owner::admin::verify_progress::VerifyProgress;
 use auth::UserRecord;
@@ -18,7 +17,6 @@ use nfs_compat::publish;
 use serde_json::json;
 use store::paths::Home;
 
-use super::undelete::{request_restore, unexpected_reply};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, for_each_user};
@@ -171,7 +169,7 @@ async fn scan_and_repair(
         return Ok(first);
     }
     fetch_again(one, &first.problems).await?;
-    one.account.request(Request::RebuildIndex).await?;
+    one.account.rebuild_index().await?;
     let mut second = scan(context, (one, home), args, None).await?;
     // Also report the problems that the first pass resolved.
     let is_settled = |problem: &Problem| is_healed(problem) || matches!(problem, Problem::Removed { .. });
@@ -229,11 +227,11 @@ async fn fetch_again(one: &SelectedAccount, problems: &[Problem]) -> Result<(), 
         return Ok(());
     }
     let count = |lost: MissingBodyCounts| lost.values().sum::<u64>();
-    let mut left = count(missing_body_counts(one, Restore::Fetch(damaged)).await?);
+    let mut left = count(one.account.repair_bodies(damaged).await?);
     let mut until = time::now() + FETCH_TIMEOUT;
     while left > 0 && time::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = count(missing_body_counts(one, Restore::Lost).await?);
+        let now = count(one.account.count_missing_bodies().await?);
         if now < left {
             left = now;
             until = time::now() + FETCH_TIMEOUT;
@@ -256,17 +254,6 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
         | Problem::Healed { .. }
         | Problem::Journal { .. } => None,
     }
-}
-
-/// Number of messages with missing bodies, by mailbox.
-pub(crate) type MissingBodyCounts = BTreeMap<MailboxName, u64>;
-
-pub(crate) async fn missing_body_counts(
-    one: &SelectedAccount,
-    wanted: Restore,
-) -> Result<MissingBodyCounts, Failure> {
-    let Restored::Lost(lost) = request_restore(one, wanted).await? else { return Err(unexpected_reply()) };
-    Ok(lost)
 }
 
 fn is_healed(problem: &Problem) -> bool {

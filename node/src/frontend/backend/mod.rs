@@ -714,37 +714,11 @@ fn without_detail(address: &str, delimiter: &str) -> Option<String> {
 /// Handles a request while nothing can be committed. Rescans return the last known snapshot, and all other
 /// requests are refused.
 fn reply_without_quorum(joined: &SessionAccount, request: &Request) -> Result<AccountResponse, Refused> {
-    match request {
-        Request::Discover | Request::Observe { .. } => {
-            let snapshot = joined.snapshot().ok_or(Refused::NoMajority)?;
-            Ok(AccountResponse { reply: Reply::Done, snapshot })
-        }
-        Request::Append(_)
-        | Request::Replace { .. }
-        | Request::Copy { .. }
-        | Request::Move { .. }
-        | Request::EditFlags(_)
-        | Request::Expunge { .. }
-        | Request::Create { .. }
-        | Request::Delete { .. }
-        | Request::Rename { .. }
-        | Request::Subscribe { .. }
-        | Request::Annotate { .. }
-        | Request::Grant { .. }
-        | Request::Script(_)
-        | Request::Remember(_)
-        | Request::Exchange(_)
-        | Request::Import(_)
-        | Request::Explain(_)
-        | Request::Translate { .. }
-        | Request::Number
-        | Request::MoveHomes { .. }
-        | Request::Settle
-        | Request::RebuildIndex
-        | Request::Purge
-        | Request::Convert(_)
-        | Request::Restore(_) => Err(Refused::NoMajority),
+    if !request.is_scan() {
+        return Err(Refused::NoMajority);
     }
+    let snapshot = joined.snapshot().ok_or(Refused::NoMajority)?;
+    Ok(AccountResponse { reply: Reply::Done, snapshot })
 }
 
 fn ready(ticket: Ticket, answer: BackendReply) -> BackendFuture {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use account::api::AccountResponse;
-use account::{Refused, Request, Snapshot};
+use account::{Refused, Request, Scan, Snapshot};
 use model::MailboxId;
 
 use super::Backend;
@@ -62,7 +62,7 @@ impl Backend {
 
     pub(super) fn virtual_use_for(&mut self, request: &Request) -> Option<VirtualUse> {
         let virtuals = &self.virtual_account()?.virtuals;
-        self.virtual_use.is_following |= matches!(request, Request::Observe { mailbox } if mailbox.is_none_or(|id| virtuals.find(id).is_some()));
+        self.virtual_use.is_following |= matches!(request, Request::Scan(Scan::Messages { mailbox }) if mailbox.is_none_or(|id| virtuals.find(id).is_some()));
         Some(self.virtual_use)
     }
 }
@@ -83,11 +83,13 @@ impl VirtualUse {
         F: Future<Output = Result<AccountResponse, Refused>>,
     {
         let virtuals = &account.virtuals;
-        if let Request::Observe { mailbox: wanted } = request
+        if let Request::Scan(Scan::Messages { mailbox: wanted }) = request
             && wanted.is_none_or(|id| virtuals.find(id).is_some())
         {
-            let response =
-                send(Request::Observe { mailbox: wanted.and_then(|_| account.virtual_rescan()) }).await?;
+            let response = send(Request::Scan(Scan::Messages {
+                mailbox: wanted.and_then(|_| account.virtual_rescan()),
+            }))
+            .await?;
             let refreshed = account
                 .refresh_virtual(move |mailbox| {
                     wanted.is_none_or(|id| id == mailbox.id).then_some(self.selected != Some(mailbox.id))

@@ -18,9 +18,9 @@ use store::format::Format;
 use store::format::adopted::AdoptedStore;
 use store::heal::{DamageKind, Healed};
 
-use crate::api::Request;
 use crate::api::fencing::Volume;
 use crate::api::now::Now;
+use crate::api::{Request, Scan};
 use crate::owner::Owner;
 use crate::owner::admin::left_out::LeftOutCheck;
 use crate::owner::admin::verify_progress::VerifyProgress;
@@ -195,7 +195,7 @@ impl Owner {
         if self.is_healthy() {
             self.recheck_missing_bodies(now);
         }
-        let looked = self.commit(now, vec![Request::Observe { mailbox: None }]);
+        let looked = self.commit(now, vec![Request::Scan(Scan::Messages { mailbox: None })]);
         let refused = looked.into_iter().filter_map(Result::err);
         verified.problems.extend(refused.map(|refused| Problem::Unlisted { what: refused.to_string() }));
         if self.is_healthy() {

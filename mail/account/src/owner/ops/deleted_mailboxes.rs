@@ -86,7 +86,7 @@ impl Owner {
         }
     }
 
-    pub(crate) fn list_retained(&self, now: Now) -> Vec<RetainedMailbox> {
+    pub(crate) fn list_deleted_mailboxes(&self, now: Now) -> Vec<RetainedMailbox> {
         let seconds = |ms: u64| i64::try_from(ms / 1000).unwrap_or(i64::MAX);
         let held = |mailbox: MailboxId| {
             let deleted_ms = *self.image.deleted.get(&mailbox)?;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use model::{Flag, MailboxId, MailboxName};
 
-use crate::api::{Refused, Request};
+use crate::api::{Change, Refused, Request, Scan};
 use crate::owner::ops::append::keywords;
 use crate::owner::{Now, Owner};
 use crate::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount};
@@ -46,7 +46,7 @@ impl Owner {
 
     /// Whether the quota would refuse new mail, although another program may have removed files since the last scan.
     pub(crate) fn needs_recount(&mut self, request: &Request) -> bool {
-        let Request::Append(append) = request else { return false };
+        let Request::Change(Change::Append(append)) = request else { return false };
         if self.setup.format.maildir().is_none() || !self.setup.quota.current().is_limited() {
             return false;
         }
@@ -56,8 +56,10 @@ impl Owner {
     }
 
     pub(crate) fn recount(&mut self, now: Now) {
-        for refused in
-            self.commit(now, vec![Request::Observe { mailbox: None }]).into_iter().filter_map(Result::err)
+        for refused in self
+            .commit(now, vec![Request::Scan(Scan::Messages { mailbox: None })])
+            .into_iter()
+            .filter_map(Result::err)
         {
             self.log_failure("cannot scan for removed files; they still count towards the quota", &refused);
         }

@@ -79,7 +79,7 @@ struct ExternalUidList {
 }
 
 impl Owner {
-    /// Whether a [`Discover`](crate::Request::Discover) or [`Observe`](crate::Request::Observe) request can change
+    /// Whether a [`Scan`](crate::Scan) request can change
     /// anything. If it cannot, the current snapshot is its reply.
     pub fn needs_rescans(&self) -> bool {
         self.setup.format.can_change()

@@ -57,11 +57,9 @@ impl Owner {
     /// Creates the deferred mailboxes if a request needs them. This happens when the account was reopened
     /// during a session.
     pub(crate) fn prepare_for(&mut self, now: Now, batch: &[Request]) {
-        let is_use =
-            |request| !matches!(request, &Request::Exchange(_) | Request::Settle | Request::Explain(_));
         if self.replication.creation == (CreationTiming::Deferred { is_pending: true })
             && self.is_healthy()
-            && batch.iter().any(is_use)
+            && batch.iter().any(Request::uses_account)
         {
             if let Err(refused) = self.first_use(now, false) {
                 self.log_failure("cannot create INBOX or a configured mailbox", &refused);

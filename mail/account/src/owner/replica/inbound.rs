@@ -21,7 +21,7 @@ use store::spool::Spooled;
 use crate::api::Refused;
 use crate::api::high_water::HighWaterMarks;
 use crate::api::now::Now;
-use crate::api::replication::{ReceivedRecord, SyncReply};
+use crate::api::replication::{ReceivedRecord, SyncReply, SyncStatus};
 use crate::owner::Owner;
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
@@ -154,7 +154,7 @@ impl Owner {
         }
         placed.sort_unstable();
         let pending_bodies = placed.into_iter().map(|(.., entry)| entry).collect();
-        SyncReply::Joined { version: self.image.state.version().clone(), pending_bodies }
+        SyncReply::Status(SyncStatus { version: self.image.state.version().clone(), pending_bodies })
     }
 
     fn apply_peer_record(

@@ -20,28 +20,28 @@ use crate::snapshot::VisibleVersion;
 impl Owner {
     pub(crate) fn handle_sync(&mut self, now: Now, request: SyncRequest) -> Result<Reply, Refused> {
         let reported = match request {
-            SyncRequest::Join { from, received, shown } => {
+            SyncRequest::ApplyReceived { from, received, shown } => {
                 shown.into_iter().for_each(|shown| self.receive_visible_version(now, from, shown));
                 self.apply_received(now, from, received)?
             }
             SyncRequest::Merge(theirs) => self.merge(now, &theirs)?,
-            SyncRequest::Fill(bodies) => self.receive_bodies(now, bodies)?,
-            SyncRequest::Seen => self.sync_status(),
+            SyncRequest::ReceiveBodies(bodies) => self.receive_bodies(now, bodies)?,
+            SyncRequest::Status => self.sync_status(),
             SyncRequest::FirstUse { has_heard_peers } => {
                 self.first_use(now, has_heard_peers)?;
                 self.sync_status()
             }
-            SyncRequest::Missing { site, seen, reported, had, in_flight } => {
+            SyncRequest::Backlog { site, seen, reported, had, in_flight } => {
                 let shown = reported.map(|modseq| VisibleVersion { modseq, seen: seen.clone() });
                 shown.into_iter().for_each(|shown| self.receive_visible_version(now, site, shown));
-                SyncReply::Missing(self.backlog_for(now, site, seen, had.as_ref(), &in_flight)?)
+                SyncReply::Backlog(self.backlog_for(now, site, seen, had.as_ref(), &in_flight)?)
             }
             SyncRequest::State => SyncReply::State(Box::new(self.image.state.clone())),
             SyncRequest::Locate(entries) => SyncReply::Located(self.locate(&entries)),
-            SyncRequest::BlockedRemovals { site, believe } => {
-                SyncReply::BlockedRemovals(self.blocked_removals(site, believe))
+            SyncRequest::BlockedRemovals { site, approve } => {
+                SyncReply::BlockedRemovals(self.blocked_removals(site, approve))
             }
         };
-        Ok(Reply::Exchanged(reported))
+        Ok(Reply::Synced(reported))
     }
 }

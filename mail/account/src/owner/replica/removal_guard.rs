@@ -24,8 +24,8 @@ use crate::owner::replica::inbound::BlockedMerge;
 #[derive(Default)]
 pub(crate) struct RemovalGuard {
     by_site: BTreeMap<SiteId, InferredRemovals>,
-    believed: BTreeSet<EntryId>,
-    believed_mailboxes: BTreeSet<MailboxId>,
+    approved: BTreeSet<EntryId>,
+    approved_mailboxes: BTreeSet<MailboxId>,
 }
 
 impl Owner {
@@ -33,9 +33,9 @@ impl Owner {
     pub(crate) fn check_removals(&mut self, theirs: &PartialState) -> Result<(), Refused> {
         let removals = self.image.state.removals_by(theirs);
         let messages = self.image.state.entry_count() as u64;
-        let RemovalGuard { by_site, believed, believed_mailboxes } = &mut self.replication.removal_guard;
-        let unproven = removals.entries.iter().filter(|entry| !believed.contains(entry)).count() as u64;
-        let forgotten = removals.mailboxes.iter().filter(|id| !believed_mailboxes.contains(id)).count();
+        let RemovalGuard { by_site, approved, approved_mailboxes } = &mut self.replication.removal_guard;
+        let unproven = removals.entries.iter().filter(|entry| !approved.contains(entry)).count() as u64;
+        let forgotten = removals.mailboxes.iter().filter(|id| !approved_mailboxes.contains(id)).count();
         if forgotten == 0 && (!is_mass_removal(unproven, messages) || unproven <= removals.corroborated) {
             return Ok(());
         }
@@ -69,14 +69,14 @@ impl Owner {
         Err(Refused::Unavailable(refused))
     }
 
-    /// Lists a site's blocked removals by mailbox, and approves them if `believe` is true.
-    pub(crate) fn blocked_removals(&mut self, site: SiteId, believe: bool) -> Vec<BlockedRemoval> {
+    /// Lists a site's blocked removals by mailbox, and approves them if `approve` is true.
+    pub(crate) fn blocked_removals(&mut self, site: SiteId, approve: bool) -> Vec<BlockedRemoval> {
         let Some(removals) = self.replication.removal_guard.by_site.get(&site).cloned() else {
             return Vec::new();
         };
-        if believe {
-            self.replication.removal_guard.believed.extend(&removals.entries);
-            self.replication.removal_guard.believed_mailboxes.extend(&removals.mailboxes);
+        if approve {
+            self.replication.removal_guard.approved.extend(&removals.entries);
+            self.replication.removal_guard.approved_mailboxes.extend(&removals.mailboxes);
         }
         let mut going: BTreeMap<MailboxId, u64> = removals.mailboxes.iter().map(|id| (*id, 0)).collect();
         for placement in removals.entries.iter().filter_map(|entry| self.image.state.place_of(*entry)) {

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use model::{MailboxId, Op, Record, SiteId, VersionVector};
 
-use crate::api::Reply;
 use crate::api::now::Now;
+use crate::api::{HomesMoved, Reply};
 use crate::owner::Owner;
 
 /// How long activity is measured before a decision.
@@ -107,7 +107,7 @@ impl Owner {
         let sites = &self.setup.sites;
         let may = |site: &SiteId| sites.may_be_home(*site) && sites.is_responsive(*site, self.setup.account);
         if let Some(site) = site.filter(may)
-            && let Reply::HomesMoved { moved, staying } = self.move_homes(now, site)
+            && let Reply::HomesMoved(HomesMoved { moved, staying }) = self.move_homes(now, site)
         {
             self.replication.activity.is_rid = stands_by && (moved, staying) == (0, 0);
         }
@@ -137,7 +137,7 @@ impl Owner {
             let stamp = self.stamp(now);
             moving.into_iter().for_each(|op| self.issue(stamp, op));
         }
-        Reply::HomesMoved { moved, staying }
+        Reply::HomesMoved(HomesMoved { moved, staying })
     }
 
     /// The horizon and lineage epoch for the mailbox's next home. Returns `None` until all sites are known to

@@ -10,7 +10,7 @@ use nfs_compat::sim::{ServerQuirk, Snapshot};
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Scan};
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
 use crate::owner::recovery::accept_loss::LossReport;
@@ -84,7 +84,7 @@ fn rescan_twice(world: &mut World, owner: &mut Owner) {
     for _ in 0..2 {
         // Keep the filesystem's clock in step with the owner's.
         world.sim.set_now(SystemTime::UNIX_EPOCH + Duration::from_micros(world.now.unix_us));
-        world.run(owner, Request::Observe { mailbox: None });
+        world.run(owner, Scan::Messages { mailbox: None });
         world.later(70);
     }
 }
@@ -99,10 +99,10 @@ fn rolled_back(volume: Volume, clients: &mut Clients) -> (World, Snapshot) {
     let old = world.sim.snapshot();
     add(&mut world, &mut owner, &["four", "five"]);
     let mailbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[3])) });
+    world.run(&mut owner, Change::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[3])) });
     let (flags, uids) = (vec![Flag::parse("\\Seen").unwrap()], uids(&[1]));
     let edit = EditFlags { mailbox: mailbox.into(), uids, edit: FlagEdit::Add, flags, unchanged_since: None };
-    world.run(&mut owner, Request::EditFlags(edit));
+    world.run(&mut owner, Change::EditFlags(edit));
     clients.check(&owner, "after");
     drop(owner);
     let newest = world.sim.snapshot();
@@ -177,7 +177,7 @@ fn alternating_volume_states_never_reuse_a_uid() {
             add(&mut world, &mut owner, &[&format!("a{round}"), &format!("b{round}")]);
             world.run(
                 &mut owner,
-                Request::Create { name: name(&format!("m{}", round / 2)), special_use: None },
+                Change::Create { name: name(&format!("m{}", round / 2)), special_use: None },
             );
             let request = world.append(&format!("m{}", round / 2), &[&format!("c{round}")]);
             world.run(&mut owner, request);
@@ -293,7 +293,7 @@ fn a_volume_rollback_under_an_open_account_expunges_nothing() {
     world.sim.restore(&old);
     for _ in 0..3 {
         // The rescan must change nothing, whether or not it is refused.
-        let _looked = world.try_run(&mut owner, Request::Observe { mailbox: None });
+        let _looked = world.try_run(&mut owner, Scan::Messages { mailbox: None });
         world.later(70);
         assert_eq!(owner.snapshot().messages, shown.messages);
     }

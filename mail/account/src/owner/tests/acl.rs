@@ -7,20 +7,20 @@ use super::sites::Pair;
 use super::world::*;
 use crate::api::acl::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX};
 use crate::api::fencing::Volume;
-use crate::api::{Refused, Request};
+use crate::api::{Change, Maintenance, Refused, Request, Scan};
 use crate::owner::Owner;
 use crate::owner::ops::acl::RightsUpdate;
 
 fn grant(mailbox: &str, identifier: &str, change: RightsUpdate, rights: &str) -> Request {
     let rights = Rights::parse(rights).unwrap();
-    Request::Grant {
+    Request::Change(Change::Grant {
         mailbox: name(mailbox),
         grants: vec![Grant { identifier: identifier.into(), change, rights }],
-    }
+    })
 }
 
 fn create(world: &mut World, owner: &mut Owner, mailbox: &str) {
-    world.run(owner, Request::Create { name: name(mailbox), special_use: None });
+    world.run(owner, Change::Create { name: name(mailbox), special_use: None });
 }
 
 /// Returns the user's rights on a mailbox, as ACL letters.
@@ -55,7 +55,7 @@ fn rights_are_granted_changed_and_taken_back() {
         drop(owner);
         owner = world.open();
         assert_eq!(may(&owner, "Plans", "bob"), "lr");
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
     }
     world.run(&mut owner, grant("Plans", "bob", RightsUpdate::Remove, "lr"));
     assert!(owner.snapshot().access.get(id_of(&owner, "Plans")).is_none());
@@ -72,11 +72,11 @@ fn a_new_mailbox_inherits_the_acl_of_its_parent_but_not_of_a_deleted_namesake() 
     // The intermediate `Plans/a` is only a name, not a mailbox.
     create(&mut world, &mut owner, "Plans/a/b");
     assert_eq!(may(&owner, "Plans/a/b", "bob"), "lr");
-    world.run(&mut owner, Request::Delete { name: name("Plans/a/b") });
+    world.run(&mut owner, Change::Delete { name: name("Plans/a/b") });
     world.run(&mut owner, grant("Plans/2027", "bob", RightsUpdate::Replace, "l"));
     assert_eq!(may(&owner, "Plans", "bob"), "lr", "they are two lists");
     for mailbox in ["Plans/2027", "Plans"] {
-        world.run(&mut owner, Request::Delete { name: name(mailbox) });
+        world.run(&mut owner, Change::Delete { name: name(mailbox) });
     }
     create(&mut world, &mut owner, "Plans");
     assert_eq!(may(&owner, "Plans", "bob"), "", "a recreated mailbox has no ACL");
@@ -94,8 +94,9 @@ fn invalid_or_excess_acl_entries_are_refused_and_change_nothing() {
     let rights = Rights::parse("l").unwrap();
     let one =
         |number: usize| Grant { identifier: format!("user{number}"), change: RightsUpdate::Replace, rights };
-    let grants =
-        |count: usize| Request::Grant { mailbox: name("INBOX"), grants: (0..count).map(one).collect() };
+    let grants = |count: usize| {
+        Request::Change(Change::Grant { mailbox: name("INBOX"), grants: (0..count).map(one).collect() })
+    };
     let answer = world.try_run(&mut owner, grants(IDENTIFIERS_MAX + 1));
     assert!(matches!(answer, Err(Refused::Access(GrantRefused::TooMany))));
     assert_eq!(may(&owner, "INBOX", "user0"), "");
@@ -111,7 +112,7 @@ fn invalid_or_excess_acl_entries_are_refused_and_change_nothing() {
 fn concurrent_grants_at_two_sites_merge_to_their_intersection() {
     // Row 33 of the conflict table.
     let mut pair = Pair::new(Volume::Private);
-    pair.a.run(Request::Create { name: name("Plans"), special_use: None });
+    pair.a.run(Change::Create { name: name("Plans"), special_use: None });
     pair.agree();
     pair.a.run(grant("Plans", "bob", RightsUpdate::Replace, "lrswi"));
     pair.b.run(grant("Plans", "bob", RightsUpdate::Replace, "lrx"));
@@ -137,7 +138,7 @@ fn dovecot_acls_are_adopted_once() {
         owner.take_healed().into_iter().filter(|told| told.file.ends_with("dovecot-acl:2")).collect();
     assert!(matches!(&told[..], [once] if once.wrong.contains("`q` is not a right")), "{told:?}");
     world.run(&mut owner, grant("Sent", "bob", RightsUpdate::Replace, ""));
-    world.run(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Scan::Messages { mailbox: None });
     drop(owner);
     assert_eq!(may(&world.open(), "Sent", "bob"), "l");
 }

@@ -7,7 +7,7 @@ use store::dovecot::Guids;
 
 use super::external::{put, sync_all};
 use super::world::*;
-use crate::api::Request;
+use crate::api::Change;
 use crate::api::fencing::Volume;
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
@@ -154,7 +154,7 @@ fn a_legacy_mailbox_with_a_dot_accepts_mail_and_renames_after_a_power_cut_anywhe
         let mut owner = world.open();
         let append = world.append("v1.2", &["new"]);
         world.run(&mut owner, append);
-        world.run(&mut owner, Request::Rename { from: name("v1.2"), to: name("v1.3") });
+        world.run(&mut owner, Change::Rename { from: name("v1.2"), to: name("v1.3") });
         drop(owner);
         let found = picture(&world.open());
         assert_eq!(found.mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "v1.3"], "killed after {calls}");

@@ -6,7 +6,7 @@ use model::{Flag, ModSeq, SpecialUse};
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Append, EditFlags, Expunge, FlagEdit, NewMessage, Refused, Reply, Request};
+use crate::api::{Append, Change, EditFlags, Expunge, FlagEdit, NewMessage, Refused, Reply, Request};
 use crate::owner::Owner;
 use crate::reader::query::Query;
 use crate::snapshot::quota::Quota;
@@ -16,13 +16,13 @@ fn flag(text: &str) -> Flag {
 }
 
 pub(super) fn store(owner: &Owner, numbers: &[u32], edit: FlagEdit, flags: &[&str]) -> Request {
-    Request::EditFlags(EditFlags {
+    Request::Change(Change::EditFlags(EditFlags {
         mailbox: id_of(owner, "INBOX").into(),
         uids: uids(numbers),
         edit,
         flags: flags.iter().map(|text| flag(text)).collect(),
         unchanged_since: None,
-    })
+    }))
 }
 
 fn with_messages(texts: &[&str]) -> (World, Owner) {
@@ -52,7 +52,7 @@ fn a_configured_mailbox_that_was_deleted_is_not_made_again() {
     let mut world = World::new(Volume::Private);
     world.configured = vec![created("Sent", None)];
     let mut owner = world.open();
-    world.run(&mut owner, Request::Delete { name: name("Sent") });
+    world.run(&mut owner, Change::Delete { name: name("Sent") });
     drop(owner);
     assert!(world.open().snapshot().by_name(&name("Sent")).is_none());
 }
@@ -62,7 +62,7 @@ fn appended_messages_get_uids_in_order_and_never_one_twice() {
     let (mut world, mut owner) = with_messages(&["one", "two", "three"]);
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "two"), (3, "three")]);
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
+    world.run(&mut owner, Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
     drop(owner);
     let mut owner = world.open();
     let request = world.append("INBOX", &["four"]);
@@ -78,7 +78,7 @@ fn an_append_to_a_missing_mailbox_is_refused_unless_it_may_create_it() {
     let messages = vec![world.message("x", &["\\Seen", "$Label"])];
     let append =
         Append { mailbox: name("New/Box"), create: true, messages, delivery: None, ignores_quota: false };
-    world.run(&mut owner, Request::Append(append));
+    world.run(&mut owner, Change::Append(append));
     assert_eq!(picture(&owner).flags("New/Box", 1), ["\\Seen", "$Label"]);
 }
 
@@ -108,7 +108,7 @@ fn the_same_delivery_tried_again_is_stored_once() {
 #[test]
 fn a_copy_creates_a_new_entry_and_a_move_keeps_the_entry() {
     let (mut world, mut owner) = with_messages(&["one", "two"]);
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     let inbox = id_of(&owner, "INBOX");
     let entry = |owner: &Owner, mailbox: &str, number| {
         let snapshot = owner.snapshot();
@@ -116,12 +116,12 @@ fn a_copy_creates_a_new_entry_and_a_move_keeps_the_entry() {
         view.by_uid(uid(number)).map(|message| (message.entry, message.message))
     };
     let original = entry(&owner, "INBOX", 1).unwrap();
-    let copied = Request::Copy { from: inbox.into(), uids: uids(&[2, 1]), to: name("Box") };
+    let copied = Request::Change(Change::Copy { from: inbox.into(), uids: uids(&[2, 1]), to: name("Box") });
     let Reply::Copied { uids: pairs, .. } = world.run(&mut owner, copied) else { panic!("not copied") };
     assert_eq!(pairs, [(uid(2), uid(1)), (uid(1), uid(2))]);
     let copy = entry(&owner, "Box", 2).unwrap();
     assert!(copy.0 != original.0 && copy.1 == original.1);
-    let moved = Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") };
+    let moved = Request::Change(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
     world.run(&mut owner, moved);
     assert_eq!(entry(&owner, "INBOX", 1), None);
     assert_eq!(entry(&owner, "Box", 3), Some(original));
@@ -133,7 +133,7 @@ fn a_copy_creates_a_new_entry_and_a_move_keeps_the_entry() {
 #[test]
 fn a_move_updates_the_save_date() {
     let (mut world, mut owner) = with_messages(&["one"]);
-    world.run(&mut owner, Request::Create { name: name("Trash"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Trash"), special_use: None });
     let saved = |owner: &Owner, mailbox: &str| {
         let snapshot = owner.snapshot();
         let view = snapshot.by_name(&name(mailbox)).unwrap().view.clone().unwrap();
@@ -142,7 +142,7 @@ fn a_move_updates_the_save_date() {
     let before = saved(&owner, "INBOX");
     world.now.unix_us += 86_400_000_000;
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Trash") });
+    world.run(&mut owner, Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("Trash") });
     let moved = saved(&owner, "Trash");
     assert!((86_400..86_410).contains(&(moved - before)), "{before} {moved}");
     drop(owner);
@@ -173,9 +173,12 @@ fn unchangedsince_skips_and_reports_modified_messages() {
     let before = snapshot.by_name(&name("INBOX")).unwrap().view.as_ref().unwrap().highest_modseq;
     let request = store(&owner, &[1], FlagEdit::Add, &["\\Seen"]);
     world.run(&mut owner, request);
-    let Request::EditFlags(edit) = store(&owner, &[1, 2], FlagEdit::Add, &["\\Flagged"]) else { panic!() };
+    let Request::Change(Change::EditFlags(edit)) = store(&owner, &[1, 2], FlagEdit::Add, &["\\Flagged"])
+    else {
+        panic!()
+    };
     let edit = EditFlags { unchanged_since: Some(before), ..edit };
-    let reply = world.run(&mut owner, Request::EditFlags(edit));
+    let reply = world.run(&mut owner, Change::EditFlags(edit));
     assert_eq!(reply, Reply::FlagsEdited { modified: uids(&[1]) });
     assert_eq!(picture(&owner).flags("INBOX", 2), ["\\Flagged"]);
     assert_eq!(picture(&owner).flags("INBOX", 1), ["\\Seen"]);
@@ -201,8 +204,8 @@ fn a_snapshot_shares_unchanged_data_with_its_predecessor() {
     let messages = many.collect();
     let append =
         Append { mailbox: name("INBOX"), create: false, messages, delivery: None, ignores_quota: false };
-    world.run(&mut owner, Request::Append(append));
-    world.run(&mut owner, Request::Create { name: name("Other"), special_use: None });
+    world.run(&mut owner, Change::Append(append));
+    world.run(&mut owner, Change::Create { name: name("Other"), special_use: None });
     let before = owner.snapshot();
     let request = store(&owner, &[500], FlagEdit::Add, &["\\Seen"]);
     world.run(&mut owner, request);
@@ -224,9 +227,12 @@ fn uid_expunge_removes_only_the_listed_deleted_messages() {
     let request = store(&owner, &[1, 2, 4], FlagEdit::Add, &["\\Deleted"]);
     world.run(&mut owner, request);
     let since = owner.snapshot().by_name(&name("INBOX")).unwrap().view.as_ref().unwrap().highest_modseq;
-    let among = Request::Expunge { mailbox: inbox.into(), which: Expunge::DeletedAmong(uids(&[2, 3])) };
+    let among = Request::Change(Change::Expunge {
+        mailbox: inbox.into(),
+        which: Expunge::DeletedAmong(uids(&[2, 3])),
+    });
     assert_eq!(world.run(&mut owner, among), Reply::Expunged { uids: uids(&[2]) });
-    let all = Request::Expunge { mailbox: inbox.into(), which: Expunge::Deleted };
+    let all = Request::Change(Change::Expunge { mailbox: inbox.into(), which: Expunge::Deleted });
     assert_eq!(world.run(&mut owner, all), Reply::Expunged { uids: uids(&[1, 4]) });
     let vanished = |owner: &Owner| {
         let snapshot = owner.snapshot();
@@ -245,33 +251,33 @@ fn uid_expunge_removes_only_the_listed_deleted_messages() {
 fn a_mailbox_with_children_leaves_its_name_when_it_is_deleted() {
     let (mut world, mut owner) = with_messages(&[]);
     for box_name in ["a", "a/b"] {
-        world.run(&mut owner, Request::Create { name: name(box_name), special_use: None });
+        world.run(&mut owner, Change::Create { name: name(box_name), special_use: None });
     }
     let request = world.append("a", &["old"]);
     world.run(&mut owner, request);
-    world.run(&mut owner, Request::Delete { name: name("a") });
+    world.run(&mut owner, Change::Delete { name: name("a") });
     assert!(owner.snapshot().by_name(&name("a")).unwrap().view.is_none());
     assert!(matches!(
-        world.try_run(&mut owner, Request::Delete { name: name("a") }),
+        world.try_run(&mut owner, Change::Delete { name: name("a") }),
         Err(Refused::CannotDo { .. })
     ));
     let before = picture(&owner);
     world.later(100);
-    world.run(&mut owner, Request::Create { name: name("a"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("a"), special_use: None });
     assert_eq!(picture(&owner).texts("a"), []);
     assert_eq!(picture(&owner).mailboxes["a/b"], before.mailboxes["a/b"]);
-    world.run(&mut owner, Request::Delete { name: name("a/b") });
-    world.run(&mut owner, Request::Delete { name: name("a") });
+    world.run(&mut owner, Change::Delete { name: name("a/b") });
+    world.run(&mut owner, Change::Delete { name: name("a") });
     assert!(owner.snapshot().by_name(&name("a")).is_none());
 }
 
 #[test]
 fn a_mailbox_made_again_has_a_greater_uidvalidity() {
     let (mut world, mut owner) = with_messages(&[]);
-    world.run(&mut owner, Request::Create { name: name("a"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("a"), special_use: None });
     let first = picture(&owner).mailboxes["a"].uid_validity;
-    world.run(&mut owner, Request::Delete { name: name("a") });
-    world.run(&mut owner, Request::Create { name: name("a"), special_use: None });
+    world.run(&mut owner, Change::Delete { name: name("a") });
+    world.run(&mut owner, Change::Create { name: name("a"), special_use: None });
     assert!(picture(&owner).mailboxes["a"].uid_validity > first);
 }
 
@@ -279,12 +285,12 @@ fn a_mailbox_made_again_has_a_greater_uidvalidity() {
 fn a_rename_includes_all_descendants() {
     let (mut world, mut owner) = with_messages(&[]);
     for box_name in ["a", "a/b", "a/b/c", "x"] {
-        world.run(&mut owner, Request::Create { name: name(box_name), special_use: None });
+        world.run(&mut owner, Change::Create { name: name(box_name), special_use: None });
     }
     let request = world.append("a/b/c", &["deep"]);
     world.run(&mut owner, request);
     let before = picture(&owner).mailboxes["a/b/c"].clone();
-    let rename = |from: &str, to: &str| Request::Rename { from: name(from), to: name(to) };
+    let rename = |from: &str, to: &str| Request::Change(Change::Rename { from: name(from), to: name(to) });
     world.run(&mut owner, rename("a", "y/z"));
     let names: Vec<_> = picture(&owner).mailboxes.into_keys().collect();
     assert_eq!(names, ["INBOX", "x", "y/z", "y/z/b", "y/z/b/c"]);
@@ -301,7 +307,7 @@ fn a_rename_includes_all_descendants() {
 #[test]
 fn renaming_inbox_moves_its_messages() {
     let (mut world, mut owner) = with_messages(&["one", "two"]);
-    world.run(&mut owner, Request::Rename { from: name("INBOX"), to: name("Old") });
+    world.run(&mut owner, Change::Rename { from: name("INBOX"), to: name("Old") });
     assert_eq!(picture(&owner).texts("INBOX"), []);
     assert_eq!(picture(&owner).texts("Old"), [(1, "one"), (2, "two")]);
     let request = world.append("INBOX", &["three"]);
@@ -312,18 +318,18 @@ fn renaming_inbox_moves_its_messages() {
 #[test]
 fn inbox_can_neither_be_made_nor_deleted() {
     let (mut world, mut owner) = with_messages(&[]);
-    let create = Request::Create { name: name("inbox"), special_use: None };
+    let create = Request::Change(Change::Create { name: name("inbox"), special_use: None });
     assert!(matches!(world.try_run(&mut owner, create), Err(Refused::MailboxExists(_))));
-    let delete = Request::Delete { name: name("INBOX") };
+    let delete = Request::Change(Change::Delete { name: name("INBOX") });
     assert!(matches!(world.try_run(&mut owner, delete), Err(Refused::CannotDo { .. })));
 }
 
 #[test]
 fn a_subscription_needs_no_mailbox() {
     let (mut world, mut owner) = with_messages(&[]);
-    world.run(&mut owner, Request::Subscribe { name: name("not/there"), on: true });
-    world.run(&mut owner, Request::Subscribe { name: name("INBOX"), on: true });
-    world.run(&mut owner, Request::Subscribe { name: name("INBOX"), on: false });
+    world.run(&mut owner, Change::Subscribe { name: name("not/there"), on: true });
+    world.run(&mut owner, Change::Subscribe { name: name("INBOX"), on: true });
+    world.run(&mut owner, Change::Subscribe { name: name("INBOX"), on: false });
     assert_eq!(picture(&owner).subscriptions, ["not/there"]);
 }
 
@@ -335,7 +341,7 @@ fn limits_are_enforced_and_reported() {
     world.limits.message_keywords = 1;
     world.limits.mailbox_messages = 3;
     let mut owner = world.open();
-    let create = |text: &str| Request::Create { name: name(text), special_use: None };
+    let create = |text: &str| Request::Change(Change::Create { name: name(text), special_use: None });
     world.run(&mut owner, create("a"));
     assert!(matches!(
         world.try_run(&mut owner, create("b")),
@@ -387,11 +393,11 @@ fn requests_in_a_batch_run_in_order_and_see_earlier_ones() {
     let inbox = id_of(&owner, "INBOX");
     let append = world.append("new", &["two"]);
     let batch = vec![
-        Request::Create { name: name("new"), special_use: None },
+        Request::Change(Change::Create { name: name("new"), special_use: None }),
         append,
-        Request::Create { name: name("new"), special_use: None },
-        Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("new") },
-        Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) },
+        Request::Change(Change::Create { name: name("new"), special_use: None }),
+        Request::Change(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("new") }),
+        Request::Change(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) }),
     ];
     let answers = owner.commit(world.now, batch);
     assert!(matches!(answers[0], Ok(ref response) if matches!(response.reply, Reply::Created { .. })));
@@ -406,7 +412,7 @@ fn an_expunged_message_stays_readable_from_an_old_snapshot() {
     let (mut world, mut owner) = with_messages(&["one"]);
     let (snapshot, reader) = (owner.snapshot(), owner.reader());
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     owner.tick(world.now);
     let view = snapshot.by_name(&name("INBOX")).unwrap().view.clone().unwrap();
     let message = view.by_uid(uid(1)).unwrap();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::recovery::paths;
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Maintenance};
 use crate::owner::Owner;
 
 const MESSAGES: u32 = 400;
@@ -19,7 +19,7 @@ fn large(world: &mut World) -> Owner {
         let request = world.append("INBOX", &texts.iter().map(String::as_str).collect::<Vec<_>>());
         world.run(&mut owner, request);
     }
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     owner
 }
 
@@ -28,8 +28,8 @@ fn flag(world: &mut World, owner: &mut Owner, number: u32) -> u64 {
     let (mailbox, flags) = (id_of(owner, "INBOX").into(), vec![model::Flag::parse("later").unwrap()]);
     let edit =
         EditFlags { mailbox, uids: uids(&[number]), edit: FlagEdit::Add, flags, unchanged_since: None };
-    world.run(owner, Request::EditFlags(edit));
-    world.run(owner, Request::Settle);
+    world.run(owner, Change::EditFlags(edit));
+    world.run(owner, Maintenance::Flush);
     length(world, checkpoints(world).last().unwrap())
 }
 
@@ -74,8 +74,7 @@ fn losing_any_one_checkpoint_file_loses_no_data() {
     let mut world = World::new(Volume::Shared);
     let mut owner = large(&mut world);
     let mailbox = id_of(&owner, "INBOX").into();
-    world
-        .run(&mut owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[7, 8, 9, 10, 11, 12])) });
+    world.run(&mut owner, Change::Expunge { mailbox, which: Expunge::Exactly(uids(&[7, 8, 9, 10, 11, 12])) });
     (1..5).for_each(|number| _ = flag(&mut world, &mut owner, number));
     let before = picture(&owner);
     drop(owner);

@@ -7,7 +7,7 @@ use super::sites::{Pair, act, add_flag};
 use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::metadata::Annotation;
-use crate::api::{EditFlags, FlagEdit, Request};
+use crate::api::{Change, EditFlags, FlagEdit, Request};
 use crate::owner::Owner;
 use crate::owner::replica::conflicts::{CONFLICTS_MAX, CONFLICTS_PREFIX, ConflictRecord, decode};
 use crate::snapshot::metadata::MetadataKey;
@@ -46,7 +46,13 @@ fn both_sites_keep_a_bounded_list_of_recent_conflicts() {
     let inbox = id_of(pair.a.owner(), "INBOX");
     let edit = |edit| {
         let (mailbox, flags) = (inbox.into(), vec![model::Flag::parse("\\Flagged").unwrap()]);
-        Request::EditFlags(EditFlags { mailbox, uids: uids(&[1]), edit, flags, unchanged_since: None })
+        Request::Change(Change::EditFlags(EditFlags {
+            mailbox,
+            uids: uids(&[1]),
+            edit,
+            flags,
+            unchanged_since: None,
+        }))
     };
     for _ in 0..CONFLICTS_MAX + 5 {
         // Both sites clear the flag. Site a then sets it again, with a later timestamp than any at site b.
@@ -74,17 +80,17 @@ fn an_overwritten_comment_is_reported_once_but_one_deleted_with_its_mailbox_is_n
     let comment = |mailbox: Option<&str>, text: &str| {
         let key = MetadataKey::new("/private/comment").unwrap();
         let changes = vec![Annotation::Value { key, value: Some(text.as_bytes().to_vec()) }];
-        Request::Annotate { mailbox: mailbox.map(name), changes }
+        Request::Change(Change::Annotate { mailbox: mailbox.map(name), changes })
     };
     let noticed = |pair: &mut Pair| {
         pair.sync();
         [&mut pair.a, &mut pair.b].map(|place| place.owner().take_conflicts())
     };
     let mut pair = Pair::new(Volume::Private);
-    pair.a.run(Request::Create { name: name("Box"), special_use: None });
+    pair.a.run(Change::Create { name: name("Box"), special_use: None });
     pair.a.run(comment(Some("Box"), "before"));
     pair.agree();
-    pair.b.run(Request::Delete { name: name("Box") });
+    pair.b.run(Change::Delete { name: name("Box") });
     pair.a.world.later(5);
     pair.a.run(comment(Some("Box"), "after"));
     assert_eq!(noticed(&mut pair), [vec![], vec![]]);

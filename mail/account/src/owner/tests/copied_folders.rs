@@ -5,8 +5,8 @@ use std::path::Path;
 use nfs_compat::{EntryKind, Fs};
 
 use super::world::*;
-use crate::api::Request;
 use crate::api::fencing::Volume;
+use crate::api::{Change, Maintenance, Scan};
 use crate::owner::Owner;
 
 const BOX: &str = "/mail/ada/Maildir/.Box";
@@ -27,10 +27,10 @@ fn copy(world: &World, from: &Path, to: &Path) {
 fn with_backup(volume: Volume) -> (World, Owner) {
     let mut world = World::new(volume);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     let request = world.append("Box", &["one"]);
     world.run(&mut owner, request);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     copy(&world, BOX.as_ref(), "/backup".as_ref());
     (world, owner)
 }
@@ -48,13 +48,13 @@ fn copies_of_live_and_deleted_mailboxes_are_adopted_on_any_volume() {
         let before = picture(&owner);
 
         copy_back(&mut world, "/mail/ada/Maildir/.Second");
-        world.run(&mut owner, Request::Observe { mailbox: None });
-        world.run(&mut owner, Request::Delete { name: name("Box") });
+        world.run(&mut owner, Scan::Messages { mailbox: None });
+        world.run(&mut owner, Change::Delete { name: name("Box") });
         copy_back(&mut world, BOX);
-        world.run(&mut owner, Request::Observe { mailbox: None });
+        world.run(&mut owner, Scan::Messages { mailbox: None });
 
         let mut owner = world.open();
-        world.run(&mut owner, Request::Observe { mailbox: None });
+        world.run(&mut owner, Scan::Messages { mailbox: None });
         for mailbox in ["Box", "Second"] {
             assert_eq!(picture(&owner).texts(mailbox), before.texts("Box"), "{volume:?} {mailbox}");
         }
@@ -65,11 +65,11 @@ fn copies_of_live_and_deleted_mailboxes_are_adopted_on_any_volume() {
 fn a_copy_is_adopted_on_a_shared_volume_after_the_hold_has_ended() {
     let (mut world, mut owner) = with_backup(Volume::Shared);
     let before = picture(&owner);
-    world.run(&mut owner, Request::Delete { name: name("Box") });
+    world.run(&mut owner, Change::Delete { name: name("Box") });
     nfs_compat::probe::remove_all(&world.sim, "/mail/ada/.roost/hold".as_ref()).unwrap();
 
     copy_back(&mut world, BOX);
-    world.run(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Scan::Messages { mailbox: None });
     assert_eq!(picture(&owner).texts("Box"), before.texts("Box"));
 }
 
@@ -78,7 +78,7 @@ fn an_unfinished_deletion_is_completed() {
     for volume in [Volume::Private, Volume::Shared] {
         let (mut world, mut owner) = with_backup(volume);
         let held = format!("mailbox-{}", id_of(&owner, "Box"));
-        world.run(&mut owner, Request::Delete { name: name("Box") });
+        world.run(&mut owner, Change::Delete { name: name("Box") });
         let hold = Path::new("/mail/ada/.roost/hold");
         let slot = hold.join(&world.sim.read_dir(hold).unwrap()[0].name);
         world.sim.rename(&slot.join(held), BOX.as_ref()).unwrap();

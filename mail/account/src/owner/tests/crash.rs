@@ -7,7 +7,7 @@ use nfs_compat::{DirEntry, File, Fs, Metadata, Space};
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, Expunge, FlagEdit, Refused, Request};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Maintenance, Refused, Request, Scan};
 use crate::owner::{Now, Owner};
 
 const STEPS: u32 = 15;
@@ -16,30 +16,30 @@ const STEPS: u32 = 15;
 fn step(world: &mut World, owner: &Owner, number: u32) -> nfs_compat::Result<Request> {
     let inbox = id_of(owner, "INBOX");
     let edit = |numbers: &[u32], flag: &str| {
-        Request::EditFlags(EditFlags {
+        Request::Change(Change::EditFlags(EditFlags {
             mailbox: inbox.into(),
             uids: uids(numbers),
             edit: FlagEdit::Add,
             flags: vec![model::Flag::parse(flag).unwrap()],
             unchanged_since: None,
-        })
+        }))
     };
     Ok(match number {
         0 => world.try_append("INBOX", &["one"], None)?,
-        1 => Request::Create { name: name("a/b"), special_use: None },
+        1 => Request::Change(Change::Create { name: name("a/b"), special_use: None }),
         2 => world.try_append("INBOX", &["two"], Some(2))?,
         3 => edit(&[1], "\\Seen"),
-        4 => Request::Copy { from: inbox.into(), uids: uids(&[2]), to: name("a/b") },
-        5 => Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("a/b") },
-        6 => Request::Settle,
+        4 => Request::Change(Change::Copy { from: inbox.into(), uids: uids(&[2]), to: name("a/b") }),
+        5 => Request::Change(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("a/b") }),
+        6 => Request::Maintenance(Maintenance::Flush),
         7 => world.try_append("INBOX", &["three"], Some(3))?,
         8 => edit(&[2, 3], "later"),
-        9 => Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) },
-        10 => Request::Rename { from: name("a/b"), to: name("c") },
-        11 => Request::Subscribe { name: name("c"), on: true },
+        9 => Request::Change(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) }),
+        10 => Request::Change(Change::Rename { from: name("a/b"), to: name("c") }),
+        11 => Request::Change(Change::Subscribe { name: name("c"), on: true }),
         12 => world.try_append("c", &["four", "five"], None)?,
         13 => replace(world.try_append("INBOX", &["six"], None)?, inbox, 2),
-        _ => Request::Observe { mailbox: None },
+        _ => Request::Scan(Scan::Messages { mailbox: None }),
     })
 }
 
@@ -159,7 +159,7 @@ fn check_usable(world: &mut World, owner: &mut Owner, before: &Picture) -> Optio
     if let Err(refused) = world.try_run(owner, request) {
         return Some(format!("{refused}"));
     }
-    if let Err(refused) = world.try_run(owner, Request::Observe { mailbox: None }) {
+    if let Err(refused) = world.try_run(owner, Scan::Messages { mailbox: None }) {
         return Some(format!("{refused}"));
     }
     let mut expected = before.clone();

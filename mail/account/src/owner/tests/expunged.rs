@@ -11,7 +11,7 @@ use super::sites::{Pair, add_flag};
 use super::world::*;
 use crate::api::admin::{ExpungedMail, Restore, Restored};
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, Expunge, FlagEdit, Refused, Reply, Request};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Maintenance, Refused, Reply, Request};
 use crate::owner::Owner;
 use crate::snapshot::MessageView;
 
@@ -30,12 +30,12 @@ fn expunged_from(answer: Reply) -> Vec<(String, MessageView)> {
 }
 
 fn list_expunged(world: &mut World, owner: &mut Owner) -> Vec<(String, MessageView)> {
-    expunged_from(world.run(owner, Request::Restore(Restore::Expunged)))
+    expunged_from(world.run(owner, Maintenance::Restore(Restore::ListExpunged)))
 }
 
 fn unexpunge(messages: &[(String, MessageView)], into: &str) -> Request {
     let messages: Vec<EntryId> = messages.iter().map(|(_, message)| message.entry).collect();
-    Request::Restore(Restore::Unexpunge { messages, into: name(into) })
+    Request::Maintenance(Maintenance::Restore(Restore::Unexpunge { messages, into: name(into) }))
 }
 
 /// Flags and then expunges the messages, as a mail client does.
@@ -45,10 +45,10 @@ fn remove(world: &mut World, owner: &mut Owner, mailbox: &str, numbers: &[u32]) 
     let (mailbox, uids) = (id.into(), uids(numbers));
     world.run(
         owner,
-        Request::EditFlags(EditFlags { mailbox, uids, edit: FlagEdit::Add, flags, unchanged_since: None }),
+        Change::EditFlags(EditFlags { mailbox, uids, edit: FlagEdit::Add, flags, unchanged_since: None }),
     );
     rescan(world, owner);
-    world.run(owner, Request::Expunge { mailbox: id.into(), which: Expunge::Deleted });
+    world.run(owner, Change::Expunge { mailbox: id.into(), which: Expunge::Deleted });
 }
 
 #[test]
@@ -149,11 +149,11 @@ fn expunged_messages_are_not_retained_by_default() {
 fn a_message_expunged_from_a_deleted_mailbox_can_be_restored_elsewhere() {
     let mut world = retaining_world(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     let request = world.append("Box", &["one"]);
     world.run(&mut owner, request);
     remove(&mut world, &mut owner, "Box", &[1]);
-    world.run(&mut owner, Request::Delete { name: name("Box") });
+    world.run(&mut owner, Change::Delete { name: name("Box") });
     let mut owner = days_pass(&mut world, owner, 1);
     let found = list_expunged(&mut world, &mut owner);
     assert_eq!(found.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["Box"]);
@@ -175,15 +175,15 @@ fn a_message_expunged_at_one_site_can_be_restored_for_both_at_the_other() {
     add_flag(&mut pair.b, "INBOX", 2, "\\Flagged");
     pair.agree();
     let id = id_of(pair.a.owner(), "INBOX");
-    pair.a.run(Request::Expunge { mailbox: id.into(), which: Expunge::Exactly(uids(&[2])) });
+    pair.a.run(Change::Expunge { mailbox: id.into(), which: Expunge::Exactly(uids(&[2])) });
     assert_eq!(pair.agree().texts("INBOX"), [(1, "one")]);
-    let found = expunged_from(pair.b.run(Request::Restore(Restore::Expunged)));
+    let found = expunged_from(pair.b.run(Maintenance::Restore(Restore::ListExpunged)));
     pair.b.run(unexpunge(&found, "INBOX"));
     let after = pair.agree();
     assert_eq!(after.texts("INBOX"), [(1, "one"), (3, "two")]);
     assert_eq!(after.flags("INBOX", 3), ["\\Flagged"]);
     assert!(
-        expunged_from(pair.a.run(Request::Restore(Restore::Expunged))).is_empty(),
+        expunged_from(pair.a.run(Maintenance::Restore(Restore::ListExpunged))).is_empty(),
         "it came back there, too"
     );
 }
@@ -192,11 +192,11 @@ fn a_message_expunged_at_one_site_can_be_restored_for_both_at_the_other() {
 fn a_message_that_moved_is_not_among_the_expunged() {
     let mut world = retaining_world(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     let request = world.append("INBOX", &["one"]);
     world.run(&mut owner, request);
     let from = id_of(&owner, "INBOX").into();
-    world.run(&mut owner, Request::Move { from, uids: uids(&[1]), to: name("Box") });
+    world.run(&mut owner, Change::Move { from, uids: uids(&[1]), to: name("Box") });
     assert!(list_expunged(&mut world, &mut owner).is_empty());
 }
 
@@ -205,13 +205,13 @@ fn a_message_that_was_only_copied_elsewhere_is_not_among_the_expunged() {
     let mut world = retaining_world(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     for made in ["Box", "Other"] {
-        world.run(&mut owner, Request::Create { name: name(made), special_use: None });
+        world.run(&mut owner, Change::Create { name: name(made), special_use: None });
     }
     let request = world.append("INBOX", &["one"]);
     world.run(&mut owner, request);
     for (from, to) in [("INBOX", "Box"), ("Box", "Other")] {
         let id = id_of(&owner, from);
-        world.run(&mut owner, Request::Copy { from: id.into(), uids: uids(&[1]), to: name(to) });
+        world.run(&mut owner, Change::Copy { from: id.into(), uids: uids(&[1]), to: name(to) });
         remove(&mut world, &mut owner, from, &[1]);
         assert!(list_expunged(&mut world, &mut owner).is_empty());
     }
@@ -229,13 +229,13 @@ fn successive_mailboxes_of_one_name_share_one_expunged_list() {
     let mut world = retaining_world(Volume::Private, StoreKind::Maildir);
     let mut owner = world.open();
     for texts in [["one", "two"], ["three", "four"]] {
-        world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+        world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
         let request = world.append("Box", &texts);
         world.run(&mut owner, request);
         remove(&mut world, &mut owner, "Box", &[1, 2]);
-        world.run(&mut owner, Request::Delete { name: name("Box") });
+        world.run(&mut owner, Change::Delete { name: name("Box") });
     }
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     let found = list_expunged(&mut world, &mut owner);
     assert_eq!(found.iter().map(|(_, message)| message.uid.get()).collect::<Vec<_>>(), [1, 2, 3, 4]);
     world.run(&mut owner, unexpunge(&found, "Box"));

@@ -9,7 +9,7 @@ use nfs_compat::sim::{NfsClient, NfsOptions, NfsVersion};
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, FlagEdit, Request};
+use crate::api::{Change, EditFlags, FlagEdit, Request, Scan};
 use crate::owner::Owner;
 
 const ROOT: &str = "/mail/ada/Maildir";
@@ -45,7 +45,7 @@ fn advance(world: &mut World) {
 
 pub(super) fn rescan(world: &mut World, owner: &mut Owner) {
     advance(world);
-    world.run(owner, Request::Observe { mailbox: None });
+    world.run(owner, Scan::Messages { mailbox: None });
     advance(world);
 }
 
@@ -57,7 +57,7 @@ fn set_seen(world: &mut World, owner: &mut Owner, number: u32) {
         flags: vec![model::Flag::parse("\\Seen").unwrap()],
         unchanged_since: None,
     };
-    world.run(owner, Request::EditFlags(edit));
+    world.run(owner, Change::EditFlags(edit));
 }
 
 fn with_message(volume: Volume) -> (World, Owner) {
@@ -131,7 +131,7 @@ fn a_file_moved_by_another_host_during_a_rescan_is_not_expunged() {
     let fresh = server.read_dir(&Path::new(ROOT).join("new")).unwrap();
     let [first, second] = fresh.as_slice() else { panic!("{fresh:?}") };
     read(&first.name);
-    world.run(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Scan::Messages { mailbox: None });
     read(&second.name);
     for _ in 0..30 {
         rescan(&mut world, &mut owner);
@@ -146,13 +146,16 @@ fn a_file_moved_by_another_host_during_a_rescan_is_not_expunged() {
 fn a_restored_or_hand_copied_file_becomes_a_message() {
     let (mut world, mut owner) = with_message(Volume::Private);
     let file = files(&world, "new").remove(0);
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     put(&world, &format!(".Box/cur/{file}:2,S"), &wire("one"));
     rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("Box"), [(1, "one")]);
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "one")]);
     let inbox = id_of(&owner, "INBOX");
-    let gone = Request::Expunge { mailbox: inbox.into(), which: crate::api::Expunge::Exactly(uids(&[1])) };
+    let gone = Request::Change(Change::Expunge {
+        mailbox: inbox.into(),
+        which: crate::api::Expunge::Exactly(uids(&[1])),
+    });
     world.run(&mut owner, gone);
     rescan(&mut world, &mut owner);
     put(&world, &format!("cur/{file}:2,"), &wire("one"));
@@ -169,7 +172,7 @@ fn a_restored_or_hand_copied_file_becomes_a_message() {
 #[test]
 fn moving_a_file_moves_the_message() {
     let (mut world, mut owner) = with_message(Volume::Private);
-    world.run(&mut owner, Request::Create { name: name("Archive"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Archive"), special_use: None });
     rescan(&mut world, &mut owner);
     let file = files(&world, "new").remove(0);
     let root = Path::new(ROOT);
@@ -330,13 +333,13 @@ fn changing_one_mailbox_scans_no_other() {
     let each = (world.sim.operations() - before) / 60;
     assert!(each < 400, "{each} calls for each mailbox that is taken over");
     let before = world.sim.operations();
-    world.run(&mut owner, Request::Create { name: name("New"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("New"), special_use: None });
     let calls = world.sim.operations() - before;
     assert!(calls < 60, "{calls} calls for one new mailbox");
     world.later(5000);
-    world.run(&mut owner, Request::Discover);
+    world.run(&mut owner, Scan::NewMailboxes);
     let before = world.sim.operations();
-    world.run(&mut owner, Request::Discover);
+    world.run(&mut owner, Scan::NewMailboxes);
     let calls = world.sim.operations() - before;
     assert!(calls < 20, "{calls} calls to learn that there is no other mailbox");
 }
@@ -347,7 +350,7 @@ fn changing_one_mailbox_scans_no_other() {
 fn mail_that_another_program_filed_stays_filed_after_a_power_cut() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Lists"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Lists"), special_use: None });
     let request = world.append("INBOX", &["filed"]);
     world.run(&mut owner, request);
     rescan(&mut world, &mut owner);
@@ -361,7 +364,7 @@ fn mail_that_another_program_filed_stays_filed_after_a_power_cut() {
     // Rescan only INBOX, as for a client that has it selected.
     advance(&mut world);
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Observe { mailbox: Some(inbox) });
+    world.run(&mut owner, Scan::Messages { mailbox: Some(inbox) });
     drop(owner);
     world.sim.crash(3);
     let mut owner = world.open();
@@ -418,7 +421,7 @@ fn moving_an_imported_message_to_where_its_copy_is_keeps_both() {
     dovecot_store(&world);
     let mut owner = world.open();
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Move { from: inbox.into(), uids: uids(&[3, 7]), to: name("Sent") });
+    world.run(&mut owner, Change::Move { from: inbox.into(), uids: uids(&[3, 7]), to: name("Sent") });
     assert_eq!(picture(&owner).texts("Sent"), [(1, "first"), (2, "first"), (3, "second")]);
     rescan(&mut world, &mut owner);
     assert_eq!(picture(&owner).texts("Sent"), [(1, "first"), (2, "first"), (3, "second")]);
@@ -428,7 +431,7 @@ fn moving_an_imported_message_to_where_its_copy_is_keeps_both() {
 #[test]
 fn uidlist_and_subscriptions_are_complete_after_a_clean_close() {
     let (mut world, mut owner) = with_message(Volume::Private);
-    world.run(&mut owner, Request::Subscribe { name: name("INBOX"), on: true });
+    world.run(&mut owner, Change::Subscribe { name: name("INBOX"), on: true });
     owner.close(world.now);
     let read =
         |path: &str| String::from_utf8(world.fs.read(&Path::new(ROOT).join(path), 10_000).unwrap()).unwrap();
@@ -455,6 +458,6 @@ fn files_whose_adoption_failed_get_their_uids_at_the_next_rescan() {
     let mut owner = world.open();
     assert_eq!(picture(&owner).texts("old"), []);
     world.sim.clear_faults();
-    world.run(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Scan::Messages { mailbox: None });
     assert_eq!(picture(&owner).texts("old"), [(7, "one")]);
 }

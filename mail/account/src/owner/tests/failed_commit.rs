@@ -7,7 +7,7 @@ use store::index::checkpoint;
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, FlagEdit, Request};
+use crate::api::{Change, EditFlags, FlagEdit, Maintenance};
 use crate::owner::Owner;
 
 const CHECKPOINTS: &str = "/mail/ada/.roost/c";
@@ -32,13 +32,13 @@ fn fence_during_write_back(world: &mut World) -> (Owner, Owner) {
         flags: vec![model::Flag::parse("\\Seen").unwrap()],
         unchanged_since: None,
     };
-    world.run(&mut stale, Request::EditFlags(edit));
+    world.run(&mut stale, Change::EditFlags(edit));
     let successor = world.open();
     let message = files(world, "/mail/ada/Maildir/cur").remove(0);
     let flagged = message.to_str().unwrap().replace(":2,", ":2,F");
     world.fs.rename(&message, Path::new(&flagged)).unwrap();
     world.later(5);
-    assert!(world.try_run(&mut stale, Request::Settle).is_err());
+    assert!(world.try_run(&mut stale, Maintenance::Flush).is_err());
     assert!(!stale.is_healthy());
     (stale, successor)
 }
@@ -57,7 +57,7 @@ fn a_checkpoint_with_uncommitted_operations_does_not_replace_a_lost_one() {
     let (stale, mut successor) = fence_during_write_back(&mut world);
     let append = world.append("INBOX", &["two", "three", "four"]);
     world.run(&mut successor, append);
-    world.run(&mut successor, Request::Settle);
+    world.run(&mut successor, Maintenance::Flush);
     drop(successor);
     files(&world, CHECKPOINTS).iter().for_each(|file| world.fs.unlink(file).unwrap());
     let new =

@@ -6,7 +6,7 @@ use nfs_compat::sim::Operation;
 use super::external::{put, rescan};
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Expunge, Refused, Request};
+use crate::api::{Change, Expunge, Refused, Request, Scan};
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
 
@@ -111,7 +111,7 @@ fn a_completely_full_volume_causes_a_definite_refusal() {
     let before = picture(&owner);
     // Large enough that the segment must allocate more space.
     let names: Vec<_> = (0..200).map(|number| name(&format!("{number:0100}"))).collect();
-    let batch = names.into_iter().map(|name| Request::Subscribe { name, on: true }).collect();
+    let batch = names.into_iter().map(|name| Request::Change(Change::Subscribe { name, on: true })).collect();
     world.sim.fail_when(ErrorKind::OverQuota, |call| {
         matches!(call.operation, Operation::Allocate | Operation::Write | Operation::Create)
     });
@@ -131,7 +131,7 @@ fn on_a_full_volume_mail_is_refused_and_can_still_be_deleted() {
     assert!(matches!(world.try_run(&mut owner, request), Err(Refused::NoSpace(_))));
     assert!(owner.is_healthy());
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     assert_eq!(picture(&owner).texts("INBOX"), []);
 }
 
@@ -150,7 +150,7 @@ fn a_fenced_owner_acknowledges_nothing() {
     assert!(matches!(world.try_run(&mut old, request), Err(Refused::Unavailable(_))));
     drop(old);
     for mut owner in [new, world.open()] {
-        world.try_run(&mut owner, Request::Observe { mailbox: None }).ok();
+        world.try_run(&mut owner, Scan::Messages { mailbox: None }).ok();
         assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "of the new owner")]);
     }
 }
@@ -235,7 +235,11 @@ fn move_with_fault(volume: Volume, first: u64, count: u64, restarts: bool) -> bo
     put(&world, "cur/1.M1P1.mx:2,S", &wire("moved"));
     put(&world, ".Work/cur/2.M2P2.mx:2,S", &wire("kept"));
     rescan(&mut world, &mut owner);
-    let request = Request::Move { from: id_of(&owner, "INBOX").into(), uids: uids(&[2]), to: name("Work") };
+    let request = Request::Change(Change::Move {
+        from: id_of(&owner, "INBOX").into(),
+        uids: uids(&[2]),
+        to: name("Work"),
+    });
     let start = world.sim.operations() + first;
     world.sim.fail_when(ErrorKind::OverQuota, move |call| (start..start + count).contains(&call.index));
     let is_acknowledged = world.try_run(&mut owner, request).is_ok();

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Append, EditFlags, Expunge, FlagEdit, Request};
+use crate::api::{Append, Change, EditFlags, Expunge, FlagEdit, Request, Scan};
 use crate::owner::Owner;
 
 /// An open account that records its filesystem calls.
@@ -61,13 +61,13 @@ impl TracedAccount {
             delivery: None,
             ignores_quota: false,
         };
-        self.trace(|world, owner| drop(world.run(owner, Request::Append(append))))
+        self.trace(|world, owner| drop(world.run(owner, Change::Append(append))))
     }
 
     fn rescan(&mut self) -> Vec<Operation> {
         self.advance(3);
         let mailbox = Some(id_of(&self.owner, "INBOX"));
-        self.trace(|world, owner| drop(world.run(owner, Request::Observe { mailbox })))
+        self.trace(|world, owner| drop(world.run(owner, Scan::Messages { mailbox })))
     }
 
     fn flag(&mut self, numbers: &[u32], flag: &str) -> Vec<Operation> {
@@ -78,12 +78,12 @@ impl TracedAccount {
             flags: vec![model::Flag::parse(flag).unwrap()],
             unchanged_since: None,
         };
-        self.trace(|world, owner| drop(world.run(owner, Request::EditFlags(edit))))
+        self.trace(|world, owner| drop(world.run(owner, Change::EditFlags(edit))))
     }
 
     fn expunge(&mut self, number: u32) -> Vec<Operation> {
         let which = Expunge::Exactly(uids(&[number]));
-        let request = Request::Expunge { mailbox: id_of(&self.owner, "INBOX").into(), which };
+        let request = Request::Change(Change::Expunge { mailbox: id_of(&self.owner, "INBOX").into(), which });
         self.trace(|world, owner| drop(world.run(owner, request)))
     }
 
@@ -144,7 +144,7 @@ fn opening_an_account_lists_the_maildir_once_and_reads_each_mailbox_id_once() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
     for mailbox in ["Sent", "Trash"] {
-        world.run(&mut owner, Request::Create { name: name(mailbox), special_use: None });
+        world.run(&mut owner, Change::Create { name: name(mailbox), special_use: None });
     }
     owner.close(world.now);
     let calls = Arc::<Mutex<Vec<(Operation, std::path::PathBuf)>>>::default();

@@ -7,9 +7,9 @@ use store::heal::DamageKind;
 use super::external::{put, rescan};
 use super::sites::{Pair, SimSite};
 use super::world::*;
-use crate::api::Request;
 use crate::api::admin::Restore;
 use crate::api::fencing::Volume;
+use crate::api::{Change, Maintenance};
 use crate::owner::Owner;
 use crate::owner::admin::verify::Problem;
 use crate::owner::admin::verify_progress::VerifyProgress;
@@ -107,7 +107,7 @@ fn closing_repairs_a_lost_journal_unless_messages_are_lost_too() {
         for is_set_back in [false, true] {
             let (mut world, mut owner) = with_three(volume, StoreKind::Maildir);
             // Flush first, so that closing has no other reason to write a checkpoint.
-            world.run(&mut owner, Request::Settle);
+            world.run(&mut owner, Maintenance::Flush);
             let journal = owner.setup.home.journal();
             world.fs.unlink(&journal.join(owner.log.mark().unwrap().name().to_string())).unwrap();
             if is_set_back {
@@ -181,7 +181,7 @@ fn repair_finds_messages_after_garbage_without_confusing_those_of_equal_size() {
     replace_file(&world, &path, &octets);
     assert_eq!(verified(&mut owner, world.now).problems.len(), 2);
     let damaged = [2, 3].map(|number| (name("INBOX"), uid(number)));
-    world.run(&mut owner, Request::Restore(Restore::Fetch(damaged.into())));
+    world.run(&mut owner, Maintenance::Restore(Restore::RepairBodies(damaged.into())));
     assert_eq!(healed(&mut owner), [DamageKind::BodyFound]);
     drop(owner);
     assert_eq!(picture(&world.open()).texts("INBOX"), [(1, "one"), (2, "two"), (3, "six")]);
@@ -190,7 +190,7 @@ fn repair_finds_messages_after_garbage_without_confusing_those_of_equal_size() {
 #[test]
 fn verification_reports_a_removed_file_but_not_a_moved_one() {
     let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Maildir);
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     rescan(&mut world, &mut owner);
     world.fs.unlink(&file_of(&world, "two").0).unwrap();
     let moved = Path::new("/mail/ada/Maildir/.Box/new/1600000001.M1P1.h");
@@ -217,7 +217,7 @@ fn an_unlistable_mailbox_is_reported_and_not_healed() {
 #[test]
 fn verification_reports_a_missing_checkpoint() {
     let (mut world, mut owner) = with_three(Volume::Private, StoreKind::Mdbox);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     let request = world.append("INBOX", &["ten"]);
     world.run(&mut owner, request);
     let checkpoints = Path::new("/mail/ada/.roost/c");

@@ -7,7 +7,7 @@ use crate::api::fencing::Volume;
 use crate::api::import::{
     FlagChange, Import, ImportChanges, ImportOutcome, ImportedMessage, MessageVersion, SourceUids,
 };
-use crate::api::{Refused, Reply, Request};
+use crate::api::{Change, Refused, Reply, Request};
 use crate::owner::Owner;
 use crate::owner::migrate::import::SOURCE_UID_GAP;
 use crate::snapshot::MessageView;
@@ -128,7 +128,7 @@ fn a_mailbox_that_had_mail_keeps_its_own_uids() {
     // The same applies to a mailbox that had mail and was deleted.
     assert!(claim(&mut world, &mut owner, "Box", 10));
     import_uids(&mut world, &mut owner, "Box", &[1], false);
-    world.run(&mut owner, Request::Delete { name: name("Box") });
+    world.run(&mut owner, Change::Delete { name: name("Box") });
     assert!(!claim(&mut world, &mut owner, "Box", 10));
 }
 

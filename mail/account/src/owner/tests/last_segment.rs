@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use store::heal::DamageKind;
 
 use super::world::*;
-use crate::api::Request;
+use crate::api::Maintenance;
 use crate::api::fencing::Volume;
 use crate::owner::Owner;
 use crate::owner::open::OpenError;
@@ -28,7 +28,7 @@ fn settled(volume: Volume, kind: StoreKind) -> (World, Owner) {
     let mut owner = world.open();
     for text in ["one", "two"] {
         add(&mut world, &mut owner, text);
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
     }
     (world, owner)
 }

@@ -5,17 +5,23 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, FlagEdit, Refused, Request};
+use crate::api::{Change, EditFlags, FlagEdit, Refused, Request, Scan};
 use crate::owner::Owner;
 use crate::snapshot::MailboxEntry;
 
 fn create(text: &str) -> Request {
-    Request::Create { name: name(text), special_use: None }
+    Request::Change(Change::Create { name: name(text), special_use: None })
 }
 
 fn store(owner: &Owner, mailbox: &str, edit: FlagEdit, flag: &str) -> Request {
     let (mailbox, flags) = (id_of(owner, mailbox).into(), vec![model::Flag::parse(flag).unwrap()]);
-    Request::EditFlags(EditFlags { mailbox, uids: uids(&[1]), edit, flags, unchanged_since: None })
+    Request::Change(Change::EditFlags(EditFlags {
+        mailbox,
+        uids: uids(&[1]),
+        edit,
+        flags,
+        unchanged_since: None,
+    }))
 }
 
 /// For each kind of change, returns the number of filesystem calls and of rebuilt snapshot entries.
@@ -27,9 +33,9 @@ fn costs(volume: Volume, mailboxes: usize) -> Vec<(u64, usize)> {
         world.append("INBOX", &["one"]),
         store(&owner, "INBOX", FlagEdit::Add, "\\Seen"),
         create("New/Below"),
-        Request::Subscribe { name: name("New/Below"), on: true },
-        Request::Rename { from: name("New"), to: name("Projects/Moved") },
-        Request::Delete { name: name("Projects/Moved/Below") },
+        Request::Change(Change::Subscribe { name: name("New/Below"), on: true }),
+        Request::Change(Change::Rename { from: name("New"), to: name("Projects/Moved") }),
+        Request::Change(Change::Delete { name: name("Projects/Moved/Below") }),
     ];
     let cost = |request| {
         let (before, calls) = (owner.snapshot(), world.sim.operations());
@@ -60,7 +66,7 @@ fn list_compares_the_store_with_the_journal_only_after_a_change() {
             assert_eq!(owner.image.view_builder.checked_listing, None, "{kind:?}");
             let [_, first, second] = [10, 10, 0].map(|seconds| {
                 world.later(seconds);
-                world.run(&mut owner, Request::Discover);
+                world.run(&mut owner, Scan::NewMailboxes);
                 owner.image.view_builder.checked_listing.clone().unwrap()
             });
             assert!(std::sync::Arc::ptr_eq(&first, &second), "{kind:?}");
@@ -84,7 +90,11 @@ fn the_tree_after_random_changes_is_the_same_after_reopening() {
             let (from, to) = (any(), any());
             owner.commit(
                 world.now,
-                vec![create(any().as_str()), Request::Rename { from, to }, Request::Delete { name: any() }],
+                vec![
+                    create(any().as_str()),
+                    Request::Change(Change::Rename { from, to }),
+                    Request::Change(Change::Delete { name: any() }),
+                ],
             );
         }
         let shown = picture(&owner);

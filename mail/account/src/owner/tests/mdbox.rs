@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Expunge, Request};
+use crate::api::{Change, Expunge};
 
 #[test]
 fn messages_of_a_deleted_mailbox_stay_readable_from_old_snapshots_for_five_minutes() {
@@ -12,7 +12,7 @@ fn messages_of_a_deleted_mailbox_stay_readable_from_old_snapshots_for_five_minut
     // Reclaim the space of deleted mailboxes as early as possible.
     world.limits.hold = Duration::ZERO;
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("old"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("old"), special_use: None });
     let large = |letter: &str| letter.repeat(2 << 20);
     for (mailbox, text) in [("INBOX", large("a")), ("old", large("b")), ("INBOX", "last".to_owned())] {
         let request = world.append(mailbox, &[&text]);
@@ -26,9 +26,9 @@ fn messages_of_a_deleted_mailbox_stay_readable_from_old_snapshots_for_five_minut
     let message = view.by_uid(uid(1)).unwrap();
     world.later(400);
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     world.later(200);
-    world.run(&mut owner, Request::Delete { name: name("old") });
+    world.run(&mut owner, Change::Delete { name: name("old") });
     for (later, is_there) in [(200, true), (1000, false)] {
         world.later(later);
         owner.tick(world.now);

@@ -8,7 +8,7 @@ use super::sites::{Pair, SimSite, send_state};
 use super::world::*;
 use crate::api::admin::{Restore, Restored};
 use crate::api::fencing::Volume;
-use crate::api::{Reply, Request};
+use crate::api::{Change, Maintenance, Reply};
 use crate::owner::Owner;
 use crate::owner::admin::verify::Problem;
 
@@ -46,7 +46,8 @@ fn put_back(world: &World, directory: &str) {
 }
 
 fn restored(world: &mut World, owner: &mut Owner, wanted: Restore) -> BTreeMap<String, u64> {
-    let Reply::Restored(Restored::Lost(lost)) = world.run(owner, Request::Restore(wanted)) else {
+    let Reply::Restored(Restored::MissingBodies(lost)) = world.run(owner, Maintenance::Restore(wanted))
+    else {
         panic!("unexpected reply")
     };
     lost.into_iter().map(|(name, count)| (name.to_string(), count)).collect()
@@ -88,7 +89,10 @@ fn lost_messages_stay_listed_across_owners_until_their_files_return() {
         owner = world.open();
         rescan(&mut world, &mut owner);
         assert_eq!(shown(&owner, "INBOX"), (1..=150).collect::<Vec<_>>());
-        assert_eq!(restored(&mut world, &mut owner, Restore::Lost), BTreeMap::from([("INBOX".into(), 150)]));
+        assert_eq!(
+            restored(&mut world, &mut owner, Restore::CountMissingBodies),
+            BTreeMap::from([("INBOX".into(), 150)])
+        );
     }
     // While files are lost, a few more missing files are not treated as removals either. New mail is accepted
     // as usual.
@@ -99,7 +103,7 @@ fn lost_messages_stay_listed_across_owners_until_their_files_return() {
     let after = picture(&owner);
     assert_eq!(after.texts("INBOX")[..150], before.texts("INBOX"));
     assert_eq!(after.texts("INBOX")[150], (151, "new"));
-    assert_eq!(restored(&mut world, &mut owner, Restore::Lost), BTreeMap::new());
+    assert_eq!(restored(&mut world, &mut owner, Restore::CountMissingBodies), BTreeMap::new());
 }
 
 #[test]
@@ -110,7 +114,7 @@ fn the_operator_can_expunge_lost_messages() {
     take_away(&world, "new", 149);
     rescan(&mut world, &mut owner);
     assert_eq!(owner.snapshot().messages, 150);
-    assert_eq!(restored(&mut world, &mut owner, Restore::GiveUpLost).values().sum::<u64>(), 149);
+    assert_eq!(restored(&mut world, &mut owner, Restore::ExpungeMissingBodies).values().sum::<u64>(), 149);
     assert_eq!(picture(&owner).mailboxes["INBOX"].messages.len(), 1);
     let request = world.append("INBOX", &["new"]);
     world.run(&mut owner, request);
@@ -122,7 +126,7 @@ fn a_missing_directory_is_treated_as_a_loss_however_few_files_it_had() {
     for (lost, reopened) in [(".Box", false), (".Box", true), (".Box/new", false), (".Box/new", true)] {
         let mut world = World::new(Volume::Private);
         let mut owner = world.open();
-        world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+        world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
         fill(&mut world, &mut owner, "Box", 3);
         world.fs.create_dir_all(Path::new(ASIDE)).unwrap();
         world.fs.rename(&Path::new(ROOT).join(lost), &Path::new(ASIDE).join("lost")).unwrap();
@@ -143,7 +147,7 @@ fn a_missing_directory_is_treated_as_a_loss_however_few_files_it_had() {
 fn a_bulk_move_by_a_script_is_not_treated_as_a_loss() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Archive"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Archive"), special_use: None });
     fill(&mut world, &mut owner, "INBOX", 150);
     take_away(&world, "new", usize::MAX);
     put_back(&world, ".Archive/new");
@@ -170,7 +174,7 @@ fn lost_files_are_fetched_from_the_peer_and_not_expunged_there() {
     pair.a.owner = None;
     assert_eq!(pair.agree(), before);
     let SimSite { world, owner, .. } = &mut pair.a;
-    assert_eq!(restored(world, owner.as_mut().unwrap(), Restore::Lost), BTreeMap::new());
+    assert_eq!(restored(world, owner.as_mut().unwrap(), Restore::CountMissingBodies), BTreeMap::new());
 }
 
 #[test]
@@ -226,7 +230,7 @@ fn damaged_messages_of_every_format_come_back_from_the_other_site() {
         });
         let damaged: Vec<_> = damaged.collect();
         assert!(!damaged.is_empty(), "{found:?}");
-        pair.a.run(Request::Restore(Restore::Fetch(damaged)));
+        pair.a.run(Maintenance::Restore(Restore::RepairBodies(damaged)));
         assert_eq!(pair.agree(), before);
         let found = verified(pair.a.owner(), now).problems;
         assert_eq!(found, []);

@@ -8,7 +8,7 @@ use nfs_compat::EntryKind;
 use super::changes::store;
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Expunge, FlagEdit, Request};
+use crate::api::{Change, Expunge, FlagEdit, Maintenance, Scan};
 use crate::inspect::offline::OfflineAccount;
 
 fn read(world: &World) -> Option<OfflineAccount> {
@@ -43,8 +43,8 @@ fn an_offline_read_matches_the_client_view_and_modifies_nothing() {
         let mut world = World { kind, ..World::new(Volume::Private) };
         assert!(read(&world).is_none(), "there is no account yet");
         let mut owner = world.open();
-        world.run(&mut owner, Request::Create { name: name("Work"), special_use: None });
-        world.run(&mut owner, Request::Subscribe { name: name("Work"), on: true });
+        world.run(&mut owner, Change::Create { name: name("Work"), special_use: None });
+        world.run(&mut owner, Change::Subscribe { name: name("Work"), on: true });
         for (mailbox, texts) in [("INBOX", &["one", "two", "three"][..]), ("Work", &["four"])] {
             let request = world.append(mailbox, texts);
             world.run(&mut owner, request);
@@ -54,11 +54,11 @@ fn an_offline_read_matches_the_client_view_and_modifies_nothing() {
             let request = store(&owner, &[1, 3], FlagEdit::Add, &[flag]);
             world.run(&mut owner, request);
             let inbox = id_of(&owner, "INBOX").into();
-            world.run(&mut owner, Request::Expunge { mailbox: inbox, which: Expunge::Exactly(uids(&[2])) });
+            world.run(&mut owner, Change::Expunge { mailbox: inbox, which: Expunge::Exactly(uids(&[2])) });
             let before = files(&world, Path::new("/mail/ada"));
             assert_eq!(offline_picture(&world), picture(&owner), "{kind:?}");
             assert_eq!(files(&world, Path::new("/mail/ada")), before, "{kind:?}");
-            world.run(&mut owner, Request::Settle);
+            world.run(&mut owner, Maintenance::Flush);
             assert_eq!(offline_picture(&world), picture(&owner), "{kind:?}");
         }
     }
@@ -74,6 +74,6 @@ fn an_offline_read_counts_external_deliveries_not_yet_in_the_journal() {
     let theirs = world.fs.create(Path::new("/mail/ada/Maildir/new/1767225700.M1P1.mx")).unwrap();
     theirs.write_at(b"Subject: two\n\nx\n", 0).unwrap();
     assert_eq!(read(&world).unwrap().unnamed, 1);
-    world.run(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Scan::Messages { mailbox: None });
     assert_eq!(read(&world).unwrap().unnamed, 0);
 }

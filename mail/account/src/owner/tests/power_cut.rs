@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Maintenance, Scan};
 use crate::owner::Owner;
 
 const ROOT: &str = "/mail/ada/Maildir";
@@ -15,34 +15,34 @@ const CUTS: std::ops::Range<u64> = 0..24;
 fn with_message(volume: Volume) -> (World, Owner) {
     let mut world = World::new(volume);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
-    world.run(&mut owner, Request::Create { name: name("Other"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Other"), special_use: None });
     let request = world.append("INBOX", &["one"]);
     world.run(&mut owner, request);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     (world, owner)
 }
 
 fn rescan(world: &mut World, owner: &mut Owner, mailbox: Option<&str>) {
     let mailbox = mailbox.map(|mailbox| id_of(owner, mailbox));
     world.later(5);
-    world.run(owner, Request::Observe { mailbox });
+    world.run(owner, Scan::Messages { mailbox });
 }
 
 fn move_all(world: &mut World, owner: &mut Owner, from: &str, to: &str) {
     let from = id_of(owner, from);
-    world.run(owner, Request::Move { from: from.into(), uids: uids(&[1]), to: name(to) });
+    world.run(owner, Change::Move { from: from.into(), uids: uids(&[1]), to: name(to) });
 }
 
 fn expunge(world: &mut World, owner: &mut Owner, mailbox: &str) {
     let mailbox = id_of(owner, mailbox);
-    world.run(owner, Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(owner, Change::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[1])) });
 }
 
 /// Commits one more record, then writes a checkpoint.
 fn write_checkpoint(world: &mut World, owner: &mut Owner, subscribe: bool) {
-    world.run(owner, Request::Subscribe { name: name("Box"), on: subscribe });
-    world.run(owner, Request::Settle);
+    world.run(owner, Change::Subscribe { name: name("Box"), on: subscribe });
+    world.run(owner, Maintenance::Flush);
 }
 
 fn run_ticks(world: &mut World, owner: &mut Owner) {
@@ -105,9 +105,9 @@ fn old_flags_restored_by_a_power_cut_are_never_a_user_change() {
             flags: vec![model::Flag::parse("\\Seen").unwrap()],
             unchanged_since: None,
         };
-        world.run(&mut owner, Request::EditFlags(edit));
+        world.run(&mut owner, Change::EditFlags(edit));
         world.later(1000);
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
         drop(owner);
         let mut owner = world.open();
         write_checkpoint(&mut world, &mut owner, true);
@@ -148,11 +148,11 @@ fn an_external_delivery_moved_twice_is_found_after_a_power_cut() {
         file.sync().unwrap();
         world.fs.sync_dir(&Path::new(ROOT).join(".Box/cur")).unwrap();
         rescan(&mut world, &mut owner, None);
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
         move_all(&mut world, &mut owner, "Box", "Other");
         let from = id_of(&owner, "Other");
-        world.run(&mut owner, Request::Create { name: name("Last"), special_use: None });
-        world.run(&mut owner, Request::Move { from: from.into(), uids: uids(&[1]), to: name("Last") });
+        world.run(&mut owner, Change::Create { name: name("Last"), special_use: None });
+        world.run(&mut owner, Change::Move { from: from.into(), uids: uids(&[1]), to: name("Last") });
         drop(owner);
         world.sim.crash(cut);
         let mut owner = world.open();

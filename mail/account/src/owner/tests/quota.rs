@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::sites::Pair;
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Refused, Request};
+use crate::api::{Change, Refused, Request};
 use crate::snapshot::quota::{MailboxAllowance, Quota, QuotaAmount};
 
 fn is_over<T>(answer: &Result<T, Refused>, what: &str) -> bool {
@@ -55,7 +55,7 @@ fn a_mailbox_can_have_extra_quota_or_be_exempt() {
     world.quota.set(quota.clone());
     let mut owner = world.open();
     for mailbox in ["Trash", "Spam"] {
-        world.run(&mut owner, Request::Create { name: name(mailbox), special_use: None });
+        world.run(&mut owner, Change::Create { name: name(mailbox), special_use: None });
     }
     // The whole message is 90 bytes.
     let text = "x".repeat(33);
@@ -80,7 +80,7 @@ fn a_mailbox_can_have_extra_quota_or_be_exempt() {
     assert_eq!(quota.used(&snapshot).bytes, snapshot.used_bytes / 7 * 3);
     // A message moved out of an exempt mailbox counts towards the quota.
     let spam = id_of(&owner, "Spam");
-    let request = Request::Move { from: spam.into(), uids: uids(&[1]), to: name("INBOX") };
+    let request = Request::Change(Change::Move { from: spam.into(), uids: uids(&[1]), to: name("INBOX") });
     assert!(is_over(&world.try_run(&mut owner, request), "bytes"));
 }
 
@@ -88,7 +88,7 @@ fn a_mailbox_can_have_extra_quota_or_be_exempt() {
 #[test]
 fn quota_is_enforced_while_the_home_site_is_unreachable() {
     let mut pair = Pair::new(Volume::Shared);
-    pair.b.run(Request::Create { name: name("Spam"), special_use: None });
+    pair.b.run(Change::Create { name: name("Spam"), special_use: None });
     pair.agree();
     let mailboxes = BTreeMap::from([(name("Spam"), MailboxAllowance::Exempt)]);
     pair.b.world.quota.set(Quota { messages: Some(3), mailboxes, ..Quota::default() });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::now::Now;
-use crate::api::{Expunge, Request};
+use crate::api::{Change, Expunge, Maintenance, Request, Scan};
 use crate::owner::Owner;
 use crate::owner::recovery::accept_loss::LossReport;
 
@@ -31,7 +31,7 @@ fn history(world: &mut World) -> Owner {
         world.run(&mut owner, request);
     }
     let inbox = id_of(&owner, "INBOX");
-    world.run(&mut owner, Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[2])) });
+    world.run(&mut owner, Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[2])) });
     owner
 }
 
@@ -98,7 +98,7 @@ fn garble_everywhere(kind: StoreKind) {
         let mut owner = world.open();
         assert!(!owner.take_healed().is_empty(), "at {at}: the damage is reported");
         world.later(10);
-        world.run(&mut owner, Request::Observe { mailbox: None });
+        world.run(&mut owner, Scan::Messages { mailbox: None });
         let found = picture(&owner);
         let texts: Vec<_> = found.texts("INBOX").into_iter().map(|(_, text)| text.to_owned()).collect();
         for text in ["one", "three", "four"] {
@@ -147,7 +147,7 @@ fn a_flipped_bit_in_a_journal_or_checkpoint_header_does_not_block_opening() {
             let mut owner = opened.unwrap_or_else(|error| panic!("{directory}, octet {at}: {error}"));
             // A rescan finds the messages whose records were lost.
             world.later(10);
-            world.run(&mut owner, Request::Observe { mailbox: None });
+            world.run(&mut owner, Scan::Messages { mailbox: None });
             let texts = texts_of(&owner, "INBOX");
             for text in ["one", "three", "four", "after the checkpoint"] {
                 assert!(texts.iter().any(|found| found == text), "{directory}, octet {at}: {texts:?}");
@@ -190,7 +190,7 @@ fn an_account_that_lost_everything_but_its_maildir_is_rebuilt() {
 fn an_mdbox_that_lost_its_journal_is_rebuilt_from_its_messages() {
     let mut world = World { kind: StoreKind::Mdbox, ..World::new(Volume::Private) };
     let mut owner = history(&mut world);
-    world.run(&mut owner, Request::Create { name: name("Archive/2026"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Archive/2026"), special_use: None });
     let request = world.append("Archive/2026", &["old"]);
     world.run(&mut owner, request);
     owner.close(world.now);
@@ -222,10 +222,10 @@ fn mdbox_without_journal(volume: Volume) -> World {
     }
     // One mailbox is renamed, and a second reuses its name.
     for (text, then) in [("last year's", "Sent 2025"), ("this year's", "Sent 2026")] {
-        world.run(&mut owner, Request::Create { name: name("Sent"), special_use: None });
+        world.run(&mut owner, Change::Create { name: name("Sent"), special_use: None });
         let request = world.append("Sent", &[text]);
         world.run(&mut owner, request);
-        world.run(&mut owner, Request::Rename { from: name("Sent"), to: name(then) });
+        world.run(&mut owner, Change::Rename { from: name("Sent"), to: name(then) });
     }
     owner.close(world.now);
     drop(owner);
@@ -265,7 +265,7 @@ fn an_mdbox_whose_operator_accepts_the_loss_of_its_journal_has_all_its_messages(
         let new = all.iter().find(|(_, (text, _))| text == "new").map(|(uid, _)| *uid).unwrap();
         let mailbox = id_of(&owner, "INBOX");
         let which = Expunge::Exactly(uids(&[new]));
-        world.run(&mut owner, Request::Expunge { mailbox: mailbox.into(), which });
+        world.run(&mut owner, Change::Expunge { mailbox: mailbox.into(), which });
         for _ in 0..4 {
             world.later(700);
             owner.tick(world.now);
@@ -320,14 +320,14 @@ fn many_records_trigger_a_checkpoint_and_old_segments_are_removed() {
     for round in 0..4 {
         for number in 0..800 {
             let on = number % 2 == 0;
-            world.run(&mut owner, Request::Subscribe { name: name(&format!("s{round}")), on });
+            world.run(&mut owner, Change::Subscribe { name: name(&format!("s{round}")), on });
         }
         owner.tick(world.now);
     }
     owner.close(world.now);
-    world.run(&mut owner, Request::Subscribe { name: name("x"), on: true });
+    world.run(&mut owner, Change::Subscribe { name: name("x"), on: true });
     owner.close(world.now);
-    world.run(&mut owner, Request::Subscribe { name: name("y"), on: true });
+    world.run(&mut owner, Change::Subscribe { name: name("y"), on: true });
     owner.close(world.now);
     assert!(paths(&world, "c").len() <= 2, "{:?}", paths(&world, "c"));
     assert!(paths(&world, "j").len() <= 4, "{:?}", paths(&world, "j"));
@@ -339,7 +339,7 @@ fn many_records_trigger_a_checkpoint_and_old_segments_are_removed() {
 /// Checks that replay does not repeat the last owner's file operations and so undo later external changes.
 fn assert_external_changes_survive(world: &mut World, leave: fn(&mut Owner, Now)) {
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Archive"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Archive"), special_use: None });
     let request = world.append("INBOX", &["to be filed", "to be read"]);
     world.run(&mut owner, request);
     let flagged = |owner: &Owner, text: &str| {
@@ -353,7 +353,7 @@ fn assert_external_changes_survive(world: &mut World, leave: fn(&mut Owner, Now)
         flags: vec![model::Flag::parse("\\Flagged").unwrap()],
         unchanged_since: None,
     };
-    world.run(&mut owner, Request::EditFlags(edit));
+    world.run(&mut owner, Change::EditFlags(edit));
     world.later(10);
     leave(&mut owner, world.now);
     drop(owner);
@@ -383,7 +383,7 @@ fn assert_external_changes_survive(world: &mut World, leave: fn(&mut Owner, Now)
         world
             .sim
             .set_now(std::time::SystemTime::UNIX_EPOCH + std::time::Duration::from_micros(world.now.unix_us));
-        world.run(&mut owner, Request::Observe { mailbox: None });
+        world.run(&mut owner, Scan::Messages { mailbox: None });
     }
     assert_eq!(texts_of(&owner, "Archive"), ["to be filed"]);
     assert_eq!(flagged(&owner, "to be filed"), None);
@@ -404,7 +404,7 @@ fn large_account() -> (World, Owner) {
         let request = world.append("INBOX", &texts.iter().map(String::as_str).collect::<Vec<_>>());
         world.run(&mut owner, request);
     }
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     (world, owner)
 }
 
@@ -415,7 +415,7 @@ fn handover_of_a_large_account_preserves_later_external_changes() {
     let (mut world, mut owner) = large_account();
     let written = paths(&world, "c");
     for number in 0..250 {
-        world.run(&mut owner, Request::Subscribe { name: name("s"), on: number % 2 == 0 });
+        world.run(&mut owner, Change::Subscribe { name: name("s"), on: number % 2 == 0 });
     }
     drop(owner);
     assert_external_changes_survive(&mut world, |owner, now| {
@@ -450,7 +450,7 @@ fn a_large_account_is_checkpointed_only_after_enough_changes() {
     let mut owner = world.open();
     for number in 0..2500 {
         let on = number % 2 == 0;
-        world.run(&mut owner, Request::Subscribe { name: name("s"), on });
+        world.run(&mut owner, Change::Subscribe { name: name("s"), on });
     }
     owner.tick(world.now);
     assert_ne!(paths(&world, "c"), written);
@@ -482,15 +482,15 @@ fn a_message_moved_to_a_mailbox_deleted_in_the_same_batch_does_not_reappear() {
     let mut owner = world.open();
     let request = world.append("INBOX", &["one"]);
     world.run(&mut owner, request);
-    world.run(&mut owner, Request::Create { name: name("Gone"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Gone"), special_use: None });
     let from = id_of(&owner, "INBOX");
     let batch = vec![
-        Request::Move { from: from.into(), uids: uids(&[1]), to: name("Gone") },
-        Request::Delete { name: name("Gone") },
+        Request::Change(Change::Move { from: from.into(), uids: uids(&[1]), to: name("Gone") }),
+        Request::Change(Change::Delete { name: name("Gone") }),
     ];
     for answer in owner.commit(world.now, batch) {
         answer.unwrap();
     }
-    world.run(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Scan::Messages { mailbox: None });
     assert!(picture(&owner).texts("INBOX").is_empty());
 }

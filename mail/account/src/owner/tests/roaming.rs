@@ -8,7 +8,7 @@ use super::sites::three::Trio;
 use super::sites::{Pair, SimSite, add_flag, edit_flag, send, send_state};
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{Expunge, FlagEdit, Reply, Request};
+use crate::api::{Change, Expunge, FlagEdit, Reply, Request};
 use crate::snapshot::{MailboxView, MessageView};
 
 /// A client that uses QRESYNC (RFC 7162 §3.2.5).
@@ -118,7 +118,7 @@ fn a_client_that_changes_sites_receives_little_more_than_the_changes() {
         add_flag(&mut pair.a, "INBOX", round, "\\Seen");
         add_flag(&mut pair.b, "INBOX", round + 10, "\\Flagged");
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
+        pair.b.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
         pair.agree();
         client.sync(&mut pair.a);
         assert!(client.reported <= 4, "round {round}: {} messages", client.reported);
@@ -150,7 +150,7 @@ fn a_client_that_is_ahead_of_a_site_gets_a_full_resync() {
     client.sync(&mut pair.b);
     pair.agree();
     let inbox = id_of(pair.a.owner(), "INBOX");
-    pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
+    pair.a.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
     client.sync(&mut pair.a);
     client.sync(&mut pair.b);
     assert_eq!(client.reported, 10);
@@ -215,7 +215,7 @@ fn a_client_that_cycles_through_three_sites_receives_only_new_changes() {
         }
         let last = &mut trio.sites[2];
         let inbox = id_of(last.owner(), "INBOX");
-        last.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
+        last.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[round + 20])) });
         trio.agree();
         let told = [0, 1, 2].map(|place| {
             client.sync(&mut trio.sites[place]);
@@ -250,7 +250,7 @@ fn a_client_is_corrected_when_a_change_that_it_saw_loses_a_conflict() {
 #[test]
 fn a_client_receives_messages_deleted_at_its_old_site_but_kept_at_the_new_one() {
     let mut pair = pair_with(0);
-    pair.b.run(Request::Create { name: name("p"), special_use: None });
+    pair.b.run(Change::Create { name: name("p"), special_use: None });
     let sent = pair.b.world.append("p", &["old", "older"]);
     pair.b.run(sent);
     pair.agree();
@@ -258,8 +258,8 @@ fn a_client_receives_messages_deleted_at_its_old_site_but_kept_at_the_new_one() 
     client.sync(&mut pair.a);
     let sent = pair.b.world.append("p", &["new"]);
     pair.b.run(sent);
-    pair.b.run(Request::Rename { from: name("p"), to: name("q") });
-    pair.a.run(Request::Delete { name: name("p") });
+    pair.b.run(Change::Rename { from: name("p"), to: name("q") });
+    pair.a.run(Change::Delete { name: name("p") });
     // Send only the first of the two changes, the append, which keeps the mailbox alive at site a.
     send(&mut pair.b, &mut pair.a, 1);
     client.sync(&mut pair.a);
@@ -280,7 +280,7 @@ fn a_client_of_a_site_restored_from_backup_keeps_no_expunged_message() {
     let mut client = Roamer::default();
     client.sync(&mut pair.a);
     let inbox = id_of(pair.b.owner(), "INBOX");
-    pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
+    pair.b.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3])) });
     pair.a.owner = None;
     pair.a.world.sim.restore(&disk);
     pair.a.world.witness.restore(witness);

@@ -9,7 +9,7 @@ use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::metadata::{Annotation, AnnotationRefused, METADATA_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::api::scripts::{EditScript, SCRIPT_BYTES_MAX, SCRIPTS_MAX, ScriptRefused};
-use crate::api::{Refused, Request};
+use crate::api::{Change, Maintenance, Refused, Request};
 use crate::owner::Owner;
 use crate::snapshot::metadata::{KeyError, MetadataKey};
 use crate::snapshot::scripts::{SCRIPT_NAME_BYTES_MAX, ScriptName, ScriptNameError};
@@ -19,19 +19,19 @@ fn script(name: &str) -> ScriptName {
 }
 
 fn put(name: &str, text: &str) -> Request {
-    Request::Script(EditScript::Put { name: script(name), text: text.as_bytes().into() })
+    Request::Change(Change::EditScript(EditScript::Put { name: script(name), text: text.as_bytes().into() }))
 }
 
 fn delete(name: &str) -> Request {
-    Request::Script(EditScript::Delete { name: script(name) })
+    Request::Change(Change::EditScript(EditScript::Delete { name: script(name) }))
 }
 
 fn rename(from: &str, to: &str) -> Request {
-    Request::Script(EditScript::Rename { from: script(from), to: script(to) })
+    Request::Change(Change::EditScript(EditScript::Rename { from: script(from), to: script(to) }))
 }
 
 fn activate(name: Option<&str>) -> Request {
-    Request::Script(EditScript::Activate { name: name.map(script) })
+    Request::Change(Change::EditScript(EditScript::Activate { name: name.map(script) }))
 }
 
 /// Lists scripts as `name=text`, with `*` after the active one's name. The name of a conflict copy is cut off
@@ -53,7 +53,10 @@ fn refused(answer: Result<crate::api::AccountResponse, Refused>) -> ScriptRefuse
 
 fn annotate(mailbox: Option<&str>, key: &str, value: Option<&str>) -> Request {
     let (key, value) = (MetadataKey::new(key).unwrap(), value.map(|value| value.as_bytes().to_vec()));
-    Request::Annotate { mailbox: mailbox.map(name), changes: vec![Annotation::Value { key, value }] }
+    Request::Change(Change::Annotate {
+        mailbox: mailbox.map(name),
+        changes: vec![Annotation::Value { key, value }],
+    })
 }
 
 fn value(owner: &Owner, mailbox: Option<&str>, key: &str) -> Option<String> {
@@ -81,7 +84,7 @@ fn scripts_are_put_renamed_activated_and_deleted() {
     drop(owner);
     let mut owner = world.open();
     assert_eq!(scripts(&owner), ["b=stop;", "c*=discard;"]);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     drop(owner);
     let mut owner = world.open();
     world.run(&mut owner, activate(None));
@@ -195,7 +198,7 @@ fn a_standalone_active_script_is_adopted_under_a_unique_name() {
 fn metadata_is_set_on_mailboxes_and_on_the_account() {
     let mut world = World::new(Volume::Private);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     world.run(&mut owner, annotate(Some("Box"), "/private/comment", Some("mine")));
     world.run(&mut owner, annotate(None, "/shared/Comment", Some("all of it")));
     let seen = |owner: &Owner| {
@@ -210,7 +213,7 @@ fn metadata_is_set_on_mailboxes_and_on_the_account() {
     world.run(&mut owner, annotate(Some("Box"), "/private/comment", None));
     assert_eq!(value(&owner, Some("Box"), "/private/comment"), None);
     let purpose = vec![Annotation::SpecialUse(Some(SpecialUse::Sent))];
-    world.run(&mut owner, Request::Annotate { mailbox: Some(name("Box")), changes: purpose });
+    world.run(&mut owner, Change::Annotate { mailbox: Some(name("Box")), changes: purpose });
     assert_eq!(owner.snapshot().by_name(&name("Box")).unwrap().special_use, Some(SpecialUse::Sent));
     let nowhere = world.try_run(&mut owner, annotate(Some("gone"), "/private/comment", None));
     assert!(matches!(nowhere, Err(Refused::NoMailbox(_))));
@@ -251,7 +254,7 @@ fn metadata_over_a_limit_is_refused_and_deleting_a_mailbox_frees_space() {
         Err(Refused::Annotation(why)) => why,
         other => panic!("{other:?}"),
     };
-    world.run(&mut owner, Request::Create { name: name("Box"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
     let long = "x".repeat(VALUE_BYTES_MAX + 1);
     let answer = world.try_run(&mut owner, annotate(None, "/private/a", Some(&long)));
     assert_eq!(annotation(answer), AnnotationRefused::TooLarge);
@@ -266,7 +269,7 @@ fn metadata_over_a_limit_is_refused_and_deleting_a_mailbox_frees_space() {
     world.run(&mut owner, annotate(None, "/private/a", Some(&long[1..])));
     let answer = world.try_run(&mut owner, annotate(None, "/private/b", Some(&long[1..])));
     assert_eq!(annotation(answer), AnnotationRefused::TooMany);
-    world.run(&mut owner, Request::Delete { name: name("Box") });
+    world.run(&mut owner, Change::Delete { name: name("Box") });
     world.run(&mut owner, annotate(None, "/private/b", Some(&long[1..])));
 }
 

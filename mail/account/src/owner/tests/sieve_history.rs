@@ -2,7 +2,7 @@
 
 use super::sites::Pair;
 use super::world::*;
-use crate::api::Request;
+use crate::api::Change;
 use crate::api::fencing::Volume;
 use crate::owner::ops::sieve_history::LIST_MAX;
 use crate::snapshot::sieve_history::SieveHistoryEntry;
@@ -17,7 +17,7 @@ fn memory(list: u8, number: u8, until_s: i64) -> SieveHistoryEntry {
 fn sieve_history_is_replicated_and_expires() {
     let mut pair = Pair::new(Volume::Private);
     let [long, short] = [memory(1, 0, i64::MAX), memory(2, 0, i64::MAX - 1)];
-    pair.a.run(Request::Remember(vec![long, short]));
+    pair.a.run(Change::RecordSieveHistory(vec![long, short]));
     pair.agree();
     for site in [&mut pair.a, &mut pair.b] {
         let snapshot = site.owner().snapshot();
@@ -33,7 +33,7 @@ fn a_full_sieve_history_drops_its_oldest_entry() {
     let mut owner = world.open();
     let last = u8::try_from(LIST_MAX).unwrap();
     for number in 0..=last {
-        world.run(&mut owner, Request::Remember(vec![memory(3, number, i64::MAX)]));
+        world.run(&mut owner, Change::RecordSieveHistory(vec![memory(3, number, i64::MAX)]));
     }
     // The history survives a restart.
     drop(owner);

@@ -8,7 +8,7 @@ use nfs_compat::sim::{SimClient, StaleFileView};
 use nfs_compat::{EntryKind, Fs};
 
 use super::world::*;
-use crate::api::Request;
+use crate::api::Maintenance;
 use crate::api::fencing::Volume;
 use crate::api::open_retry::Shortfall;
 use crate::owner::open::OpenError;
@@ -22,7 +22,7 @@ fn written() -> (World, SimClient) {
     let mut owner = world.open();
     let request = world.append("INBOX", &["one", "two"]);
     world.run(&mut owner, request);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     let request = world.append("INBOX", &["three"]);
     world.run(&mut owner, request);
     let host = SimClient::new(world.sim.clone());

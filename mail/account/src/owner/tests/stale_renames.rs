@@ -7,7 +7,7 @@ use nfs_compat::Fs;
 
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Maintenance, Scan};
 use crate::owner::Owner;
 
 const ROOT: &str = "/mail/ada/Maildir";
@@ -17,11 +17,11 @@ fn two_owners() -> (World, Owner, Owner) {
     let mut world = World::new(Volume::Shared);
     let mut late = world.open();
     for mailbox in ["Box", "Other"] {
-        world.run(&mut late, Request::Create { name: name(mailbox), special_use: None });
+        world.run(&mut late, Change::Create { name: name(mailbox), special_use: None });
     }
     let request = world.append("INBOX", &["one"]);
     world.run(&mut late, request);
-    world.run(&mut late, Request::Settle);
+    world.run(&mut late, Maintenance::Flush);
     let successor = world.open();
     (world, late, successor)
 }
@@ -36,14 +36,14 @@ fn file_in(world: &World, directory: &str) -> PathBuf {
 
 fn moved(world: &mut World, owner: &mut Owner, from: &str, to: &str) {
     let from = id_of(owner, from);
-    world.run(owner, Request::Move { from: from.into(), uids: uids(&[1]), to: name(to) });
+    world.run(owner, Change::Move { from: from.into(), uids: uids(&[1]), to: name(to) });
 }
 
 fn rescan(world: &mut World, owner: &mut Owner, mailbox: Option<&str>) {
     let mailbox = mailbox.map(|mailbox| id_of(owner, mailbox));
     world.later(5);
     world.sim.set_now(std::time::UNIX_EPOCH + std::time::Duration::from_micros(world.now.unix_us));
-    world.run(owner, Request::Observe { mailbox });
+    world.run(owner, Scan::Messages { mailbox });
     owner.tick(world.now);
 }
 
@@ -51,7 +51,7 @@ fn set_flags(world: &mut World, owner: &mut Owner, edit: FlagEdit, flags: &[&str
     let mailbox = id_of(owner, "INBOX");
     let flags = flags.iter().map(|flag| model::Flag::parse(flag).unwrap()).collect();
     let edit = EditFlags { mailbox: mailbox.into(), uids: uids(&[1]), edit, flags, unchanged_since: None };
-    world.run(owner, Request::EditFlags(edit));
+    world.run(owner, Change::EditFlags(edit));
 }
 
 #[test]
@@ -76,9 +76,9 @@ fn an_expunged_file_is_removed_again_however_late_it_reappears() {
     let (mut world, _late, mut owner) = two_owners();
     let mailbox = id_of(&owner, "INBOX");
     let at = file_in(&world, "new");
-    world.run(&mut owner, Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Change::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[1])) });
     rescan(&mut world, &mut owner, None);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     let mut owner = world.open();
     rescan(&mut world, &mut owner, None);
     let slot = Path::new("/mail/ada/.roost/hold");
@@ -99,13 +99,13 @@ fn flags_from_a_stale_epoch_are_overwritten_even_two_owners_later() {
     }
     set_flags(&mut world, &mut owner, FlagEdit::Add, &["\\Seen"]);
     world.later(5);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     for _ in 0..2 {
         owner = world.open();
         set_flags(&mut world, &mut owner, FlagEdit::Add, &["\\Flagged"]);
         set_flags(&mut world, &mut owner, FlagEdit::Remove, &["\\Flagged"]);
         world.later(5);
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
     }
     let now = file_in(&world, "cur");
     let stale = now.to_string_lossy().replace(":2,S", ":2,");
@@ -126,7 +126,7 @@ fn two_owners_never_give_one_letter_to_two_keywords() {
     owner = world.open();
     set_flags(&mut world, &mut owner, FlagEdit::Remove, &["late"]);
     set_flags(&mut world, &mut owner, FlagEdit::Add, &["soon"]);
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     world.later(5);
     late.tick(world.now);
     let mut owner = world.open();
@@ -167,7 +167,7 @@ fn a_rescan_restores_mailboxes_that_a_stale_owner_renamed_or_removed() {
 #[test]
 fn a_stale_owner_does_not_touch_a_mailbox_created_by_its_successor() {
     let (mut world, mut late, mut owner) = two_owners();
-    world.run(&mut owner, Request::Create { name: name("Later"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Later"), special_use: None });
     late.image.writeback.reconcile_all = true;
     late.tick(world.now);
     assert!(world.sim.exists(&Path::new(ROOT).join(".Later/cur")).unwrap());

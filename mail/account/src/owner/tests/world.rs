@@ -13,7 +13,7 @@ use store::paths::Home;
 use store::spool::{Spool, Spooled};
 
 use crate::api::fencing::{Fencing, Volume, WatchedVolume, Witness, WitnessError, Witnessed};
-use crate::api::{AccountResponse, Append, NewMessage, Refused, Reply, Request};
+use crate::api::{AccountResponse, Append, Change, NewMessage, Refused, Reply, Request};
 use crate::owner::open::OpenError;
 use crate::owner::ops::auto_create::ConfiguredMailbox;
 use crate::owner::replica::rollback::RollbackState;
@@ -134,8 +134,8 @@ pub(super) struct World {
 
 /// Turns an append into a request that replaces UID `number` in mailbox `from`.
 pub(super) fn replace(append: Request, from: MailboxId, number: u32) -> Request {
-    let Request::Append(append) = append else { panic!("{append:?} brings no message") };
-    Request::Replace { from: from.into(), uid: uid(number), append }
+    let Request::Change(Change::Append(append)) = append else { panic!("{append:?} brings no message") };
+    Request::Change(Change::Replace { from: from.into(), uid: uid(number), append })
 }
 
 impl World {
@@ -255,29 +255,29 @@ impl World {
     ) -> nfs_compat::Result<Request> {
         let messages = texts.iter().map(|text| self.try_message(text, &[])).collect::<Result<_, _>>()?;
         let (create, delivery) = (key.is_some(), key.map(DeliveryKey));
-        Ok(Request::Append(Append {
+        Ok(Request::Change(Change::Append(Append {
             mailbox: name(mailbox),
             create,
             messages,
             delivery,
             ignores_quota: false,
-        }))
+        })))
     }
 
     pub(super) fn try_run(
         &mut self,
         owner: &mut Owner,
-        request: Request,
+        request: impl Into<Request>,
     ) -> Result<AccountResponse, Refused> {
         self.now.unix_us += 1_000;
-        let mut answers = owner.commit(self.now, vec![request]);
+        let mut answers = owner.commit(self.now, vec![request.into()]);
         assert_eq!(answers.len(), 1);
         // Evict every evictable page, so that all tests exercise paging.
         (0..2).for_each(|_| owner.image.pageable().for_each(|pages| pages.sweep(&mut Default::default())));
         answers.remove(0)
     }
 
-    pub(super) fn run(&mut self, owner: &mut Owner, request: Request) -> Reply {
+    pub(super) fn run(&mut self, owner: &mut Owner, request: impl Into<Request>) -> Reply {
         self.try_run(owner, request).unwrap().reply
     }
 

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use account::api::{Expunge, MailboxRef};
-use account::{MessageView, Refused, Request};
+use account::{Change, MessageView, Refused, Request};
 use bytes::{Bytes, BytesMut};
 use codec::imap::command::{AppendCommand, AppendLiteral, AppendMessage};
 use codec::imap::command_encode::{encode_command, encode_next_message};
@@ -166,7 +166,10 @@ impl Imap {
         if !transfer.moves {
             return self.copied(&tag, transfer.uid, code);
         }
-        let request = Request::Expunge { mailbox: transfer.from, which: Expunge::Exactly(transfer.uids) };
+        let request = Request::Change(Change::Expunge {
+            mailbox: transfer.from,
+            which: Expunge::Exactly(transfer.uids),
+        });
         match self.request_account(request, OnReply::Moved { uid: transfer.uid, code }) {
             Ok(what) => self.suspend(tag, name, what),
             Err(ending) => self.finish(&tag, ending, UpdateMode::Any),

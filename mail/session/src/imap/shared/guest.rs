@@ -13,7 +13,7 @@ use std::sync::Arc;
 use account::api::metadata::Annotation;
 use account::api::{Append, EditFlags, FlagEdit, NewMessage};
 use account::snapshot::MailboxEntry;
-use account::{Request, Snapshot};
+use account::{Change, Request, Snapshot};
 use codec::imap::Code;
 use model::name::SEPARATOR;
 use model::rights::{AclPrincipal, Right, Rights};
@@ -167,45 +167,57 @@ impl Guest {
 
     /// Checks the guest's rights and rewrites the request for the account, or returns the NO response.
     fn authorize(&self, seen: &Snapshot, request: Request) -> Result<Request, TaggedReply> {
-        Ok(match request {
-            Request::Append(append) => Request::Append(self.append(append)?),
-            Request::Replace { from, uid, append } => {
+        match request {
+            Request::Change(change) => self.authorize_change(seen, change).map(Request::Change),
+            Request::Scan(_) | Request::Translate { .. } => Ok(request),
+            Request::Maintenance(_)
+            | Request::Numbering(_)
+            | Request::Sync(_)
+            | Request::Import(_)
+            | Request::Explain(_) => Err(denied()),
+        }
+    }
+
+    fn authorize_change(&self, seen: &Snapshot, change: Change) -> Result<Change, TaggedReply> {
+        Ok(match change {
+            Change::Append(append) => Change::Append(self.append(append)?),
+            Change::Replace { from, uid, append } => {
                 let source = self.rights(seen, from.mailbox);
                 require(source, Right::Trash)?;
                 require(source, Right::Expunge)?;
-                Request::Replace { from, uid, append: self.append(append)? }
+                Change::Replace { from, uid, append: self.append(append)? }
             }
-            Request::Copy { from, uids, to } => {
+            Change::Copy { from, uids, to } => {
                 require(self.rights_named(&to)?, Right::Insert)?;
-                Request::Copy { from, uids, to: self.local_name(&to)? }
+                Change::Copy { from, uids, to: self.local_name(&to)? }
             }
-            Request::Move { from, uids, to } => {
+            Change::Move { from, uids, to } => {
                 require(self.rights_named(&to)?, Right::Insert)?;
                 let source = self.rights(seen, from.mailbox);
                 require(source, Right::Trash)?;
                 require(source, Right::Expunge)?;
-                Request::Move { from, uids, to: self.local_name(&to)? }
+                Change::Move { from, uids, to: self.local_name(&to)? }
             }
-            Request::EditFlags(edit) => self.edit_flags(seen, edit)?,
-            Request::Expunge { mailbox, which } => {
+            Change::EditFlags(edit) => self.edit_flags(seen, edit)?,
+            Change::Expunge { mailbox, which } => {
                 require(self.rights(seen, mailbox.mailbox), Right::Expunge)?;
-                Request::Expunge { mailbox, which }
+                Change::Expunge { mailbox, which }
             }
-            Request::Create { name, special_use: _ } => {
+            Change::Create { name, special_use: _ } => {
                 self.may_create(&name)?;
-                Request::Create { name: self.local_name(&name)?, special_use: None }
+                Change::Create { name: self.local_name(&name)?, special_use: None }
             }
-            Request::Delete { name } => {
+            Change::Delete { name } => {
                 require(self.rights_named(&name)?, Right::Delete)?;
-                Request::Delete { name: self.local_name(&name)? }
+                Change::Delete { name: self.local_name(&name)? }
             }
-            Request::Rename { from, to } => {
+            Change::Rename { from, to } => {
                 require(self.rights_named(&from)?, Right::Delete)?;
                 self.may_create(&to)?;
-                Request::Rename { from: self.local_name(&from)?, to: self.local_name(&to)? }
+                Change::Rename { from: self.local_name(&from)?, to: self.local_name(&to)? }
             }
-            Request::Subscribe { name, on } => self.announce(name, on)?,
-            Request::Annotate { mailbox: Some(name), changes } => {
+            Change::Subscribe { name, on } => self.announce(name, on)?,
+            Change::Annotate { mailbox: Some(name), changes } => {
                 let rights = self.rights_named(&name)?;
                 let is_shared = |change: &Annotation| match change {
                     Annotation::Value { key, .. } => key.is_shared(),
@@ -220,33 +232,22 @@ impl Guest {
                         "In others' mailboxes only metadata below /shared can be set",
                     ));
                 }
-                Request::Annotate { mailbox: Some(self.local_name(&name)?), changes }
+                Change::Annotate { mailbox: Some(self.local_name(&name)?), changes }
             }
-            Request::Annotate { mailbox: None, changes } if changes.is_empty() => {
-                Request::Annotate { mailbox: None, changes }
+            Change::Annotate { mailbox: None, changes } if changes.is_empty() => {
+                Change::Annotate { mailbox: None, changes }
             }
-            Request::Grant { mailbox, grants } => {
+            Change::Grant { mailbox, grants } => {
                 let rights = self.rights_named(&mailbox)?;
                 // An empty grant only refreshes the snapshot, which MYRIGHTS also needs.
                 if !grants.is_empty() {
                     require(rights, Right::Administer)?;
                 }
-                Request::Grant { mailbox: self.local_name(&mailbox)?, grants }
+                Change::Grant { mailbox: self.local_name(&mailbox)?, grants }
             }
-            rescan @ (Request::Discover | Request::Observe { .. } | Request::Translate { .. }) => rescan,
-            Request::Annotate { mailbox: None, .. }
-            | Request::Script(_)
-            | Request::Remember(_)
-            | Request::Settle
-            | Request::Exchange(_)
-            | Request::Import(_)
-            | Request::Explain(_)
-            | Request::Number
-            | Request::MoveHomes { .. }
-            | Request::RebuildIndex
-            | Request::Purge
-            | Request::Convert(_)
-            | Request::Restore(_) => return Err(denied()),
+            Change::Annotate { mailbox: None, .. }
+            | Change::EditScript(_)
+            | Change::RecordSieveHistory(_) => return Err(denied()),
         })
     }
 
@@ -264,7 +265,7 @@ impl Guest {
     }
 
     /// "STORE operation SHOULD NOT fail if the user has rights to modify at least one flag specified" (RFC 4314 §4).
-    fn edit_flags(&self, seen: &Snapshot, mut edit: EditFlags) -> Result<Request, TaggedReply> {
+    fn edit_flags(&self, seen: &Snapshot, mut edit: EditFlags) -> Result<Change, TaggedReply> {
         let rights = self.rights(seen, edit.mailbox.mailbox);
         match edit.edit {
             FlagEdit::Replace | FlagEdit::ReplaceWithin(_) => {
@@ -280,12 +281,12 @@ impl Guest {
                 }
             }
         }
-        Ok(Request::EditFlags(edit))
+        Ok(Change::EditFlags(edit))
     }
 
     /// Lets the guest subscribe this account to one of the guest's mailboxes, so that clients show a newly
     /// shared mailbox.
-    fn announce(&self, name: MailboxName, on: bool) -> Result<Request, TaggedReply> {
+    fn announce(&self, name: MailboxName, on: bool) -> Result<Change, TaggedReply> {
         if !self.is_guest_mailbox(&name) {
             return Err(denied());
         }
@@ -295,7 +296,7 @@ impl Guest {
                 format!("At most {ANNOUNCED_MAX} mailboxes of one user are announced"),
             ));
         }
-        Ok(Request::Subscribe { name, on })
+        Ok(Change::Subscribe { name, on })
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use account::Fields;
-use account::api::{self, FlagEdit, MailboxRef, Refused, Reply, Request};
+use account::api::{self, Change, FlagEdit, MailboxRef, Refused, Reply, Request};
 use account::reader::query::Query;
 use account::snapshot::metadata::MetadataKey;
 use account::snapshot::quota::QuotaLimits;
@@ -553,7 +553,7 @@ impl World {
             return Err(refused);
         }
         match request {
-            Request::Discover | Request::Observe { .. } => {
+            Request::Scan(_) => {
                 for (name, body) in std::mem::take(&mut self.unobserved) {
                     if !self.boxes.contains_key(&name) {
                         self.create(name.as_str());
@@ -562,59 +562,7 @@ impl World {
                 }
                 Ok(Reply::Done)
             }
-            Request::Append(append) => self.append(append),
-            Request::Replace { from, uid, append } => {
-                let reply = self.append(append)?;
-                let tick = self.tick();
-                self.numbered(from)?.expunge(tick, &[uid]);
-                Ok(reply)
-            }
-            Request::Copy { from, uids, to } => self.copy(from, &uids, &to),
-            Request::Move { from, uids, to } => {
-                let reply = self.copy(from, &uids, &to)?;
-                let tick = self.tick();
-                self.numbered(from)?.expunge(tick, &uids);
-                Ok(reply)
-            }
-            Request::EditFlags(edit) => {
-                let tick = self.tick();
-                let mailbox = self.numbered(edit.mailbox)?;
-                let modified = mailbox.edit(tick, &edit.uids, edit.edit, &edit.flags, edit.unchanged_since);
-                Ok(Reply::FlagsEdited { modified })
-            }
-            Request::Expunge { mailbox, which } => self.expunge_which(mailbox, which),
-            Request::Create { name, special_use } => {
-                if self.boxes.contains_key(&name) {
-                    return Err(Refused::MailboxExists(name));
-                }
-                let mailbox = self.create(name.as_str());
-                self.mailbox(name.as_str()).special_use = special_use;
-                Ok(Reply::Created { mailbox })
-            }
-            Request::Delete { name } if name.is_inbox() => {
-                Err(Refused::CannotDo { name, why: "INBOX stays" })
-            }
-            Request::Delete { name } => {
-                self.tick();
-                self.boxes.remove(&name).map(|_| Reply::Done).ok_or(Refused::NoMailbox(name))
-            }
-            Request::Rename { from, to } => {
-                self.tick();
-                let mailbox = self.boxes.remove(&from).ok_or(Refused::NoMailbox(from))?;
-                self.boxes.insert(to, mailbox);
-                Ok(Reply::Done)
-            }
-            Request::Subscribe { name, on } => {
-                self.tick();
-                if on {
-                    self.subscriptions.insert(name);
-                } else {
-                    self.subscriptions.remove(&name);
-                }
-                Ok(Reply::Done)
-            }
-            Request::Annotate { mailbox, changes } => self.annotate(mailbox, changes),
-            Request::Grant { mailbox, grants } => self.grant(mailbox, grants),
+            Request::Change(change) => self.change(change),
             Request::Translate { mailbox, reported, opens } => {
                 let known_to = self.translations.get(&reported.0).copied().map(ModSeq);
                 let highest = self.by_id(mailbox)?.highest_modseq;
@@ -625,18 +573,68 @@ impl World {
                 }
                 Ok(Reply::Translated { known_to })
             }
-            Request::Exchange(_)
+            Request::Sync(_)
             | Request::Import(_)
             | Request::Explain(_)
-            | Request::Script(_)
-            | Request::Remember(_)
-            | Request::Number
-            | Request::MoveHomes { .. }
-            | Request::Settle
-            | Request::RebuildIndex
-            | Request::Purge
-            | Request::Convert(_)
-            | Request::Restore(_) => Ok(Reply::Done),
+            | Request::Numbering(_)
+            | Request::Maintenance(_) => Ok(Reply::Done),
+        }
+    }
+
+    fn change(&mut self, change: Change) -> Result<Reply, Refused> {
+        match change {
+            Change::Append(append) => self.append(append),
+            Change::Replace { from, uid, append } => {
+                let reply = self.append(append)?;
+                let tick = self.tick();
+                self.numbered(from)?.expunge(tick, &[uid]);
+                Ok(reply)
+            }
+            Change::Copy { from, uids, to } => self.copy(from, &uids, &to),
+            Change::Move { from, uids, to } => {
+                let reply = self.copy(from, &uids, &to)?;
+                let tick = self.tick();
+                self.numbered(from)?.expunge(tick, &uids);
+                Ok(reply)
+            }
+            Change::EditFlags(edit) => {
+                let tick = self.tick();
+                let mailbox = self.numbered(edit.mailbox)?;
+                let modified = mailbox.edit(tick, &edit.uids, edit.edit, &edit.flags, edit.unchanged_since);
+                Ok(Reply::FlagsEdited { modified })
+            }
+            Change::Expunge { mailbox, which } => self.expunge_which(mailbox, which),
+            Change::Create { name, special_use } => {
+                if self.boxes.contains_key(&name) {
+                    return Err(Refused::MailboxExists(name));
+                }
+                let mailbox = self.create(name.as_str());
+                self.mailbox(name.as_str()).special_use = special_use;
+                Ok(Reply::Created { mailbox })
+            }
+            Change::Delete { name } if name.is_inbox() => Err(Refused::CannotDo { name, why: "INBOX stays" }),
+            Change::Delete { name } => {
+                self.tick();
+                self.boxes.remove(&name).map(|_| Reply::Done).ok_or(Refused::NoMailbox(name))
+            }
+            Change::Rename { from, to } => {
+                self.tick();
+                let mailbox = self.boxes.remove(&from).ok_or(Refused::NoMailbox(from))?;
+                self.boxes.insert(to, mailbox);
+                Ok(Reply::Done)
+            }
+            Change::Subscribe { name, on } => {
+                self.tick();
+                if on {
+                    self.subscriptions.insert(name);
+                } else {
+                    self.subscriptions.remove(&name);
+                }
+                Ok(Reply::Done)
+            }
+            Change::Annotate { mailbox, changes } => self.annotate(mailbox, changes),
+            Change::Grant { mailbox, grants } => self.grant(mailbox, grants),
+            Change::EditScript(_) | Change::RecordSieveHistory(_) => Ok(Reply::Done),
         }
     }
 
@@ -714,7 +712,7 @@ fn read_file(_root: &Path, path: &Path) -> Vec<u8> {
 
 fn name_of(request: &BackendRequest) -> &'static str {
     match request {
-        BackendRequest::Account(Request::EditFlags(_)) => "edit flags",
+        BackendRequest::Account(Request::Change(Change::EditFlags(_))) => "edit flags",
         BackendRequest::Account(_) => "account",
         BackendRequest::Read(Read::Describe { .. }) => "describe",
         BackendRequest::Read(Read::Octets { .. }) => "octets",

@@ -8,8 +8,7 @@ mod manage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use account::Request;
-use account::api::admin::Restore;
+use account::handle::AccountHandle;
 use account::owner::recovery::accept_loss::LossReport;
 use auth::UserRecord;
 use clap::{Args, Subcommand};
@@ -17,7 +16,6 @@ use futures::FutureExt;
 use model::MailboxName;
 use serde_json::{Value, json};
 
-use super::verify::missing_body_counts;
 use crate::accounts::accept_loss::{LossAction, LossStatus};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Context;
@@ -147,7 +145,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     if lack.accepted {
         let one = open(context, record, false).await?;
         // Rescan, so that message files without a journal record are added as messages.
-        let snapshot = one.account.request(Request::Observe { mailbox: None }).await?.snapshot;
+        let snapshot = one.account.rescan().await?;
         let messages = snapshot.messages;
         let mailboxes = snapshot.mailboxes.len();
         text.push_str(&format!("{user}: goes on with {messages} messages in {mailboxes} mailboxes\n"));
@@ -167,9 +165,13 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
 async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool) -> Result<Exit, Failure> {
     let user = record.user.as_str().to_owned();
     let one = open(context, record, false).await?;
-    one.account.request(Request::Observe { mailbox: None }).await?;
-    let damaged = missing_body_counts(&one, Restore::LegacyDamage { accept: yes }).await?;
-    let lost = missing_body_counts(&one, if yes { Restore::GiveUpLost } else { Restore::Lost }).await?;
+    one.account.rescan().await?;
+    let damaged = one.account.review_legacy_damage(yes).await?;
+    let lost = if yes {
+        one.account.expunge_missing_bodies().await?
+    } else {
+        one.account.count_missing_bodies().await?
+    };
     if lost.is_empty() && damaged.is_empty() {
         let text = format!("{user}: nothing is missing, and nothing was changed\n");
         return context.respond(text, json!({ "user": user, "missing": null, "accepted": false })).await;

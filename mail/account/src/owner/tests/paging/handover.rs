@@ -99,7 +99,7 @@ fn each_owner_packs_its_changed_pages_and_old_packs_are_removed() {
         assert_eq!(reads(&volume, || owner = Some(world.open()))[0], 0, "{round}");
         let mut owner = owner.unwrap();
         flag(&mut world, &mut owner, &[round * 30], "\\Flagged");
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
         short += u32::from(*lengths(&world).last().unwrap() < whole / 4);
         assert!(lengths(&world).iter().sum::<u64>() < 3 * whole, "{round}");
         assert_eq!(kinds(&mut owner), []);
@@ -119,7 +119,7 @@ fn a_garbled_or_missing_pack_loses_no_data_and_is_reported() {
         let (mut world, _) = shared(StoreKind::Mdbox);
         let mut owner = world.open();
         flag(&mut world, &mut owner, &[3], "\\Flagged");
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
         let (after, all) = (picture(&owner), packs(&world));
         let pack = if is_newest { all.last() } else { all.first() }.filter(|_| all.len() > 1).unwrap();
         from.map_or_else(|| world.sim.unlink(pack).unwrap(), |from| garble(&world.sim, pack, from));
@@ -136,7 +136,7 @@ fn a_garbled_or_missing_pack_loses_no_data_and_is_reported() {
             Vec::from_iter((!is_newest).then(|| (DamageKind::Cache, pack.display().to_string())))
         );
         flag(&mut world, &mut owner, &[4], "\\Flagged");
-        world.run(&mut owner, Request::Settle);
+        world.run(&mut owner, Maintenance::Flush);
         let (after, volume) = (picture(&owner), world.sim.clone());
         switch_node(&mut world);
         assert_eq!(reads(&volume, || assert_eq!(picture(&world.open()), after))[0], 0);
@@ -151,13 +151,13 @@ fn pages_from_a_failed_pack_write_go_into_the_next_pack() {
         call.operation == Operation::Sync && call.path.extension().is_some_and(|end| end == "pages")
     });
     flag(&mut world, &mut owner, &[3], "\\Flagged");
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     volume.clear_faults();
     assert_eq!(packs(&world), before);
     drop(owner);
     let mut owner = world.open();
     flag(&mut world, &mut owner, &[1000], "\\Flagged");
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     let after = picture(&owner);
     switch_node(&mut world);
     assert_eq!(reads(&volume, || assert_eq!(picture(&world.open()), after))[0], 0);
@@ -190,8 +190,8 @@ fn an_account_that_is_emptied_leaves_no_packs() {
     let mut owner = world.open();
     let which = Expunge::Exactly(uids(&(2..=MESSAGES).collect::<Vec<_>>()));
     let mailbox = id_of(&owner, "INBOX").into();
-    world.run(&mut owner, Request::Expunge { mailbox, which });
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Change::Expunge { mailbox, which });
+    world.run(&mut owner, Maintenance::Flush);
     assert_eq!(packs(&world), Vec::<PathBuf>::new());
 }
 

@@ -14,7 +14,7 @@ use store::heal::DamageKind;
 use super::recovery::paths;
 use super::world::*;
 use crate::api::fencing::Volume;
-use crate::api::{EditFlags, Expunge, FlagEdit, Request};
+use crate::api::{Change, EditFlags, Expunge, FlagEdit, Maintenance, Request, Scan};
 use crate::owner::Owner;
 use crate::owner::state::paging::{IDLE_US, PageUnreadable};
 
@@ -31,7 +31,7 @@ fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
     (world.kind, world.paging.fs, world.paging.messages_min) = (kind, Arc::new(disk.clone()), 1000);
     world.limits.whole_checkpoint_bytes = 10_000;
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("other"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("other"), special_use: None });
     for hundred in 0..MESSAGES / 100 {
         let texts: Vec<_> = (0..100).map(|message| format!("{hundred} {message}")).collect();
         let request = world.append("INBOX", &texts.iter().map(String::as_str).collect::<Vec<_>>());
@@ -39,7 +39,7 @@ fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
     }
     flag(&mut world, &mut owner, &(1..=MESSAGES - 100).collect::<Vec<_>>(), "\\Seen");
     flag(&mut world, &mut owner, &[700], "later");
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     for _ in 0..2 {
         world.later(3);
         rescan(&mut world, &mut owner);
@@ -52,13 +52,13 @@ fn large_on(volume: Volume, kind: StoreKind) -> (World, SimFs, Picture) {
 fn flag(world: &mut World, owner: &mut Owner, numbers: &[u32], flag: &str) {
     let (mailbox, flags) = (id_of(owner, "INBOX").into(), vec![model::Flag::parse(flag).unwrap()]);
     let edit = EditFlags { mailbox, uids: uids(numbers), edit: FlagEdit::Add, flags, unchanged_since: None };
-    world.run(owner, Request::EditFlags(edit));
+    world.run(owner, Change::EditFlags(edit));
 }
 
 /// Rescans INBOX, as SELECT does.
 fn rescan(world: &mut World, owner: &mut Owner) {
     let mailbox = Some(id_of(owner, "INBOX"));
-    world.run(owner, Request::Observe { mailbox });
+    world.run(owner, Scan::Messages { mailbox });
 }
 
 fn stay_idle(world: &mut World, owner: &mut Owner) {
@@ -154,9 +154,9 @@ fn a_change_reads_a_few_pages_and_lists_no_directory() {
     let inbox = id_of(&owner, "INBOX").into();
     let changes = [
         world.deliver("new", 7),
-        Request::Expunge { mailbox: inbox, which: Expunge::Exactly(uids(&[5])) },
-        Request::Move { from: inbox, uids: uids(&[700]), to: name("other") },
-        Request::Copy { from: inbox, uids: uids(&[1450]), to: name("other") },
+        Request::Change(Change::Expunge { mailbox: inbox, which: Expunge::Exactly(uids(&[5])) }),
+        Request::Change(Change::Move { from: inbox, uids: uids(&[700]), to: name("other") }),
+        Request::Change(Change::Copy { from: inbox, uids: uids(&[1450]), to: name("other") }),
     ];
     let listed = trace_calls(&volume, Operation::ReadDir, || {
         for change in changes {
@@ -291,7 +291,7 @@ fn pages_of_an_older_checkpoint_are_ignored() {
     let old = disk.snapshot();
     let mut owner = world.open();
     flag(&mut world, &mut owner, &[3], "\\Flagged");
-    world.run(&mut owner, Request::Settle);
+    world.run(&mut owner, Maintenance::Flush);
     let after = picture(&owner);
     drop(owner);
     // The local pages are outdated, as if another node had owned the account meanwhile.

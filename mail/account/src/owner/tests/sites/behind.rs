@@ -73,7 +73,7 @@ fn a_site_that_is_far_behind_receives_only_the_differences() {
         add_flag(site, "INBOX", (at + 1) * part, "later");
         for gone in [at + 2, at + 3] {
             let which = Expunge::Exactly(uids(&[gone * part]));
-            site.run(Request::Expunge { mailbox: inbox.into(), which });
+            site.run(Change::Expunge { mailbox: inbox.into(), which });
         }
         let sent = site.world.append("INBOX", &["new"]);
         site.run(sent);
@@ -125,21 +125,21 @@ fn the_journal_is_kept_two_weeks_for_an_unreachable_site() {
         for day in 0..=days {
             let sent = pair.a.world.deliver(&format!("day {day}"), day);
             pair.a.run(sent);
-            pair.a.run(Request::Settle);
+            pair.a.run(Maintenance::Flush);
             pair.a.world.later(86_400);
             let now = Duration::from_micros(pair.a.world.now.unix_us);
             pair.a.world.sim.set_now(std::time::SystemTime::UNIX_EPOCH + now);
         }
         pair.a.owner = None;
         let site = pair.b.world.site;
-        let reply = pair.a.call(SyncRequest::Missing {
+        let reply = pair.a.call(SyncRequest::Backlog {
             site,
             seen,
             reported: None,
             had: None,
             in_flight: SentPositions::default(),
         });
-        let SyncReply::Missing(missing) = reply else { panic!("bad reply") };
+        let SyncReply::Backlog(missing) = reply else { panic!("bad reply") };
         assert_eq!(matches!(missing, PeerBacklog::Records(_)), kept, "after {days} days: {missing:?}");
         pair.b.world.now = pair.a.world.now;
         pair.link(true);

@@ -12,7 +12,7 @@ use crate::{Owner, Setup};
 /// Writes a checkpoint, reads it back and compares it with the owner's state. Returns `true` if it was
 /// incremental.
 fn check_checkpoint(site: &mut SimSite) -> bool {
-    site.run(Request::Settle);
+    site.run(Maintenance::Flush);
     let owner = site.owner.as_ref().unwrap();
     let mut read =
         LoadedAccount::read_committed(&owner.setup.without_paging(), site.world.witness.last().as_ref())
@@ -65,7 +65,7 @@ fn history(seed: u64) {
         (site.world.limits.whole_checkpoint_bytes, site.world.kind) = (0, StoreKind::Mdbox);
     }
     // Add enough messages that a few changes are a small share of the account.
-    pair.a.run(Request::Create { name: name("still"), special_use: None });
+    pair.a.run(Change::Create { name: name("still"), special_use: None });
     let still = pair.a.world.append("still", &["k"; 120]);
     pair.a.run(still);
     pair.agree();

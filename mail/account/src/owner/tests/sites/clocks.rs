@@ -15,8 +15,8 @@ fn heartbeat(pair: &mut Pair) {
 /// Makes one attempt to send the records that `to` lacks.
 fn offer(from: &mut SimSite, to: &mut SimSite) -> Result<Reply, Refused> {
     let (site, seen, had) = (to.world.site, to.seen(), Some(from.seen()));
-    let lacks = SyncRequest::Missing { site, seen, reported: None, had, in_flight: SentPositions::default() };
-    let SyncReply::Missing(PeerBacklog::Records(records)) = from.call(lacks) else {
+    let lacks = SyncRequest::Backlog { site, seen, reported: None, had, in_flight: SentPositions::default() };
+    let SyncReply::Backlog(PeerBacklog::Records(records)) = from.call(lacks) else {
         panic!("expected records from the journal")
     };
     let mut received = Vec::new();
@@ -25,8 +25,8 @@ fn offer(from: &mut SimSite, to: &mut SimSite) -> Result<Reply, Refused> {
         let record = Record { kept: None, modseq: ModSeq(0), ..outgoing.record };
         received.push(ReceivedRecord { record, body });
     }
-    let join = SyncRequest::Join { from: from.world.site, received, shown: from.shown() };
-    to.try_run(Request::Exchange(join))
+    let join = SyncRequest::ApplyReceived { from: from.world.site, received, shown: from.shown() };
+    to.try_run(Request::Sync(join))
 }
 
 #[test]

@@ -47,15 +47,15 @@ fn uses(site: &mut SimSite) -> Vec<String> {
 fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_choice_stays() {
     let mut pair = Pair::new(Volume::Shared);
     for text in ["Sent", "Trash", "Junk", "Drafts"] {
-        pair.a.run(Request::Create { name: name(text), special_use: None });
+        pair.a.run(Change::Create { name: name(text), special_use: None });
     }
-    pair.a.run(Request::Create { name: name("Mine"), special_use: Some(SpecialUse::Drafts) });
+    pair.a.run(Change::Create { name: name("Mine"), special_use: Some(SpecialUse::Drafts) });
     pair.agree();
     // Site b has not received these changes when it later applies the configuration.
     pair.link(false);
     for (text, purpose) in [("Trash", None), ("Junk", Some(SpecialUse::Archive))] {
         let changes = vec![Annotation::SpecialUse(purpose)];
-        pair.a.run(Request::Annotate { mailbox: Some(name(text)), changes });
+        pair.a.run(Change::Annotate { mailbox: Some(name(text)), changes });
     }
     let configured = [
         ("Sent", SpecialUse::Sent),
@@ -69,7 +69,7 @@ fn a_mailbox_that_never_had_a_special_use_gets_the_configured_one_and_a_users_ch
         configure(site, &configured);
     }
     assert_eq!(uses(&mut pair.b), ["Junk \\Junk", "Mine \\Drafts", "Sent \\Sent", "Trash \\Trash"]);
-    pair.b.run(Request::Create { name: name("Sent Items"), special_use: None });
+    pair.b.run(Change::Create { name: name("Sent Items"), special_use: None });
     pair.link(true);
     pair.agree();
     for site in [&mut pair.a, &mut pair.b] {
@@ -87,7 +87,7 @@ fn a_created_mailbox_is_subscribed_unless_its_user_has_unsubscribed_at_any_site(
         site.world.configured = vec![created("Junk", None), created("Lists/Rust", None), unmade];
     }
     assert_eq!(picture(pair.a.owner()).subscriptions, ["Junk", "Lists/Rust"]);
-    pair.a.run(Request::Subscribe { name: name("Junk"), on: false });
+    pair.a.run(Change::Subscribe { name: name("Junk"), on: false });
     pair.b.world.later(600);
     assert_eq!(picture(pair.b.owner()).subscriptions, ["Junk", "Lists/Rust"]);
     pair.link(true);
@@ -114,9 +114,9 @@ fn a_nested_mailbox_that_its_user_removed_is_not_created_again() {
         ["INBOX/Bills", "Lists/Go", "Lists/Rust", "Old/2025/Sent"].map(|text| created(text, None)).into();
     let mut owner = world.open();
     for text in ["INBOX/Bills", "Lists/Go", "Old/2025/Sent"] {
-        world.run(&mut owner, Request::Delete { name: name(text) });
+        world.run(&mut owner, Change::Delete { name: name(text) });
     }
-    world.run(&mut owner, Request::Rename { from: name("Lists/Rust"), to: name("Rust") });
+    world.run(&mut owner, Change::Rename { from: name("Lists/Rust"), to: name("Rust") });
     drop(owner);
     world.configured.push(created("Lists/Lists", None));
     assert_eq!(picture(&world.open()).mailboxes.keys().collect::<Vec<_>>(), ["INBOX", "Lists/Lists", "Rust"]);

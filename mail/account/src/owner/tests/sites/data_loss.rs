@@ -59,11 +59,11 @@ fn both_histories_of_a_rolled_back_site_are_kept() {
     let live = |site: &mut SimSite, text: &str| {
         let sent = site.world.deliver(text, 2);
         site.run(sent);
-        site.run(Request::Create { name: name(&format!("of the {text}")), special_use: None });
+        site.run(Change::Create { name: name(&format!("of the {text}")), special_use: None });
     };
     live(&mut pair.a, "first life");
     for number in 0..3 {
-        pair.a.run(Request::Subscribe { name: name(&format!("first {number}")), on: true });
+        pair.a.run(Change::Subscribe { name: name(&format!("first {number}")), on: true });
     }
     pair.sync();
     pair.a.owner = None;
@@ -74,7 +74,7 @@ fn both_histories_of_a_rolled_back_site_are_kept() {
     let last = |seen: &VersionVector| seen.last_of(SiteId::new(0).unwrap()).unwrap();
     let known = pair.b.seen();
     for number in last(&pair.a.seen()).seq()..last(&known).seq() {
-        pair.a.run(Request::Subscribe { name: name(&format!("second {number}")), on: true });
+        pair.a.run(Change::Subscribe { name: name(&format!("second {number}")), on: true });
     }
     assert_eq!(pair.a.seen().forked_from(&known).len(), 1, "as many operations, and not the same");
     pair.sync();
@@ -145,12 +145,12 @@ fn a_state_with_unexplained_removals_is_refused_and_reported() {
     pair.agree();
     let account = encode_state(&empty.account()).unwrap();
     let before = encode_state(empty.version()).unwrap();
-    pair.a.run(Request::Subscribe { name: name("seen there alone"), on: true });
+    pair.a.run(Change::Subscribe { name: name("seen there alone"), on: true });
     let seen = encode_state(&pair.a.seen()).unwrap();
     // An encoded state starts with the account id and the version vector.
     let rest = encode_state(&empty).unwrap().split_off(account.len() + before.len());
     let forgetful: AccountState = decode_state(&[account, seen, rest].concat()).unwrap();
-    let refused = pair.b.try_run(Request::Exchange(SyncRequest::Merge(Box::new(forgetful.into()))));
+    let refused = pair.b.try_run(Request::Sync(SyncRequest::Merge(Box::new(forgetful.into()))));
     let Err(Refused::Unavailable(why)) = refused else { panic!("taken over") };
     assert!(why.contains("120 messages would be removed"), "{why}");
     let guarded = BlockedMerge { site: pair.a.world.site, removals: 120 };
@@ -162,7 +162,7 @@ fn a_state_with_unexplained_removals_is_refused_and_reported() {
 impl SimSite {
     fn moves(&mut self, from: &str, uid: u32, to: &str) {
         let from = id_of(self.owner(), from);
-        self.run(Request::Move { from: from.into(), uids: uids(&[uid]), to: name(to) });
+        self.run(Change::Move { from: from.into(), uids: uids(&[uid]), to: name(to) });
     }
 }
 
@@ -190,7 +190,7 @@ fn peer_changes_from_before_a_journal_loss_apply_after_the_rebuild() {
             let sent = pair.a.world.deliver(text, number);
             pair.a.run(sent);
         }
-        pair.a.run(Request::Create { name: name("Work"), special_use: None });
+        pair.a.run(Change::Create { name: name("Work"), special_use: None });
         add_flag(&mut pair.a, "INBOX", 3, "\\Seen");
         pair.a.moves("INBOX", 5, "Work");
         pair.agree();
@@ -198,7 +198,7 @@ fn peer_changes_from_before_a_journal_loss_apply_after_the_rebuild() {
         pair.a.owner().close(now);
         pair.link(false);
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+        pair.b.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
         pair.b.moves("INBOX", 2, "Work");
         edit_flag(&mut pair.b, "INBOX", 3, FlagEdit::Remove, "\\Seen");
         let wanted = picture(pair.b.owner());
@@ -231,7 +231,7 @@ fn unreplicated_mailboxes_get_distinct_uidvalidities_after_a_journal_loss() {
     pair.agree();
     pair.link(false);
     for mailbox in ["One", "Two", "Three"] {
-        pair.a.run(Request::Create { name: name(mailbox), special_use: None });
+        pair.a.run(Change::Create { name: name(mailbox), special_use: None });
         let sent = pair.a.world.append(mailbox, &["old"]);
         pair.a.run(sent);
     }
@@ -255,14 +255,14 @@ fn a_restarted_site_skips_uids_once_and_only_until_a_rollback_is_ruled_out() {
         picture(site.owner()).texts(mailbox).last().unwrap().0
     };
     let mut pair = Pair::new(Volume::Shared);
-    pair.a.run(Request::Create { name: name("Quiet"), special_use: None });
+    pair.a.run(Change::Create { name: name("Quiet"), special_use: None });
     pair.agree();
     (pair.a.owner, pair.a.world.rollback) = (None, Arc::default());
     pair.link(false);
     let first = delivered(&mut pair.a, "INBOX");
     assert!(first > model::uid_allocation::STRIPE);
     assert_eq!(delivered(&mut pair.a, "INBOX"), first + 1);
-    pair.a.run(Request::Create { name: name("New"), special_use: None });
+    pair.a.run(Change::Create { name: name("New"), special_use: None });
     assert_eq!(delivered(&mut pair.a, "New"), 1);
     pair.a.world.rollback.confirm();
     assert_eq!(delivered(&mut pair.a, "Quiet"), 1);

@@ -9,14 +9,14 @@ fn delivered_twice(pair: &mut Pair) {
     for site in [&mut pair.a, &mut pair.b] {
         let sent = site.world.deliver("once", 7);
         site.run(sent);
-        site.run(Request::Number);
+        site.run(Numbering::AssignUids);
     }
 }
 
 pub(super) fn remove_all(site: &mut SimSite) {
     let shown: Vec<_> = picture(site.owner()).texts("INBOX").into_iter().map(|(uid, _)| uid).collect();
     let inbox = id_of(site.owner(), "INBOX");
-    site.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&shown)) });
+    site.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&shown)) });
 }
 
 #[test]
@@ -41,9 +41,9 @@ fn expunge_and_move_apply_to_both_copies_of_a_duplicate_delivery() {
         if reopened {
             close(&mut pair);
         }
-        pair.a.run(Request::Create { name: name("kept"), special_use: None });
+        pair.a.run(Change::Create { name: name("kept"), special_use: None });
         let inbox = id_of(pair.a.owner(), "INBOX");
-        pair.a.run(Request::Move { from: inbox.into(), uids: uids(&[uid]), to: name("kept") });
+        pair.a.run(Change::Move { from: inbox.into(), uids: uids(&[uid]), to: name("kept") });
         pair.agree();
         rescan_both(&mut pair);
         let both = pair.agree();
@@ -91,10 +91,10 @@ fn changes_made_before_a_duplicate_arrives_are_kept() {
         let mut pair = Pair::new(Volume::Shared);
         delivered_twice(&mut pair);
         let site = if changed == 0 { &mut pair.a } else { &mut pair.b };
-        site.run(Request::Create { name: name("kept"), special_use: None });
+        site.run(Change::Create { name: name("kept"), special_use: None });
         let (uid, _) = picture(site.owner()).texts("INBOX")[0];
         let inbox = id_of(site.owner(), "INBOX");
-        site.run(Request::Move { from: inbox.into(), uids: uids(&[uid]), to: name("kept") });
+        site.run(Change::Move { from: inbox.into(), uids: uids(&[uid]), to: name("kept") });
         pair.link(true);
         let both = pair.agree();
         assert_eq!((both.texts("INBOX").len(), both.texts("kept").len()), (0, 1), "moved at site {changed}");

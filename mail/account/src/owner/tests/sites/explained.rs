@@ -36,11 +36,11 @@ fn explain_reports_a_pending_uid_and_a_deleted_mailbox() {
     let Reply::Appended { entries, .. } = pair.b.run(sent) else { panic!("unexpected reply") };
     assert_eq!(explain(&mut pair.b, entries[0]), Why::UidPending, "site a has not assigned a UID");
     pair.agree();
-    pair.b.run(Request::Create { name: name("gone"), special_use: None });
+    pair.b.run(Change::Create { name: name("gone"), special_use: None });
     let inbox = id_of(pair.b.owner(), "INBOX");
-    pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("gone") });
+    pair.b.run(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("gone") });
     let gone: MailboxName = name("gone");
-    pair.b.run(Request::Delete { name: gone });
+    pair.b.run(Change::Delete { name: gone });
     assert_eq!(explain(&mut pair.b, entries[0]), Why::MailboxDeleted);
 }
 
@@ -54,7 +54,7 @@ fn explain_names_the_visible_copy_of_a_duplicate_delivery() {
         let sent = site.world.deliver("once", 7);
         let Reply::Appended { entries: new, .. } = site.run(sent) else { panic!("unexpected reply") };
         entries.extend(new);
-        site.run(Request::Number);
+        site.run(Numbering::AssignUids);
     }
     pair.link(true);
     pair.agree();

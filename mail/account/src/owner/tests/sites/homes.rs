@@ -2,6 +2,7 @@
 
 use super::three::Trio;
 use super::*;
+use crate::api::HomesMoved;
 
 /// Returns a different site that exists in every test.
 pub(super) fn peer_of(site: SiteId) -> SiteId {
@@ -9,7 +10,7 @@ pub(super) fn peer_of(site: SiteId) -> SiteId {
 }
 
 fn move_to(from: &mut SimSite, to: SiteId) -> (usize, usize) {
-    let Reply::HomesMoved { moved, staying } = from.run(Request::MoveHomes { to }) else {
+    let Reply::HomesMoved(HomesMoved { moved, staying }) = from.run(Numbering::MoveHomes { to }) else {
         panic!("unexpected reply")
     };
     (moved, staying)
@@ -54,7 +55,7 @@ fn moving_the_home_in_a_partition_reuses_no_uid() {
     assert_eq!(move_to(&mut pair.a, b), (1, 0));
     for (site, text) in [(&mut pair.a, "x"), (&mut pair.b, "while apart")] {
         deliver(site, text);
-        site.run(Request::Number);
+        site.run(Numbering::AssignUids);
     }
     let first = |picture: &Picture| picture.texts("INBOX")[1].0;
     let [at_a, at_b] = pair.check();
@@ -72,7 +73,7 @@ fn the_home_follows_the_users() {
         add_flag(&mut pair.b, "INBOX", 1, "\\Flagged");
         let inbox = id_of(pair.b.owner(), "INBOX");
         let (edit, flags) = (FlagEdit::Remove, vec![model::Flag::parse("\\Flagged").unwrap()]);
-        pair.b.run(Request::EditFlags(EditFlags {
+        pair.b.run(Change::EditFlags(EditFlags {
             mailbox: inbox.into(),
             uids: uids(&[1]),
             edit,
@@ -104,7 +105,7 @@ fn after_the_home_is_removed_one_remaining_site_assigns_uids_for_both() {
     }
     for (number, text) in ["at b", "at the third", "again at b", "and there"].into_iter().enumerate() {
         deliver(&mut trio.sites[1 + number % 2], text);
-        trio.sites[1].run(Request::Number);
+        trio.sites[1].run(Numbering::AssignUids);
         trio.send(1, 2, usize::MAX);
         trio.send(2, 1, usize::MAX);
         trio.send(1, 2, usize::MAX);
@@ -121,12 +122,12 @@ fn after_the_home_is_removed_one_remaining_site_assigns_uids_for_both() {
 fn a_moved_message_awaiting_its_uid_is_not_rediscovered_in_the_source() {
     for volume in [Volume::Private, Volume::Shared] {
         let mut pair = Pair::new(volume);
-        pair.a.run(Request::Create { name: name("Box"), special_use: None });
+        pair.a.run(Change::Create { name: name("Box"), special_use: None });
         deliver(&mut pair.a, "moved");
         pair.agree();
         pair.agree();
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
+        pair.b.run(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
         let [_, at_b] = pair.check();
         assert_eq!((at_b.texts("INBOX"), at_b.texts("Box")), (vec![], vec![]), "site a numbers it");
         pair.b.owner();
@@ -142,7 +143,7 @@ fn a_moved_message_awaiting_its_uid_is_not_rediscovered_in_the_source() {
 fn an_external_delivery_moved_by_the_peer_keeps_its_identity() {
     for volume in [Volume::Private, Volume::Shared] {
         let mut pair = Pair::new(volume);
-        pair.a.run(Request::Create { name: name("Box"), special_use: None });
+        pair.a.run(Change::Create { name: name("Box"), special_use: None });
         pair.agree();
         let inspect = |site: &mut SimSite| {
             site.owner();
@@ -152,7 +153,7 @@ fn an_external_delivery_moved_by_the_peer_keeps_its_identity() {
         inspect(&mut pair.a);
         let before = pair.agree();
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
+        pair.b.run(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
         pair.agree();
         (0..8).for_each(|_| inspect(&mut pair.a));
         let after = pair.agree();
@@ -164,7 +165,7 @@ fn an_external_delivery_moved_by_the_peer_keeps_its_identity() {
 fn a_moved_external_delivery_is_not_rediscovered_in_the_target() {
     for (volume, reopened) in [(Volume::Private, false), (Volume::Private, true), (Volume::Shared, true)] {
         let mut pair = Pair::new(volume);
-        pair.a.run(Request::Create { name: name("Box"), special_use: None });
+        pair.a.run(Change::Create { name: name("Box"), special_use: None });
         pair.agree();
         let inspect = |site: &mut SimSite| {
             site.owner();
@@ -176,7 +177,7 @@ fn a_moved_external_delivery_is_not_rediscovered_in_the_target() {
         let before = pair.agree();
         let [(number, _)] = before.texts("INBOX")[..] else { panic!("one message was delivered") };
         let inbox = id_of(pair.b.owner(), "INBOX");
-        pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[number]), to: name("Box") });
+        pair.b.run(Change::Move { from: inbox.into(), uids: uids(&[number]), to: name("Box") });
         (0..2).for_each(|_| inspect(&mut pair.b));
         if reopened {
             pair.b.owner.take().unwrap().close(pair.b.world.now);
@@ -233,15 +234,15 @@ fn deleting_the_winner_of_two_concurrent_moves_shows_the_message_under_a_new_uid
         pair.link(false);
         pair.b.world.later(60);
         for (site, to) in [(&mut pair.a, "loser"), (&mut pair.b, "winner")] {
-            site.run(Request::Create { name: name(to), special_use: None });
+            site.run(Change::Create { name: name(to), special_use: None });
             let inbox = id_of(site.owner(), "INBOX");
-            site.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name(to) });
+            site.run(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name(to) });
         }
         assert_eq!(pair.check()[0].texts("loser"), [(1, "moved")]);
         pair.link(true);
         assert_eq!(pair.agree().texts("loser"), []);
         let site = if deleter == 0 { &mut pair.a } else { &mut pair.b };
-        site.run(Request::Delete { name: name("winner") });
+        site.run(Change::Delete { name: name("winner") });
         pair.check();
         (pair.a.owner, pair.b.owner) = (None, None);
         assert_eq!(pair.agree().texts("loser"), [(2, "moved")]);

@@ -21,15 +21,15 @@ fn change(site: &mut SimSite, rng: &mut StdRng, number: u64) {
         }
         (13..18, Some(uid)) => {
             let to = name(&names[rng.random_range(0..names.len())]);
-            site.run(Request::Move { from: mailbox.into(), uids: uids(&[uid]), to });
+            site.run(Change::Move { from: mailbox.into(), uids: uids(&[uid]), to });
         }
         (18, Some(uid)) => {
-            site.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[uid])) });
+            site.run(Change::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&[uid])) });
         }
-        (19, _) if at != "INBOX" => _ = site.try_run(Request::Delete { name: name(at) }),
+        (19, _) if at != "INBOX" => _ = site.try_run(Change::Delete { name: name(at) }),
         (20, _) if at != "INBOX" => {
             let to = ["p", "q"][rng.random_range(0..2)];
-            let _ = site.try_run(Request::Rename { from: name(at), to: name(to) });
+            let _ = site.try_run(Change::Rename { from: name(at), to: name(to) });
         }
         _ => {
             let sent = site.world.append(at, &[&format!("m{number}")]);
@@ -41,7 +41,7 @@ fn change(site: &mut SimSite, rng: &mut StdRng, number: u64) {
 fn run(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut trio = Trio::new(Volume::Private);
-    trio.sites[0].run(Request::Create { name: name("p"), special_use: None });
+    trio.sites[0].run(Change::Create { name: name("p"), special_use: None });
     for mailbox in ["INBOX", "p"] {
         let sent = trio.sites[0].world.append(mailbox, &["one", "two"]);
         trio.sites[0].run(sent);
@@ -66,7 +66,7 @@ fn run(seed: u64) {
                 site.joined_last.clone().map(|join| site.call(join));
             }
             37 => _ = trio.agree(),
-            _ => _ = trio.sites[here].run(Request::Number),
+            _ => _ = trio.sites[here].run(Numbering::AssignUids),
         }
         for client in &mut clients {
             if rng.random_range(0..3) == 0 {

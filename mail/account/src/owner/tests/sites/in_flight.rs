@@ -13,8 +13,8 @@ fn records_in_flight_are_not_resent_until_known_to_be_lost() {
     let (site, seen) = (pair.b.world.site, pair.b.seen());
     let missing = |a: &mut SimSite, in_flight: &SentPositions| {
         let (seen, in_flight) = (seen.clone(), in_flight.clone());
-        let reply = a.call(SyncRequest::Missing { site, seen, reported: None, had: None, in_flight });
-        let SyncReply::Missing(PeerBacklog::Records(records)) = reply else {
+        let reply = a.call(SyncRequest::Backlog { site, seen, reported: None, had: None, in_flight });
+        let SyncReply::Backlog(PeerBacklog::Records(records)) = reply else {
             panic!("no records: {reply:?}")
         };
         records
@@ -37,8 +37,8 @@ fn changes_that_overtake_a_peers_version_vector_are_not_treated_as_data_loss() {
     let site = pair.b.world.site;
     let missing = |a: &mut SimSite, seen: &VersionVector, had: Option<VersionVector>| {
         let (seen, in_flight) = (seen.clone(), SentPositions::default());
-        let SyncReply::Missing(missing) =
-            a.call(SyncRequest::Missing { site, seen, reported: None, had, in_flight })
+        let SyncReply::Backlog(missing) =
+            a.call(SyncRequest::Backlog { site, seen, reported: None, had, in_flight })
         else {
             panic!("bad reply")
         };

@@ -36,8 +36,12 @@ use super::roaming::Roamer;
 use super::world::*;
 use crate::api::fencing::Volume;
 use crate::api::import::{Import, ImportOutcome, ImportedMessage, SourceUids};
-use crate::api::replication::{BodyRef, PeerBacklog, ReceivedRecord, SentPositions, SyncReply, SyncRequest};
-use crate::api::{EditFlags, Expunge, FlagEdit, MailboxRef, Refused, Reply, Request};
+use crate::api::replication::{
+    BodyRef, PeerBacklog, ReceivedRecord, SentPositions, SyncReply, SyncRequest, SyncStatus,
+};
+use crate::api::{
+    Change, EditFlags, Expunge, FlagEdit, MailboxRef, Maintenance, Numbering, Refused, Reply, Request,
+};
 use crate::owner::Owner;
 use crate::owner::migrate::import::SOURCE_UID_GAP;
 use crate::owner::replica::outbound::{decode_state, encode_state};
@@ -133,30 +137,32 @@ impl SimSite {
         owner.get_or_insert_with(|| {
             let mut owner = world.open();
             if !*is_replica {
-                let first_use = Request::Exchange(SyncRequest::FirstUse { has_heard_peers: false });
+                let first_use = Request::Sync(SyncRequest::FirstUse { has_heard_peers: false });
                 owner.commit(world.now, vec![first_use]).remove(0).unwrap();
             }
             owner
         })
     }
 
-    pub(super) fn try_run(&mut self, request: Request) -> Result<Reply, Refused> {
+    pub(super) fn try_run(&mut self, request: impl Into<Request>) -> Result<Reply, Refused> {
         self.owner();
         let owner = self.owner.as_mut().unwrap();
         self.world.try_run(owner, request).map(|response| response.reply)
     }
 
-    pub(super) fn run(&mut self, request: Request) -> Reply {
+    pub(super) fn run(&mut self, request: impl Into<Request>) -> Reply {
         self.try_run(request).unwrap()
     }
 
     fn call(&mut self, request: SyncRequest) -> SyncReply {
-        let Reply::Exchanged(reply) = self.run(Request::Exchange(request)) else { panic!("not exchanged") };
+        let Reply::Synced(reply) = self.run(Request::Sync(request)) else { panic!("not exchanged") };
         reply
     }
 
     fn seen(&mut self) -> VersionVector {
-        let SyncReply::Joined { version, .. } = self.call(empty_join()) else { panic!("not joined") };
+        let SyncReply::Status(SyncStatus { version, .. }) = self.call(empty_join()) else {
+            panic!("not joined")
+        };
         version
     }
 
@@ -257,7 +263,7 @@ fn spooled(to: &mut SimSite, from: &SimSite, held: &BodyRef) -> Option<Arc<Spool
 const SPOOL_MAX: usize = 200;
 
 fn empty_join() -> SyncRequest {
-    SyncRequest::Join { from: SiteId::new(9).unwrap(), received: Vec::new(), shown: None }
+    SyncRequest::ApplyReceived { from: SiteId::new(9).unwrap(), received: Vec::new(), shown: None }
 }
 
 /// Sends `to` the changes that it lacks. Returns the number of records, states and bodies sent.
@@ -273,14 +279,14 @@ pub(super) fn send(from: &mut SimSite, to: &mut SimSite, limit: usize) -> usize 
     while moved < limit {
         let (had, seen) = (Some(from.seen()), to.seen());
         let reported = to.shown().filter(|shown| shown.seen == seen).map(|shown| shown.modseq);
-        let lacks = SyncRequest::Missing {
+        let lacks = SyncRequest::Backlog {
             site,
             seen: seen.clone(),
             reported,
             had,
             in_flight: SentPositions::default(),
         };
-        let SyncReply::Missing(missing) = from.call(lacks) else { panic!("bad reply") };
+        let SyncReply::Backlog(missing) = from.call(lacks) else { panic!("bad reply") };
         let joined = match missing {
             PeerBacklog::Records(records) if records.is_empty() => return moved,
             PeerBacklog::Records(records) => {
@@ -299,7 +305,8 @@ pub(super) fn send(from: &mut SimSite, to: &mut SimSite, limit: usize) -> usize 
                     received.push(ReceivedRecord { record, body });
                 }
                 moved += received.len();
-                let join = SyncRequest::Join { from: from.world.site, received, shown: from.shown() };
+                let join =
+                    SyncRequest::ApplyReceived { from: from.world.site, received, shown: from.shown() };
                 to.joined_last = Some(join.clone());
                 to.call(join)
             }
@@ -335,7 +342,7 @@ pub(super) fn send_state(from: &mut SimSite, to: &mut SimSite) {
 
 /// Transfers the pending bodies that `from` has. Returns their number.
 fn fill(from: &mut SimSite, to: &mut SimSite, joined: SyncReply) -> usize {
-    let SyncReply::Joined { mut pending_bodies, .. } = joined else { panic!("not joined") };
+    let SyncReply::Status(SyncStatus { mut pending_bodies, .. }) = joined else { panic!("not joined") };
     let mut all = 0;
     while !pending_bodies.is_empty() {
         let SyncReply::Located(located) = from.call(SyncRequest::Locate(pending_bodies.clone())) else {
@@ -344,7 +351,9 @@ fn fill(from: &mut SimSite, to: &mut SimSite, joined: SyncReply) -> usize {
         let bodies = located.iter().filter_map(|held| Some((held.entry, spooled(to, from, held)?)));
         let bodies: Vec<_> = bodies.collect();
         let filled = bodies.len();
-        let SyncReply::Joined { pending_bodies: left, .. } = to.call(SyncRequest::Fill(bodies)) else {
+        let SyncReply::Status(SyncStatus { pending_bodies: left, .. }) =
+            to.call(SyncRequest::ReceiveBodies(bodies))
+        else {
             panic!("not joined")
         };
         all += filled;
@@ -362,7 +371,7 @@ pub(super) fn add_flag(site: &mut SimSite, mailbox: &str, uid: u32, flag: &str) 
 
 pub(super) fn edit_flag(site: &mut SimSite, mailbox: &str, uid: u32, edit: FlagEdit, flag: &str) {
     let mailbox = id_of(site.owner(), mailbox);
-    site.run(Request::EditFlags(EditFlags {
+    site.run(Change::EditFlags(EditFlags {
         mailbox: mailbox.into(),
         uids: uids(&[uid]),
         edit,
@@ -401,7 +410,7 @@ fn both_sites_accept_mail_in_a_partition_without_reusing_a_uid() {
     let sent = pair.b.world.deliver("z", 7);
     pair.b.run(sent);
     assert_eq!(pair.check()[1].texts("INBOX"), [(1, "before")], "no client needs its UID yet");
-    pair.b.run(Request::Number);
+    pair.b.run(Numbering::AssignUids);
     let own = model::uid_allocation::next_own(2 * model::uid_allocation::STRIPE, pair.b.world.site).unwrap();
     let [a, b] = pair.check();
     assert_eq!(b.texts("INBOX"), [(1, "before"), (own, "z")]);
@@ -485,12 +494,12 @@ fn a_new_site_receives_an_account_whose_journal_was_trimmed() {
         pair.a.run(sent);
     }
     let inbox = id_of(pair.a.owner(), "INBOX");
-    pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3, 4])) });
+    pair.a.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[3, 4])) });
     for _ in 0..3 {
         add_flag(&mut pair.a, "INBOX", 1, "\\Seen");
         add_flag(&mut pair.a, "INBOX", 1, "\\Flagged");
         // The checkpoint trims old segments.
-        pair.a.run(Request::Settle);
+        pair.a.run(Maintenance::Flush);
     }
     pair.a.owner = None;
     pair.a.peers.count.store(1, Ordering::Relaxed);
@@ -567,16 +576,16 @@ fn requests_with_a_stale_uidvalidity_change_nothing() {
             unchanged_since: None,
         };
         let outcomes = [
-            site.try_run(Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[9])) }),
-            site.try_run(Request::EditFlags(edit)),
-            site.try_run(Request::Copy { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
-            site.try_run(Request::Move { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
+            site.try_run(Change::Expunge { mailbox, which: Expunge::Exactly(uids(&[9])) }),
+            site.try_run(Change::EditFlags(edit)),
+            site.try_run(Change::Copy { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
+            site.try_run(Change::Move { from: mailbox, uids: uids(&[9]), to: name("INBOX") }),
         ];
         outcomes.map(|outcome| matches!(outcome, Err(Refused::MailboxGone)))
     });
     assert!(asked.contains(&[true; 4]) && asked.contains(&[false; 4]), "{asked:?}");
     // A request by entry id still finds the right message.
-    pair.a.run(Request::Expunge { mailbox: known[0], which: Expunge::These(vec![of_b]) });
+    pair.a.run(Change::Expunge { mailbox: known[0], which: Expunge::These(vec![of_b]) });
     assert_eq!(pair.agree().texts("INBOX").into_iter().map(|(_, text)| text).collect::<Vec<_>>(), ["of a"]);
 }
 
@@ -607,12 +616,12 @@ fn a_revived_message_looks_the_same_to_clients_after_a_crash() {
     pair.agree();
     pair.link(false);
     let inbox = id_of(pair.a.owner(), "INBOX");
-    pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    pair.a.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     // Wait until the body is purged.
     pair.a.world.later(1000);
     let now = pair.a.world.now;
     pair.a.owner().tick(now);
-    pair.b.run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("INBOX") });
+    pair.b.run(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("INBOX") });
     pair.link(true);
     let [before, _] = [pair.agree(), pair.agree()];
     pair.a.owner = None;
@@ -651,31 +660,31 @@ pub(super) fn act(site: &mut SimSite, rng: &mut StdRng, sent: &mut BTreeSet<Stri
         9..11 => {
             let gone: Vec<_> =
                 there.iter().filter(|(_, text)| text.starts_with('m')).map(|(uid, _)| *uid).collect();
-            site.run(Request::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&gone)) });
+            site.run(Change::Expunge { mailbox: mailbox.into(), which: Expunge::Exactly(uids(&gone)) });
         }
         11..14 => {
             let which = uids(&some(rng));
-            site.run(Request::Move { from: mailbox.into(), uids: which, to });
+            site.run(Change::Move { from: mailbox.into(), uids: which, to });
         }
         14 => {
             let which: Vec<_> =
                 there.iter().filter(|(_, text)| text.starts_with('m')).map(|(uid, _)| *uid).collect();
-            site.run(Request::Copy { from: mailbox.into(), uids: uids(&which), to });
+            site.run(Change::Copy { from: mailbox.into(), uids: uids(&which), to });
         }
         15 | 16 => {
             let new = ["p", "q", "p/r", "s"][rng.random_range(0..4)];
             // The mailbox may already exist.
-            let _ = site.try_run(Request::Create { name: name(new), special_use: None });
+            let _ = site.try_run(Change::Create { name: name(new), special_use: None });
         }
         // Deleting a mailbox also deletes messages that are not visible yet.
         17 if site.owner().snapshot().pending_uids == 0
             && !there.iter().any(|(_, text)| text.starts_with('k')) =>
         {
-            let _ = site.try_run(Request::Delete { name: name(at) });
+            let _ = site.try_run(Change::Delete { name: name(at) });
         }
         18 if at != "INBOX" => {
             let new = ["p", "q", "t", "u/v"][rng.random_range(0..4)];
-            let _ = site.try_run(Request::Rename { from: name(at), to: name(new) });
+            let _ = site.try_run(Change::Rename { from: name(at), to: name(new) });
         }
         19 | 20 => {
             let (first, from) = (rng.random_range(1..20), ["INBOX", "old"][rng.random_range(0..2)]);
@@ -684,8 +693,8 @@ pub(super) fn act(site: &mut SimSite, rng: &mut StdRng, sent: &mut BTreeSet<Stri
                 sent.extend(numbers.map(|number| format!("k{from}{number}")));
             }
         }
-        21 => _ = site.run(Request::MoveHomes { to: homes::peer_of(site.world.site) }),
-        _ => _ = site.run(Request::Number),
+        21 => _ = site.run(Numbering::MoveHomes { to: homes::peer_of(site.world.site) }),
+        _ => _ = site.run(Numbering::AssignUids),
     }
 }
 

@@ -13,21 +13,21 @@ pub(super) fn send_bodies(from: &mut SimSite, to: &mut SimSite, entries: &[Entry
     };
     let bodies: Vec<_> = located.iter().map(|held| (held.entry, spooled(to, from, held).unwrap())).collect();
     assert_eq!(bodies.len(), entries.len());
-    to.call(SyncRequest::Fill(bodies));
+    to.call(SyncRequest::ReceiveBodies(bodies));
 }
 
 /// Sends new operations with their bodies, but no other pending bodies.
 fn send_changes(from: &mut SimSite, to: &mut SimSite) {
     let (site, seen) = (to.world.site, to.seen());
     let lacks =
-        SyncRequest::Missing { site, seen, reported: None, had: None, in_flight: SentPositions::default() };
-    let SyncReply::Missing(PeerBacklog::Records(records)) = from.call(lacks) else { panic!("no records") };
+        SyncRequest::Backlog { site, seen, reported: None, had: None, in_flight: SentPositions::default() };
+    let SyncReply::Backlog(PeerBacklog::Records(records)) = from.call(lacks) else { panic!("no records") };
     let received = records.into_iter().map(|outgoing| {
         let body = outgoing.bytes.and_then(|held| spooled(to, from, &held));
         ReceivedRecord { record: Record { kept: None, modseq: ModSeq(0), ..outgoing.record }, body }
     });
     let received = received.collect();
-    to.call(SyncRequest::Join { from: from.world.site, received, shown: None });
+    to.call(SyncRequest::ApplyReceived { from: from.world.site, received, shown: None });
 }
 
 /// Gives site b five messages without their bodies. Returns the pending entries.
@@ -37,7 +37,7 @@ pub(super) fn late_site(pair: &mut Pair) -> Vec<EntryId> {
         pair.a.run(sent);
     }
     let parts = compared(pair.a.state(), &mut pair.b);
-    let SyncReply::Joined { pending_bodies, .. } = pair.b.call(SyncRequest::Merge(parts)) else {
+    let SyncReply::Status(SyncStatus { pending_bodies, .. }) = pair.b.call(SyncRequest::Merge(parts)) else {
         panic!("not joined")
     };
     assert_eq!(pending_bodies.len(), 5);
@@ -112,7 +112,7 @@ fn an_expunge_is_applied_even_if_an_earlier_body_does_not_fit() {
     let sent = pair.a.world.deliver("new", 2);
     pair.a.run(sent);
     let inbox = id_of(pair.a.owner(), "INBOX");
-    pair.a.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    pair.a.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     pair.b.world.sim.fail_when(ErrorKind::NoSpace, |call| {
         matches!(call.operation, Operation::Link | Operation::Create)
             && call.path.to_string_lossy().contains("/tmp/")
@@ -132,11 +132,11 @@ fn uidnext_stays_above_an_expunged_message_after_a_crash_with_a_pending_body() {
     for (site, text) in [(&mut pair.a, "low"), (&mut pair.b, "high")] {
         let delivery = site.world.append("INBOX", &[text]);
         site.run(delivery);
-        site.run(Request::Number);
+        site.run(Numbering::AssignUids);
     }
     let high = pair.check()[1].texts("INBOX")[0].0;
     let inbox = id_of(pair.b.owner(), "INBOX");
-    pair.b.run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[high])) });
+    pair.b.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[high])) });
     pair.link(true);
     pair.b.world.sim.fail_when(ErrorKind::NoSpace, |call| {
         matches!(call.operation, Operation::Link | Operation::Create)

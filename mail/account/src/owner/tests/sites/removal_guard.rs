@@ -20,7 +20,7 @@ fn liar(pair: &mut Pair, forgets: impl Fn(&Op) -> bool) -> AccountState {
 /// Like `liar`, but without an operation of its own.
 fn forgetful(pair: &mut Pair, forgets: impl Fn(&Op) -> bool) -> AccountState {
     let (site, seen) = (SiteId::new(2).unwrap(), VersionVector::default());
-    let SyncReply::Missing(PeerBacklog::Records(all)) = pair.a.call(SyncRequest::Missing {
+    let SyncReply::Backlog(PeerBacklog::Records(all)) = pair.a.call(SyncRequest::Backlog {
         site,
         seen,
         reported: None,
@@ -53,22 +53,22 @@ fn a_state_that_empties_a_mailbox_without_removals_needs_operator_approval() {
     let liar = liar(&mut pair, |op| matches!(op, Op::Append(_)));
     let site = liar.clock().site();
     assert_eq!(
-        pair.a.call(SyncRequest::BlockedRemovals { site, believe: true }),
+        pair.a.call(SyncRequest::BlockedRemovals { site, approve: true }),
         SyncReply::BlockedRemovals(Vec::new())
     );
     let parts = compared(liar.clone(), &mut pair.a);
     for theirs in [Box::new(liar.clone().into()), parts] {
-        assert_refused(pair.a.try_run(Request::Exchange(SyncRequest::Merge(theirs))), "150 messages");
+        assert_refused(pair.a.try_run(Request::Sync(SyncRequest::Merge(theirs))), "150 messages");
     }
     assert_eq!(pair.agree().texts("INBOX").len(), 150);
     let inbox = BlockedRemoval { mailbox: "INBOX".to_owned(), messages: 150, of: 150, whole: false };
-    for believe in [false, true] {
+    for approve in [false, true] {
         assert_refused(
-            pair.a.try_run(Request::Exchange(SyncRequest::Merge(Box::new(liar.clone().into())))),
+            pair.a.try_run(Request::Sync(SyncRequest::Merge(Box::new(liar.clone().into())))),
             "150 messages",
         );
         assert_eq!(
-            pair.a.call(SyncRequest::BlockedRemovals { site, believe }),
+            pair.a.call(SyncRequest::BlockedRemovals { site, approve }),
             SyncReply::BlockedRemovals(vec![inbox.clone()])
         );
     }
@@ -79,7 +79,7 @@ fn a_state_that_empties_a_mailbox_without_removals_needs_operator_approval() {
         picture(pair.a.owner()).texts("INBOX").into_iter().map(|(_, text)| text.to_owned()).collect();
     assert_eq!(texts, ["new"]);
     assert_eq!(
-        pair.a.call(SyncRequest::BlockedRemovals { site, believe: false }),
+        pair.a.call(SyncRequest::BlockedRemovals { site, approve: false }),
         SyncReply::BlockedRemovals(Vec::new())
     );
 }
@@ -87,7 +87,7 @@ fn a_state_that_empties_a_mailbox_without_removals_needs_operator_approval() {
 #[test]
 fn a_merge_removes_a_small_mailbox_only_if_it_was_deleted() {
     let mut pair = Pair::new(Volume::Private);
-    pair.a.run(Request::Create { name: name("papers"), special_use: None });
+    pair.a.run(Change::Create { name: name("papers"), special_use: None });
     let papers = id_of(pair.a.owner(), "papers");
     let sent = pair.a.world.append("papers", &["one", "two"]);
     pair.a.run(sent);
@@ -98,12 +98,12 @@ fn a_merge_removes_a_small_mailbox_only_if_it_was_deleted() {
     };
     let liar = liar(&mut pair, is_of_papers);
     assert_refused(
-        pair.a.try_run(Request::Exchange(SyncRequest::Merge(Box::new(liar.into())))),
+        pair.a.try_run(Request::Sync(SyncRequest::Merge(Box::new(liar.into())))),
         "2 messages and 1 whole mailbox",
     );
     assert_eq!(pair.agree().texts("papers").len(), 2);
     pair.link(false);
-    pair.b.run(Request::Delete { name: name("papers") });
+    pair.b.run(Change::Delete { name: name("papers") });
     let state = pair.b.state();
     pair.a.call(SyncRequest::Merge(Box::new(state.into())));
     assert!(!picture(pair.a.owner()).mailboxes.contains_key("papers"));

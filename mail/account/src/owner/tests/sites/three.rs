@@ -88,8 +88,8 @@ fn a_message_expunged_at_one_site_and_moved_at_another_stays_in_the_maildir() {
     trio.agree();
     [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(one, other)| trio.link(one, other, false));
     let inbox = id_of(trio.sites[0].owner(), "INBOX");
-    trio.sites[1].run(Request::Move { from: inbox.into(), uids: uids(&[1]), to: name("INBOX") });
-    trio.sites[2].run(Request::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+    trio.sites[1].run(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("INBOX") });
+    trio.sites[2].run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
     trio.send(1, 2, usize::MAX);
     // Site 0 receives both changes in one batch, with the expunge first.
     trio.send(2, 0, usize::MAX);

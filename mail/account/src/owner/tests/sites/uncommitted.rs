@@ -45,7 +45,7 @@ fn a_delivery_recovered_after_a_loss_merges_with_its_duplicate_at_the_peer() {
         killed_in_a_delivery(&mut pair.a);
         pair.link(false);
         delivered(&mut pair.b, "once", 7);
-        pair.b.run(Request::Number);
+        pair.b.run(Numbering::AssignUids);
         let known = picture(pair.b.owner());
         lose_journal(&mut pair.a);
         pair.a.client = Client::default();
@@ -73,8 +73,8 @@ fn an_uncommitted_body_does_not_revive_an_expunged_message() {
             pair.agree();
             for site in [&mut pair.a, &mut pair.b] {
                 site.world.later(2 * 3600);
-                site.run(Request::Subscribe { name: name("later"), on: true });
-                site.run(Request::Settle);
+                site.run(Change::Subscribe { name: name("later"), on: true });
+                site.run(Maintenance::Flush);
             }
         }
         pair.link(false);
@@ -141,7 +141,7 @@ fn files_restored_after_a_site_started_without_them_are_recovered() {
 fn mail_is_readable_on_a_full_volume_with_a_due_checkpoint_and_uncommitted_records() {
     let mut pair = pair_of(StoreKind::Maildir);
     delivered(&mut pair.a, "first", 1);
-    let subscribe = |number| Request::Subscribe { name: name("often"), on: number % 2 == 0 };
+    let subscribe = |number| Request::Change(Change::Subscribe { name: name("often"), on: number % 2 == 0 });
     let now = pair.a.world.now;
     pair.a.owner().commit(now, (0..2000).map(subscribe).collect());
     killed_in_a_delivery(&mut pair.a);
@@ -180,12 +180,12 @@ fn ids_and_uids_committed_only_in_a_backup_are_not_reused() {
 #[test]
 fn backup_only_ids_are_not_reused_after_an_owner_that_only_replicated() {
     restore_witnessed_backup(|pair| {
-        pair.b.run(Request::Subscribe { name: name("elsewhere"), on: true });
+        pair.b.run(Change::Subscribe { name: name("elsewhere"), on: true });
         send(&mut pair.b, &mut pair.a, usize::MAX);
     });
 }
 
 #[test]
 fn backup_only_ids_are_not_reused_after_an_owner_that_only_checkpointed() {
-    restore_witnessed_backup(|pair| drop(pair.a.run(Request::Settle)));
+    restore_witnessed_backup(|pair| drop(pair.a.run(Maintenance::Flush)));
 }

@@ -20,7 +20,7 @@ fn roost_dir(kind: StoreKind) -> PathBuf {
 fn legacy_world_at(root: &Path, kind: StoreKind, volume: Volume, texts: &[&str]) -> World {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Sent"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Sent"), special_use: None });
     texts.iter().for_each(|text| add(&mut world, &mut owner, "INBOX", text));
     add(&mut world, &mut owner, "Sent", "sent");
     release(&world, &owner, &Path::new("/old").join(root.strip_prefix("/mail").unwrap())).unwrap();
@@ -39,7 +39,7 @@ fn legacy_world(kind: StoreKind, volume: Volume) -> World {
 
 fn copy(world: &mut World, owner: &mut Owner, number: u32, to: &str) {
     let from = id_of(owner, "INBOX").into();
-    world.run(owner, Request::Copy { from, uids: uids(&[number]), to: name(to) });
+    world.run(owner, Change::Copy { from, uids: uids(&[number]), to: name(to) });
 }
 
 /// Counts the occurrences of a message in the files below `directory`.
@@ -70,7 +70,7 @@ fn an_adopted_store_gets_new_mail_in_its_own_format_and_a_copy_uses_no_space() {
             let mut owner = world.open();
             add(&mut world, &mut owner, "INBOX", "new");
             copy(&mut world, &mut owner, 1, "Sent");
-            world.run(&mut owner, Request::Subscribe { name: name("Sent"), on: true });
+            world.run(&mut owner, Change::Subscribe { name: name("Sent"), on: true });
             purge(&mut world, &mut owner, 2);
             owner.close(world.now);
             let shown = picture(&world.open());
@@ -125,7 +125,7 @@ fn a_copys_uid_is_not_reused_after_an_adopted_store_loses_its_journal() {
 fn without_journal(kind: StoreKind, volume: Volume) -> World {
     let mut world = legacy_world(kind, volume);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Later"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Later"), special_use: None });
     for (mailbox, text) in [("INBOX", "new"), ("Sent", "answer"), ("Later", "plan")] {
         add(&mut world, &mut owner, mailbox, text);
     }
@@ -185,7 +185,7 @@ fn no_uid_is_reused_after_a_journal_loss_with_a_maildir_beside_the_legacy_store(
     lose_journal(&mut world);
     let setup = world.setup().unwrap();
     let mut owner = LossReport::assess(&setup).unwrap().unwrap().accept(setup, world.now).unwrap();
-    world.run(&mut owner, Request::Observe { mailbox: None });
+    world.run(&mut owner, Scan::Messages { mailbox: None });
     add(&mut world, &mut owner, "INBOX", "newer");
     let shown = picture(&owner);
     assert!(
@@ -219,7 +219,7 @@ fn resuming_an_interrupted_adoption_after_a_loss_reuses_no_uid() {
             drop(opened);
             let mut owner = open_despite_loss(&mut world).unwrap();
             // The next rescan picks up any file that could not be read.
-            world.run(&mut owner, Request::Observe { mailbox: None });
+            world.run(&mut owner, Scan::Messages { mailbox: None });
             add(&mut world, &mut owner, "INBOX", "newer");
             let shown = picture(&owner);
             assert!(
@@ -293,7 +293,7 @@ fn legacy_files_are_purged_only_if_enabled_and_are_removed_with_their_last_messa
         assert_eq!(occurrences(&world, &legacy_dir(kind), "first") == 1, kind == StoreKind::Mdbox);
         world.limits.hold = std::time::Duration::ZERO;
         let mut owner = world.open();
-        world.run(&mut owner, Request::Delete { name: name("Sent") });
+        world.run(&mut owner, Change::Delete { name: name("Sent") });
         purge(&mut world, &mut owner, 3);
         owner.close(world.now);
         drop(much_later(&mut world));
@@ -312,7 +312,7 @@ fn a_requested_purge_includes_legacy_files_only_if_enabled() {
     for (is_wanted, left) in [(false, 1), (true, 0)] {
         world.limits.purge_adopted = is_wanted;
         let mut owner = world.open();
-        world.run(&mut owner, Request::Purge);
+        world.run(&mut owner, Maintenance::Purge);
         assert_eq!(occurrences(&world, &legacy_dir(StoreKind::Mdbox), &large()), left);
     }
 }
@@ -356,7 +356,7 @@ fn legacy_messages_unknown_to_the_journal_survive_every_purge() {
     let mut owner = world.open();
     remove(&mut world, &mut owner, &[1, 2]);
     let mailbox = id_of(&owner, "Sent").into();
-    world.run(&mut owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(&[1])) });
+    world.run(&mut owner, Change::Expunge { mailbox, which: Expunge::Exactly(uids(&[1])) });
     purge(&mut world, &mut owner, 3);
     assert_eq!(
         ["first", "saved by Dovecot"].map(|text| occurrences(&world, &legacy_dir(StoreKind::Mdbox), text)),

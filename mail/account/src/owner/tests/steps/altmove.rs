@@ -227,7 +227,7 @@ fn mail_on_an_unmounted_volume_is_unavailable_but_not_lost() {
     assert!(plan(&mut world, &owner, &direction).is_err() && tree(&world.sim, Path::new("/alt")).is_empty());
     world.sites = Arc::new(OnePeer);
     let mut owner = world.open();
-    world.run(&mut owner, Request::Restore(Restore::Fetch(vec![(name("INBOX"), uid(2))])));
+    world.run(&mut owner, Maintenance::Restore(Restore::RepairBodies(vec![(name("INBOX"), uid(2))])));
     assert!(owner.count_missing_bodies().is_empty());
     mount(&world);
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one"), (4, "new")]);

@@ -11,7 +11,7 @@ use nfs_compat::{EntryKind, SimFs};
 
 use super::world::*;
 use crate::api::fencing::{Volume, Witnessed};
-use crate::api::{Expunge, Request};
+use crate::api::{Change, Expunge, Maintenance, Request, Scan};
 use crate::owner::Owner;
 use crate::owner::state::paging::PageUnreadable;
 
@@ -63,19 +63,19 @@ fn add(world: &mut World, owner: &mut Owner, mailbox: &str, text: &str) {
 
 fn remove(world: &mut World, owner: &mut Owner, numbers: &[u32]) {
     let mailbox = id_of(owner, "INBOX").into();
-    world.run(owner, Request::Expunge { mailbox, which: Expunge::Exactly(uids(numbers)) });
+    world.run(owner, Change::Expunge { mailbox, which: Expunge::Exactly(uids(numbers)) });
 }
 
 /// Builds an account with two mailboxes, flags, a subscription and an expunged UID.
 fn with_mail(kind: StoreKind, volume: Volume) -> (World, Owner) {
     let mut world = World { kind, ..World::new(volume) };
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Sent"), special_use: None });
-    world.run(&mut owner, Request::Subscribe { name: name("Sent"), on: true });
+    world.run(&mut owner, Change::Create { name: name("Sent"), special_use: None });
+    world.run(&mut owner, Change::Subscribe { name: name("Sent"), on: true });
     for (mailbox, text) in [("INBOX", "gone"), ("INBOX", "one"), ("Sent", "two")] {
-        let Request::Append(mut append) = world.append(mailbox, &[]) else { unreachable!() };
+        let Request::Change(Change::Append(mut append)) = world.append(mailbox, &[]) else { unreachable!() };
         append.messages.push(world.message(text, &["\\Seen", "$Work"]));
-        world.run(&mut owner, Request::Append(append));
+        world.run(&mut owner, Change::Append(append));
     }
     remove(&mut world, &mut owner, &[1]);
     (world, owner)
@@ -157,7 +157,7 @@ fn purge_at_every_step(saved: &SavedWorld) {
                 [(1, "first"), (3, "between"), (5, "last"), (6, "later")]
             );
             // The first rescan removes any Maildir files that a power cut brought back.
-            world.run(&mut owner, Request::Observe { mailbox: None });
+            world.run(&mut owner, Scan::Messages { mailbox: None });
             purge(&mut world, &mut owner, 6);
             for number in [2, 4] {
                 let opened = owner.reader().open(view.id, &view.by_uid(uid(number)).unwrap());
@@ -229,7 +229,7 @@ fn a_fault_at_any_step_of_a_checkpoint_leaves_the_account_unchanged() {
         // These will be old enough for the checkpoint under test to trim them.
         for text in ["three", "four"] {
             add(&mut world, &mut owner, "INBOX", text);
-            world.run(&mut owner, Request::Settle);
+            world.run(&mut owner, Maintenance::Flush);
         }
         add(&mut world, &mut owner, "Sent", "five");
         let expected = picture(&owner);
@@ -247,7 +247,7 @@ fn a_fault_at_any_step_of_a_checkpoint_leaves_the_account_unchanged() {
             prepare,
             |(world, owner)| {
                 // An owner unwinds if it needs a page from its predecessor and the volume is unreachable.
-                let asked = catch_unwind(AssertUnwindSafe(|| world.try_run(owner, Request::Settle)));
+                let asked = catch_unwind(AssertUnwindSafe(|| world.try_run(owner, Maintenance::Flush)));
                 asked.map_err(|why| assert!(why.is::<PageUnreadable>()))
             },
             |(mut world, owner), answer, step| {
@@ -258,7 +258,7 @@ fn a_fault_at_any_step_of_a_checkpoint_leaves_the_account_unchanged() {
                 );
                 let mut owner = keep_or_reopen(&mut world, owner, step);
                 assert_eq!(picture(&owner), expected);
-                world.run(&mut owner, Request::Settle);
+                world.run(&mut owner, Maintenance::Flush);
                 assert_usable(world, owner, step);
             },
         );

@@ -59,7 +59,7 @@ fn in_format(format: Option<DboxKind>) -> (World, Owner, Arc<SimBucket>) {
     (world.storage.bucket, world.storage.prefers_objects) =
         (Some(bucket.clone() as _), format == Some(DboxKind::Objects));
     let mut owner = world.open();
-    world.run(&mut owner, Request::Create { name: name("Sent"), special_use: None });
+    world.run(&mut owner, Change::Create { name: name("Sent"), special_use: None });
     for (mailbox, text) in [("INBOX", "one"), ("Sent", "two")] {
         add(&mut world, &mut owner, mailbox, text);
     }
@@ -69,8 +69,10 @@ fn in_format(format: Option<DboxKind>) -> (World, Owner, Arc<SimBucket>) {
 /// Returns whether the conversion has finished.
 fn step(world: &mut World, owner: &mut Owner, to: Option<DboxKind>) -> Result<bool, Refused> {
     world.later(1);
-    let Reply::Converted(progress) =
-        owner.commit(world.now, vec![Request::Convert(Conversion::ToFormat(to))]).remove(0)?.reply
+    let Reply::Converted(progress) = owner
+        .commit(world.now, vec![Request::Maintenance(Maintenance::Convert(Conversion::ToFormat(to)))])
+        .remove(0)?
+        .reply
     else {
         unreachable!()
     };
@@ -127,9 +129,9 @@ fn changes_during_a_conversion_are_kept_and_old_snapshots_stay_readable() {
             (owner.snapshot().by_name(&name("INBOX")).unwrap().view.clone().unwrap(), owner.reader());
         assert!(!step(&mut world, &mut owner, to).unwrap());
         let all = uids(&(2..42).collect::<Vec<_>>());
-        world.run(&mut owner, Request::Copy { from: inbox.id.into(), uids: all.clone(), to: name("INBOX") });
-        world.run(&mut owner, Request::Move { from: inbox.id.into(), uids: all, to: name("Sent") });
-        world.run(&mut owner, Request::Rename { from: name("Sent"), to: name("Old") });
+        world.run(&mut owner, Change::Copy { from: inbox.id.into(), uids: all.clone(), to: name("INBOX") });
+        world.run(&mut owner, Change::Move { from: inbox.id.into(), uids: all, to: name("Sent") });
+        world.run(&mut owner, Change::Rename { from: name("Sent"), to: name("Old") });
         let expected = picture(&owner);
         assert!((0..9).any(|_| step(&mut world, &mut owner, to).unwrap()));
         assert!(inbox.iter().all(|message| reader.open(inbox.id, &message).is_ok()));
@@ -173,7 +175,7 @@ fn a_stale_owner_deletes_no_object_of_its_successor_and_objects_outlive_the_home
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "three");
     world.later(1000);
-    world.run(&mut stale, Request::Purge);
+    world.run(&mut stale, Maintenance::Purge);
     assert!(step(&mut world, &mut stale, None).is_err());
     assert_eq!(picture(&owner).texts("INBOX"), [(1, "one"), (2, "three")]);
     nfs_compat::probe::remove_all(&*world.fs, Path::new(HOME)).unwrap();
@@ -196,18 +198,18 @@ fn removed_mail_outlives_purges_and_conversions_until_its_period_and_hold_have_e
         (world.limits.retention, world.limits.autoexpunge) =
             (Duration::from_secs(100 * DAY), vec![("INB*".into(), Duration::from_secs(DAY))]);
         let mut owner = world.open();
-        world.run(&mut owner, Request::Delete { name: name("Sent") });
+        world.run(&mut owner, Change::Delete { name: name("Sent") });
         let after = |world: &mut World, days: u64| {
             world.later(days * DAY);
             let mut owner = world.open();
             for _ in 0..2 {
                 owner.tick(world.now);
                 world.later(1000);
-                world.run(&mut owner, Request::Purge);
+                world.run(&mut owner, Maintenance::Purge);
             }
-            world.run(&mut owner, Request::Settle);
-            let is_protected = world.run(&mut owner, Request::Restore(Restore::Protection))
-                != Reply::Restored(Restored::Protected(None));
+            world.run(&mut owner, Maintenance::Flush);
+            let is_protected = world.run(&mut owner, Maintenance::Restore(Restore::DeletionObstacle))
+                != Reply::Restored(Restored::DeletionObstacle(None));
             (
                 (
                     owner.snapshot().messages,

@@ -83,6 +83,7 @@ impl Request {
         let mut words = line.split(|byte| *byte == b'\t').map(unescaped);
         let command = words.next().unwrap_or_default();
         let mut next = |what| words.next().ok_or(BadLine(what));
+
         Ok(match command.as_slice() {
             b"VERSION" => Self::Version {
                 is_known: next("no version")? == MAJOR.as_bytes(),

@@ -25,6 +25,7 @@ pub fn pop3(data: &[u8]) {
         let text = String::from_utf8_lossy(&line).into_owned();
         assert_one_line(|out| pop3::Status::ok(text).encode(out));
     }
+
     let wire = message::wire::convert(data);
     let whole = stuffed(&wire, wire.len());
     for size in [1, 2, 3, 7] {
@@ -33,6 +34,7 @@ pub fn pop3(data: &[u8]) {
             assert_eq!(top(&wire, wanted, size), top(&wire, wanted, wire.len()));
         }
     }
+
     // The LMTP reader must be able to undo the dot-stuffing.
     let (text, end) = unstuffed(&whole, whole.len());
     assert_eq!(end, Some(whole.len()));
@@ -56,12 +58,17 @@ pub fn managesieve(data: &[u8]) {
             }
             found
         };
+
         let whole = frames(data.len());
-        [1, 2, 3, 7].iter().for_each(|size| assert_eq!(frames(*size), whole, "in chunks of {size}"));
+        for size in [1, 2, 3, 7] {
+            assert_eq!(frames(size), whole, "in chunks of {size}");
+        }
+
         for frame in whole {
             let Frame::Command(command) = frame else { continue };
             assert!(command.len() <= limits.command_bytes_max);
             let Ok(parsed) = managesieve::Command::parse(&command) else { continue };
+
             let written = parsed.encode();
             let read = managesieve::Command::parse(written.strip_suffix(b"\r\n").unwrap_or(&written));
             assert_eq!(read, Ok(parsed));
@@ -82,10 +89,12 @@ pub fn lmtp(data: &[u8]) {
         let text = String::from_utf8_lossy(&line).into_owned();
         assert_one_line(|out| lmtp::Reply::new(550, Some("5.1.1"), text).encode(out));
     }
+
     let whole = unstuffed(data, data.len());
     for size in [1, 2, 3, 7] {
         assert_eq!(unstuffed(data, size), whole);
     }
+
     let (text, end) = whole;
     assert!(text.len() <= data.len());
     if let Some(end) = end {
@@ -100,7 +109,9 @@ pub fn lmtp(data: &[u8]) {
 /// Checks that an MTA's request parses without a panic, and that no user name can add a line to the reply.
 pub fn mta_auth(data: &[u8]) {
     for line in data.split(|byte| *byte == b'\n') {
-        (0..4).for_each(|minor| drop(crate::dovecot_auth::Request::parse(line, minor)));
+        for minor in 0..4 {
+            drop(crate::dovecot_auth::Request::parse(line, minor));
+        }
     }
     assert_eq!(crate::dovecot_auth::ok(1, &String::from_utf8_lossy(data)).matches('\n').count(), 1);
 }
@@ -116,8 +127,10 @@ fn lines(data: &[u8], line_bytes_max: usize) -> Vec<BytesMut> {
         }
         found
     };
+
     let found = read(data.len());
     assert_eq!(read(1), found);
+
     found
         .into_iter()
         .filter_map(|line| match line {
@@ -138,7 +151,9 @@ fn assert_one_line(encode: impl FnOnce(&mut BytesMut)) {
 fn stuffed(wire: &[u8], size: usize) -> BytesMut {
     let mut out = BytesMut::new();
     let mut stuffer = DotStuffer::new();
-    wire.chunks(size.max(1)).for_each(|chunk| stuffer.push(chunk, &mut out));
+    for chunk in wire.chunks(size.max(1)) {
+        stuffer.push(chunk, &mut out);
+    }
     stuffer.finish(&mut out);
     out
 }

@@ -52,11 +52,13 @@ impl LineReader {
             if !long {
                 return None;
             }
+
             self.discarding = true;
             self.scanned = 0;
             self.buffer = BytesMut::new();
             return Some(Line::TooLong);
         };
+
         self.scanned = 0;
         let mut line = self.buffer.split_to(end + 1);
         line.truncate(end);

@@ -59,6 +59,7 @@ pub fn parse_scram_client_first(message: &[u8]) -> Option<ScramClientFirst<'_>> 
     let text = std::str::from_utf8(message).ok().filter(|text| !text.contains('\0'))?;
     let (flag, rest) = text.split_once(',')?;
     let (authzid, bare) = rest.split_once(',')?;
+
     let channel_binding = match flag {
         "n" => ChannelBinding::None,
         "y" => ChannelBinding::ServerUnsupported,
@@ -68,6 +69,7 @@ pub fn parse_scram_client_first(message: &[u8]) -> Option<ScramClientFirst<'_>> 
         "" => None,
         authzid => Some(parse_saslname(authzid.strip_prefix("a=")?)?),
     };
+
     // A mandatory extension ("m=") must be rejected. It is, because it takes the place of "n=".
     let (user, rest) = bare.strip_prefix("n=")?.split_once(',')?;
     let nonce = rest.split(',').next()?.strip_prefix("r=").filter(|nonce| is_nonce(nonce))?;
@@ -119,6 +121,7 @@ fn parse_saslname(text: &str) -> Option<String> {
         name.push(c);
         rest = after;
     }
+
     name.push_str(rest);
     (!name.is_empty() && !text.contains([',', '\0'])).then_some(name)
 }

@@ -71,6 +71,7 @@ impl AddressListParser<'_> {
             if self.cursor.peek().is_none() || self.entries.len() >= self.count_max {
                 return;
             }
+
             if !self.group() {
                 self.mailbox();
             }
@@ -86,6 +87,7 @@ impl AddressListParser<'_> {
             self.cursor.reset(start);
             return false;
         }
+
         self.entries.push(Address { mailbox: Some(name), ..Address::default() });
         loop {
             self.cursor.skip_cfws();
@@ -101,12 +103,14 @@ impl AddressListParser<'_> {
                 }
                 Some(_) => {}
             }
+
             if self.entries.len() >= self.count_max {
                 break;
             }
             self.mailbox();
             self.cursor.skip_to(b",;");
         }
+
         // Every group must be closed, even if the end marker exceeds the limit.
         self.entries.push(Address::default());
         true
@@ -125,6 +129,7 @@ impl AddressListParser<'_> {
             self.cursor.reset(start);
             self.bare(&mut address);
         }
+
         address.mailbox.get_or_insert_with(|| MISSING_MAILBOX.to_vec());
         address.host.get_or_insert_with(|| MISSING_HOST.to_vec());
         self.entries.push(address);
@@ -141,6 +146,7 @@ impl AddressListParser<'_> {
             }
             self.cursor.skip_cfws();
         }
+
         address.mailbox = self.cursor.dotted_words();
         if self.cursor.eat(b'@') {
             self.cursor.skip_cfws();
@@ -177,6 +183,7 @@ impl AddressListParser<'_> {
             self.cursor.skip_cfws();
             address.host = self.cursor.domain();
         }
+
         self.cursor.skip_cfws();
         if address.host.is_none() && !matches!(self.cursor.peek(), None | Some(b',' | b';')) {
             self.cursor.reset(start);
@@ -184,6 +191,7 @@ impl AddressListParser<'_> {
             *address = Address { name: (!name.is_empty()).then_some(name), ..Address::default() };
             return;
         }
+
         let comment = std::mem::take(&mut self.cursor.comment);
         address.name = (!comment.is_empty()).then_some(comment);
     }

@@ -52,6 +52,7 @@ impl DecodedLayout {
                 && span.offset <= part.body.offset
                 && part.body.end() <= span.end()
         };
+
         for part in root.walk().filter(is_inside) {
             let name = part.mime.encoding.as_deref();
             if name.is_some_and(|name| !KNOWN_ENCODINGS.iter().any(|known| name.eq_ignore_ascii_case(known)))
@@ -62,6 +63,7 @@ impl DecodedLayout {
             if encoding == TransferEncoding::Identity {
                 continue;
             }
+
             if at <= part.header.offset {
                 // Reading in order avoids a seek back.
                 layout.add(source, at..part.header.offset, TransferEncoding::Identity);
@@ -77,10 +79,12 @@ impl DecodedLayout {
                     layout.push(Span { offset: at - 1, len: 1 }, None, b"");
                 }
             }
+
             layout.add(source, at..part.body.offset, TransferEncoding::Identity);
             at = part.body.end();
             layout.add(source, part.body.offset..at, encoding);
         }
+
         layout.add(source, at..span.end(), TransferEncoding::Identity);
         layout
     }

@@ -71,6 +71,7 @@ impl BinaryEncoder {
             self.state = next;
             return out.extend(line);
         }
+
         self.pending.extend_from_slice(&line);
         match self.state {
             EncoderState::Header if starts_line && matches!(line[..], [b'\n'] | [b'\r', b'\n']) => {
@@ -100,11 +101,14 @@ impl BinaryEncoder {
     fn end_header(&mut self, out: &mut Vec<u8>) {
         let limits = Limits::default();
         let mime = crate::parse(&wire::convert(&self.pending), &limits).root.mime;
+
         self.state = EncoderState::Text;
         if mime.content_type.is_kind("multipart") {
-            let boundary =
-                mime.content_type.param("boundary").filter(|_| self.boundaries.len() < limits.depth_max);
-            self.boundaries.extend(boundary.map(<[u8]>::to_vec));
+            if self.boundaries.len() < limits.depth_max
+                && let Some(boundary) = mime.content_type.param("boundary")
+            {
+                self.boundaries.push(boundary.to_vec());
+            }
         } else if mime.content_type.is("message", "rfc822") {
             self.state = EncoderState::Header;
         } else if mime.encoding.is_some_and(|name| name.eq_ignore_ascii_case(b"binary"))
@@ -113,6 +117,7 @@ impl BinaryEncoder {
             self.pending.splice(field, *b"Content-Transfer-Encoding: base64\r\n");
             self.state = EncoderState::Binary;
         }
+
         out.append(&mut self.pending);
     }
 

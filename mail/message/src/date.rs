@@ -32,20 +32,23 @@ pub fn parse(value: &[u8]) -> Option<Date> {
         cursor.eat(b',');
         cursor.skip_cfws();
     }
+
     let day = number(&mut cursor, 2)?;
     separator(&mut cursor);
     let month = month(&letters(&mut cursor))?;
     separator(&mut cursor);
     let year = year(&mut cursor)?;
+
     cursor.skip_cfws();
-    let time = time(&mut cursor).unwrap_or((0, 0, 0));
+    let (hour, minute, second) = time(&mut cursor).unwrap_or((0, 0, 0));
     cursor.skip_cfws();
     let zone_minutes = zone(&mut cursor);
-    let (hour, minute, second) = time;
+
     let date = NaiveDate::from_ymd_opt(i32::try_from(year).ok()?, month, day)?;
     if hour > 24 || minute > 59 || second > 60 {
         return None;
     }
+
     let seconds = i64::from(hour) * 3600 + i64::from(minute) * 60 + i64::from(second);
     let unix = i64::from(date.to_epoch_days()) * 86_400 + seconds - i64::from(zone_minutes) * 60;
     Some(Date { unix, zone_minutes })

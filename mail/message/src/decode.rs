@@ -69,6 +69,7 @@ impl TransferEncoding {
             if self == Self::QuotedPrintable && (input.len() as u64) < body.len {
                 input = &input[..self.independent_len(input)];
             }
+
             let more = match self {
                 Self::Identity => input.chunks(PIECE_BYTES).all(&mut *pieces.consume),
                 Self::QuotedPrintable => quoted_printable(input, &mut pieces),
@@ -79,6 +80,7 @@ impl TransferEncoding {
             }
             body = body.after(input.len());
         }
+
         pieces.flush();
     }
 }
@@ -139,6 +141,7 @@ fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut ChunkSink<'_>) -> bo
             count = 0;
             continue;
         }
+
         let Some(value) = base64_value(byte) else { continue };
         bits = bits << 6 | value;
         count += 6;
@@ -151,6 +154,7 @@ fn base64(body: &[u8], group: &mut (u32, u32), pieces: &mut ChunkSink<'_>) -> bo
             }
         }
     }
+
     *group = (bits, count);
     true
 }
@@ -175,6 +179,7 @@ fn quoted_printable(body: &[u8], pieces: &mut ChunkSink<'_>) -> bool {
         if rest.first() != Some(&b'=') {
             continue;
         }
+
         if let Some(octet) = hex(rest.get(1), rest.get(2)) {
             if !pieces.push(&[octet]) {
                 return false;
@@ -208,15 +213,14 @@ pub fn percent(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&first, after)) = rest.split_first() {
-        match hex(after.first(), after.get(1)).filter(|_| first == b'%') {
-            Some(octet) => {
-                out.push(octet);
-                rest = after.get(2..).unwrap_or_default();
-            }
-            None => {
-                out.push(first);
-                rest = after;
-            }
+        if first == b'%'
+            && let Some(octet) = hex(after.first(), after.get(1))
+        {
+            out.push(octet);
+            rest = after.get(2..).unwrap_or_default();
+        } else {
+            out.push(first);
+            rest = after;
         }
     }
     out

@@ -28,8 +28,9 @@ impl Envelope {
     /// `names` are in lower case.
     pub fn from_fields(header: &[u8], names: &[&[u8]], limits: &Limits) -> Self {
         let mut envelope = Self::default();
-        let wanted = fields(header).filter(|field| names.iter().any(|name| field.is(name)));
-        wanted.for_each(|field| envelope.add_field(&field, limits));
+        for field in fields(header).filter(|field| names.iter().any(|name| field.is(name))) {
+            envelope.add_field(&field, limits);
+        }
         envelope
     }
 

@@ -39,10 +39,12 @@ fn check_wire(wire: &[u8], limits: &Limits) {
     assert!(parts <= limits.parts_max);
     check_sections(&message, wire);
     check_header(wire);
+
     let needle = search::Needle::new("Ä needle");
     let found = needle.is_in_message(&message.root, &mut &*wire);
     assert_eq!(parse_source(&mut ShortPieces(wire), limits), message);
     assert_eq!(needle.is_in_message(&message.root, &mut ShortPieces(wire)), found);
+
     received::queue_id(wire);
     for field in header::fields(message.root.header.of(wire)) {
         let value = field.unfolded(limits.value_bytes_max);
@@ -72,6 +74,7 @@ fn check_part(part: &MimePart, wire: &[u8], limits: &Limits, depth: usize, parts
     assert!(part.body.end() <= wire.len() as u64);
     let line_ends = part.body.of(wire).iter().filter(|&&byte| byte == b'\n').count();
     assert_eq!(part.lines, line_ends as u64);
+
     match &part.content {
         Content::Leaf => {}
         Content::Message(inner) => {

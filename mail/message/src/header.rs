@@ -47,6 +47,7 @@ pub fn unfold(value: &[u8], bytes_max: usize) -> Vec<u8> {
     if value.len() <= bytes_max && memchr3(b'\n', b'\r', 0, value).is_none() {
         return value.to_vec();
     }
+
     let nexts = value.iter().skip(1).copied().map(Some).chain([None]);
     let mut text: Vec<u8> = value
         .iter()

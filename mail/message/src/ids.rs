@@ -11,6 +11,7 @@ pub fn ids(value: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
             let close = memchr::memchr(b'>', inner)?;
             let (id, after) = inner.split_at_checked(close)?;
             rest = after;
+
             // In `<a <b@c>`, the identifier starts at the last `<`.
             let id = memchr::memrchr(b'<', id).and_then(|at| id.get(at + 1..)).unwrap_or(id);
             let id: Vec<u8> =

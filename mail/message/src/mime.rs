@@ -126,6 +126,7 @@ impl MimeBuilder {
         if !prefix.eq_ignore_ascii_case(b"content-") {
             return;
         }
+
         let value = || field.unfolded(limits.value_bytes_max);
         match name.to_ascii_lowercase().as_slice() {
             b"type" => {
@@ -199,17 +200,20 @@ fn params(cursor: &mut Cursor<'_>) -> Vec<Param> {
         cursor.skip_cfws();
         cursor.eat(b';');
         cursor.skip_cfws();
-        let Some(name) = cursor.mime_token().filter(|_| cursor.eat(b'=')) else {
+
+        if let Some(name) = cursor.mime_token()
+            && cursor.eat(b'=')
+        {
+            cursor.skip_cfws();
+            let value = match cursor.quoted_string() {
+                Some(value) => value,
+                None if is_among(&WORD_PARAMS, name) => word_value(cursor),
+                None => loose_value(cursor),
+            };
+            raw.push((name.to_vec(), value));
+        } else {
             cursor.skip_to(b";");
-            continue;
-        };
-        cursor.skip_cfws();
-        let value = match cursor.quoted_string() {
-            Some(value) => value,
-            None if is_among(&WORD_PARAMS, name) => word_value(cursor),
-            None => loose_value(cursor),
-        };
-        raw.push((name.to_vec(), value));
+        }
     }
     join_continuations(raw)
 }
@@ -249,10 +253,13 @@ fn continuation(name: &[u8]) -> Option<(Vec<u8>, u16, bool)> {
         Some(name) => (name, true),
         None => (name, false),
     };
+
     let star = name.iter().rposition(|&byte| byte == b'*')?;
     let digits = std::str::from_utf8(name.get(star + 1..)?).ok()?;
-    let number = digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok()).flatten()?;
-    Some((name.get(..star)?.to_vec(), number, encoded))
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    Some((name.get(..star)?.to_vec(), digits.parse().ok()?, encoded))
 }
 
 /// The sections of one parameter, by number. Each has its text and whether it is percent-encoded.
@@ -270,6 +277,7 @@ fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
             None => params.push((name, value)),
         }
     }
+
     for (mut name, pieces) in pieces {
         let any_encoded = pieces.values().any(|(_, encoded)| *encoded);
         let mut joined = Vec::new();
@@ -278,11 +286,15 @@ fn join_continuations(raw: Vec<Param>) -> Vec<Param> {
             if index == 0 && any_encoded && !encoded {
                 joined.extend_from_slice(b"''");
             }
-            match any_encoded && !encoded {
-                true => value.iter().for_each(|&byte| push_percent(&mut joined, byte)),
-                false => joined.extend_from_slice(&value),
+            if any_encoded && !encoded {
+                for byte in value {
+                    push_percent(&mut joined, byte);
+                }
+            } else {
+                joined.extend_from_slice(&value);
             }
         }
+
         if any_encoded {
             name.push(b'*');
         }

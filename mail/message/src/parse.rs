@@ -29,6 +29,7 @@ pub fn parse_source(source: &mut dyn Source, limits: &Limits) -> Message {
     };
     parser.open(ContentType::text_plain());
     parser.read_lines();
+
     let end = parser.position;
     parser.close_above(0, end);
     let (envelope, root) = match parser.stack.pop() {
@@ -189,6 +190,7 @@ impl Parser<'_> {
                 self.pass_delimiter(&delimiter);
             }
         }
+
         while let piece @ [_, ..] = self.source.piece(self.position.at as u64) {
             self.position.lines += memchr_iter(b'\n', piece).count() as u64;
             self.position.at += piece.len();
@@ -219,6 +221,7 @@ impl Parser<'_> {
             if open.inside.expects_delimiter() {
                 self.watched = self.watched.saturating_sub(1);
             }
+
             let ((envelope, part), closed_at) = open.close(end);
             end = closed_at;
             match self.stack.last_mut().map(|parent| &mut parent.inside) {
@@ -247,14 +250,17 @@ impl Parser<'_> {
                 Some(OpenPart { inside: OpenContent::Message(_), body_start, .. }) => *body_start,
                 Some(_) | None => self.position,
             };
+
             let (fields, body_start) = self.read_header(start);
             let mut envelope = is_message.then(Envelope::default);
             let mut mime = self.interpret(&fields, default, envelope.as_mut());
             let inside = self.classify(&mut mime);
+
             let embeds = matches!(inside, OpenContent::Message(_));
             self.parts += usize::from(matches!(inside, OpenContent::Multipart { .. }));
             self.watched += usize::from(inside.expects_delimiter());
             self.stack.push(OpenPart { mime, envelope, header_start: start.at, body_start, inside });
+
             if !embeds {
                 return;
             }
@@ -294,6 +300,7 @@ impl Parser<'_> {
                 envelope.add_field(&field, self.limits);
             }
         }
+
         if let Some(envelope) = envelope {
             envelope.apply_defaults();
         }
@@ -312,6 +319,7 @@ impl Parser<'_> {
             mime.content_type = ContentType::opaque();
             return OpenContent::Leaf;
         }
+
         if content_type.is_kind("multipart") {
             let name =
                 content_type.param("boundary").map(<[u8]>::trim_ascii_end).filter(|name| !name.is_empty());

@@ -28,13 +28,15 @@ pub fn preview(root: &MimePart, source: &mut dyn Source) -> String {
 }
 
 fn of_part(part: &MimePart, source: &mut dyn Source) -> String {
-    let (mut text, is_html) = (String::new(), part.mime.content_type.is("text", "html"));
+    let is_html = part.mime.content_type.is("text", "html");
+    let mut text = String::new();
     if is_html || part.mime.content_type.is("text", "plain") {
         decode::text_of(part, source, &mut |piece| {
             text.push_str(piece);
             text.len() < TEXT_BYTES_MAX
         });
     }
+
     if is_html {
         return first_words(html_escape::decode_html_entities(&without_tags(&text)).lines());
     }
@@ -61,10 +63,13 @@ fn without_tags(mut html: &str) -> String {
             text.push_str(before);
         }
         if !tag.starts_with(|first: char| first.is_ascii_alphabetic() || "/!?".contains(first)) {
-            text.extend((hidden == 0 && !tag.is_empty()).then_some('<'));
+            if hidden == 0 && !tag.is_empty() {
+                text.push('<');
+            }
             html = tag;
             continue;
         }
+
         html = tag.split_once(if tag.starts_with("!--") { "-->" } else { ">" }).map_or("", |(_, rest)| rest);
         let name = tag
             .trim_start_matches('/')
@@ -72,6 +77,7 @@ fn without_tags(mut html: &str) -> String {
             .next()
             .unwrap_or_default()
             .to_ascii_lowercase();
+
         if HIDDEN.contains(&name.as_str()) {
             hidden = if tag.starts_with('/') { hidden.saturating_sub(1) } else { hidden + 1 };
         } else if name == "body" {

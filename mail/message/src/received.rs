@@ -11,6 +11,7 @@ const VALUE_BYTES_MAX: usize = 16 << 10;
 pub fn queue_id(header: &[u8]) -> Option<Vec<u8>> {
     let field = header::fields(header).find(|field| field.is(b"received"))?;
     let value = field.unfolded(VALUE_BYTES_MAX);
+
     let mut cursor = Cursor::new(&value);
     let mut after_id = false;
     loop {
@@ -24,6 +25,7 @@ pub fn queue_id(header: &[u8]) -> Option<Vec<u8>> {
             }
             _ => {}
         }
+
         let word = word(&mut cursor);
         if after_id {
             return (!word.is_empty() && word.len() <= ID_BYTES_MAX).then(|| word.to_vec());

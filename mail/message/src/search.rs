@@ -104,8 +104,11 @@ pub fn searchable_text(root: &MimePart, source: &mut dyn Source, take: &mut dyn 
             if !field.raw.is_ascii() || field.raw.contains(&b'?') || field.raw.contains(&0x1b) {
                 take_field(field.value);
             }
-            plain_addresses(&field).iter().for_each(|text| take_field(text));
+            for text in plain_addresses(&field) {
+                take_field(&text);
+            }
         }
+
         if has_text(part) {
             decode::text_of(part, source, &mut |piece| {
                 take(Region::Body, &folded(piece));
@@ -134,6 +137,7 @@ fn plain_addresses(field: &Field<'_>) -> Vec<Vec<u8>> {
     if !ADDRESS_FIELDS.iter().any(|name| field.is(name)) || !is_broken_up() {
         return Vec::new();
     }
+
     let limits = Limits::default();
     let written = |address: &crate::Address| {
         let (local, domain) = address.parts()?;

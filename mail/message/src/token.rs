@@ -148,10 +148,12 @@ impl<'a> Cursor<'a> {
                 _ => self.atom().map(Cow::Borrowed),
             };
             let Some(word) = word else { break };
+
             if spaced && !text.is_empty() {
                 text.push(b' ');
             }
             text.extend_from_slice(&word);
+
             let after_word = self.rest.len();
             debug_assert!(after_word < before);
             self.skip_cfws();
@@ -175,6 +177,7 @@ impl<'a> Cursor<'a> {
                 },
             }
             found = true;
+
             self.skip_cfws();
             if !self.eat(b'.') {
                 break;

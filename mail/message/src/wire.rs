@@ -67,6 +67,7 @@ impl Converter {
     pub fn push(&mut self, chunk: &[u8], wire: &mut Vec<u8>) {
         // Reserve space for the added CRs. A typical line has about 70 octets.
         wire.reserve(chunk.len() + chunk.len() / 32);
+
         let mut rest = chunk;
         while !rest.is_empty() {
             let piece;

@@ -24,6 +24,7 @@ pub fn decode_into(value: &[u8], take: &mut dyn FnMut(&str)) {
         if !gap && !plain.is_empty() {
             take_plain(plain, take);
         }
+
         let Some(found) = start else { return };
         rest = found.word.decode_run(found.after, take);
         after_word = true;
@@ -88,6 +89,7 @@ impl<'a> EncodedWord<'a> {
     fn decode_run(self, after: &'a [u8], take: &mut dyn FnMut(&str)) -> &'a [u8] {
         let mut octets = Vec::new();
         self.octets(&mut octets);
+
         let mut rest = after;
         while let Some((next, after)) = EncodedWord::parse(rest.trim_ascii_start()) {
             if next.charset != self.charset {
@@ -100,6 +102,7 @@ impl<'a> EncodedWord<'a> {
             }
             rest = after;
         }
+
         take(&self.charset.decode(&octets));
         rest
     }

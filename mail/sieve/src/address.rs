@@ -36,7 +36,7 @@ impl AddressPart {
     }
 
     pub(crate) fn extract(self, local: &str, domain: &str, delimiter: &str) -> Option<String> {
-        let split = (!delimiter.is_empty()).then(|| local.split_once(delimiter)).flatten();
+        let split = if delimiter.is_empty() { None } else { local.split_once(delimiter) };
         let part = match self {
             Self::All if domain.is_empty() => local,
             Self::All => return Some(format!("{local}@{domain}")),

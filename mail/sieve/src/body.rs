@@ -54,6 +54,7 @@ impl BodyTest {
         let octets = run.mail.octets;
         run.charge_scan(4 * octets.len())?;
         let parts = run.parts()?;
+
         let values = match &self.what {
             BodyTransform::Raw => {
                 let message = parts.first().filter(|message| message.has_body(octets));
@@ -66,6 +67,7 @@ impl BodyTest {
                 values(&parts, octets, &types, FlatPart::decoded)
             }
         };
+
         // "MUST NOT set match variables" (RFC 5173 §6).
         Ok(run.find(self.matcher, &values, &self.keys)?.is_some())
     }

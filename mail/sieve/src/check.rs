@@ -118,6 +118,7 @@ impl Checker {
             } else {
                 self.command(node)
             };
+
             match statement {
                 Ok(statement) => block.push((node.line, statement)),
                 Err(error) if self.is_missing => block.push((node.line, Statement::Unknown(error))),
@@ -141,6 +142,7 @@ impl Checker {
                     format!("a block in braces must follow '{}'", node.name),
                 ));
             };
+
             let test = match (node.name.as_str(), node.tests.as_slice()) {
                 ("else", []) => {
                     is_over = true;
@@ -155,6 +157,7 @@ impl Checker {
                     ));
                 }
             };
+
             let block = self.block(block);
             branches.push((test, block));
         }
@@ -170,6 +173,7 @@ impl Checker {
             return foreverypart::read(self, node).map(Statement::ForEveryPart);
         }
         ensure_leaf(node)?;
+
         let mut arguments = Arguments::of(node);
         let a = &mut arguments;
         let line = node.line;
@@ -215,6 +219,7 @@ impl Checker {
             }
             name => return Err(SieveError::new(line, format!("there is no command '{name}'"))),
         };
+
         arguments.end()?;
         Ok(statement)
     }
@@ -264,6 +269,7 @@ impl Checker {
             "ihave" => self.ihave(a)?,
             name => return Err(SieveError::new(node.line, format!("there is no test '{name}'"))),
         };
+
         ensure_leaf(node)?;
         arguments.end()?;
         Ok(test)
@@ -291,7 +297,9 @@ impl Checker {
             names.into_iter().map(|name| extension::known(name, self.is_trusted)).collect();
         let has_all = known.is_some();
         self.is_missing |= !has_all;
-        known.into_iter().flatten().for_each(|extension| self.add(extension));
+        for extension in known.unwrap_or_default() {
+            self.add(extension);
+        }
         Ok(Test::Is(has_all))
     }
 
@@ -322,11 +330,14 @@ impl Checker {
         a: &mut Arguments<'_>,
     ) -> Result<Matcher, SieveError> {
         let comparator = self.comparator(a)?.unwrap_or(default);
+
         let mut kinds = Vec::new();
         for (tag, kind) in
             [("is", MatchType::Is), ("contains", MatchType::Contains), ("matches", MatchType::Matches)]
         {
-            kinds.extend(a.tag(tag).then_some(kind));
+            if a.tag(tag) {
+                kinds.push(kind);
+            }
         }
         if a.tag("regex") {
             self.needs("regex", "':regex'", a.line)?;
@@ -341,6 +352,7 @@ impl Checker {
                 kinds.push(kind(relation));
             }
         }
+
         let kind = match kinds.as_slice() {
             [] => MatchType::Is,
             [kind] => *kind,
@@ -353,6 +365,7 @@ impl Checker {
                 a.error("\"i;ascii-numeric\" compares whole numbers: use :is, :value or :count with it")
             );
         }
+
         Ok(Matcher { kind, comparator })
     }
 

@@ -70,6 +70,7 @@ pub(crate) struct DateTest {
 pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateTest, SieveError> {
     checker.needs("date", &format!("'{}'", a.name), a.line)?;
     let is_current = a.name == "currentdate";
+
     let zone = match (a.tag_text("zone")?, !is_current && a.tag("originalzone")) {
         (None, false) => Zone::Local,
         (None, true) => Zone::Original,
@@ -84,10 +85,12 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
         }
         (Some(_), true) => return Err(a.error("only one of :zone and :originalzone can be used")),
     };
+
     let index = if is_current { None } else { Index::read(checker, a)? };
     let matcher = checker.matcher(a)?;
     let field =
         if is_current { None } else { Some(checker.text(a.text("the name of a header field")?, a.line)?) };
+
     let part = checker.text(a.text("the part of the date")?, a.line)?;
     if let Some(name) = part.constant().filter(|name| DatePart::named(name).is_none()) {
         let names: Vec<&str> = PARTS.iter().map(|(name, _)| *name).collect();
@@ -97,6 +100,7 @@ pub(crate) fn date(checker: &mut Checker, a: &mut Arguments<'_>) -> Result<DateT
             names.join(", ")
         )));
     }
+
     Ok(DateTest { zone, index, matcher, field, part, keys: checker.keys(matcher, a)? })
 }
 
@@ -113,10 +117,12 @@ impl DateTest {
                 fields.first().and_then(date)
             }
         };
+
         // A missing or invalid date matches nothing, and its `:count` is 0 (RFC 5260 §4).
         let (Some(moment), Some(part)) = (moment, DatePart::named(&run.text(&self.part)?)) else {
             return run.matches(self.matcher, &[], &self.keys);
         };
+
         let zone_minutes = match &self.zone {
             Zone::Local => local,
             Zone::Offset(zone) => zone_minutes(&run.text(zone)?).unwrap_or(local),
@@ -133,8 +139,11 @@ fn zone_minutes(zone: &str) -> Option<i32> {
         ("-", digits) => (-1, digits),
         _ => return None,
     };
-    let number: i32 =
-        digits.parse().ok().filter(|_| digits.len() == 4 && digits.bytes().all(|b| b.is_ascii_digit()))?;
+
+    if digits.len() != 4 || !digits.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    let number: i32 = digits.parse().ok()?;
     (number % 100 < 60 && number < 2400).then_some(sign * (number / 100 * 60 + number % 100))
 }
 

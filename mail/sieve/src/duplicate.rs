@@ -53,6 +53,7 @@ impl DuplicateTest {
                 }
             }
         };
+
         let key = Key::of(&["duplicate", &handle, &identity]);
         let is_known = run.account.remembers(key);
         if !is_known || self.last {

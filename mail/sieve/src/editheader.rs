@@ -99,12 +99,14 @@ impl AddHeader {
         if run.is_protected(&name) {
             return Ok(());
         }
+
         let field = format!("{name}: {}\r\n", fold_value(&value, name.len() + 2));
         let last = self.last;
         run.change_header(|header, changed| {
             let mut fields = header::fields(header);
             let len: usize = fields.by_ref().map(|field| field.raw.len()).sum();
             let before = if last { header.get(..len).unwrap_or(header) } else { b"" };
+
             changed.extend_from_slice(before);
             if !before.is_empty() && !before.ends_with(b"\n") {
                 changed.extend_from_slice(b"\r\n");
@@ -122,6 +124,7 @@ fn fold_value(value: &str, before: usize) -> String {
     if !value.is_ascii() || value.split(' ').any(|word| word.len() > LINE_BYTES_MAX) {
         return reply::encoded_words(value);
     }
+
     let mut folded = String::with_capacity(value.len());
     let mut at = before;
     for (index, word) in value.split(' ').enumerate() {
@@ -167,10 +170,12 @@ impl DeleteHeader {
         if run.is_protected(&name) || UNDELETABLE.iter().any(|kept| kept.eq_ignore_ascii_case(&name)) {
             return Ok(());
         }
+
         let header = run.header();
         run.charge_scan(4 * header.len())?;
         let fields = header::fields(&header).enumerate();
         let named = fields.filter(|(_, field)| field.is(name.as_bytes())).collect();
+
         let mut deleted = Vec::new();
         for (at, field) in Index::pick(self.index, named) {
             let is_meant = match &self.values {
@@ -188,6 +193,7 @@ impl DeleteHeader {
         if deleted.is_empty() {
             return Ok(());
         }
+
         run.change_header(|header, changed| {
             let mut fields = header::fields(header);
             for (at, field) in fields.by_ref().enumerate() {

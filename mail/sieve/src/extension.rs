@@ -55,11 +55,6 @@ const TRUSTED: [&str; 5] = [
 
 /// Returns the extension's static name if it is supported.
 pub(crate) fn known(name: &str, is_trusted: bool) -> Option<&'static str> {
-    EXTENSIONS
-        .iter()
-        .chain(&BUILT_IN)
-        .chain(&OBSOLETE)
-        .chain(TRUSTED.iter().filter(|_| is_trusted))
-        .copied()
-        .find(|known| *known == name)
+    let trusted: &[&str] = if is_trusted { &TRUSTED } else { &[] };
+    EXTENSIONS.iter().chain(&BUILT_IN).chain(&OBSOLETE).chain(trusted).copied().find(|known| *known == name)
 }

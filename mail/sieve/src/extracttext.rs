@@ -44,6 +44,7 @@ impl ExtractText {
             None => String::new(),
         };
         run.charge_memory(text.len())?;
+
         let text = match self.first {
             Some(first) => text.chars().take(first).collect(),
             None => text,

@@ -80,6 +80,7 @@ impl FlagCommand {
             Some(name) => split(&[run.scope.get(name).to_owned()]),
             None => std::mem::take(&mut run.flags),
         };
+
         let is_in =
             |list: &[String], flag: &String| list.iter().any(|other| other.eq_ignore_ascii_case(flag));
         let after: Vec<String> = match self.kind {
@@ -87,6 +88,7 @@ impl FlagCommand {
             FlagCommandKind::Remove => before.into_iter().filter(|flag| !is_in(&flags, flag)).collect(),
         };
         run.charge_scan(after.len() * 100)?;
+
         match &self.variable {
             Some(name) => run.assign(name, after.join(" "))?,
             None => run.flags = after,

@@ -16,6 +16,7 @@ pub(crate) fn read(checker: &mut Checker, node: &Node) -> Result<Block, SieveErr
         return Err(arguments.error("a block in braces must follow, and no test"));
     };
     arguments.end()?;
+
     checker.reads_body = true;
     checker.loops.push(name);
     let block = checker.block(block);
@@ -47,6 +48,7 @@ pub(crate) fn run(block: &Block, run: &mut Run<'_>) -> Result<Flow, SieveError> 
         None => (0, parts.len()),
         Some(at) => (at + 1, parts.get(at).map_or(at, |part| part.end)),
     };
+
     let mut flow = Flow::Next;
     for part in from..to {
         run.part = Some(part);
@@ -56,6 +58,7 @@ pub(crate) fn run(block: &Block, run: &mut Run<'_>) -> Result<Flow, SieveError> 
         }
     }
     run.part = outer;
+
     Ok(match flow {
         Flow::Next | Flow::Break(0) => Flow::Next,
         Flow::Break(others) => Flow::Break(others - 1),

@@ -13,7 +13,7 @@ impl Account for SieveFuzzAccount {
     }
 
     fn mailbox_for(&self, purpose: SpecialUse) -> Option<MailboxName> {
-        (purpose == SpecialUse::Junk).then(|| MailboxName::new("a").ok()).flatten()
+        if purpose == SpecialUse::Junk { MailboxName::new("a").ok() } else { None }
     }
 
     fn script(&self, _: &str) -> Result<Option<Script>, String> {
@@ -41,6 +41,7 @@ pub fn script(text: &[u8], mail: &[u8]) {
             return;
         }
     };
+
     let mail = Mail { octets: mail, size: mail.len() as u64 };
     let delivery = Delivery {
         sender: "sender@example.org",
@@ -53,8 +54,10 @@ pub fn script(text: &[u8], mail: &[u8]) {
         options: &crate::RunOptions::default(),
     };
     let account = SieveFuzzAccount(script.clone());
+
     let outcome = script.run(mail, delivery, &account);
     assert_eq!(outcome, script.run(mail, delivery, &account));
+
     let mut mailboxes: Vec<_> = outcome
         .actions
         .iter()

@@ -84,6 +84,7 @@ impl AddressTest {
                 run.charge_memory(local.len() + domain.len())?;
                 values.extend(self.part.extract(&local, &domain, run.delivery.delimiter));
             }
+
             // A malformed address has no parts to match (RFC 5228 §2.7.4), but `:all` compares the raw field,
             // as Pigeonhole does.
             if self.part == AddressPart::All && is_malformed(&entries) {
@@ -131,6 +132,7 @@ impl EnvelopeTest {
         checker.needs("envelope", "'envelope'", a.line)?;
         let part = AddressPart::read(checker, a)?;
         let matcher = checker.matcher(a)?;
+
         let mut envelope = Vec::new();
         for name in a.texts("\"from\" or \"to\"")? {
             envelope.push(match name.to_ascii_lowercase().as_str() {
@@ -157,9 +159,12 @@ impl EnvelopeTest {
             if address.is_empty() {
                 // "The null reverse-path is matched against as the empty string, regardless of the
                 // address-part" (RFC 5228 §5.4). Its `:count` is 0 (RFC 5231 §4.2).
-                values.extend((!self.matcher.is_count()).then(String::new));
+                if !self.matcher.is_count() {
+                    values.push(String::new());
+                }
                 continue;
             }
+
             let (local, domain) = address.rsplit_once('@').unwrap_or((address, ""));
             values.extend(self.part.extract(&unquoted(local), domain, run.delivery.delimiter));
         }

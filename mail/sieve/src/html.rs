@@ -34,12 +34,14 @@ fn tag<'a>(rest: &'a str, text: &mut String) -> &'a str {
     if let Some(comment) = rest.strip_prefix("<!--") {
         return comment.split_once("-->").map_or("", |(_, after)| after);
     }
+
     let is_tag =
         rest.as_bytes().get(1).is_some_and(|next| next.is_ascii_alphabetic() || b"/!?".contains(next));
     if !is_tag {
         text.push('<');
         return rest.get(1..).unwrap_or_default();
     }
+
     let (inside, after) = rest.split_once('>').unwrap_or((rest, ""));
     let name = inside.trim_start_matches(['<', '/']).split(|c: char| !c.is_ascii_alphanumeric()).next();
     let name = name.unwrap_or_default().to_ascii_lowercase();

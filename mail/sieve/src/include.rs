@@ -67,6 +67,7 @@ impl Include {
         if self.once && run.included.contains(&named) {
             return Ok(Flow::Next);
         }
+
         // A recursive include "MUST generate an error" (RFC 6609 §3.2).
         if run.within.contains(&named) {
             return Err(run.failure(format!("{named} includes itself")));
@@ -76,6 +77,7 @@ impl Include {
                 format!("too many includes; the limit is {DEPTH_MAX} levels and {INCLUDES_MAX} scripts");
             return Err(run.failure(text));
         }
+
         // Count missing scripts too, because each attempt costs a lookup.
         run.included.push(named.clone());
         let found = if self.global {
@@ -90,6 +92,7 @@ impl Include {
             }
             return Err(run.failure(format!("there is no {named}")));
         };
+
         run.within.push(named.clone());
         let line = run.line;
         let outer = run.scope.enter();
@@ -97,6 +100,7 @@ impl Include {
         run.scope.leave(outer);
         run.within.pop();
         run.line = line;
+
         let flow = ended.map_err(|error| run.failure(format!("in {named}, {error}")))?;
         Ok(if flow == Flow::Stop { Flow::Stop } else { Flow::Next })
     }

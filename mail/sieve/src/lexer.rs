@@ -51,6 +51,7 @@ impl<'a> Lexer<'a> {
         self.skip_space()?;
         let line = self.line;
         let Some(&first) = self.rest.first() else { return Ok((Token::End, line)) };
+
         let token = match first {
             b';' | b',' | b'(' | b')' | b'[' | b']' | b'{' | b'}' => {
                 self.take(1);
@@ -124,6 +125,7 @@ impl<'a> Lexer<'a> {
     fn number(&mut self) -> Result<Token, SieveError> {
         let len = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let digits = String::from_utf8_lossy(self.take(len)).into_owned();
+
         let unit = match self.rest.first().map(u8::to_ascii_lowercase) {
             Some(b'k') => 1 << 10,
             Some(b'm') => 1 << 20,
@@ -136,6 +138,7 @@ impl<'a> Lexer<'a> {
         if self.rest.first().is_some_and(|byte| byte.is_ascii_alphanumeric()) {
             return Err(SieveError::new(self.line, "after a number only K, M or G can follow, as in 100K"));
         }
+
         let value = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
         value.map(Token::Number).ok_or_else(|| SieveError::new(self.line, "this number is too large"))
     }
@@ -164,6 +167,7 @@ impl<'a> Lexer<'a> {
         if !head.is_empty() && !head.starts_with(b"#") {
             return Err(SieveError::new(line, "after 'text:' the text begins on the next line"));
         }
+
         let mut text = Vec::new();
         while !self.rest.is_empty() {
             let taken = self.take_line();
@@ -178,6 +182,7 @@ impl<'a> Lexer<'a> {
             });
             text.push(b'\n');
         }
+
         Err(SieveError::new(
             line,
             "this multi-line string is not closed: write a line with only '.' after it",

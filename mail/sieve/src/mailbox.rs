@@ -29,6 +29,7 @@ pub(crate) fn fileinto(checker: &Checker, a: &mut Arguments<'_>) -> Result<FileI
     if create {
         checker.needs("mailbox", "':create'", a.line)?;
     }
+
     let flags = flags::tag(checker, a)?;
     let purpose = match a.tag_text("specialuse")? {
         None => None,
@@ -37,6 +38,7 @@ pub(crate) fn fileinto(checker: &Checker, a: &mut Arguments<'_>) -> Result<FileI
             Some(checker.text(purpose, a.line)?)
         }
     };
+
     let name = checker.text(a.text("the name of a folder")?, a.line)?;
     Ok(FileInto { copy, create, purpose, flags, name })
 }
@@ -61,6 +63,7 @@ impl FileInto {
         if !self.copy {
             run.cancel_keep();
         }
+
         let meant = purpose.and_then(|purpose| run.account.mailbox_for(purpose)).or_else(|| find(run, &name));
         let (mailbox, create) = match (meant, MailboxName::new(&run.account.internal_name(&name))) {
             (Some(mailbox), _) => (mailbox, false),
@@ -83,6 +86,7 @@ impl FileInto {
                 (MailboxName::inbox(), false)
             }
         };
+
         run.store(flags::store(mailbox, create, &flags))
     }
 }

@@ -135,6 +135,7 @@ impl Matcher {
                         None => Pattern::at_run_time(key, self.ignores_case(), steps)?,
                     });
                 }
+
                 let patterns: Vec<_> = fresh
                     .iter()
                     .enumerate()

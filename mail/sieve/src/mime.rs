@@ -41,11 +41,13 @@ impl<'a> Run<'a> {
         if at == 0 && !any_child {
             return Ok(vec![self.header()]);
         }
+
         let parts = self.parts()?;
         let octets = self.mail.octets;
         let end = if any_child { parts.get(at).map_or(at, |part| part.end) } else { at + 1 };
         let within = parts.get(at..end).unwrap_or_default();
         self.charge_memory(within.len())?;
+
         let header = |(index, part): (usize, &crate::parts::FlatPart)| match at + index {
             0 => self.header(),
             _ => Header::Original(part.header.of(octets)),
@@ -96,10 +98,14 @@ impl MimeOption {
         } else {
             let read = Disposition::parse(value);
             let is_disposition = name.trim().eq_ignore_ascii_case("Content-Disposition");
-            let kind = read.as_ref().filter(|_| is_disposition).map(|read| text(&read.kind));
-            // "For other MIME headers, uses a blank string" (RFC 5703 §4.1).
-            (kind.unwrap_or_default(), String::new(), read.map(|read| read.params).unwrap_or_default())
+            let kind = match &read {
+                Some(read) if is_disposition => text(&read.kind),
+                // "For other MIME headers, uses a blank string" (RFC 5703 §4.1).
+                Some(_) | None => String::new(),
+            };
+            (kind, String::new(), read.map(|read| read.params).unwrap_or_default())
         };
+
         Ok(match self {
             Self::Type => vec![kind],
             Self::Subtype => vec![subtype],

@@ -27,6 +27,7 @@ pub(crate) struct Notify {
 
 pub(crate) fn notify(checker: &Checker, a: &mut Arguments<'_>) -> Result<Notify, SieveError> {
     checker.needs("enotify", "'notify'", a.line)?;
+
     let mut tagged = |tag| match a.tag_text(tag)? {
         Some(text) => checker.text(text, a.line).map(Some),
         None => Ok(None),
@@ -38,6 +39,7 @@ pub(crate) fn notify(checker: &Checker, a: &mut Arguments<'_>) -> Result<Notify,
         return Err(a.error("':importance' is \"1\" (high), \"2\" or \"3\" (low)"));
     }
     a.tag_texts("options")?;
+
     let method = checker.text(a.text("the method")?, a.line)?;
     if let Some(constant) = method.constant().filter(|method| Mailto::read(method).is_none()) {
         return Err(a.error(invalid_method(constant)));
@@ -62,6 +64,7 @@ impl Mailto {
     fn read(uri: &str) -> Option<Self> {
         let (scheme, rest) = uri.split_once(':')?;
         let (to, fields) = rest.split_once('?').unwrap_or((rest, ""));
+
         let mut mailto = Self::default();
         mailto.add(to)?;
         for (name, value) in fields.split('&').filter_map(|field| field.split_once('=')) {
@@ -73,6 +76,7 @@ impl Mailto {
                 _ => {}
             }
         }
+
         let is_bearable = (1..=ADDRESSES_MAX).contains(&mailto.to.len());
         (scheme.eq_ignore_ascii_case("mailto") && is_bearable).then_some(mailto)
     }
@@ -87,24 +91,7 @@ impl Mailto {
 
 /// Decodes percent encoding.
 fn decoded(text: &str) -> String {
-    let mut octets = Vec::new();
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('%') {
-        octets.extend_from_slice(before.as_bytes());
-        let digits = after.get(..2).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(octet) => {
-                octets.push(octet);
-                rest = after.get(2..).unwrap_or_default();
-            }
-            None => {
-                octets.push(b'%');
-                rest = after;
-            }
-        }
-    }
-    octets.extend_from_slice(rest.as_bytes());
-    message::decode::undeclared(&octets)
+    message::decode::undeclared(&message::decode::percent(text.as_bytes()))
 }
 
 /// Implements `:encodeurl` (RFC 5435 §6): percent-encodes all but the unreserved characters of RFC 3986.
@@ -125,11 +112,13 @@ impl Notify {
         let Some(mailto) = Mailto::read(&method) else { return Err(run.failure(invalid_method(&method))) };
         let from = self.from.as_ref().map(|text| run.text(text)).transpose()?;
         let message = self.message.as_ref().map(|text| run.text(text)).transpose()?;
+
         // Skip automatic mail, or two accounts could notify each other forever (RFC 5436 §2.7.1).
         let is_no = |field: &Vec<u8>| field.to_ascii_lowercase().starts_with(b"no");
         if run.delivery.sender.is_empty() || !run.field("Auto-Submitted")?.iter().all(is_no) {
             return Ok(());
         }
+
         let mut first = |name: &str| {
             let fields = run.field(name)?;
             Ok::<_, SieveError>(words::decode(fields.first().map_or(b"", Vec::as_slice)))
@@ -137,12 +126,14 @@ impl Notify {
         let sender = first("From")?;
         let subject = first("Subject")?;
         let id = first("Message-ID")?;
+
         let recipient = run.delivery.recipient;
         // The notification must identify the script's owner (RFC 5436 §2.7.1).
         let owner = match sendable(recipient) {
             Some(address) => format!("owner-email={}", quoted(&address)),
             None => format!("owner-token={:x}", u128::from_le_bytes(Key::of(&["owner", recipient]).0)),
         };
+
         for to in mailto.to {
             let draft = Draft {
                 // If the user has no deliverable address, use the notification's recipient as the author.
@@ -162,6 +153,7 @@ impl Notify {
                 text: mailto.body.clone().unwrap_or_else(|| format!("From: {sender}\r\nSubject: {subject}")),
                 key: Key::of(&["notify", &id, &to, message.as_deref().unwrap_or_default()]),
             };
+
             let message = draft.render(run.delivery);
             run.charge_scan(message.len())?;
             run.add_action(Action::Write(GeneratedMail { to, message, remembered: None }))?;

@@ -68,6 +68,7 @@ impl OldNotify {
             run.charge_memory(body.matches(name).count() * value.len())?;
             body = body.replace(name, &value);
         }
+
         for to in run.texts(&self.recipients)? {
             let method = format!("mailto:{}?subject=New%20mail&body={}", encoded(&to), encoded(&body));
             run.charge_memory(method.len())?;
@@ -99,6 +100,9 @@ impl Denotify {
 
 impl Run<'_> {
     pub(crate) fn send_notifications(&mut self) -> Result<(), SieveError> {
-        std::mem::take(&mut self.notifications).iter().try_for_each(|queued| queued.notify.run(self))
+        for queued in std::mem::take(&mut self.notifications) {
+            queued.notify.run(self)?;
+        }
+        Ok(())
     }
 }

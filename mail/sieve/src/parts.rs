@@ -97,9 +97,13 @@ fn flatten(part: message::MimePart, parts: &mut Vec<FlatPart>) {
     let margins = children.first().zip(children.last()).map_or_else(Default::default, |(first, last)| {
         [between(part.body.offset, first.header.offset), between(last.body.end(), part.body.end())]
     });
+
     let at = parts.len();
     parts.push(FlatPart { mime: part.mime, kind, header: part.header, body: part.body, margins, end: at });
-    children.into_iter().for_each(|child| flatten(child, parts));
+    for child in children {
+        flatten(child, parts);
+    }
+
     let end = parts.len();
     if let Some(part) = parts.get_mut(at) {
         part.end = end;

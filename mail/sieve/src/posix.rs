@@ -20,6 +20,7 @@ impl TranslatedRegex {
         let mut outer = Vec::new();
         let mut last = 0_usize;
         let mut rest = key;
+
         while let Some(first) = take(&mut rest) {
             last = match first {
                 '\\' => source.escape(take(&mut rest))?,
@@ -55,6 +56,7 @@ impl TranslatedRegex {
             };
             source.positions = source.positions.saturating_add(last);
         }
+
         source.positions = outer.into_iter().fold(source.positions, usize::saturating_add);
         Ok(source)
     }
@@ -111,6 +113,7 @@ impl TranslatedRegex {
             self.text.push('^');
             *rest = after;
         }
+
         let mut places = 0;
         // A leading `]` is literal.
         while places == 0 || !rest.starts_with(']') {
@@ -124,6 +127,7 @@ impl TranslatedRegex {
                 *rest = after;
                 continue;
             }
+
             let from = member(rest)?;
             self.literal(from);
             if let Some(after) = rest.strip_prefix('-').filter(|after| !after.starts_with(']')) {
@@ -134,6 +138,7 @@ impl TranslatedRegex {
                 self.characters += (to as usize).saturating_sub(from as usize);
             }
         }
+
         take(rest);
         self.text.push(']');
         Ok(places)

@@ -71,6 +71,7 @@ pub(crate) struct ProgramCommand {
 
 pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ProgramCommand, SieveError> {
     checker.needs(&format!("vnd.dovecot.{}", a.name), &format!("'{}'", a.name), a.line)?;
+
     let mut copy = false;
     let mut input = None;
     let mut output_variable = None;
@@ -93,6 +94,7 @@ pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<ProgramCo
     if output_variable.as_ref().is_some_and(|name| !is_identifier(name)) {
         return Err(a.error("the name of a variable must follow ':output'"));
     }
+
     let name = checker.text(a.text("the name of a program")?, a.line)?;
     let arguments =
         if a.count() > 0 { checker.texts(&a.texts("the arguments")?, a.line)? } else { Vec::new() };
@@ -109,6 +111,7 @@ impl ProgramCommand {
         if self.kind == ProgramKind::Filter && run.part.is_some() {
             return Err(run.failure("'filter' cannot be used inside 'foreverypart'"));
         }
+
         let input = match &self.input {
             Some(text) => ProgramInput::Text(run.text(text)?),
             None => {
@@ -121,6 +124,7 @@ impl ProgramCommand {
             run.programs.pipes.push((call, self.copy));
             return Ok(true);
         }
+
         let Some((index, output)) = run.output_of(call)? else { return Ok(false) };
         if let Some(name) = &self.output_variable {
             run.assign(name, String::from_utf8_lossy(output).into_owned())?;
@@ -149,7 +153,7 @@ impl<'a> Run<'a> {
         if let Some((index, result)) = results.iter().enumerate().find(|(_, result)| result.call == call) {
             return Ok(result.output.as_deref().map(|output| (index, output)));
         }
-        self.programs.pending = Some(call).filter(|_| results.len() < CALLS_MAX);
+        self.programs.pending = (results.len() < CALLS_MAX).then_some(call);
         Err(self.failure(format!("a program was not run; the limit is {CALLS_MAX} for a message")))
     }
 }

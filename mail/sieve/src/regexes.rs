@@ -56,6 +56,7 @@ impl RegexUsage {
         if self.count > REGEXES_MAX {
             return Err(format!("a script is limited to {REGEXES_MAX} regular expressions"));
         }
+
         let source = source(key)?;
         self.steps += compile_steps(&source);
         if self.steps <= REGEXES_STEPS_MAX && self.bytes <= REGEXES_BYTES_MAX {
@@ -109,6 +110,7 @@ impl Pattern {
 
     pub(crate) fn find(&self, value: &str, steps: &mut Steps) -> Result<Option<MatchCaptures>, Exhausted> {
         steps.take((1 + value.len()) * (1 + self.positions / POSITIONS_PER_STEP))?;
+
         // The search has its own scratch space. The library's pool would keep megabytes with each pattern.
         let mut scratch = self.regex.create_cache();
         let mut groups = self.regex.create_captures();
@@ -116,6 +118,7 @@ impl Pattern {
         if !groups.is_match() {
             return Ok(None);
         }
+
         let mut found = MatchCaptures::new();
         for group in groups.iter().take(CAPTURES_MAX) {
             let text = group.and_then(|group| value.get(group.range())).unwrap_or_default();

@@ -54,6 +54,7 @@ impl Draft {
             self.to,
             header_text(text::cut(&self.subject, SUBJECT_BYTES_MAX)),
         );
+
         let answered = ids(&self.answers).next();
         if let Some(id) = &answered {
             message.push_str(&format!("In-Reply-To: {id}\r\n"));
@@ -63,6 +64,7 @@ impl Draft {
         if !references.is_empty() {
             message.push_str(&format!("References: {}\r\n", references.join("\r\n ")));
         }
+
         message.push_str(&format!("Auto-Submitted: {}\r\nMIME-Version: 1.0\r\n", self.kind));
         message.push_str(&self.body());
         if !message.ends_with("\r\n") {
@@ -75,6 +77,7 @@ impl Draft {
         if self.mime {
             return self.text.clone();
         }
+
         let is_short = |line: &str| line.len() < 900;
         let (encoding, text) = if self.text.is_ascii() && self.text.lines().all(is_short) {
             ("7bit", self.text.clone())

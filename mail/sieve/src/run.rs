@@ -185,11 +185,13 @@ impl<'a> Run<'a> {
         if self.actions.contains(&action) {
             return Ok(());
         }
+
         let is_reply =
             matches!(&action, Action::Reject(_) | Action::Write(GeneratedMail { remembered: Some(_), .. }));
         if is_reply && self.account.imap_event().is_some() {
             return Err(self.failure("reject and vacation cannot be used on an IMAP event"));
         }
+
         let RunOptions { actions_max, redirects_max, .. } = *self.delivery.options;
         let is_redirect = |action: &&Action| matches!(action, Action::Redirect { .. });
         if is_redirect(&&action) && self.actions.iter().filter(is_redirect).count() >= redirects_max {
@@ -198,6 +200,7 @@ impl<'a> Run<'a> {
         if self.actions.len() >= actions_max {
             return Err(self.failure(format!("too many actions; the limit is {actions_max}")));
         }
+
         self.actions.push(action);
         Ok(())
     }
@@ -225,6 +228,7 @@ impl<'a> Run<'a> {
             store.header = self.changed_header.clone();
             return self.add_action(Action::Store(store));
         };
+
         before.flags = before.flags.iter().chain(store.flags.iter()).collect();
         for keyword in store.keywords {
             if !before.keywords.contains(&keyword) {
@@ -344,6 +348,7 @@ impl<'a> Run<'a> {
             }
             Statement::Unknown(error) => return Err(error.clone()),
         }
+
         Ok(Flow::Next)
     }
 
@@ -363,6 +368,7 @@ impl<'a> Run<'a> {
     /// Evaluates a test from left to right with short-circuiting, as RFC 5229 §3.2 requires.
     fn test(&mut self, test: &Test) -> Result<bool, SieveError> {
         self.charge_scan(0)?;
+
         match test {
             Test::Is(value) => Ok(*value),
             Test::Not(test) => Ok(!self.test(test)?),

@@ -47,12 +47,14 @@ impl Text {
                 rest = after;
                 continue;
             };
+
             if !plain.is_empty() {
                 pieces.push(Piece::Plain(std::mem::take(&mut plain)));
             }
             pieces.push(reference(name)?);
             rest = after;
         }
+
         plain.push_str(rest);
         if !plain.is_empty() || pieces.is_empty() {
             pieces.push(Piece::Plain(plain));
@@ -96,6 +98,7 @@ impl Text {
                 Piece::Variable(name) => values.variable(name),
                 Piece::Match(number) => values.capture(*number),
             };
+
             let value = cut(value, VALUES_BYTES_MAX - added);
             added += value.len();
             text.push_str(value);
@@ -161,6 +164,7 @@ pub(crate) fn decode_characters(text: &str) -> Result<String, String> {
             }
         }
     }
+
     octets.extend_from_slice(rest.as_bytes());
     Ok(undeclared(&octets))
 }
@@ -172,11 +176,13 @@ fn encoded(inside: &str) -> Option<Result<Vec<u8>, String>> {
     if !is_hex && !kind.eq_ignore_ascii_case("unicode") {
         return None;
     }
+
     let numbers: Vec<&str> = numbers.split_ascii_whitespace().collect();
     let digits = |number: &&str| number.bytes().all(|byte| byte.is_ascii_hexdigit());
     if numbers.is_empty() || !numbers.iter().all(digits) || (is_hex && numbers.iter().any(|n| n.len() > 2)) {
         return None;
     }
+
     let mut octets = Vec::new();
     for number in numbers {
         let value = u32::from_str_radix(number, 16).unwrap_or(u32::MAX);

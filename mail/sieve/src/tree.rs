@@ -110,10 +110,12 @@ impl Reader<'_> {
         let Token::Word(name) = token else {
             return Err(SieveError::new(line, format!("a name is expected here, not {}", token.describe())));
         };
+
         let mut node = Node { name, line, arguments: Vec::new(), tests: Vec::new(), block: None };
         while let Some(argument) = self.argument()? {
             node.arguments.push(argument);
         }
+
         if depth >= TESTS_MAX {
             return Err(SieveError::new(line, format!("tests can be nested at most {TESTS_MAX} deep")));
         }

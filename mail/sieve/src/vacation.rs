@@ -45,6 +45,7 @@ pub(crate) fn vacation(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vacat
         }
         (None, None) => PERIOD_DEFAULT,
     };
+
     let mut tagged = |tag| match a.tag_text(tag)? {
         Some(text) => checker.text(text, a.line).map(Some),
         None => Ok(None),
@@ -55,6 +56,7 @@ pub(crate) fn vacation(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vacat
     if let Some(bad) = from.as_ref().and_then(Text::constant).filter(|from| sendable(from).is_none()) {
         return Err(a.error(format!("\":from\" must be an address, not \"{}\"", text::cut(bad, 200))));
     }
+
     let own = a.tag_texts("addresses")?.unwrap_or_default();
     let addresses = checker.texts(&own, a.line)?;
     let mime = a.tag("mime");
@@ -78,6 +80,7 @@ impl Vacation {
                 format!("{:?} {}", Key::of(&parts.each_ref().map(String::as_str)), self.mime)
             }
         };
+
         let Some(to) = sendable(run.delivery.sender) else { return Ok(()) };
         let own = self.own_addresses(run)?;
         if is_own(&own, &to) || is_machine(&to) || run.is_sent_by_machine()? || !run.is_addressed(&own)? {
@@ -87,12 +90,14 @@ impl Vacation {
         if run.account.remembers(key) {
             return Ok(());
         }
+
         let mut first =
             |name: &str| Ok::<_, SieveError>(run.field(name)?.into_iter().next().unwrap_or_default());
         let their_subject = first("Subject")?;
         let message_id = first("Message-ID")?;
         let references = first("References")?;
         let subject = subject.unwrap_or_else(|| format!("Auto: {}", words::decode(&their_subject)));
+
         let draft = Draft {
             // If the user name has no domain, fall back to an address from `:addresses`.
             from: from.into_iter().chain(own).find(|from| sendable(from).is_some()).unwrap_or_default(),
@@ -105,6 +110,7 @@ impl Vacation {
             text: reason,
             key,
         };
+
         let message = draft.render(run.delivery);
         run.charge_scan(message.len())?;
         let remembered = Some(ExpiringKey { key, seconds: self.period.as_secs() });
@@ -143,11 +149,13 @@ impl Run<'_> {
     fn is_sent_by_machine(&mut self) -> Result<bool, SieveError> {
         let header = self.header();
         self.charge_scan(4 * header.len())?;
+
         let word = |field: &message::header::Field<'_>| {
             let value = field.unfolded(100).to_ascii_lowercase();
             let word = value.split(|byte| b"; (,".contains(byte)).next().unwrap_or_default();
             String::from_utf8_lossy(word).into_owned()
         };
+
         Ok(message::header::fields(&header).any(|field| {
             let name = String::from_utf8_lossy(field.name).to_ascii_lowercase();
             match name.as_str() {

@@ -103,6 +103,7 @@ impl Modifier {
             let quote = |c: char| marks.contains(c).then_some('\\').into_iter().chain([c]);
             value.chars().flat_map(quote).collect()
         };
+
         match self {
             // Change only ASCII letters, as the RFC specifies, so that existing scripts keep producing the
             // same names.
@@ -147,6 +148,7 @@ pub(crate) fn modifiers(checker: &Checker, a: &mut Arguments<'_>) -> Result<Vec<
         before = precedence;
         modifiers.push(modifier);
     }
+
     if modifiers.contains(&Modifier::QuoteRegex) {
         checker.needs("regex", "':quoteregex'", a.line)?;
     }

@@ -52,6 +52,7 @@ impl Pattern {
         // Backtracking state: the element after the latest `*`, and the number of spans up to and including
         // it.
         let mut last: Option<(usize, usize)> = None;
+
         loop {
             steps.take(1)?;
             let byte = value.get(at).copied();
@@ -66,17 +67,18 @@ impl Pattern {
                 (Some(Element::One), Some(_)) => {
                     let end = after_character(value, at);
                     spans.push((at, end));
-                    element = element + 1;
+                    element += 1;
                     at = end;
                     continue;
                 }
                 (Some(Element::Octet(wanted)), Some(byte)) if self.is_same(wanted, byte) => {
-                    element = element + 1;
-                    at = at + 1;
+                    element += 1;
+                    at += 1;
                     continue;
                 }
                 (Some(Element::One | Element::Octet(_)), _) | (None, Some(_)) => {}
             }
+
             let Some((after, count)) = last else { return Ok(None) };
             spans.truncate(count);
             let Some(span) = spans.last_mut().filter(|span| span.1 < value.len()) else { return Ok(None) };

@@ -171,6 +171,7 @@ fn select(out: &mut BytesMut, word: &str, command: &Select) {
     if !parameters.condstore && parameters.qresync.is_none() {
         return;
     }
+
     put(out, " (");
     if parameters.condstore {
         put(out, if parameters.qresync.is_some() { "CONDSTORE " } else { "CONDSTORE" });
@@ -205,6 +206,7 @@ fn list_command(out: &mut BytesMut, command: &ListCommand) {
         list(out, options.iter().filter(|(asked, _)| *asked), |out, (_, option)| put(out, option));
         put(out, " ");
     }
+
     string(out, command.reference.as_bytes());
     put(out, " ");
     let pattern = |out: &mut BytesMut, pattern: &ListPattern| string(out, pattern.as_bytes());
@@ -212,6 +214,7 @@ fn list_command(out: &mut BytesMut, command: &ListCommand) {
         [only] => pattern(out, only),
         many => list(out, many, pattern),
     }
+
     if command.returns != ListReturn::default() {
         put(out, " RETURN ");
         list_returns(out, &command.returns);
@@ -227,6 +230,7 @@ fn list_returns(out: &mut BytesMut, returns: &ListReturn) {
         (returns.status.is_some(), "STATUS"),
         (returns.metadata.is_some(), "METADATA"),
     ];
+
     list(out, options.iter().filter(|(asked, _)| *asked), |out, (_, option)| {
         put(out, option);
         if let (&"STATUS", Some(items)) = (option, &returns.status) {
@@ -319,6 +323,7 @@ fn append_message(out: &mut BytesMut, message: &AppendMessage) {
     if let Some(date) = date {
         put(out, format_args!("\"{date}\" "));
     }
+
     if part.position == PartPosition::First {
         put(out, "CATENATE (");
     }
@@ -326,6 +331,7 @@ fn append_message(out: &mut BytesMut, message: &AppendMessage) {
         put(out, "URL ");
         return string(out, url);
     }
+
     let text = if part.position == PartPosition::Only { "" } else { "TEXT " };
     let tilde = if part.source == PartSource::Binary { "~" } else { "" };
     let plus = if literal.non_sync { "+" } else { "" };
@@ -346,7 +352,9 @@ fn multi_search(out: &mut BytesMut, sources: &[MailboxFilter], command: &SearchC
 
 fn cancel_update(out: &mut BytesMut, tags: &[Tag]) {
     put(out, "CANCELUPDATE");
-    tags.iter().for_each(|tag| put(out, format_args!(" \"{tag}\"")));
+    for tag in tags {
+        put(out, format_args!(" \"{tag}\""));
+    }
 }
 
 fn notify(out: &mut BytesMut, set: &NotifySet) {
@@ -355,6 +363,7 @@ fn notify(out: &mut BytesMut, set: &NotifySet) {
         put(out, " (");
         filter(out, &group.filter);
         put(out, " ");
+
         if group.events.is_empty() {
             put(out, "NONE");
         } else {
@@ -437,6 +446,7 @@ fn key(out: &mut BytesMut, search_key: &SearchKey) {
         put(out, format_args!("{name} "));
         string(out, value);
     };
+
     match search_key {
         SearchKey::And(keys) => list(out, keys, key),
         SearchKey::Or(keys) => any_of(out, keys),
@@ -535,6 +545,7 @@ fn store(out: &mut BytesMut, command: &StoreCommand) {
     if let Some(modseq) = command.unchanged_since {
         put(out, format_args!("(UNCHANGEDSINCE {modseq}) "));
     }
+
     put(
         out,
         match command.action {

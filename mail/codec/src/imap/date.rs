@@ -138,8 +138,10 @@ impl fmt::Display for DateTime {
 }
 
 fn number(digits: &[u8]) -> Option<u16> {
-    let all = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    all.then(|| std::str::from_utf8(digits).ok()?.parse().ok()).flatten()
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 fn parse_month(name: &[u8]) -> Option<u8> {
@@ -166,12 +168,14 @@ fn parse_zone(text: &[u8]) -> Option<i16> {
     if digits.len() != 4 {
         return None;
     }
+
     let value = i16::try_from(number(digits)?).ok()?;
     let hours = value / 100;
     let minutes = value % 100;
     if hours > 23 || minutes > 59 {
         return None;
     }
+
     match sign {
         b'+' => Some(hours * 60 + minutes),
         b'-' => Some(-(hours * 60 + minutes)),

@@ -207,11 +207,13 @@ impl<'a> Encoder<'a> {
             put(self.out, format_args!(" UIDVALIDITY {uid_validity}"));
         }
         put(self.out, if uid { ") UID" } else { ")" });
+
         for (name, number) in [("MIN", result.min), ("MAX", result.max), ("COUNT", result.count)] {
             if let Some(number) = number {
                 put(self.out, format_args!(" {name} {number}"));
             }
         }
+
         if let Some(all) = result.all.as_ref().filter(|all| !all.is_empty()) {
             put(self.out, " ALL ");
             number_set(self.out, all.iter().copied());
@@ -221,6 +223,7 @@ impl<'a> Encoder<'a> {
             number_set(self.out, page.iter().copied());
             put(self.out, if page.is_empty() { "NIL)" } else { ")" });
         }
+
         for (name, edits) in [(" REMOVEFROM ", &result.removed), (" ADDTO ", &result.added)] {
             if !edits.is_empty() {
                 put(self.out, name);
@@ -230,6 +233,7 @@ impl<'a> Encoder<'a> {
                 });
             }
         }
+
         if let Some(modseq) = result.modseq {
             put(self.out, format_args!(" MODSEQ {modseq}"));
         }
@@ -255,6 +259,7 @@ impl<'a> Encoder<'a> {
                 put(self.out, "NIL");
                 continue;
             }
+
             put(self.out, "(");
             for namespace in kind {
                 put(self.out, "(");
@@ -302,7 +307,9 @@ fn put_code(out: &mut BytesMut, code: &Code) {
         }
         Code::Capability(capabilities) => {
             put(out, "CAPABILITY");
-            capabilities.iter().for_each(|capability| put(out, format_args!(" {capability}")));
+            for capability in capabilities.iter() {
+                put(out, format_args!(" {capability}"));
+            }
         }
         Code::PermanentFlags { flags, star } => {
             put(out, "PERMANENTFLAGS ");
@@ -467,7 +474,9 @@ pub(super) fn quoted(out: &mut BytesMut, bytes: &[u8]) {
     while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
         let (plain, marked) = rest.split_at(at);
         let (mark, after) = marked.split_at(1);
-        [plain, b"\\", mark].iter().for_each(|piece| out.extend_from_slice(piece));
+        out.extend_from_slice(plain);
+        out.extend_from_slice(b"\\");
+        out.extend_from_slice(mark);
         rest = after;
     }
     out.extend_from_slice(rest);
@@ -481,7 +490,9 @@ pub(super) fn octets(out: &mut BytesMut, bytes: &[u8]) {
     out.extend_from_slice(bytes);
     if memchr::memchr(0, bytes).is_some() {
         let written = out.get_mut(from..).unwrap_or_default();
-        written.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = 0x80);
+        for byte in written.iter_mut().filter(|byte| **byte == 0) {
+            *byte = 0x80;
+        }
     }
 }
 

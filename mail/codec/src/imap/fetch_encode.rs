@@ -168,14 +168,14 @@ pub(super) struct ResponseName<'a>(pub(super) &'a FetchItem);
 impl fmt::Display for ResponseName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            FetchItem::Section { section, partial, .. } => {
-                write!(f, "BODY[{section}]")?;
-                partial.map_or(Ok(()), |partial| write!(f, "<{}>", partial.offset))
-            }
-            FetchItem::Binary { section, partial, .. } => {
-                write!(f, "BINARY[{section}]")?;
-                partial.map_or(Ok(()), |partial| write!(f, "<{}>", partial.offset))
-            }
+            FetchItem::Section { section, partial, .. } => match partial {
+                Some(partial) => write!(f, "BODY[{section}]<{}>", partial.offset),
+                None => write!(f, "BODY[{section}]"),
+            },
+            FetchItem::Binary { section, partial, .. } => match partial {
+                Some(partial) => write!(f, "BINARY[{section}]<{}>", partial.offset),
+                None => write!(f, "BINARY[{section}]"),
+            },
             FetchItem::BinarySize(section) => write!(f, "BINARY.SIZE[{section}]"),
             FetchItem::Preview => f.write_str("PREVIEW"),
             FetchItem::Snippet => f.write_str("SNIPPET"),

@@ -319,6 +319,7 @@ impl Framer {
         if line_feed.unwrap_or(self.buffered.len()) > limit + 1 {
             return self.refuse_line(limit);
         }
+
         let Some(line_feed) = line_feed else { return Step::Wait };
         let line = self.take_line(line_feed);
         match trailing_literal(&line) {
@@ -339,6 +340,7 @@ impl Framer {
             self.command.extend_from_slice(line);
             parse::parse(&self.command, true)
         };
+
         let tag = || parse::tag_of(&self.command).or_else(|| parse::tag_of(line));
         let result = match outcome {
             ParseOutcome::UrlPart(command, rest) => return self.start_with_url(command, line, rest),
@@ -349,6 +351,7 @@ impl Framer {
             ParseOutcome::Bad(bad) => Err(bad),
             ParseOutcome::Incomplete => Err(incomplete(tag())),
         };
+
         self.reset_command();
         Step::Frame(Frame::Command(result))
     }
@@ -362,7 +365,9 @@ impl Framer {
 
     fn start_append(&mut self, command: Command) -> Step {
         self.reset_command();
-        command.body.message().into_iter().for_each(|message| self.await_decision(message));
+        if let Some(message) = command.body.message() {
+            self.await_decision(message);
+        }
         Step::Frame(Frame::AppendStart(command))
     }
 
@@ -378,8 +383,10 @@ impl Framer {
             let bad = self.too_big(line, "Too many literals");
             return self.refuse(bad, literal);
         }
+
         self.command.extend_from_slice(line);
         self.command.extend_from_slice(b"\r\n");
+
         let limits = self.limits;
         match parse::parse(&self.command, false) {
             ParseOutcome::Command(command) if literal.size > limits.append_bytes_max => {
@@ -460,6 +467,7 @@ impl Framer {
             [b' ', ..] => return self.further_message(),
             [_, ..] => return self.refuse_rest(BadKind::Syntax, "Unexpected text after the message"),
         };
+
         self.take(end);
         self.state = State::Line;
         Step::Frame(Frame::LiteralEnd(Ok(())))
@@ -475,6 +483,7 @@ impl Framer {
             self.scanned = 0;
             return self.refuse_rest(BadKind::TooBig, "Command is too long");
         }
+
         let Some(line_feed) = line_feed else { return Step::Wait };
         let parsed =
             match parse::further_message(self.buffered.get(..=line_feed).unwrap_or_default(), self.in_list) {
@@ -485,6 +494,7 @@ impl Framer {
                 }
                 parsed => parsed,
             };
+
         let line = self.take(line_feed + 1);
         self.further += line.len();
         let ended = |bad| Frame::LiteralEnd(Err(bad));
@@ -492,6 +502,7 @@ impl Framer {
         if line.trim_ascii().is_empty() && !self.in_list {
             return Step::Frame(Frame::LiteralEnd(Ok(())));
         }
+
         let literal = match trailing_literal(strip_line_ending(&line)) {
             Some(Ok(literal)) => literal,
             Some(Err(LiteralOverflow { non_sync })) => {
@@ -505,6 +516,7 @@ impl Framer {
                 )));
             }
         };
+
         match parsed {
             Ok((message, _)) if literal.size <= limits.append_bytes_max => {
                 self.await_decision(&message);
@@ -542,12 +554,15 @@ impl Framer {
         if self.swallowed > self.limits.swallow_bytes_max {
             return self.fatal(untagged(BadKind::TooBig, "Too much to read"));
         }
+
         tail.extend(&line);
         if line_feed.is_none() {
             self.state = State::SwallowLine { literals, tail };
             return Step::Wait;
         }
-        match trailing_literal(tail.line()).filter(|_| literals) {
+
+        let announced = if literals { trailing_literal(tail.line()) } else { None };
+        match announced {
             Some(Ok(literal)) if literal.non_sync => {
                 self.state = State::SwallowLiteral { left: literal.size }
             }

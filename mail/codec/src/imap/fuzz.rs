@@ -39,9 +39,12 @@ pub fn imap(data: &[u8]) {
             assert_eq!(whole, frames(data, limits, accepted, &[1]), "one byte at a time");
             let sizes = [1 + usize::from(data.first().copied().unwrap_or(0)) % 7, 2, 13];
             assert_eq!(whole, frames(data, limits, accepted, &sizes), "in chunks of {sizes:?}");
-            whole.iter().for_each(check);
+            for frame in &whole {
+                check(frame);
+            }
         }
     }
+
     if let Ok(text) = decode_utf7(data) {
         assert_eq!(encode_utf7(&text).as_bytes(), data, "a name must have exactly one UTF-7 encoding");
     }
@@ -59,6 +62,7 @@ fn frames(data: &[u8], limits: Limits, mut accepted: usize, sizes: &[usize]) -> 
         let (chunk, after) = rest.split_at((*size).min(rest.len()));
         rest = after;
         framer.push(chunk);
+
         while let Some(frame) = framer.next_frame() {
             answer(&mut framer, &frame, &mut accepted);
             match (frames.last_mut(), frame) {
@@ -68,6 +72,7 @@ fn frames(data: &[u8], limits: Limits, mut accepted: usize, sizes: &[usize]) -> 
                 (_, frame) => frames.push(frame),
             }
         }
+
         assert!(framer.is_mid_command() || framer.held_bytes() == 0, "an idle framer holds memory");
         assert!(
             framer.buffered_len() <= limits.line_bytes_max + chunk.len() + 2,
@@ -116,6 +121,7 @@ fn check(frame: &Frame) {
         }
         Frame::NeedContinuation | Frame::LiteralChunk(_) | Frame::LiteralEnd(Ok(())) | Frame::Line(_) => {}
     }
+
     if let Frame::Command(Ok(Command { body: Body::Delete(name), .. })) = frame {
         check_name(name);
     }
@@ -125,10 +131,12 @@ fn check(frame: &Frame) {
 fn read_back(command: &Command) -> Option<Command> {
     let mut out = BytesMut::new();
     encode_command(command, &mut out);
+
     let mut framer = Framer::new(WIDE);
     framer.push(&out);
     // A command that stops after a CATENATE URL has no line ending yet.
     framer.push(b")\r\n");
+
     match framer.next_frame()? {
         Frame::Command(result) => result.ok(),
         Frame::AppendStart(command) => Some(command),

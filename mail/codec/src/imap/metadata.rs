@@ -78,6 +78,7 @@ impl Encoder<'_> {
         } else {
             put(self.buffer(), " ");
         }
+
         let out = self.buffer();
         put(out, astring(value.entry));
         put(out, " ");
@@ -85,6 +86,7 @@ impl Encoder<'_> {
             Some(value) => string8(out, value),
             None => put(out, "NIL"),
         }
+
         if value.is_last {
             put(out, ")");
             crlf(out);

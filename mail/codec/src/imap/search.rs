@@ -84,7 +84,9 @@ impl SearchKey {
 
     pub fn edit_leaves(&mut self, edit: &impl Fn(&mut Self)) {
         if let Self::And(keys) | Self::Or(keys) = self {
-            keys.iter_mut().for_each(|key| key.edit_leaves(edit));
+            for key in keys {
+                key.edit_leaves(edit);
+            }
         } else if let Self::Not(key) = self {
             key.edit_leaves(edit);
         } else {

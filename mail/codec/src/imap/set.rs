@@ -65,6 +65,7 @@ impl SequenceSet {
             if ranges.len() == RANGES_MAX {
                 return Err(SetError::TooManyRanges);
             }
+
             let mut ends = range.splitn(2, |byte| *byte == b':');
             let first = ends.next().and_then(parse_bound).ok_or(SetError::Syntax)?;
             let last = match ends.next() {

@@ -60,12 +60,14 @@ fn put_envelope(out: &mut BytesMut, envelope: &Envelope) {
     nstring(out, envelope.date.as_deref());
     out.extend_from_slice(b" ");
     nstring(out, envelope.subject.as_deref());
+
     let lists =
         [&envelope.from, &envelope.sender, &envelope.reply_to, &envelope.to, &envelope.cc, &envelope.bcc];
     for addresses in lists {
         out.extend_from_slice(b" ");
         put_addresses(out, addresses);
     }
+
     out.extend_from_slice(b" ");
     nstring(out, envelope.in_reply_to.as_deref());
     out.extend_from_slice(b" ");
@@ -104,6 +106,7 @@ fn put_part(out: &mut BytesMut, part: &MimePart, extended: bool) {
             }
         }
     }
+
     if extended && !matches!(part.content, Content::Multipart(_)) {
         put(out, " ");
         nstring(out, part.mime.md5.as_deref());
@@ -179,12 +182,14 @@ fn put_extension(out: &mut BytesMut, mime: &Mime) {
             put(out, ")");
         }
     }
+
     put(out, " ");
     match mime.language.as_slice() {
         [] => put(out, "NIL"),
         [only] => string(out, only),
         many => list(out, many, |out, language| string(out, language)),
     }
+
     put(out, " ");
     nstring(out, mime.location.as_deref());
 }

@@ -26,11 +26,13 @@ impl MessageUrl {
             .next()
             .filter(|name| !name.is_empty())
             .map(|name| WireMailbox::new(percent(name.as_bytes())));
+
         let mut value = |key: &str| {
             fields
                 .next_if(|field| field.get(..key.len()).is_some_and(|start| start.eq_ignore_ascii_case(key)))?
                 .get(key.len()..)
         };
+
         let uid_validity = match value("UIDVALIDITY=") {
             Some(text) => Some(UidValidity::new(text.parse().ok()?)?),
             None => None,
@@ -42,6 +44,7 @@ impl MessageUrl {
             Some(text) => Some(partial(text)?),
             None => None,
         };
+
         fields.next().is_none().then_some(Self { mailbox, uid_validity, uid, section, partial })
     }
 }

@@ -50,6 +50,7 @@ impl DataReader {
                 out.extend_from_slice(text);
                 rest = after;
             }
+
             let (&byte, after) = rest.split_first()?;
             rest = after;
             self.step(byte, out);

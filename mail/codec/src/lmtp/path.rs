@@ -105,6 +105,7 @@ impl Address {
         if rest.starts_with('@') {
             rest = skip_route(rest)?;
         }
+
         let (local, mut rest) = local_part(rest, is_bare)?;
         let mut domain = None;
         if let Some(after) = rest.strip_prefix('@') {
@@ -112,6 +113,7 @@ impl Address {
             domain = Some(name.to_owned());
             rest = after;
         }
+
         let rest = rest.strip_prefix('>').ok_or(BadAddress)?;
         Ok((Some(Self { local, domain }), rest))
     }
@@ -133,7 +135,11 @@ impl fmt::Display for Address {
             }
             f.write_str("\"")?;
         }
-        self.domain.as_ref().map_or(Ok(()), |domain| write!(f, "@{domain}"))
+
+        if let Some(domain) = &self.domain {
+            write!(f, "@{domain}")?;
+        }
+        Ok(())
     }
 }
 
@@ -209,6 +215,7 @@ fn domain_part(text: &str) -> Result<(&str, &str), BadAddress> {
         }
         end
     };
+
     if end > DOMAIN_BYTES_MAX {
         return Err(BadAddress);
     }

@@ -33,6 +33,7 @@ impl Reply {
         const NOTHING: &[Cow<'static, str>] = &[Cow::Borrowed("")];
         let lines = if self.lines.is_empty() { NOTHING } else { self.lines.as_slice() };
         let last = lines.len() - 1;
+
         for (index, text) in lines.iter().enumerate() {
             let start = out.len();
             let separator = if index == last { ' ' } else { '-' };
@@ -41,6 +42,7 @@ impl Reply {
                 out.extend_from_slice(enhanced.as_bytes());
                 out.extend_from_slice(b" ");
             }
+
             let space = (LINE_BYTES_MAX - 2).saturating_sub(out.len() - start);
             out.extend(text.chars().take(space).map(|character| match character {
                 _ if character.is_control() => b' ',

@@ -84,6 +84,7 @@ impl Command {
             "RENAMESCRIPT" => Self::RenameScript { from: words.text()?, to: words.text()? },
             _ => return Err(ManageSieveSyntaxError::Unknown),
         };
+
         words.end()?;
         Ok(command)
     }
@@ -114,6 +115,7 @@ impl Command {
             out.push(b' ');
             put_string(&mut out, text, "+");
         };
+
         match self {
             Self::Capability | Self::StartTls | Self::Logout | Self::Noop(None) | Self::ListScripts => {}
             Self::Authenticate(Authenticate { mechanism, initial }) => {
@@ -140,6 +142,7 @@ impl Command {
                 put(to.as_bytes());
             }
         }
+
         out.extend_from_slice(b"\r\n");
         out
     }

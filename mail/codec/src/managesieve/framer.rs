@@ -110,17 +110,23 @@ impl Framer {
             if self.literal > 0 && !self.take_literal() {
                 return None;
             }
+
             let rest = self.buffered.get(self.scanned..).unwrap_or_default();
             let Some(end) = memchr(b'\n', rest).map(|at| at + self.scanned) else {
                 self.scanned = self.buffered.len();
-                return (self.buffered.len() > self.limits.line_bytes_max + 1).then(|| self.end());
+                if self.buffered.len() > self.limits.line_bytes_max + 1 {
+                    return Some(self.end());
+                }
+                return None;
             };
+
             self.scanned = 0;
             let line = self.buffered.split_to(end + 1);
             let text = line.strip_suffix(b"\r\n").or_else(|| line.strip_suffix(b"\n")).unwrap_or(&line);
             if text.len() > self.limits.line_bytes_max {
                 return Some(self.end());
             }
+
             match trailing_literal(text) {
                 Some(literal) => {
                     self.take(&line);

@@ -38,6 +38,7 @@ impl Status {
             Self::No => b"NO".to_vec(),
             Self::Bye => b"BYE".to_vec(),
         };
+
         if let Some(code) = code {
             line.extend_from_slice(b" (");
             put_code(&mut line, code);
@@ -47,6 +48,7 @@ impl Status {
             line.push(b' ');
             put_string(&mut line, text.as_bytes(), "");
         }
+
         line.extend_from_slice(b"\r\n");
         out.extend_from_slice(&line);
     }
@@ -123,6 +125,7 @@ pub(super) fn put_string(out: &mut Vec<u8>, text: &[u8], plus: &str) {
         out.extend_from_slice(format!("{{{}{plus}}}\r\n", text.len()).as_bytes());
         return out.extend_from_slice(text);
     }
+
     out.push(b'"');
     for byte in text {
         if matches!(byte, b'"' | b'\\') {

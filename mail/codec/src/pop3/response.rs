@@ -56,6 +56,7 @@ impl Status {
         if let Some(code) = self.code {
             out.extend_from_slice(format!(" [{}]", code.as_str()).as_bytes());
         }
+
         if !self.text.is_empty() {
             out.extend_from_slice(b" ");
         }

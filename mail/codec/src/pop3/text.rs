@@ -71,6 +71,7 @@ impl Top {
             if self.done {
                 break;
             }
+
             let line = chunk.get(from..end).unwrap_or_default();
             from = end + 1;
             if self.in_header {
@@ -85,6 +86,7 @@ impl Top {
                 return chunk.get(..from).unwrap_or(chunk);
             }
         }
+
         if self.done {
             return b"";
         }

@@ -63,6 +63,7 @@ impl Iso2022 {
     fn escape(&mut self, input: &[u8], out: &mut String) -> Option<usize> {
         let intermediates = input[1..].iter().take(2).take_while(|byte| b"$().N".contains(byte)).count();
         let len = if input.get(1) == Some(&b'N') { 3 } else { intermediates + 2 };
+
         match input.get(1..len)? {
             b"(B" => self.normal = Set::Ascii,
             b"(J" => self.normal = Set::Roman,
@@ -109,6 +110,7 @@ impl Iso2022 {
         if input.len() < width {
             return None;
         }
+
         // Half a character followed by a control character decodes to U+FFFD.
         let run = if run.len() < width { run } else { &run[..run.len() - run.len() % width] };
         let mut octets = Vec::with_capacity(run.len());

@@ -39,6 +39,7 @@ impl Charset {
         if name.eq_ignore_ascii_case("utf-8") {
             return Some(Self(Kind::Web(UTF_8)));
         }
+
         let key = name.replace(['-', '_'], "").to_ascii_lowercase();
         let kind = match key.as_str() {
             // 8-bit text that is labelled ASCII is more often UTF-8 than Latin-1.
@@ -155,10 +156,12 @@ impl CharsetDecoder {
             self.web(encoding, bytes, last);
             return &self.piece;
         }
+
         let mut input = std::mem::take(&mut self.pending);
         input.extend_from_slice(bytes);
         let used = self.decode(&input, bytes.len(), last);
         input.drain(..used);
+
         if last && !input.is_empty() {
             self.piece.push(char::REPLACEMENT_CHARACTER);
         }
@@ -202,11 +205,14 @@ impl CharsetDecoder {
                     let is_big = *big_endian.get_or_insert(unit.starts_with(&[0, 0]));
                     let value = if is_big { u32::from_be_bytes(unit) } else { u32::from_le_bytes(unit) };
                     let character = char::from_u32(value).unwrap_or(char::REPLACEMENT_CHARACTER);
-                    self.piece.extend(Some(character).filter(|&character| character != '\u{feff}'));
+                    if character != '\u{feff}' {
+                        self.piece.push(character);
+                    }
                 }
                 return input.len() - rest.len();
             }
         }
+
         input.len()
     }
 

@@ -146,7 +146,7 @@ fn id(cursor: &mut Cursor<'_>) -> Parsed<Body> {
         let has_value = cursor.more() && !cursor.try_word("NIL");
         Ok((name, if has_value { Some(text(cursor.astring()?)) } else { None }))
     };
-    cursor.list(true, field).map(|fields| Body::Id(Some(fields)))
+    cursor.list(field).map(|fields| Body::Id(Some(fields)))
 }
 
 fn authenticate(cursor: &mut Cursor<'_>) -> Parsed<Body> {
@@ -189,7 +189,7 @@ fn select(cursor: &mut Cursor<'_>) -> Parsed<Select> {
     let mailbox = mailbox(cursor)?;
     let mut parameters = SelectParameters::default();
     if cursor.more() {
-        cursor.list(true, |cursor| {
+        cursor.list(|cursor| {
             match cursor.word()?.as_str() {
                 "CONDSTORE" => parameters.condstore = true,
                 "QRESYNC" if parameters.qresync.is_none() => parameters.qresync = Some(qresync(cursor)?),
@@ -210,6 +210,7 @@ fn qresync(cursor: &mut Cursor<'_>) -> Parsed<QresyncParameters> {
     };
     cursor.space()?;
     let modseq = cursor.number64()?;
+
     let mut known_uids = None;
     let mut matches = None;
     let mut more = cursor.more();
@@ -224,6 +225,7 @@ fn qresync(cursor: &mut Cursor<'_>) -> Parsed<QresyncParameters> {
         matches = Some((numbers, set_without_star(cursor)?));
         cursor.close()?;
     }
+
     cursor.close()?;
     Ok(QresyncParameters { uid_validity, modseq, known_uids, matches })
 }
@@ -232,12 +234,12 @@ fn create(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let mailbox = mailbox(cursor)?;
     let mut special_use = Vec::new();
     if cursor.more() {
-        cursor.list(true, |cursor| {
+        cursor.list(|cursor| {
             if cursor.word()? != "USE" {
                 return syntax("Invalid CREATE parameter");
             }
             cursor.space()?;
-            special_use.extend(cursor.list(true, |cursor| {
+            special_use.extend(cursor.list(|cursor| {
                 cursor.byte(b'\\')?;
                 let name = cursor.atom()?;
                 SpecialUse::parse(&format!("\\{name}")).ok_or(ParseStop::UseAttr)
@@ -257,7 +259,7 @@ fn status(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 /// Parses a list of STATUS items and removes duplicates.
 pub(super) fn status_items(cursor: &mut Cursor<'_>) -> Parsed<Vec<StatusItem>> {
     let mut items = Vec::new();
-    cursor.list(false, |cursor| {
+    cursor.non_empty_list(|cursor| {
         match StatusItem::parse(cursor.atom()?) {
             Some(item) if !items.contains(&item) => items.push(item),
             Some(_) => {}
@@ -288,12 +290,14 @@ pub(super) fn message(cursor: &mut Cursor<'_>) -> Parsed<AppendMessage> {
         flags = cursor.flag_list()?;
         cursor.space()?;
     }
+
     let mut date = None;
     if cursor.peek() == Some(b'"') {
         let text = cursor.quoted()?;
         date = Some(DateTime::parse(&text).map_or_else(|| syntax("Invalid date-time"), Ok)?);
         cursor.space()?;
     }
+
     let data = if cursor.try_word("CATENATE") {
         cursor.space()?;
         cursor.open()?;
@@ -340,9 +344,10 @@ fn literal_part(cursor: &mut Cursor<'_>, position: PartPosition) -> Parsed<Appen
 fn store(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     let set = set(cursor)?;
     cursor.space()?;
+
     let mut unchanged_since = None;
     if cursor.peek() == Some(b'(') {
-        cursor.list(true, |cursor| {
+        cursor.list(|cursor| {
             if cursor.word()? != "UNCHANGEDSINCE" || unchanged_since.is_some() {
                 return syntax("Invalid STORE modifier");
             }
@@ -352,6 +357,7 @@ fn store(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
         })?;
         cursor.space()?;
     }
+
     let (action, silent) = match cursor.word()?.as_str() {
         "FLAGS" => (StoreAction::Replace, false),
         "FLAGS.SILENT" => (StoreAction::Replace, true),
@@ -361,6 +367,7 @@ fn store(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
         "-FLAGS.SILENT" => (StoreAction::Remove, true),
         _ => return syntax("Expected FLAGS, +FLAGS or -FLAGS"),
     };
+
     cursor.space()?;
     let flags = store_flags(cursor)?;
     Ok(Body::Store(StoreCommand { uid, set, unchanged_since, action, silent, flags }))

@@ -278,24 +278,26 @@ impl<'a> Cursor<'a> {
         Ok(octets)
     }
 
-    /// Reads a list such as `(a b c)`, calling `item` at the first byte of each element. The list may be
-    /// empty only if `or_empty` is set.
-    pub(crate) fn list<T>(
-        &mut self,
-        or_empty: bool,
-        mut item: impl FnMut(&mut Self) -> Parsed<T>,
-    ) -> Parsed<Vec<T>> {
+    /// Reads a list such as `(a b c)` or `()`, calling `item` at the first byte of each element.
+    pub(crate) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
         self.open()?;
         let mut items = Vec::new();
         if self.try_byte(b')') {
-            return if or_empty { Ok(items) } else { syntax("List must not be empty") };
+            return Ok(items);
         }
+
         loop {
             items.push(item(self)?);
             if !self.more() {
                 return self.close().map(|()| items);
             }
         }
+    }
+
+    /// Like [`Self::list`], but `()` is a syntax error.
+    pub(crate) fn non_empty_list<T>(&mut self, item: impl FnMut(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
+        let items = self.list(item)?;
+        if items.is_empty() { syntax("List must not be empty") } else { Ok(items) }
     }
 
     pub(crate) fn flag(&mut self) -> Parsed<Flag> {
@@ -310,7 +312,7 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn flag_list(&mut self) -> Parsed<Vec<Flag>> {
-        self.list(true, Self::flag)
+        self.list(Self::flag)
     }
 }
 

@@ -23,9 +23,10 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
 
 pub(super) fn items(cursor: &mut Cursor<'_>) -> Parsed<Vec<FetchItem>> {
     const FAST: [FetchItem; 3] = [FetchItem::Flags, FetchItem::InternalDate, FetchItem::Rfc822Size];
+
     let mut items = Vec::new();
     if cursor.peek() == Some(b'(') {
-        cursor.list(false, |cursor| {
+        cursor.non_empty_list(|cursor| {
             let item = item(cursor)?;
             if items.len() == ITEMS_MAX {
                 return syntax("Too many FETCH items");
@@ -53,6 +54,7 @@ fn item(cursor: &mut Cursor<'_>) -> Parsed<FetchItem> {
     let name = cursor.take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'.').to_ascii_uppercase();
     let peek = name.ends_with(b".PEEK");
     let sectioned = cursor.peek() == Some(b'[');
+
     let item = match name.as_slice() {
         b"" => return cursor.fail("Expected a FETCH item"),
         b"BODY" | b"BODY.PEEK" if sectioned => {
@@ -107,6 +109,7 @@ pub(super) fn section(cursor: &mut Cursor<'_>) -> Parsed<Section> {
             return Ok(Section { part, text: SectionText::Whole });
         }
     }
+
     let name = cursor.take_while(|byte| byte.is_ascii_alphabetic() || byte == b'.').to_ascii_uppercase();
     let text = match name.as_slice() {
         b"" if part.is_empty() => SectionText::Whole,
@@ -122,7 +125,7 @@ pub(super) fn section(cursor: &mut Cursor<'_>) -> Parsed<Section> {
 
 fn field_names(cursor: &mut Cursor<'_>) -> Parsed<Vec<String>> {
     cursor.space()?;
-    cursor.list(false, |cursor| match String::from_utf8(cursor.astring()?) {
+    cursor.non_empty_list(|cursor| match String::from_utf8(cursor.astring()?) {
         Ok(name) if is_field_name(&name) => Ok(name),
         Ok(_) | Err(_) => syntax("Invalid header field name"),
     })
@@ -149,7 +152,7 @@ fn partial(cursor: &mut Cursor<'_>) -> Parsed<Option<Partial>> {
 }
 
 fn modifiers(cursor: &mut Cursor<'_>, command: &mut FetchCommand) -> Parsed<()> {
-    cursor.list(true, |cursor| {
+    cursor.list(|cursor| {
         match cursor.word()?.as_str() {
             "CHANGEDSINCE" if command.changed_since.is_none() => {
                 cursor.space()?;

@@ -22,26 +22,30 @@ pub(super) fn list(cursor: &mut Cursor<'_>) -> Parsed<Body> {
         choice = selection(cursor)?;
         cursor.space()?;
     }
+
     let reference = WireMailbox::new(cursor.astring()?);
     cursor.space()?;
+
     let pattern = |cursor: &mut Cursor<'_>| cursor.astring().map(ListPattern::new);
     let patterns = if cursor.peek() == Some(b'(') {
         extended = true;
-        cursor.list(true, pattern)?
+        cursor.list(pattern)?
     } else {
         vec![pattern(cursor)?]
     };
+
     let mut asked = ListReturn::default();
     if cursor.more() {
         extended = true;
         asked = returns(cursor)?;
     }
+
     Ok(Body::List(ListCommand { reference, patterns, selection: choice, returns: asked, extended }))
 }
 
 fn selection(cursor: &mut Cursor<'_>) -> Parsed<ListSelection> {
     let mut selection = ListSelection::default();
-    cursor.list(true, |cursor| {
+    cursor.list(|cursor| {
         match cursor.word()?.as_str() {
             "SUBSCRIBED" => selection.subscribed = true,
             "REMOTE" => selection.remote = true,
@@ -63,8 +67,9 @@ fn returns(cursor: &mut Cursor<'_>) -> Parsed<ListReturn> {
         return cursor.fail("Expected RETURN");
     }
     cursor.space()?;
+
     let mut returns = ListReturn::default();
-    cursor.list(true, |cursor| {
+    cursor.list(|cursor| {
         match cursor.word()?.as_str() {
             "SUBSCRIBED" => returns.subscribed = true,
             "CHILDREN" => returns.children = true,

@@ -11,15 +11,17 @@ pub(super) fn get(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     cursor.space()?;
     let mut options = Vec::new();
     if cursor.peek() == Some(b'(') {
-        options = cursor.list(false, entry)?;
+        options = cursor.non_empty_list(entry)?;
         cursor.space()?;
     }
+
     let mailbox = crate::imap::WireMailbox::new(cursor.astring()?);
     cursor.space()?;
     let mut entries = entries(cursor)?;
     if options.is_empty() && cursor.more() {
         options = std::mem::replace(&mut entries, self::entries(cursor)?);
     }
+
     let (max_size, depth) = read_options(&options)?;
     Ok(Body::GetMetadata(GetMetadata { mailbox, max_size, depth, entries }))
 }
@@ -27,7 +29,7 @@ pub(super) fn get(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let mailbox = mailbox(cursor)?;
     cursor.space()?;
-    let values = cursor.list(false, |cursor| {
+    let values = cursor.non_empty_list(|cursor| {
         let name = entry(cursor)?;
         cursor.space()?;
         Ok((name, cursor.nstring8()?))
@@ -37,7 +39,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<Body> {
 
 /// Parses one entry name or a parenthesised list of them.
 pub(super) fn entries(cursor: &mut Cursor<'_>) -> Parsed<Vec<String>> {
-    if cursor.peek() == Some(b'(') { cursor.list(false, entry) } else { Ok(vec![entry(cursor)?]) }
+    if cursor.peek() == Some(b'(') { cursor.non_empty_list(entry) } else { Ok(vec![entry(cursor)?]) }
 }
 
 /// RFC 5464 §4.1: names are printable ASCII.

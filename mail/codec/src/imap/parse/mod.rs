@@ -40,6 +40,7 @@ pub(crate) fn parse(bytes: &[u8], whole: bool) -> ParseOutcome {
             message: "Missing tag".into(),
         });
     };
+
     let body = match cursor.peek() {
         Some(b' ') | None => cursor.byte(b' ').and_then(|()| command::body(&mut cursor)),
         Some(_) => {
@@ -50,6 +51,7 @@ pub(crate) fn parse(bytes: &[u8], whole: bool) -> ParseOutcome {
             });
         }
     };
+
     let (kind, message) = match body {
         Ok(body) if body.message().is_some_and(|message| message.part.is_url()) => {
             return ParseOutcome::UrlPart(Command { tag, body }, cursor.remaining());
@@ -74,7 +76,8 @@ pub fn parse_command(bytes: &[u8]) -> Result<Command, BadCommand> {
 /// Parses a section specifier without its brackets.
 pub(crate) fn parse_section(bytes: &[u8]) -> Option<super::Section> {
     let mut cursor = Cursor::new(bytes, true);
-    fetch::section(&mut cursor).ok().filter(|_| cursor.remaining() == 0)
+    let section = fetch::section(&mut cursor).ok()?;
+    (cursor.remaining() == 0).then_some(section)
 }
 
 /// Parses the next message of a MULTIAPPEND (RFC 3502), or the next part in a CATENATE list. Also returns how

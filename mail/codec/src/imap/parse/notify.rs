@@ -14,6 +14,7 @@ pub(super) fn notify(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     if !cursor.try_word("SET") {
         return syntax("Expected SET or NONE");
     }
+
     cursor.space()?;
     let status = cursor.try_word("STATUS");
     cursor.space()?;
@@ -21,6 +22,7 @@ pub(super) fn notify(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     while cursor.more() {
         groups.push(group(cursor)?);
     }
+
     if groups.iter().filter(|group| group.filter.is_selected()).count() > 1 {
         return syntax("Only one group may name the selected mailbox");
     }
@@ -32,6 +34,7 @@ fn group(cursor: &mut Cursor<'_>) -> Parsed<EventGroup> {
     let filter = filter(cursor)?;
     let mut fetch = Vec::new();
     cursor.space()?;
+
     let event = |cursor: &mut Cursor<'_>| {
         let event = Event::parse(cursor.atom()?);
         if event == Event::MessageNew && filter.is_selected() && cursor.more() && cursor.peek() == Some(b'(')
@@ -40,8 +43,9 @@ fn group(cursor: &mut Cursor<'_>) -> Parsed<EventGroup> {
         }
         Ok(event)
     };
-    let events = if cursor.try_word("NONE") { Vec::new() } else { cursor.list(false, event)? };
+    let events = if cursor.try_word("NONE") { Vec::new() } else { cursor.non_empty_list(event)? };
     cursor.close()?;
+
     let of_messages = [Event::MessageNew, Event::MessageExpunge, Event::FlagChange];
     let [new, expunge, flags] = of_messages.map(|event| events.contains(&event));
     if !events.contains(&Event::Unsupported) {
@@ -52,6 +56,7 @@ fn group(cursor: &mut Cursor<'_>) -> Parsed<EventGroup> {
             return syntax("The selected mailbox has only message events");
         }
     }
+
     Ok(EventGroup { filter, events, fetch })
 }
 
@@ -72,5 +77,5 @@ pub(super) fn filter(cursor: &mut Cursor<'_>) -> Parsed<MailboxFilter> {
 fn mailboxes(cursor: &mut Cursor<'_>) -> Parsed<Vec<WireMailbox>> {
     cursor.space()?;
     let name = |cursor: &mut Cursor<'_>| cursor.astring().map(WireMailbox::new);
-    if cursor.peek() == Some(b'(') { cursor.list(false, name) } else { Ok(vec![name(cursor)?]) }
+    if cursor.peek() == Some(b'(') { cursor.non_empty_list(name) } else { Ok(vec![name(cursor)?]) }
 }

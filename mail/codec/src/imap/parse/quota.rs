@@ -14,7 +14,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let root = root(cursor)?;
     cursor.space()?;
     // RFC 2087 also allows an empty list.
-    let limits = cursor.list(true, |cursor| {
+    let limits = cursor.list(|cursor| {
         let resource = cursor.word()?;
         cursor.space()?;
         Ok((resource, cursor.number64()?))

@@ -31,8 +31,9 @@ pub(super) fn multi_search(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     let mut sources = vec![MailboxFilter::Selected];
     if cursor.try_word("IN") {
         cursor.space()?;
-        sources = cursor.list(false, super::notify::filter)?;
+        sources = cursor.non_empty_list(super::notify::filter)?;
     }
+
     let mut search = search_command(cursor, true)?;
     let returns = search.returns.get_or_insert(SearchReturn { all: true, ..SearchReturn::default() });
     if sources.contains(&MailboxFilter::SelectedDelayed) {
@@ -41,6 +42,7 @@ pub(super) fn multi_search(cursor: &mut Cursor<'_>) -> Parsed<Body> {
     if returns.save && !sources.iter().all(MailboxFilter::is_selected) {
         return syntax("SAVE is only for the selected mailbox");
     }
+
     Ok(Body::MultiSearch { sources, search })
 }
 
@@ -66,7 +68,7 @@ fn search_command(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<SearchCommand> {
 /// `SORT (REVERSE DATE SUBJECT) UTF-8 UNSEEN`
 pub(super) fn sort(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     let returns = returns(cursor)?;
-    let criteria = cursor.list(false, |cursor| {
+    let criteria = cursor.non_empty_list(|cursor| {
         let reverse = cursor.try_word("REVERSE");
         if reverse {
             cursor.space()?;
@@ -77,6 +79,7 @@ pub(super) fn sort(cursor: &mut Cursor<'_>, uid: bool) -> Parsed<Body> {
     if criteria.len() > SORT_CRITERIA_MAX {
         return syntax("Too many sort criteria");
     }
+
     let (charset, key) = charset_and_key(cursor)?;
     Ok(Body::Sort(SortCommand { uid, returns, criteria, charset, key }))
 }
@@ -108,6 +111,7 @@ fn charset_name(cursor: &mut Cursor<'_>) -> Parsed<String> {
 fn top_level_key(cursor: &mut Cursor<'_>) -> Parsed<SearchKey> {
     let mut open = Vec::new();
     let mut whole = None;
+
     loop {
         let mut done = KeyTree::of(simple_key(cursor, &mut open)?);
         loop {
@@ -199,9 +203,12 @@ impl KeyTree {
         if depth + 2 > SEARCH_DEPTH_MAX {
             return syntax("Search is nested too deeply");
         }
+
         // Move only the shorter side, so that both left- and right-nested chains take linear time.
         let keys = if left.len() < right.len() {
-            left.into_iter().rev().for_each(|key| right.push_front(key));
+            for key in left.into_iter().rev() {
+                right.push_front(key);
+            }
             right
         } else {
             left.append(&mut right);
@@ -249,8 +256,9 @@ fn returns(cursor: &mut Cursor<'_>) -> Parsed<Option<SearchReturn>> {
         return Ok(None);
     }
     cursor.space()?;
+
     let mut returns = SearchReturn::default();
-    cursor.list(true, |cursor| {
+    cursor.list(|cursor| {
         match cursor.word()?.as_str() {
             "MIN" => returns.min = true,
             "MAX" => returns.max = true,
@@ -265,6 +273,7 @@ fn returns(cursor: &mut Cursor<'_>) -> Parsed<Option<SearchReturn>> {
         }
         Ok(())
     })?;
+
     // RFC 4731 §3.1: an empty list means ALL.
     if returns == SearchReturn::default() {
         returns.all = true;
@@ -272,6 +281,7 @@ fn returns(cursor: &mut Cursor<'_>) -> Parsed<Option<SearchReturn>> {
     if returns.all && returns.partial.is_some() {
         return syntax("ALL and PARTIAL exclude each other");
     }
+
     cursor.space().map(|()| Some(returns))
 }
 

@@ -124,6 +124,7 @@ impl<S: PenaltyKey> Penalties<S> {
     fn evict(&mut self, now: Instant) {
         let mut table = std::mem::take(&mut self.table);
         table.retain(|_, failures| self.remaining(failures, now) > 0);
+
         if table.len() >= self.options.addresses_max {
             let mut times: Vec<Instant> = table.values().map(|failures| failures.last).collect();
             times.sort_unstable();

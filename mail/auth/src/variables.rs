@@ -163,6 +163,7 @@ impl Variable {
             Some(long) => long.split_once('}')?,
             None => rest.split_at_checked(1)?,
         };
+
         let mut words = expression.split('|').map(str::trim);
         let (source, implied) = Self::named(words.next()?)?;
         let mut filters =

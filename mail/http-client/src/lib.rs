@@ -50,6 +50,7 @@ impl HttpEndpoint {
         let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         let login =
             base64::engine::general_purpose::STANDARD.encode(percent_decode_str(login).collect::<Vec<u8>>());
+
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
@@ -79,11 +80,13 @@ impl HttpEndpoint {
             .method(method)
             .uri(format!("{base}{}", request.suffix))
             .header("Accept", "application/json");
+
         let login =
             request.authorization.as_deref().or(self.login.as_deref()).map(|value| ("Authorization", value));
         for (name, value) in request.headers.iter().chain(&login) {
             head = head.header(*name, *value);
         }
+
         match &request.body {
             Some((kind, body)) => self.run(head.header("Content-Type", *kind).body(body)?, timeout),
             None => self.run(head.body(())?, timeout),

@@ -20,19 +20,25 @@ pub(crate) fn install(lua: &Lua, path: &Path) -> Result<()> {
         dovecot.set(format!("i_{level}"), logger(lua, level, 0)?)?;
     }
     dovecot.set("auth", lua.create_table_from(crate::users::RESULTS)?)?;
+
     let json = json(lua)?;
     let http = lua.create_table_from([("request", lua.create_function(request)?)])?;
-    ["json", "cjson"].iter().try_for_each(|name| lua.register_module(name, &json))?;
+    for name in ["json", "cjson"] {
+        lua.register_module(name, &json)?;
+    }
+
     globals.set("roost", lua.create_table_from([("log", log), ("json", json), ("http", http)])?)?;
     globals.set("dovecot", dovecot)?;
     globals.set("print", logger(lua, "info", 0)?)?;
     globals.get::<Table>("package")?.set("path", path.with_file_name("?.lua").to_string_lossy())?;
+
     // These would end the node, change all its threads, reveal its secrets or start programs.
     for (table, name) in
         [("os", "exit"), ("os", "setlocale"), ("os", "getenv"), ("os", "execute"), ("io", "popen")]
     {
         globals.get::<Table>(table)?.set(name, Value::Nil)?;
     }
+
     // A retry loop around `pcall` must not outlast the time limit.
     for name in ["pcall", "xpcall"] {
         let inner: Function = globals.get(name)?;
@@ -98,6 +104,7 @@ fn request(lua: &Lua, options: Table) -> Result<(u16, String)> {
     let endpoint = HttpEndpoint::new(&options.get::<String>("url")?, &TLS)
         .ok_or("url must be an http:// or https:// address")
         .into_lua_err()?;
+
     let method: Option<String> = options.get("method")?;
     let headers: Option<BTreeMap<String, String>> = options.get("headers")?;
     let (kinds, headers): (Vec<_>, Vec<_>) = headers
@@ -108,6 +115,7 @@ fn request(lua: &Lua, options: Table) -> Result<(u16, String)> {
     let body = options
         .get::<Option<String>>("body")?
         .map(|body| (kinds.first().map_or("application/json", |(_, kind)| *kind), body));
+
     endpoint
         .send(
             &HttpRequest { method: method.as_deref(), headers: &headers, body, ..HttpRequest::default() },

@@ -107,10 +107,12 @@ impl Script {
             path: self.path.clone(),
             message: error.to_string().split_whitespace().collect::<Vec<_>>().join(" "),
         };
+
         let mut free = self.free.lock();
         self.freed.wait_while_for(&mut free, |free| free.is_empty(), self.options.timeout);
         let slot = free.pop().ok_or_else(|| failed(mlua::Error::runtime("all interpreters are busy")))?;
         drop(free);
+
         let (result, slot) = match self.prepare(slot).and_then(|one| Ok((work(&one.lua)?, one))) {
             Ok((value, interpreter)) => (Ok(value), Some(interpreter)),
             Err(error) => (Err(failed(error)), None),
@@ -128,6 +130,7 @@ impl Script {
             known.lua.set_app_data(deadline);
             return Ok(known);
         }
+
         // A file is empty for a moment while it is saved, and that must not skip a hook.
         if source.is_empty() {
             return Err(mlua::Error::runtime("the file is empty"));
@@ -135,6 +138,7 @@ impl Script {
         if source.contains(&0) {
             return Err(mlua::Error::runtime("the file is UTF-16 or binary; save it as UTF-8"));
         }
+
         // A coroutine would catch the error of the time limit.
         let lua = Lua::new_with(StdLib::ALL_SAFE ^ StdLib::COROUTINE, LuaOptions::default())?;
         lua.set_app_data(deadline);
@@ -143,6 +147,7 @@ impl Script {
             time_left(lua).map(|_| VmState::Continue)
         })?;
         library::install(&lua, &self.path)?;
+
         let text = auth::passdb::decode_text(source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&source));
         let text = if text.starts_with("#!") { format!("--{text}") } else { text };
         lua.load(text)
@@ -153,6 +158,7 @@ impl Script {
         {
             return Err(mlua::Error::runtime("script_init did not return 0"));
         }
+
         // A script must load without its dictionaries, because a node can start before them.
         lua.globals().get::<mlua::Table>("roost")?.set("dict", library::dict(&lua, &self.options.host)?)?;
         Ok(Interpreter { lua, source })

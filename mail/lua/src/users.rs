@@ -52,7 +52,12 @@ impl LuaUsers {
         scheme: Scheme,
         purposes: &[LookupPurpose],
     ) -> std::result::Result<Self, ScriptError> {
-        script.run(|lua| purposes.iter().try_for_each(|purpose| function(lua, *purpose, true).map(drop)))?;
+        script.run(|lua| {
+            for purpose in purposes {
+                function(lua, *purpose, true)?;
+            }
+            Ok(())
+        })?;
         Ok(Self { verifies: script.defines(VERIFY)?, can_list: script.defines(ITERATE)?, script, scheme })
     }
 }
@@ -151,8 +156,13 @@ fn request(lua: &Lua, lookup: &Lookup) -> Result<Table> {
     let request = lua.create_table()?;
     let lookup = lookup.clone();
     let peer = lookup.peer.map(|peer| peer.to_string()).unwrap_or_default();
-    ["real_rip", "real_remote_ip"].into_iter().try_for_each(|name| request.set(name, &*peer))?;
-    ["mech", "mechanism"].into_iter().try_for_each(|name| request.set(name, lookup.mechanism.name()))?;
+    for name in ["real_rip", "real_remote_ip"] {
+        request.set(name, &*peer)?;
+    }
+    for name in ["mech", "mechanism"] {
+        request.set(name, lookup.mechanism.name())?;
+    }
+
     let expand =
         move |text: &str| Template::parse(text).map(|template| template.render(&lookup)).into_lua_err();
     let field = expand.clone();
@@ -165,9 +175,10 @@ fn request(lua: &Lua, lookup: &Lookup) -> Result<Table> {
                 .map_or(FAILURE, i64::from))
         })?,
     )?;
-    LOG_LEVELS
-        .into_iter()
-        .try_for_each(|level| request.set(format!("log_{level}"), logger(lua, level, 1)?))?;
+    for level in LOG_LEVELS {
+        request.set(format!("log_{level}"), logger(lua, level, 1)?)?;
+    }
+
     let index = lua.create_function(move |_, (_, name): (Value, String)| field(&format!("%{{{name}}}")))?;
     request.set_metatable(Some(lua.create_table_from([("__index", index)])?))?;
     Ok(request)

@@ -56,17 +56,20 @@ pub(crate) fn authenticate(
     let password = CString::new(password)?;
     let remote = CString::new(remote)?;
     let conversation = Conversation { callback: converse, password: password.as_ptr() };
+
     // SAFETY: The types match <security/pam_appl.h>. The library, the strings and the conversation outlive the
     // handle, which is used only between a successful `pam_start` and `pam_end`.
     let status = unsafe {
         let library = Library::open(Some("libpam.so.0"), RTLD_NOW | RTLD_GLOBAL)?;
         let start = library.get::<StartFunction>(b"pam_start")?;
         let set_item = library.get::<SetItemFunction>(b"pam_set_item")?;
+
         let mut handle = std::ptr::null_mut();
         let mut status = start(service.as_ptr(), user.as_ptr(), &conversation, &mut handle);
         if status != SUCCESS {
             return Err(format!("pam_start failed with status {status}").into());
         }
+
         set_item(handle, ITEM_TTY, service.as_ptr().cast());
         set_item(handle, ITEM_FAIL_DELAY, skip_delay as *const c_void);
         status = set_item(handle, ITEM_RHOST, remote.as_ptr().cast());
@@ -75,9 +78,11 @@ pub(crate) fn authenticate(
                 status = library.get::<StepFunction>(step.as_bytes())?(handle, DISALLOW_NULL_AUTHTOK);
             }
         }
+
         library.get::<StepFunction>(b"pam_end")?(handle, status);
         status
     };
+
     if status == SUCCESS || REFUSALS.contains(&status) {
         Ok(status == SUCCESS)
     } else {

@@ -19,6 +19,7 @@ pub(crate) struct DictUsers {
 impl DictUsers {
     pub(crate) fn new(settings: &mut Settings) -> Result<Self, SettingsError> {
         let uri = settings.urls.pop().or(settings.take("uri")).ok_or(SettingsError::Missing("uri"))?;
+
         let blocks = settings.blocks.take_blocks("key");
         let mut key = |setting, objects, default| {
             let mut text = settings.take_or(setting, default);
@@ -33,9 +34,11 @@ impl DictUsers {
         let password_key = key("password_key", "passdb_objects", "passdb/%u")?;
         let user_key = key("user_key", "userdb_objects", "userdb/%u")?;
         settings.choice("value_format", &[("json", ())])?;
+
         let can_list = !settings.flag("iterate_disable")? && uri.starts_with("proxy:");
-        let iterate_prefix =
-            settings.take("iterate_prefix").filter(|_| can_list).map(|prefix| format!("shared/{prefix}"));
+        let prefix = settings.take("iterate_prefix");
+        let iterate_prefix = if can_list { prefix.map(|prefix| format!("shared/{prefix}")) } else { None };
+
         Ok(Self {
             dict: dict::open_uri(&uri)?,
             password_key,

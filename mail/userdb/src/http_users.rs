@@ -38,9 +38,11 @@ impl UserSource for HttpUsers {
                 &[401, 403]
             }
         };
+
         let request =
             HttpRequest { body: Some(("application/json", body.to_string())), ..HttpRequest::default() };
         let Some(reply) = self.service.send(&request, refusals)? else { return Ok(None) };
+
         let mut reply = json::object(&reply)?;
         let success = reply.remove("success").as_ref().and_then(Value::as_bool);
         let success = success

@@ -80,5 +80,6 @@ pub fn open(
         }
         ExternalDriver::Dict => Arc::new(dict_users::DictUsers::new(&mut settings)?),
     };
+
     settings.finish().map(|()| source)
 }

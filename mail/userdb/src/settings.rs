@@ -42,6 +42,7 @@ impl Settings {
             settings.blocks = read_extension(file, read)?;
             settings.values = std::mem::take(&mut settings.blocks.settings).into_iter().collect();
         }
+
         for (key, value) in overrides {
             let value = read_secret(key, value, read)?;
             if *key == "url" {
@@ -102,8 +103,10 @@ impl Settings {
         if let Some(block) = self.blocks.blocks.into_iter().find(|block| !block.settings.is_empty()) {
             return Err(SettingsError::Unsupported(block.kind));
         }
-        let unused = self.values.into_iter().find(|(_, value)| !value.is_empty());
-        unused.map_or(Ok(()), |(key, _)| Err(SettingsError::Unsupported(key)))
+        if let Some((key, _)) = self.values.into_iter().find(|(_, value)| !value.is_empty()) {
+            return Err(SettingsError::Unsupported(key));
+        }
+        Ok(())
     }
 }
 

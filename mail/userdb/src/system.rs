@@ -30,13 +30,16 @@ impl UserSource for SystemUsers {
         if user.as_ref().is_some_and(|user| user.uid < self.first_valid_uid) {
             return Ok(None);
         }
-        if let Some(service) = self.pam_service.as_ref().filter(|_| lookup.purpose == LookupPurpose::Password)
+
+        if lookup.purpose == LookupPurpose::Password
+            && let Some(service) = &self.pam_service
         {
             let remote = lookup.remote.map(|remote| remote.to_string()).unwrap_or_default();
             let is_right =
                 pam::check(service, lookup.user.as_str(), lookup.password(), &remote).map_err(unavailable)?;
             return Ok(is_right.then(|| UserRow::verified(UserFields::new())));
         }
+
         Ok(user.map(|user| {
             let mut fields = UserFields::from([("password".to_owned(), user.password)]);
             // The node cannot write to another uid's home, so that user's mail goes below the mail root.

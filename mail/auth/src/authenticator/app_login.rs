@@ -69,6 +69,7 @@ impl Authenticator {
         service: &'static str,
     ) -> Result<AppAccess, Unavailable> {
         let context = LoginContext::direct(service, Ipv4Addr::LOCALHOST.into(), true);
+
         let mut best = AppAccess::Refused;
         for name in [self.name(name), self.name(owner.user.as_str())].into_iter().flatten() {
             for mechanism in [Mechanism::Plain, Mechanism::Login] {

@@ -52,6 +52,7 @@ impl Authenticator {
             Mechanism::from_name(mechanism).filter(|mechanism| self.mechanisms.contains(mechanism))?;
         let loopback = self.is_local(facts.sender());
         let forbidden = mechanism.is_plaintext() && !self.plaintext_allowed(facts.tls, loopback);
+
         let (machine, step) = SaslMachine::start(mechanism, initial);
         let mut exchange =
             SaslExchange { machine, mechanism, refusal: None, facts, user: String::new(), entry: None };
@@ -59,6 +60,7 @@ impl Authenticator {
             let checked = self.conclude(LoginOutcome::PlaintextForbidden, "", &facts, now);
             return Some((exchange, SaslProgress::Finished(checked)));
         }
+
         let progress = self.advance(&mut exchange, step, now).await;
         Some((exchange, progress))
     }
@@ -86,6 +88,7 @@ impl Authenticator {
             | SaslStep::Done { .. }
             | SaslStep::Failed(_)) => step,
         };
+
         match step {
             SaslStep::Challenge(challenge) => SaslProgress::Challenge(challenge),
             SaslStep::Verify { user, password } => {
@@ -95,6 +98,7 @@ impl Authenticator {
                 if !exchange.mechanism.is_bearer() || verdict.outcome != LoginOutcome::BadCredentials {
                     return SaslProgress::Finished(verdict);
                 }
+
                 // RFC 7628 §3.2.2: this challenge tells the client to get a new token.
                 exchange.refusal = Some(verdict);
                 let status = if exchange.mechanism == Mechanism::Xoauth2 { "401" } else { "invalid_token" };
@@ -145,6 +149,7 @@ impl Authenticator {
         let mut salt = digest.hmac(&self.decoy_secret, named.as_bytes());
         salt.truncate(16);
         exchange.user = user;
+
         let entry = match name {
             Some(name) => {
                 let lookup = exchange.lookup(name);
@@ -157,12 +162,13 @@ impl Authenticator {
             None => None,
         };
         let entry = entry.filter(|found| admits(found, &exchange.facts));
+
         let stored = match entry.as_ref().map(|found| &found.password) {
             Some(Secret::Stored(stored)) => Some(stored.clone()),
             Some(Secret::Any | Secret::Never) | None => None,
         };
         let (keys, own) = self.run_hash(move || keys_of(stored, digest, &salt)).await?;
-        exchange.entry = entry.filter(|_| own);
+        exchange.entry = if own { entry } else { None };
         Ok(keys)
     }
 }

@@ -42,15 +42,18 @@ impl Authenticator {
         if !self.plaintext_allowed(facts.tls, self.is_local(facts.sender())) {
             return self.conclude(LoginOutcome::PlaintextForbidden, names.user, facts, now);
         }
+
         let outcome = self
             .check(names, mechanism, password, facts)
             .await
             .unwrap_or_else(|Unavailable(why)| LoginOutcome::TemporaryFailure(why));
         let outcome = self.apply_hook(outcome, facts).await;
         if let (Some(_), LoginOutcome::Ok(record)) = (names.acting_as, &outcome) {
-            let (user, LoginContext { service, remote, .. }) = (record.user.as_str(), facts);
+            let user = record.user.as_str();
+            let LoginContext { service, remote, .. } = facts;
             tracing::info!(target: "audit", user, master = names.user, service, %remote, "master login");
         }
+
         self.conclude(outcome, names.user, facts, now)
     }
 
@@ -74,10 +77,10 @@ impl Authenticator {
 
     pub(super) fn split_names<'a>(&self, name: &'a str) -> LoginNames<'a> {
         let is_enabled = !self.users.masters.is_empty() && !self.master_separator.is_empty();
-        match name.rsplit_once(&self.master_separator).filter(|_| is_enabled) {
-            Some((acting_as, user)) => LoginNames { user, acting_as: Some(acting_as) },
-            None => LoginNames { user: name, acting_as: None },
+        if is_enabled && let Some((acting_as, user)) = name.rsplit_once(&self.master_separator) {
+            return LoginNames { user, acting_as: Some(acting_as) };
         }
+        LoginNames { user: name, acting_as: None }
     }
 
     /// Returns `None` if either name is invalid.
@@ -129,12 +132,13 @@ impl Authenticator {
             let query = lookup.clone();
             let (found, after) = self.resolve(move |users| Ok(users.credentials(&query, start))).await?;
             next = after;
+
             match found.map(|entry| entry.filter(|entry| admits(entry, facts))) {
                 // The wrong password has already cost a hash, as an unknown user does.
                 Ok(None) if start > 0 => {}
                 Ok(entry) => {
                     let is_right = self.verify(entry.as_ref(), password.clone()).await?;
-                    if let Some(entry) = entry.filter(|_| is_right) {
+                    if is_right && let Some(entry) = entry {
                         return self.authorize(lookup, entry, Some(facts)).await;
                     }
                 }
@@ -162,6 +166,7 @@ impl Authenticator {
             Some(Secret::Stored(stored)) => Some(stored),
             Some(Secret::Never) | None => None,
         };
+
         let stored = own.cloned().unwrap_or_else(|| self.decoy.lock().clone());
         let is_instant = stored.scheme().is_instant();
         let verify = move || stored.verify(&password.0);
@@ -171,9 +176,12 @@ impl Authenticator {
             tracing::warn!(user, %error, "login failed: the stored password hash is unusable");
             false
         });
-        let Some(own) = own.filter(|_| matches) else { return Ok(false) };
-        self.decoy.lock().clone_from(own);
-        Ok(true)
+
+        if matches && let Some(own) = own {
+            self.decoy.lock().clone_from(own);
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     /// Finds the account for a client that has proved its identity. Without `facts`, any address is allowed.
@@ -186,6 +194,7 @@ impl Authenticator {
         if entry.nologin {
             return Ok(LoginOutcome::Disabled);
         }
+
         let user = lookup.login_user.as_ref().or(entry.alias_of.as_ref()).unwrap_or(&entry.user).clone();
         if !self.users.denied.is_empty() {
             let login = lookup.clone();
@@ -199,6 +208,7 @@ impl Authenticator {
                 return Ok(LoginOutcome::Disabled);
             }
         }
+
         // Submission needs no mailbox, and existing user queries do not expect that service.
         let is_submission = lookup.service == "smtp";
         let settings =
@@ -210,6 +220,7 @@ impl Authenticator {
                     || refusal(owner).is_some()
                     || facts.is_some_and(|facts| !owner.allows_address(facts.remote, facts.peer)))
         };
+
         Ok(match self.resolve(move |users| users.find(&settings)).await? {
             Some(owner) if forbids(&owner) => LoginOutcome::Disabled,
             Some(owner) => LoginOutcome::Ok(record(owner)),

@@ -260,6 +260,7 @@ impl Authenticator {
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
         let permits = if options.verifications_max == 0 { processors } else { options.verifications_max };
         let decoy = scheme::argon::decoy();
+
         Ok(Self {
             users,
             app_passwords: OnceLock::new(),
@@ -430,7 +431,8 @@ impl Authenticator {
     }
 
     async fn apply_hook(&self, outcome: LoginOutcome, facts: &LoginContext) -> LoginOutcome {
-        let (Some(hook), LoginOutcome::Ok(record)) = (&self.login_hook, &outcome) else { return outcome };
+        let Some(hook) = &self.login_hook else { return outcome };
+        let LoginOutcome::Ok(record) = &outcome else { return outcome };
         match hook(record, facts).await {
             Ok(true) => outcome,
             Ok(false) => LoginOutcome::Disabled,
@@ -450,6 +452,7 @@ impl Authenticator {
         let remote = facts.remote;
         let is_trusted = self.is_trusted(facts.remote);
         let attempt = Attempt { user: name.as_ref().map_or(user, UserName::as_str), remote, is_trusted };
+
         let (count, delay) = match &outcome {
             LoginOutcome::Ok(_) | LoginOutcome::Disabled => {
                 let mut throttle = self.throttle();
@@ -464,6 +467,7 @@ impl Authenticator {
             }
             LoginOutcome::PlaintextForbidden => (&self.counts.plaintext_forbidden, Duration::ZERO),
         };
+
         count.fetch_add(1, Ordering::Relaxed);
         log(&outcome, user, facts);
         LoginVerdict { outcome, delay }

@@ -55,6 +55,7 @@ impl UserResolver {
                     Arc::new(StaticUserdb::new(passdbs, *allow_all_users, storage.clone()))
                 }
             };
+
             Ok(Database {
                 driver,
                 rules: rules.clone(),
@@ -66,6 +67,7 @@ impl UserResolver {
         let open_all = |all: &[_], passdbs: &[Database]| {
             all.iter().map(|one| open(one, passdbs)).collect::<Result<Vec<_>, StartError>>()
         };
+
         let (denied, passdbs): (Vec<_>, Vec<_>) =
             open_all(&options.passdbs, &[])?.into_iter().partition(|passdb| passdb.rules.deny);
         let userdbs =
@@ -119,8 +121,13 @@ impl UserResolver {
     pub(super) fn is_denied(&self, login: &Lookup, name: &UserName) -> Result<bool, Unavailable> {
         let mut lookup = login.without_password();
         lookup.user = name.clone();
-        let mut databases = self.denied.iter().filter(|database| database.handles(lookup.mechanism));
-        databases.try_fold(false, |found, database| Ok(found || database.query(&lookup)?.is_some()))
+
+        for database in self.denied.iter().filter(|database| database.handles(lookup.mechanism)) {
+            if database.query(&lookup)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the entry of the user to whom the name's account belongs.
@@ -129,6 +136,7 @@ impl UserResolver {
         let Some((mut owner, mut passdb)) = first_entry(&self.userdbs, lookup)? else {
             return check_populated(&self.userdbs).map(|()| None);
         };
+
         for _ in 0..ALIASES_MAX {
             let Some(target) = &owner.alias_of else { break };
             let missing = || Unavailable(format!("user={target} in the entry of {user} names no user"));
@@ -138,6 +146,7 @@ impl UserResolver {
         if owner.alias_of.is_some() {
             return Err(Unavailable(format!("the user= fields that start at {user} form a loop")));
         }
+
         self.check_claim(&owner)?;
         Ok(Some(self.home_owner(passdb, &owner.user)?.unwrap_or(owner)))
     }
@@ -157,6 +166,7 @@ impl UserResolver {
             .iter()
             .map(|passdb| passdb.driver.account_claims())
             .collect::<Result<Vec<_>, _>>()?;
+
         for passdb in &self.userdbs {
             for listed in passdb.driver.users()? {
                 let holder = holders.iter().find_map(|holders| holders.get(&listed.account));
@@ -169,6 +179,7 @@ impl UserResolver {
                 }
             }
         }
+
         users.sort_unstable();
         users.dedup();
         Ok(users)
@@ -180,7 +191,10 @@ impl UserResolver {
             .userdbs
             .iter()
             .filter(|userdb| !self.passdbs.iter().any(|passdb| Arc::ptr_eq(&passdb.driver, &userdb.driver)));
-        self.passdbs.iter().chain(separate).try_for_each(|database| database.driver.check_readable())
+        for database in self.passdbs.iter().chain(separate) {
+            database.driver.check_readable()?;
+        }
+        Ok(())
     }
 
     /// Returns the user whose account occupies a shared home, or `None` if the home is not shared.

@@ -76,6 +76,7 @@ impl Scram {
         if message.authzid.as_ref().is_some_and(|authzid| *authzid != message.user) {
             return SaslStep::Failed(SaslFailure::ActingForOther);
         }
+
         let user = message.user.clone();
         self.stage = Stage::Keys(ClientFirstFields {
             user: message.user,
@@ -117,17 +118,20 @@ impl Scram {
         if message.nonce != format!("{}{}", first.nonce, self.server_nonce) {
             return SaslStep::Failed(SaslFailure::Malformed);
         }
+
         let auth_message = format!("{},{server_first},{}", first.bare, message.without_proof);
         let signature = self.digest.hmac(&keys.stored_key, auth_message.as_bytes());
         if message.proof.len() != signature.len() {
             return SaslStep::Failed(SaslFailure::Proof);
         }
+
         // (RFC 5802 §3) ClientKey := ClientProof XOR ClientSignature; H(ClientKey) must be StoredKey.
         let client_key: Vec<u8> =
             message.proof.iter().zip(&signature).map(|(proof, sign)| proof ^ sign).collect();
         if !bool::from(self.digest.digest(&client_key).ct_eq(&keys.stored_key)) {
             return SaslStep::Failed(SaslFailure::Proof);
         }
+
         let verifier = self.digest.hmac(&keys.server_key, auth_message.as_bytes());
         self.stage = Stage::Acknowledge { user: first.user.clone() };
         SaslStep::Challenge(sasl::scram_server_final(&verifier).into_bytes())

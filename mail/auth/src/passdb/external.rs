@@ -154,13 +154,14 @@ impl ExternalDatabase {
         }
 
         let expires = Instant::now() + self.cache_for;
-        Ok(self.source.fetch(lookup)?.inspect(|row| {
-            let mut cache = self.cache.lock();
-            if cache.len() >= CACHE_ROWS_MAX {
-                cache.clear();
-            }
-            cache.insert(key, CachedRow { user: lookup.user.clone(), expires, row: row.clone() });
-        }))
+        let Some(row) = self.source.fetch(lookup)? else { return Ok(None) };
+
+        let mut cache = self.cache.lock();
+        if cache.len() >= CACHE_ROWS_MAX {
+            cache.clear();
+        }
+        cache.insert(key, CachedRow { user: lookup.user.clone(), expires, row: row.clone() });
+        Ok(Some(row))
     }
 
     fn account(&self, user: &UserName) -> UserName {
@@ -184,6 +185,7 @@ impl Passdb for ExternalDatabase {
         if extra.contains_key("userdb_account") {
             return Err(invalid("userdb_account works only in a passwd-file; use `roost account rename`"));
         }
+
         extra.retain(|name, value| !value.is_empty() || fields::is_restriction(name) || name == "nopassword");
         let mut entry = PassdbEntry {
             account: self.account(user),
@@ -192,6 +194,7 @@ impl Passdb for ExternalDatabase {
         };
         fields::apply(&mut entry, "", self.realm.as_deref()).map_err(|why| invalid(&why))?;
         entry.refusal = fields::refusal(&entry);
+
         if entry.refusal.is_none() && lookup.purpose == LookupPurpose::Password {
             match is_verified {
                 Some(true) => entry.password = Secret::Any,

@@ -89,6 +89,7 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     let name = |key: &str, text: &str| {
         UserName::parse(text, realm).map_err(|error| format!("{key}={text}: {error}"))
     };
+
     let mut target = entry.user.clone();
     if let Some(user) = field("user") {
         target = name("user", &expand(user, &entry.user)?)?;
@@ -102,6 +103,7 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
         target =
             name("user", &domain.map_or_else(|| local.to_owned(), |domain| format!("{local}@{domain}")))?;
     }
+
     let home = expand(field("home").map_or(home, String::as_str), &target)?;
     // Dovecot 2.4 has two fields for the location.
     let driver = field("mail_driver").map_or("maildir", String::as_str);
@@ -109,14 +111,17 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     if let Some(account) = entry.extra.get("userdb_account") {
         entry.account = name("userdb_account", account)?;
     }
+
     let networks = |key: &str| {
         let parse = |list: &String| {
             Network::parse_list(list).ok_or_else(|| format!("{key} is not a list of networks"))
         };
         entry.extra.get(key).map(parse).transpose()
     };
-    (entry.allow_nets, entry.allow_real_nets) = (networks("allow_nets")?, networks("allow_real_nets")?);
-    entry.home = (!home.is_empty()).then(|| checked_home(&home)).transpose()?;
+    entry.allow_nets = networks("allow_nets")?;
+    entry.allow_real_nets = networks("allow_real_nets")?;
+
+    entry.home = if home.is_empty() { None } else { Some(checked_home(&home)?) };
     entry.mail = mail;
     entry.nologin = is_set(entry, "nologin");
     entry.alias_of = Some(target).filter(|target| *target != entry.user);
@@ -157,6 +162,7 @@ pub(super) fn set_password(
     let hash = written.trim();
     // passwd(5) locks an account with these.
     let is_locked = default != Scheme::Plain && (hash.starts_with(['*', '!']) || hash == "x");
+
     if hash.is_empty() && is_set(entry, "nopassword") {
         entry.password = Secret::Any;
     } else if hash.is_empty() || is_locked {

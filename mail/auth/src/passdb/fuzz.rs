@@ -36,6 +36,7 @@ pub fn sasl(data: &[u8]) {
         [ScramDigest::Sha1, ScramDigest::Sha256].map(|digest| ScramKeys::decoy(digest, b"salt"))
     });
     drop(crate::UserName::parse(&String::from_utf8_lossy(data), Some("example.org")));
+
     for mechanism in Mechanism::ALL {
         let mut machine = SaslMachine::start(mechanism, None).0;
         for line in data.split(|byte| *byte == b'\n') {

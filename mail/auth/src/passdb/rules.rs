@@ -66,7 +66,7 @@ impl Database {
 
     /// Returns `None` if the rewritten name is invalid.
     fn formatted(&self, format: &Template, lookup: &Lookup) -> Option<Lookup> {
-        let realm = self.realm.as_deref().filter(|_| self.stores_realm);
+        let realm = if self.stores_realm { self.realm.as_deref() } else { None };
         let mut formatted = lookup.clone();
         formatted.user = UserName::parse(&format.render(lookup), realm).ok()?;
         Some(formatted)
@@ -94,6 +94,7 @@ impl Database {
         if default_fields.is_empty() && override_fields.is_empty() {
             return Ok(entry);
         }
+
         for (name, value) in default_fields.iter().filter(|(name, _)| *name != "home" || entry.home.is_none())
         {
             entry.extra.entry(name.clone()).or_insert_with(|| value.clone());
@@ -102,6 +103,7 @@ impl Database {
             entry.extra.remove(&format!("userdb_{name}"));
             entry.extra.insert(name.clone(), value.clone());
         }
+
         let home =
             entry.home.as_ref().map(|home| home.to_string_lossy().replace('%', "%%")).unwrap_or_default();
         fields::apply(&mut entry, &home, self.realm.as_deref()).map_err(Unavailable)?;

@@ -40,6 +40,7 @@ pub(super) fn verify(password: &[u8], text: &str) -> Result<bool, SchemeError> {
     if parsed.output.len() > OUTPUT_BYTES_MAX {
         return Err(MALFORMED);
     }
+
     let params = Params::new(parsed.memory_kib, parsed.passes, parsed.lanes, Some(parsed.output.len()))
         .map_err(|_| MALFORMED)?;
     let mut output = vec![0; parsed.output.len()];
@@ -81,6 +82,7 @@ fn parse(text: &str) -> Option<ArgonHash> {
         "argon2i" => Algorithm::Argon2i,
         _ => return None,
     };
+
     let mut field = fields.next()?;
     let version = match field.strip_prefix("v=") {
         Some("19") => Version::V0x13,
@@ -90,6 +92,7 @@ fn parse(text: &str) -> Option<ArgonHash> {
     if field.starts_with("v=") {
         field = fields.next()?;
     }
+
     let mut memory_kib = None;
     let mut passes = None;
     let mut lanes = None;
@@ -102,11 +105,13 @@ fn parse(text: &str) -> Option<ArgonHash> {
             _ => return None,
         }
     }
+
     let salt = STANDARD_NO_PAD.decode(fields.next()?).ok()?;
     let output = STANDARD_NO_PAD.decode(fields.next()?).ok()?;
     if fields.next().is_some() {
         return None;
     }
+
     Some(ArgonHash {
         algorithm,
         version,

@@ -65,6 +65,7 @@ pub(super) fn check(scheme: Scheme, text: &str) -> Result<(), SchemeError> {
         }
         Some(_) | None => (13, true),
     };
+
     if !is_cheap {
         return Err(SchemeError::TooCostly(scheme.name()));
     }
@@ -127,6 +128,7 @@ fn encode_sha(digest: &[u8], rotate: fn(&mut [u8], usize)) -> Vec<u8> {
         let bits = bytes.iter().fold(0, |bits, byte| bits << 8 | usize::from(*byte));
         text.extend((0..=bytes.len()).map(|digit| DIGITS[bits >> (6 * digit) & 63]));
     };
+
     for at in 0..third {
         let mut group = [digest[at], digest[at + third], digest[at + 2 * third]];
         rotate(&mut group, at % 3);

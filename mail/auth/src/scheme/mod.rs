@@ -157,6 +157,7 @@ impl StoredPassword {
         let Some((prefix, hash)) = text.strip_prefix('{').and_then(|rest| rest.split_once('}')) else {
             return Self::of(default, Encoding::Default, text);
         };
+
         let (name, encoding) = match prefix.rsplit_once('.') {
             Some((name, suffix)) if suffix.eq_ignore_ascii_case("hex") => (name, Encoding::Hex),
             Some((name, suffix))
@@ -208,6 +209,7 @@ impl StoredPassword {
         if !is_password(password) {
             return Ok(false);
         }
+
         let bytes = password.as_bytes();
         match self.scheme {
             Scheme::Argon2id | Scheme::Argon2i => argon::verify(bytes, &self.as_text()?),

@@ -16,6 +16,7 @@ pub(super) fn verify(password: &[u8], text: &str) -> Result<bool, SchemeError> {
     let (Ok(rounds @ 1..), Ok(stored)) = (rounds.parse::<u32>(), hex::decode(stored)) else {
         return Err(malformed);
     };
+
     if rounds > ROUNDS_MAX {
         return Err(SchemeError::TooCostly("PBKDF2"));
     }

@@ -95,10 +95,12 @@ impl ScramKeys {
         if iterations > ITERATIONS_MAX {
             return Err(SchemeError::TooCostly("SCRAM"));
         }
+
         let decode = |field: &str| STANDARD.decode(field).map_err(|_| MALFORMED);
         let salt = decode(salt)?;
         let stored_key = decode(stored_key)?;
         let server_key = decode(server_key)?;
+
         let length = digest.length();
         if stored_key.len() != length
             || server_key.len() != length

@@ -22,11 +22,12 @@ impl FileDict {
 
     /// Users who share a file would also share their private keys.
     fn path(&self, user: &DictUser, key: &str) -> Result<PathBuf, Unavailable> {
-        let path = self
-            .0
-            .expand(&user.home, &user.name)
-            .filter(|_| self.0.fixed().is_none() || !key.starts_with("priv/"));
-        path.ok_or_else(|| Unavailable(format!("{key} needs a file for each user: use ~ or %u in the path")))
+        let needs_own_file =
+            || Unavailable(format!("{key} needs a file for each user: use ~ or %u in the path"));
+        if self.0.fixed().is_some() && key.starts_with("priv/") {
+            return Err(needs_own_file());
+        }
+        self.0.expand(&user.home, &user.name).ok_or_else(needs_own_file)
     }
 }
 

@@ -46,6 +46,7 @@ pub trait Dict: Send + Sync {
 pub fn open(options: &config::Dict, read: ReadFile<'_>) -> Result<Arc<dyn Dict>, SettingsError> {
     let urls: Vec<_> = options.url.iter().flatten().map(|url| ("url".to_owned(), url.0.clone())).collect();
     let mut settings = Settings::load(options.dovecot_file.as_deref(), &urls, read)?;
+
     let path = options.path.as_ref().ok_or(SettingsError::Missing("path"));
     let dict: Arc<dyn Dict> = match options.driver {
         DictDriver::Sql => Arc::new(SqlDict::new(&mut settings, options)?),

@@ -27,16 +27,18 @@ pub fn redis_url<'a>(
     let db = take("db", "0");
     let prefix = take("prefix", "");
     let password = utf8_percent_encode(take("password", ""), NON_ALPHANUMERIC).to_string();
+
     let url = match (take("path", ""), password.is_empty()) {
         ("", true) => format!("redis://{host}:{port}/{db}"),
         ("", false) => format!("redis://:{password}@{host}:{port}/{db}"),
         (path, true) => format!("unix://{path}?db={db}"),
         (path, false) => format!("unix://{path}?db={db}&pass={password}"),
     };
-    arguments
-        .into_keys()
-        .next()
-        .map_or(Ok((url, prefix.to_owned())), |key| Err(SettingsError::Unsupported(key.to_owned())))
+
+    if let Some(key) = arguments.into_keys().next() {
+        return Err(SettingsError::Unsupported(key.to_owned()));
+    }
+    Ok((url, prefix.to_owned()))
 }
 
 impl RedisDict {

@@ -79,6 +79,7 @@ impl DictConnection {
             let line = line
                 .strip_suffix('\n')
                 .ok_or_else(|| unavailable("the dict server's reply is incomplete"))?;
+
             // Dovecot's own server announces a reply with `*ID`, and then sends it after `+ID`.
             let mut letters = line.split('\t').nth(line.starts_with('+').into()).unwrap_or_default().chars();
             match letters.next().unwrap_or('\n') {

@@ -32,12 +32,15 @@ impl AttributeMap {
             if attribute.starts_with(['@', '!']) || field.starts_with(['@', '!']) {
                 return Err(SettingsError::invalid(key, "subqueries and pointers are not supported"));
             }
-            let value = parts.next().unwrap_or(if attribute.is_empty() { "yes" } else { "%$" });
-            let value = ["%", "%L", "%U"].into_iter().fold(value.to_owned(), |value, prefix| {
-                value.replace(&format!("{prefix}$"), &format!("{prefix}{{ldap:{attribute}}}"))
-            });
+
+            let mut value =
+                parts.next().unwrap_or(if attribute.is_empty() { "yes" } else { "%$" }).to_owned();
+            for prefix in ["%", "%L", "%U"] {
+                value = value.replace(&format!("{prefix}$"), &format!("{prefix}{{ldap:{attribute}}}"));
+            }
             Ok(FieldMapping { value: super::template(key, &value)?, attribute, field })
         };
+
         text.split(',')
             .filter(|item| !item.trim().is_empty())
             .map(mapping)

@@ -57,6 +57,7 @@ impl LdapUsers {
         let anyone = Lookup::internal(
             UserName::parse("user@domain", None).map_err(|error| SettingsError::invalid("base", error))?,
         );
+
         let pass_filter = settings.take("pass_filter");
         let user_filter = settings.take("user_filter");
         let iterate_filter = settings.take("iterate_filter");
@@ -67,6 +68,7 @@ impl LdapUsers {
             let attributes = AttributeMap::parse(attributes_key, &settings.take_or(attributes_key, default))?;
             Ok::<_, SettingsError>(UserSearch { filter, attributes })
         };
+
         let password =
             search("pass_filter", pass_filter.as_ref(), "pass_attrs", "uid=user,userPassword=password")?;
         let user = search(
@@ -76,6 +78,7 @@ impl LdapUsers {
             "homeDirectory=home",
         )?;
         let iterate = search("iterate_filter", iterate_filter.as_ref(), "iterate_attrs", "uid=user")?;
+
         let base = template("base", &settings.take("base").ok_or(SettingsError::Missing("base"))?)?;
         let can_list = iterate.filter.sources().chain(base.sources()).next().is_none();
         let derefs = [
@@ -84,6 +87,7 @@ impl LdapUsers {
             ("finding", DerefAliases::Finding),
             ("always", DerefAliases::Always),
         ];
+
         Ok(Self {
             binds: settings.flag("auth_bind")?.then(|| Pool::new(servers.iter().map(LdapServer::anonymous))),
             searches: Pool::new(servers),
@@ -125,6 +129,7 @@ impl LdapUsers {
         if is_paged {
             adapters.push(Box::new(PagedResults::new(PAGE_ENTRIES)));
         }
+
         let ldap = ldap.with_search_options(SearchOptions::new().deref(self.deref));
         let base = dn(&self.base, lookup);
         let mut stream = ldap
@@ -134,6 +139,7 @@ impl LdapUsers {
         while let Some(entry) = stream.next().await? {
             entries.push(SearchEntry::construct(entry));
         }
+
         let result = stream.finish().await;
         // A base with variables is missing for an unknown domain. A missing fixed base is a fault.
         if result.rc != NO_SUCH_OBJECT || self.base.sources().next().is_none() {
@@ -145,7 +151,7 @@ impl LdapUsers {
 
 impl UserSource for LdapUsers {
     fn fetch(&self, lookup: &Lookup) -> Result<Option<UserRow>, Unavailable> {
-        let binds = self.binds.as_ref().filter(|_| lookup.purpose == LookupPurpose::Password);
+        let binds = if lookup.purpose == LookupPurpose::Password { self.binds.as_ref() } else { None };
         if let Some((binds, user_dn)) = binds.zip(self.user_dn.as_ref())
             && !(self.has_pass_filter && lookup.password().is_empty())
         {
@@ -153,6 +159,7 @@ impl UserSource for LdapUsers {
             let is_right = bind(binds, &dn(user_dn, lookup), lookup.password())?;
             return Ok(is_right.then(|| UserRow::verified(UserFields::new())));
         }
+
         let search = self.search_for(lookup.purpose);
         let mut entries = self.searches.run(LOOKUP_TIMEOUT, async |ldap| {
             self.search(ldap, search, lookup, false).await.map_err(unavailable)
@@ -165,6 +172,7 @@ impl UserSource for LdapUsers {
             )));
         }
         let Some(entry) = entries.pop() else { return Ok(None) };
+
         let is_verified = binds.map(|binds| bind(binds, &entry.dn, lookup.password())).transpose()?;
         if binds.is_some() && self.user_dn.is_some() {
             // The login reads no attributes, and a delivery must reach the same account.

@@ -29,6 +29,7 @@ impl LdapServer {
         if urls.is_empty() {
             return Err(SettingsError::Missing("uris"));
         }
+
         settings.choice("sasl_bind", &[("no", ())])?;
         let dn = settings.take("dn");
         let password = settings.take("dnpass");
@@ -37,6 +38,7 @@ impl LdapServer {
             Some(dn) => Some((dn, password.ok_or(SettingsError::Missing("dnpass"))?)),
             None => None,
         };
+
         let tls = tls(settings, read)?;
         urls.iter()
             .map(|url| Ok(Self { url: complete(url)?, tls: tls.clone(), credentials: credentials.clone() }))
@@ -67,7 +69,10 @@ fn tls(settings: &mut Settings, read: ReadFile<'_>) -> Result<LdapConnSettings, 
     let levels = [("hard", true), ("demand", true), ("try", true), ("allow", false), ("never", false)];
     let verifies = settings.choice("tls_require_cert", &levels)?;
     let tls = LdapConnSettings::new().set_starttls(settings.flag("tls")?).set_no_tls_verify(!verifies);
-    let Some(file) = settings.take(CA).filter(|_| verifies) else { return Ok(tls) };
+    let Some(file) = settings.take(CA) else { return Ok(tls) };
+    if !verifies {
+        return Ok(tls);
+    }
 
     let authorities = Authorities::from_pem(&read(Path::new(&file))?)
         .ok_or_else(|| SettingsError::invalid(CA, format!("{file} has no PEM certificate")))?;

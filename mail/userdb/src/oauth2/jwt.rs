@@ -71,11 +71,13 @@ impl SigningKeys {
             Self::Published(published) => published.keys_for(&header)?,
             Self::Directory(directory) => read_key(directory, &header, token)?.into_iter().collect(),
         };
+
         let mut validation = Validation::new(header.alg);
         // The caller checks the audience.
         validation.validate_aud = false;
         validation.validate_nbf = true;
         validation.leeway = CLOCK_TOLERANCE_S;
+
         let claims = keys
             .iter()
             .find_map(|key| jsonwebtoken::decode::<JsonObject>(token, key, &validation).ok())
@@ -127,6 +129,7 @@ fn read_key(directory: &Path, header: &Header, token: &str) -> Result<Option<Dec
     let payload =
         base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap_or_default());
     let unverified: JsonObject = serde_json::from_slice(&payload.unwrap_or_default()).unwrap_or_default();
+
     let algorithm = format!("{:?}", header.alg);
     let names = [unverified.get("azp").and_then(json::text), Some(algorithm.clone()), header.kid.clone()];
     let names =
@@ -136,11 +139,13 @@ fn read_key(directory: &Path, header: &Header, token: &str) -> Result<Option<Dec
     }) {
         return Ok(None);
     }
+
     let bytes = match DiskFs::new().read(&directory.join(names.join("/")), KEY_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(None),
         Ok(bytes) if bytes.trim_ascii().is_empty() => return Ok(None),
         bytes => bytes.map_err(unavailable)?,
     };
+
     let key = match &algorithm[..2] {
         "HS" => DecodingKey::from_base64_secret(String::from_utf8_lossy(&bytes).trim()),
         "ES" => DecodingKey::from_ec_pem(&bytes),

@@ -67,6 +67,7 @@ impl TokenUsers {
             "introspection_mode",
             &[default, ("auth", Header), ("get", Url), ("post", Form), ("local", Form)],
         )?;
+
         let mut service = |key| HttpService::new(settings.take(key).as_slice(), &tls);
         let introspection = HttpService::new(&own_urls, &tls)?.or(service("introspection_url")?);
         let endpoints: Vec<_> = service("tokeninfo_url")?
@@ -75,6 +76,7 @@ impl TokenUsers {
             .chain(introspection.zip(Some(transport)))
             .collect();
         let jwks = service("jwks_url")?;
+
         let mut conditions = Vec::new();
         for (key, claim) in [("issuers", "iss"), ("audience", "aud"), ("scope", "scope")] {
             match settings.take(key) {
@@ -87,10 +89,12 @@ impl TokenUsers {
         }
         let active = settings.take("active_value").unwrap_or_else(|| "true".to_owned());
         conditions.extend(settings.take("active_attribute").map(|claim| (claim, vec![active])));
+
         let keys = SigningKeys::new(jwks, settings.take("local_validation_key_dict"))?;
         if keys.is_none() && endpoints.is_empty() {
             return Err(SettingsError::Missing("introspection_url"));
         }
+
         settings.ignore(&[
             "debug",
             "blocking",
@@ -105,11 +109,13 @@ impl TokenUsers {
         for key in ["tls_allow_invalid_cert", "use_grant_password", "send_auth_headers"] {
             settings.choice(key, &[("no", ())])?;
         }
+
         let field = |key| Some(format!("&{key}={}", utf8_percent_encode(&settings.take(key)?, RESERVED)));
         let client = ["client_id", "client_secret"].into_iter().filter_map(field).collect();
         let format = Template::of_user(&settings.take_or("username_format", "%u"));
         let username_format =
             format.ok_or_else(|| SettingsError::invalid("username_format", "use only %u, %n and %d"))?;
+
         Ok(Self {
             endpoints,
             keys,
@@ -164,6 +170,7 @@ impl TokenUsers {
         if user.is_none() || user != self.username_format.rename(lookup.user.clone()) {
             return Some(&self.username_attribute);
         }
+
         // OpenID Connect Core §5.7: an address is no proof of identity, because a user may be able to choose it.
         if self.username_attribute == "email"
             && !self.allows_unverified_email
@@ -174,6 +181,7 @@ impl TokenUsers {
         if text("active").is_some_and(|active| active == "false") {
             return Some("active");
         }
+
         let holds = |claim: &str, allowed: &[String]| {
             text(claim).is_some_and(|values| {
                 values.split([' ', ',']).any(|value| allowed.iter().any(|one| one == value))
@@ -192,6 +200,7 @@ impl UserSource for TokenUsers {
         if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Ok(None);
         }
+
         let Some(claims) = self.claims(token)? else { return Ok(None) };
         if let Some(claim) = self.failed_claim(&claims, lookup) {
             tracing::info!(

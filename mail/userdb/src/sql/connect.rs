@@ -47,6 +47,7 @@ fn mysql(hosts: &[String], mut parameters: Parameters<'_>) -> Vec<String> {
         true if verify == "no" => "required",
         true => "verify_identity",
     };
+
     let rest = query(&parameters).replace("&ssl_", "&ssl-");
     let url =
         |host: &str| format!("mysql://{user}:{password}@{host}:{port}/{database}?ssl-mode={mode}{rest}");
@@ -78,6 +79,7 @@ fn split<'a>(connect: &'a str, default_host: &str) -> Result<(Vec<String>, Param
             None => after.find(char::is_whitespace),
         };
         let (value, after) = after.split_at(end.unwrap_or(after.len()));
+
         if key == "host" {
             hosts.extend(unquote(value).split(',').map(str::to_owned));
         } else if !IGNORED.contains(&key) {
@@ -85,6 +87,7 @@ fn split<'a>(connect: &'a str, default_host: &str) -> Result<(Vec<String>, Param
         }
         rest = after.trim_start();
     }
+
     if hosts.is_empty() {
         hosts.push(default_host.to_owned());
     }

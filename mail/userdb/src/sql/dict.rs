@@ -34,6 +34,7 @@ impl SqlDict {
         if maps.is_empty() {
             return Err(SettingsError::Missing("map"));
         }
+
         for map in &maps {
             let variables: Vec<&str> =
                 map.pattern.split('/').filter(|level| level.starts_with('$')).collect();
@@ -50,6 +51,7 @@ impl SqlDict {
                 return Err(SettingsError::Missing("username_field"));
             }
         }
+
         Ok(Self { pool: Pool::new(servers.into_iter().map(SqlServer::writable)), dialect, maps })
     }
 
@@ -66,8 +68,12 @@ impl SqlDict {
                     None => return None,
                 }
             }
-            let owner = map.username_field.as_deref().filter(|_| key.starts_with("priv/") || row.is_empty());
-            row.extend(owner.map(|column| (column, self.dialect.quote(&user.name))));
+
+            if let Some(column) = &map.username_field
+                && (key.starts_with("priv/") || row.is_empty())
+            {
+                row.insert(column, self.dialect.quote(&user.name));
+            }
             Some((map, row))
         });
         located.ok_or_else(|| Unavailable(format!("no map matches the key {key}")))
@@ -95,6 +101,7 @@ impl Dict for SqlDict {
             let (map, row) = self.locate(user, key)?;
             rows.entry((&map.table, row)).or_default().insert(&map.value_field, self.dialect.quote(value));
         }
+
         for ((table, row), values) in rows {
             // An upsert would need a unique index. Some schemas also have a trigger that adds up inserted values.
             let update =
@@ -102,6 +109,7 @@ impl Dict for SqlDict {
             let (columns, values): (Vec<_>, Vec<_>) = row.into_iter().chain(values).unzip();
             let insert =
                 format!("INSERT INTO {table} ({}) VALUES ({})", columns.join(", "), values.join(","));
+
             self.pool.run(LOOKUP_TIMEOUT, async |connection| {
                 if connection.execute(&update).await.map_err(unavailable)? == 0 {
                     connection.execute(&insert).await.map_err(unavailable)?;

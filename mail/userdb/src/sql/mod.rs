@@ -45,7 +45,9 @@ fn servers(
     settings: &mut Settings,
     driver: Option<String>,
 ) -> Result<(Vec<SqlServer>, Dialect), SettingsError> {
-    if let Some(connect) = settings.take("connect").filter(|_| settings.urls.is_empty()) {
+    if let Some(connect) = settings.take("connect")
+        && settings.urls.is_empty()
+    {
         let driver = driver.or_else(|| connect.starts_with('/').then(|| "sqlite".to_owned()));
         settings.urls = connect::urls(&driver.ok_or(SettingsError::Missing("driver"))?, &connect)?;
     }
@@ -79,6 +81,7 @@ impl SqlUsers {
         let scheme = settings.scheme(if driver.is_some() { "MD5" } else { "CRYPT" })?;
         let (servers, dialect) = servers(settings, driver)?;
         settings.ignore(&["userdb_warning_disable", "update_query"]);
+
         let mut query = |key| {
             let parsed = settings.take(key).map(|text| SqlQuery::parse(&text, dialect));
             parsed.transpose().map_err(|error| SettingsError::invalid(key, error))
@@ -91,12 +94,16 @@ impl SqlUsers {
                 "it cannot use the password, because deliveries have none",
             ));
         }
+
         let fixed = |query: SqlQuery| {
             query.fixed().ok_or_else(|| SettingsError::invalid("iterate_query", "it cannot use variables"))
         };
         let iterate_query = query("iterate_query")?.map(fixed).transpose()?;
+
         let users = Self { pool: Pool::new(servers), password_query, user_query, iterate_query, scheme };
-        purposes.iter().try_for_each(|purpose| users.query_for(*purpose).map(drop))?;
+        for purpose in purposes {
+            users.query_for(*purpose)?;
+        }
         Ok(users)
     }
 
@@ -118,6 +125,7 @@ impl UserSource for SqlUsers {
         if query.uses_password() && (lookup.password().is_empty() || lookup.password().contains('\0')) {
             return Ok(None);
         }
+
         let text = query.render(lookup);
         let rows = self.pool.run(LOOKUP_TIMEOUT, async |connection| {
             connection.rows(&text).await.map_err(|error| match &error.code {
@@ -128,6 +136,7 @@ impl UserSource for SqlUsers {
                 Some(_) | None => unavailable(error),
             })
         })?;
+
         if rows.len() > 1 && lookup.purpose == LookupPurpose::Password {
             return Err(Unavailable(format!(
                 "password_query returned {} rows for {}",

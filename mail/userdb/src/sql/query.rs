@@ -42,6 +42,7 @@ impl SqlQuery {
                 text = rest;
                 continue;
             }
+
             let length = match first {
                 '\'' | '"' | '`' => quoted_length(text, first)?,
                 '$' if dialect == Dialect::Postgres => return Err(QueryError::Ambiguous),
@@ -50,6 +51,7 @@ impl SqlQuery {
             };
             let (token, rest) = text.split_at(length);
             text = rest;
+
             let is_string = first == '\'' || (first == '"' && dialect != Dialect::Postgres);
             if is_trusted(&Template::parse(token)?) {
                 code.push_str(token);
@@ -69,6 +71,7 @@ impl SqlQuery {
                 code.clear();
             }
         }
+
         pieces.push((Template::parse(code.trim_end().trim_end_matches(';'))?, false));
         Ok(Self { dialect, pieces })
     }

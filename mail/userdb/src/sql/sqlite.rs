@@ -90,9 +90,9 @@ impl SqliteConnection {
                     let mut fields = UserFields::new();
                     for column in row.columns() {
                         let value: Option<Vec<u8>> = row.try_get_unchecked(column.ordinal())?;
-                        fields.extend(
-                            value.map(|bytes| (column.name().to_ascii_lowercase(), decode_text(&bytes))),
-                        );
+                        if let Some(bytes) = value {
+                            fields.insert(column.name().to_ascii_lowercase(), decode_text(&bytes));
+                        }
                     }
                     answer.rows.push(fields);
                 }

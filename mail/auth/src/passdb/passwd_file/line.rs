@@ -45,6 +45,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
     let mut parsed = ParsedPasswd::default();
     let mut names = HashSet::new();
     let mut unknown = HashSet::new();
+
     let newline = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
     for (line, number) in bytes.split(|byte| *byte == newline).zip(1..) {
         // Concatenated files have byte order marks on later lines too.
@@ -52,6 +53,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
+
         let remark = |reason: String| LineWarning { line: number, reason };
         let columns = split(line);
         let name = text(&columns[0]);
@@ -65,6 +67,7 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         if let Some(account) = claimed_account(line, realm).filter(|account| *account != user) {
             parsed.holders.entry(account).or_insert_with(|| user.clone());
         }
+
         let entry = entry(user.clone(), &columns, realm);
         if names.contains(&user) {
             parsed.warnings.push(remark(format!("user {user} has an earlier line; this one is skipped")));
@@ -81,18 +84,22 @@ pub(super) fn parse(bytes: &[u8], default_scheme: Scheme, realm: Option<&str>) -
         };
         parsed.broken.remove(&user);
         names.insert(user);
+
         if let Err(reason) = set_password(&mut entry, &columns, default_scheme) {
             parsed.warnings.push(remark(format!("{reason}; {} gets mail but cannot log in", entry.user)));
             parsed.unusable += 1;
             entry.refusal = Some(reason);
         }
-        for key in entry.extra.keys().filter(|key| !fields::is_known(key) && unknown.insert((*key).clone())) {
-            parsed
-                .warnings
-                .push(remark(format!("the field {key:?} is not known, and is ignored on every line")));
+        for key in entry.extra.keys().filter(|key| !fields::is_known(key)) {
+            if unknown.insert(key.clone()) {
+                parsed
+                    .warnings
+                    .push(remark(format!("the field {key:?} is not known, and is ignored on every line")));
+            }
         }
         parsed.entries.push(entry);
     }
+
     let implied = |entry: &PassdbEntry| {
         let target = entry.alias_of.clone().filter(|target| !parsed.broken.contains_key(target))?;
         let PassdbEntry { home, mail, extra, .. } = entry.clone();

@@ -133,11 +133,13 @@ impl PasswdFile {
         if let Some(current) = self.cached_if_current(&inspect()?) {
             return Ok(current);
         }
+
         let _reading = self.reading.lock();
         let seen = inspect()?;
         if let Some(current) = self.cached_if_current(&seen) {
             return Ok(current);
         }
+
         let loaded = Arc::new(self.load(seen)?);
         let before = self.loaded.write().replace(loaded.clone());
         // Freeing a large table takes time, so the lock is released first.
@@ -159,13 +161,17 @@ impl PasswdFile {
         let renames = self.storage.rename_version();
         let ParsedPasswd { mut entries, broken, mut holders, warnings: remarks, .. } =
             read(&self.options, self.default_realm.as_deref(), &*self.fs)?;
-        warnings(path, &remarks).iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in warnings(path, &remarks) {
+            tracing::warn!("{warning}");
+        }
+
         holders.retain(|_, user| self.storage.renamed(user).is_none());
         for entry in &mut entries {
             if let Some(account) = self.storage.renamed(&entry.user) {
                 entry.account = account;
             }
         }
+
         let had_users = self.cached().is_some_and(|known| known.population != Population::Empty);
         let population = match (entries.is_empty(), had_users) {
             (false, _) => Population::Users,
@@ -175,6 +181,7 @@ impl PasswdFile {
         if entries.is_empty() {
             tracing::warn!("{} has no users: mail for its users is deferred", path.display());
         }
+
         let names = entries.iter().map(|entry| &entry.user).chain(broken.keys());
         let spellings = names
             .filter(|name| !name.as_str().is_ascii())
@@ -200,12 +207,14 @@ impl PasswdFile {
         if entries.iter().all(|entry| entry.home.is_none()) {
             return sharers;
         }
+
         let mut groups: HashMap<_, Vec<&PassdbEntry>> = HashMap::new();
         for entry in entries.iter().filter(|entry| entry.alias_of.is_none()) {
             if let Some(place) = self.storage.storage_paths(entry) {
                 groups.entry(place).or_default().push(entry);
             }
         }
+
         for group in groups.into_values().filter(|group| group.len() > 1) {
             let group: Arc<[PassdbEntry]> = group.into_iter().cloned().collect();
             sharers.extend(group.iter().map(|entry| (entry.user.clone(), Arc::clone(&group))));

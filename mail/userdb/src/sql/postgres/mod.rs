@@ -154,10 +154,9 @@ impl PostgresConnection {
             if let SimpleQueryMessage::Row(row) = &message {
                 let mut fields = UserFields::new();
                 for (index, column) in row.columns().iter().enumerate() {
-                    fields.extend(
-                        row.try_get(index)?
-                            .map(|value| (column.name().to_ascii_lowercase(), value.to_owned())),
-                    );
+                    if let Some(value) = row.try_get(index)? {
+                        fields.insert(column.name().to_ascii_lowercase(), value.to_owned());
+                    }
                 }
                 answer.rows.push(fields);
             } else if let SimpleQueryMessage::CommandComplete(count) = message {

@@ -74,16 +74,19 @@ impl LeaderBalancer {
         self.observe(now, leaders, may_lead);
         // The load of each node is unknown while any group has no leader.
         let leaders: Vec<u8> = leaders.iter().copied().collect::<Option<_>>()?;
+
         let leads = |node: u8| leaders.iter().filter(|leader| **leader == node).count();
         let gives = |node: &u8| leaders.iter().skip(1).any(|leader| leader == node);
         let most = |node: &u8| (!may_lead.contains(node), leads(*node), Reverse(*node));
         let giver = leaders.iter().copied().filter(gives).max_by_key(most)?;
+
         let calm = |node: &u8| self.nodes.get(node).is_some_and(|(_, calm)| calm.is_over(now));
         let takers = may_lead.iter().copied().filter(|node| *node != self.me && calm(node));
         let taker = takers.min_by_key(|node| (leads(*node), *node))?;
         if giver != self.me || (may_lead.contains(&giver) && leads(giver) < leads(taker) + 2) {
             return None;
         }
+
         let theirs = self.groups.iter().enumerate().skip(1).filter(|(_, (leader, _))| *leader == giver);
         let rested = theirs.filter(|(_, (_, calm))| calm.is_over(now));
         rested.min_by_key(|(_, (_, calm))| calm.since).map(|(group, _)| (group, taker))
@@ -118,6 +121,7 @@ impl LeaderBalancer {
                 }
             }
         }
+
         for (node, (may, calm)) in &mut self.nodes {
             let now_may = may_lead.contains(node);
             if now_may && !*may {

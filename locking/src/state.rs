@@ -287,6 +287,7 @@ impl State {
                 memory.forgotten = seq;
             }
         }
+
         if self.clients.len() > CLIENTS_MAX {
             let oldest =
                 self.clients.iter().min_by_key(|(_, memory)| memory.used_at).map(|(client, _)| *client);
@@ -355,8 +356,10 @@ impl State {
             Some(_) if *at <= self.share.mirrored => return Ok(Answer::Done),
             Some(_) | None => {}
         }
+
         self.config = Some(config);
         self.share = GroupScope { groups: *groups, group: *group, mirrored: *at };
+
         let over: Vec<SessionId> =
             self.sessions.keys().filter(|id| sessions.iter().all(|(live, _)| live != *id)).copied().collect();
         for id in over {
@@ -436,7 +439,11 @@ impl State {
     fn mark(&mut self, node: NodeId, store: u64, marks: &Marks) -> Result<Answer, Refusal> {
         let member = self.members.get(&node).filter(|member| member.store == store && !member.removed);
         let known = self.marks.get(&node).copied();
-        let mark = member.and(marks.last()).filter(|_| marks.continues(known)).ok_or(Refusal::OtherLife)?;
+        let mark = member.and(marks.last()).ok_or(Refusal::OtherLife)?;
+        if !marks.continues(known) {
+            return Err(Refusal::OtherLife);
+        }
+
         self.marks.insert(node, mark);
         Ok(Answer::Done)
     }
@@ -446,6 +453,7 @@ impl State {
         if self.share.group != 0 {
             return Err(Refusal::OtherGroup);
         }
+
         if replaces_older {
             // The node's older processes are known to be dead, so there is no need to wait for their leases
             // (L-LE4).
@@ -455,6 +463,7 @@ impl State {
                 self.end_session(session, SessionState::Expired);
             }
         }
+
         let id = SessionId(index);
         self.sessions.insert(id, Session { node, state: SessionState::Live, buckets: 0 });
         Ok(Answer::Opened(id))
@@ -534,6 +543,7 @@ impl State {
         if !self.share.holds(bucket) {
             return None;
         }
+
         let node = self.sessions.get(&session)?.node;
         let old = self.bucket(bucket);
         match old.session() {
@@ -543,6 +553,7 @@ impl State {
             Some(owner) => self.lose_bucket(owner),
             None => {}
         }
+
         // An epoch from a lower incarnation means that this service has never granted the bucket.
         let epoch = if old.epoch < Epoch::new(incarnation, 0) {
             Epoch::new(incarnation, 1)
@@ -621,6 +632,7 @@ impl State {
         if !self.accepts_buckets(to) {
             return Err(Refusal::NodeDraining);
         }
+
         let mut theirs = Vec::new();
         for (bucket, epoch) in buckets {
             let is_held = self.bucket(*bucket).session() == Some(session);
@@ -629,7 +641,9 @@ impl State {
             if is_given && !is_held {
                 self.release(*bucket, *epoch, touched)?;
             }
-            theirs.extend((is_given || is_held).then_some(*bucket));
+            if is_given || is_held {
+                theirs.push(*bucket);
+            }
         }
         Ok(Answer::Granted(self.grant_all(theirs, session, touched)))
     }

@@ -159,6 +159,7 @@ impl Witnesses {
         } else if !self.overflow.is_empty() {
             self.overflow.remove(&key);
         }
+
         match self.locate(&key) {
             LeafPosition::Found(leaf, at) => replace(&mut self.leaves[leaf].entries, at, entry),
             LeafPosition::Before(leaf, at) => {
@@ -179,6 +180,7 @@ impl Witnesses {
             self.leaves.push(Leaf::new([entry]));
             return;
         }
+
         let mut longer = Vec::with_capacity(old.len() + 1);
         longer.extend_from_slice(&old[..at]);
         longer.push(entry);
@@ -187,6 +189,7 @@ impl Witnesses {
             self.leaves[leaf] = Leaf::new(longer);
             return;
         }
+
         let right = longer.split_off(longer.len() / 2);
         self.leaves[leaf] = Leaf::new(longer);
         self.leaves.insert(leaf + 1, Leaf::new(right));
@@ -278,13 +281,14 @@ impl<'de> Deserialize<'de> for Witnesses {
                     items.next_entry::<(Bucket, Subkey), Witness>()?
                 {
                     let in_order = builder.push(bucket, &subkey, witness);
-                    in_order
-                        .then_some(())
-                        .ok_or_else(|| serde::de::Error::custom("witnesses out of order"))?;
+                    if !in_order {
+                        return Err(serde::de::Error::custom("witnesses out of order"));
+                    }
                 }
                 Ok(builder.finish())
             }
         }
+
         deserializer.deserialize_map(Sorted)
     }
 }
@@ -306,6 +310,7 @@ impl Builder {
             return false;
         }
         self.last = Some(key);
+
         let entry = Entry::new(key, &witness);
         if entry.length == OVERFLOW {
             self.made.overflow.insert(key, witness.value);

@@ -98,6 +98,7 @@ impl Client {
         let to = to.into();
         let group = group.into();
         let message = wire::Envelope { version, site, from, to, kind, payload, group };
+
         let mut request = Request::new(message);
         request.set_timeout(deadline);
         let mut client = self.0.clone();
@@ -150,6 +151,7 @@ impl<H> Receiver<H> {
                 self.node
             ))
         })?;
+
         let peer = PeerIdentity::require(peer)?;
         if (peer.site.as_str(), u32::from(peer.node)) != (site.as_str(), from) {
             return Err(Status::permission_denied(format!(
@@ -164,6 +166,7 @@ impl<H> Receiver<H> {
                 self.node, self.site
             )));
         }
+
         let from = peer.node;
         Ok(Envelope { site, from, to: self.node, group, kind, payload })
     }

@@ -131,12 +131,14 @@ pub async fn accept(
     let _ = stream.set_nodelay(true);
     let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.with.accept(ReadAhead::new(stream))).await;
     let stream = shaken.map_err(|_| PeerHandshakeError::Slow)??;
+
     let (_, session) = stream.get_ref();
     let wants_passage = session.alpn_protocol() == Some(TUNNEL_ALPN);
     let speaks_edge = session.alpn_protocol() == Some(EDGE_ALPN);
     if !speaks_edge && !wants_passage && session.alpn_protocol() != Some(ALPN) {
         return Err(PeerHandshakeError::Version);
     }
+
     let certificate =
         session.peer_certificates().and_then(<[_]>::first).ok_or(PeerHandshakeError::NoCertificate)?;
     let identity =
@@ -146,6 +148,7 @@ pub async fn accept(
             "the certificate of {identity} does not allow this protocol"
         )));
     }
+
     let certificate = certificate.clone();
     let stream = RevocableStream::new(stream, &certificate, acceptor.watch.clone());
     Ok(PeerStream { stream, identity, wants_passage })
@@ -264,14 +267,17 @@ impl Channels {
     /// Makes the next call to each node use a new connection. After packet loss, the old one would be slow to
     /// retransmit.
     pub fn reconnect_all(&self) {
-        self.peers().values_mut().for_each(|peer| peer.channel = None);
+        for peer in self.peers().values_mut() {
+            peer.channel = None;
+        }
     }
 
     /// Returns a node's address, but only if `asked_by` belongs to this site.
     pub(crate) fn address_of(&self, node: u8, asked_by: &PeerIdentity) -> Option<String> {
-        let peers = self.peers();
-        let peer = peers.get(&node).filter(|_| *asked_by.site == *self.site)?;
-        Some(peer.address.clone())
+        if *asked_by.site != *self.site {
+            return None;
+        }
+        self.peers().get(&node).map(|peer| peer.address.clone())
     }
 
     /// The channel to a node, which connects on first use and reconnects after a failure. `None` if the node
@@ -283,8 +289,10 @@ impl Channels {
             |route: &PeerRoute| route.through.is_some_and(|since| since.elapsed() > TUNNEL_LIFETIME);
         if is_detour(&peer.route.lock()) {
             // Calls in progress keep the old connection.
-            (peer.channel, peer.route.lock().through) = (None, None);
+            peer.channel = None;
+            peer.route.lock().through = None;
         }
+
         if peer.channel.is_none() {
             peer.channel = Some(self.dial_lazily(node, peer));
         }
@@ -320,10 +328,12 @@ impl Channels {
             Ok(Err(error)) => error,
             Err(_) => io::Error::new(io::ErrorKind::TimedOut, format!("{address} does not answer")),
         };
+
         let closed = *route.lock().closed.get_or_insert_with(Instant::now);
         if self.tunnel_after.is_none_or(|silence| closed.elapsed() < silence) {
             return Err(error);
         }
+
         for (gate, gate_address) in self.gateways(node) {
             let reached = async {
                 let passage = tunnel::open_tunnel(&self.tls, (gate.clone(), &gate_address), node).await?;
@@ -395,6 +405,7 @@ async fn dial_first(connector: &Arc<Handshaker<TlsConnector>>, addresses: &[Stri
                 dialled.map_err(silent)?
             });
         }
+
         tokio::select! {
             answer = calls.join_next() => match answer {
                 Some(Ok(Ok(stream))) => return Ok(TokioIo::new(Box::new(stream))),
@@ -464,10 +475,12 @@ pub(crate) async fn connect_tls<T: AsyncRead + AsyncWrite + Unpin>(
     let name = server_name().map_err(io::Error::other)?;
     let shaken = connector.with.connect(name, ReadAhead::new(stream)).await;
     let stream = shaken.map_err(|error| io::Error::other(PeerHandshakeError::from(error)))?;
+
     let (_, session) = stream.get_ref();
     if session.alpn_protocol() != Some(alpn) {
         return Err(io::Error::other(PeerHandshakeError::Version));
     }
+
     let certificate = session.peer_certificates().and_then(<[_]>::first).cloned();
     let certificate = certificate.ok_or_else(|| io::Error::other(PeerHandshakeError::NoCertificate))?;
     Ok(RevocableStream::new(stream, &certificate, connector.watch.clone()))

@@ -122,13 +122,18 @@ fn name_of(address: &str) -> Result<SanType, PkiError> {
     if let Ok(ip) = address.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(ip));
     }
+
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.' || byte == b'_';
     let label = |label: &str| !label.is_empty() && label.len() <= 63;
     let is_name = address.len() <= 253
         && address.bytes().all(fits)
         && address.trim_end_matches('.').split('.').all(label);
     let bad = || PkiError::BadAddress(address.to_owned());
-    let name = is_name.then(|| address.trim_end_matches('.').to_owned()).ok_or_else(bad)?;
+    if !is_name {
+        return Err(bad());
+    }
+
+    let name = address.trim_end_matches('.').to_owned();
     Ok(SanType::DnsName(name.try_into().map_err(|_| bad())?))
 }
 

@@ -37,10 +37,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
                 *is_busy = buffer.remaining() == 0;
                 return Poll::Ready(Ok(()));
             }
+
             let mut piece = Vec::with_capacity(READ_BYTES);
             *is_busy = ready!(pin!(stream.read_buf(&mut piece)).poll(cx))? == READ_BYTES;
             *unread = piece.into();
         }
+
         let count = unread.len().min(buffer.remaining());
         buffer.put_slice(&unread[..count]);
         unread.advance(count);

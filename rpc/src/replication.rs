@@ -390,11 +390,13 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         let Some(parcel::Parcel::Opening(opening)) = first.and_then(|frame| frame.parcel) else {
             return Err(Status::invalid_argument("the stream did not begin with an opening frame"));
         };
+
         check_version(opening.version).map_err(|why| Status::failed_precondition(why.0))?;
         let slot =
             u8::try_from(opening.slot).map_err(|_| Status::invalid_argument("invalid replication slot"))?;
         let wire::Opening { user, seen, account, deleted_us, .. } = opening;
         let opening = StreamOpening { user, slot, seen, account, deleted_us };
+
         let (receipts, answers) = mpsc::channel(FRAMES_MAX);
         let handler = Arc::clone(&self.handler);
         let arriving = InboundCall { frames: FrameReceiver(frames), receipts: ReceiptSender(receipts) };

@@ -217,6 +217,7 @@ impl NodeTlsState {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(PeerClientVerifier { trust: Arc::clone(&trust), algorithms });
+
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&version::TLS13])
             .map_err(setup)?
@@ -315,6 +316,7 @@ impl Trust {
         let Some(roots) = self.sites.get(identity.home_site()) else {
             return Err(TlsError::UnknownSite(identity));
         };
+
         let not_signed = |error| TlsError::NotSigned(identity.clone(), error);
         let parsed = ParsedCertificate::try_from(certificate).map_err(not_signed)?;
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;

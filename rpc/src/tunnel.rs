@@ -42,6 +42,7 @@ pub async fn serve_tunnel(mut peer: PeerStream, channels: &Channels) -> io::Resu
             return Err(error);
         }
     };
+
     peer.write_u8(TUNNEL_OPEN).await?;
     tokio::io::copy_bidirectional(&mut peer, &mut onward).await.map(drop)
 }

@@ -190,6 +190,7 @@ impl<P: Proposer> BatchTask<P> {
                 self.send_batch().await;
                 continue;
             }
+
             match self.next_event(open).await {
                 Event::Settled(result) => self.complete_oldest(result).await,
                 Event::Gathered(0) => open = false,
@@ -199,6 +200,7 @@ impl<P: Proposer> BatchTask<P> {
                 Event::WindowOver => self.leave_at = Some(Instant::now()),
             }
         }
+
         self.pending_since.set(None);
     }
 
@@ -283,11 +285,15 @@ impl<P: Proposer> BatchTask<P> {
             self.counters.unknown(done.len());
             return;
         };
+
         let mut refused = refused.iter().peekable();
         for (place, done) in (0u32..).zip(done) {
-            let refusal = refused.next_if(|(refused, _)| *refused == place).map(|(_, refusal)| *refusal);
+            let outcome = match refused.next_if(|(refused, _)| *refused == place) {
+                Some((_, refusal)) => Err(self.record_refusal(*refusal)),
+                None => Ok(()),
+            };
             // The caller may have dropped its ticket. That does not affect the outcome.
-            let _ = done.send(refusal.map_or(Ok(()), |refusal| Err(self.record_refusal(refusal))));
+            let _ = done.send(outcome);
         }
     }
 

@@ -65,6 +65,7 @@ impl GroupClient {
                 }
             }
         };
+
         let late = || NoAnswer(format!("session {session} has not been mirrored to this group yet"));
         tokio::select! {
             biased;
@@ -102,6 +103,7 @@ impl Locking {
         if let Some(epoch) = self.held(bucket) {
             return Ok(epoch);
         }
+
         let shard = self.0.shard(bucket);
         shard.wanted.lock().insert(bucket);
         let mut requests = shard.requests.lock().await;
@@ -109,12 +111,14 @@ impl Locking {
         if let Some(epoch) = self.held(bucket) {
             return Ok(epoch);
         }
+
         let mut wanted: Vec<Bucket> = std::mem::take(&mut *shard.wanted.lock()).into_iter().collect();
         if wanted.binary_search(&bucket).is_err() {
             wanted.push(bucket);
         }
         let is_busy_alone = self.0.lease_tracker.is_none() && requests.seq >= SINGLE_GRANTS_MAX;
         let scope = if is_busy_alone { GrantScope::AllFree } else { GrantScope::These(wanted) };
+
         self.request_grant(shard, &mut requests, scope).await?;
         self.held(bucket).ok_or_else(|| self.grant_error(bucket))
     }
@@ -212,6 +216,7 @@ impl Locking {
         let holdings = &self.0.holdings;
         let reader = shard.voter.reader();
         let mut requests = shard.requests.lock().await;
+
         let given: Vec<(Bucket, Epoch)> = buckets
             .into_iter()
             .filter_map(|bucket| Some((bucket, holdings.begin_release(bucket)?)))
@@ -219,8 +224,13 @@ impl Locking {
         let asked = Command::GiveAway { buckets: given.clone(), to };
         let stay = |left: &BTreeSet<Bucket>| {
             let stayed = given.iter().map(|(bucket, _)| *bucket).filter(|bucket| !left.contains(bucket));
-            reader.read(|state| stayed.for_each(|bucket| holdings.cancel_release(bucket, state)));
+            reader.read(|state| {
+                for bucket in stayed {
+                    holdings.cancel_release(bucket, state);
+                }
+            });
         };
+
         match requests.propose(&shard.voter, asked).await? {
             Answer::Granted(runs) => {
                 let left: BTreeSet<Bucket> = runs.iter().flat_map(|run| run.first..=run.last).collect();
@@ -274,6 +284,7 @@ impl Locking {
             // A lagging local map would supply a stale epoch.
             shard.voter.read_barrier().await?;
         }
+
         let mut requests = shard.requests.lock().await;
         let BucketStatus { epoch, owner, .. } = self.bucket(bucket);
         // The target already owns the bucket. A handover to itself would block all accounts in the bucket
@@ -281,6 +292,7 @@ impl Locking {
         if to.is_some() && to == owner {
             return Ok(());
         }
+
         let epoch = epoch.unwrap_or(Epoch::from_u64(0));
         match requests.propose(&shard.voter, Command::Drain { bucket, epoch, to }).await? {
             Answer::Done => Ok(()),

@@ -91,12 +91,14 @@ impl Holdings {
         let is_kept = |bucket: &Bucket| usize::from(*bucket) % self.shards == shard;
         match moved {
             AffectedBuckets::These(buckets) => {
-                let kept = buckets.iter().copied().filter(is_kept);
-                kept.for_each(|bucket| self.sync_bucket(&mut holder, bucket, state));
+                for bucket in buckets.iter().copied().filter(is_kept) {
+                    self.sync_bucket(&mut holder, bucket, state);
+                }
             }
             AffectedBuckets::Any => {
-                let kept = (0..=Bucket::MAX).filter(is_kept);
-                kept.for_each(|bucket| self.sync_bucket(&mut holder, bucket, state));
+                for bucket in (0..=Bucket::MAX).filter(is_kept) {
+                    self.sync_bucket(&mut holder, bucket, state);
+                }
             }
         }
     }
@@ -108,10 +110,12 @@ impl Holdings {
             Holder::Draining(owner, to) if owner == holder.session => holder.draining.insert(bucket, to),
             Holder::Draining(..) | Holder::Owned(_) | Holder::Free => holder.draining.remove(&bucket),
         };
+
         let ours = found.session() == Some(holder.session) && state.is_live(holder.session);
         if ours && holder.releasing.get(&bucket) == Some(&found.epoch) {
             return;
         }
+
         // A grant reply can be newer than the local map.
         if found.epoch.get() >= known {
             holder.releasing.remove(&bucket);
@@ -140,7 +144,9 @@ impl Holdings {
     pub(super) fn reset(&self, session: SessionId) {
         let mut holder = self.session.lock();
         *holder = HoldingSession::new(session);
-        (0..=Bucket::MAX).for_each(|bucket| self.store(bucket, 0));
+        for bucket in 0..=Bucket::MAX {
+            self.store(bucket, 0);
+        }
     }
 }
 

@@ -41,11 +41,13 @@ impl Locking {
         if !self.may_change() {
             return;
         }
+
         let voters = self.voters();
         let led: Vec<Option<u8>> = voters.iter().map(|voter| voter.leader()).collect();
         let Some((group, to)) = leaders.next_transfer(boottime(), &led, &self.eligible_leaders()) else {
             return;
         };
+
         match voters[group].offer_leadership(to).await {
             Ok(()) => {
                 tracing::info!(group, node = to, "transferred group leadership to balance the leaders");
@@ -60,7 +62,9 @@ impl Locking {
 
     /// Makes this node decline leadership offers from now on, because it is about to stop.
     pub fn decline_leadership(&self) {
-        self.voters().iter().for_each(|voter| voter.decline_leadership());
+        for voter in self.voters() {
+            voter.decline_leadership();
+        }
     }
 }
 

@@ -37,6 +37,7 @@ impl Inner {
         {
             return LeaseState::Held;
         }
+
         let mut tracker = tracker.lock();
         // Read the lease under the lock. A stale value would cause a spurious expiry.
         let valid_until = self.session_lease.lock().lease.valid_until();

@@ -96,6 +96,7 @@ impl LocalWitnesses {
             }
             slots.file = Some(fs.open_write(&path)?.into());
         }
+
         Ok(Self { fs: Arc::clone(fs), path, slots: Mutex::new(slots), is_full: Arc::default() })
     }
 
@@ -118,15 +119,19 @@ impl LocalWitnesses {
     /// Frees the slots of these records, except where a newer record has replaced one. Blocking.
     fn erase(&self, records: &[Record]) {
         for record in records {
-            let (mut slots, key) = (self.slots.lock(), (record.bucket, record.subkey));
+            let key = (record.bucket, record.subkey);
+            let mut slots = self.slots.lock();
             let Some((_, slot)) = slots.newest.get(&key).filter(|(newest, _)| newest == record).cloned()
             else {
                 continue;
             };
+
             slots.newest.remove(&key);
             slots.free.push(slot);
-            // A failed write is harmless: the leftover record is no newer than the service's witness.
-            drop(slots.file.as_ref().map(|file| file.write_at(&[0; 5], slot * SLOT_BYTES as u64)));
+            if let Some(file) = &slots.file {
+                // A failed write is harmless: the leftover record is no newer than the service's witness.
+                drop(file.write_at(&[0; 5], slot * SLOT_BYTES as u64));
+            }
         }
     }
 }
@@ -168,6 +173,7 @@ impl Locking {
     pub fn witness_locally(&self, record: Record) {
         let noted = &self.0.local_witnesses;
         let octets = encode(&record);
+
         let mut slots = noted.slots.lock();
         let slot = slots.insert(record.clone());
         let file = slots.file.clone();
@@ -175,6 +181,7 @@ impl Locking {
             noted.is_full.notify_one();
         }
         drop(slots);
+
         if file
             .zip(octets)
             .is_none_or(|(file, octets)| file.write_at(&octets, slot * SLOT_BYTES as u64).is_err())

@@ -114,6 +114,7 @@ impl Locking {
                 Holder::Draining(_, to) => owner.and(Some(to)),
                 Holder::Owned(_) | Holder::Free => None,
             };
+
             BucketStatus {
                 epoch: Some(found.epoch).filter(|epoch| epoch.get() > 0),
                 session,
@@ -150,6 +151,7 @@ impl Locking {
         let able = nodes.iter().filter(|node| node.session.is_some() && !node.draining && node.weight > 0);
         let load = |node: &NodeStatus| BucketLoad { buckets: node.buckets as usize, weight: node.weight };
         let able: BTreeMap<NodeId, BucketLoad> = able.map(|node| (node.id, load(node))).collect();
+
         // The total includes free buckets, because a starting site assigns them to one node after another.
         let total = BUCKETS;
         let weights = able.values().map(|load| load.weight);
@@ -159,6 +161,7 @@ impl Locking {
                 surplus if own.weight > 0 && surplus >= BULK_TRANSFER_MIN => surplus,
                 _ => 0,
             };
+
         let lacks = |id: &NodeId, load: &BucketLoad| {
             *id != own.id && (own.draining || load.buckets < fair_share(load.weight, weights.clone(), total))
         };
@@ -167,6 +170,7 @@ impl Locking {
         if receivers.is_empty() || most_of(own.buckets as usize) == 0 {
             return None;
         }
+
         let session = self.session();
         let mut owned = Vec::new();
         self.0.each_bucket(|state, bucket| match state.bucket(bucket).holder {
@@ -174,6 +178,7 @@ impl Locking {
             Holder::Draining(..) | Holder::Owned(_) | Holder::Free => {}
         });
         owned.sort_unstable();
+
         // Ownership may have changed since the buckets were counted.
         let limit = most_of(owned.len());
         (limit > 0).then_some(Surplus { owned, receivers, limit })
@@ -202,16 +207,21 @@ impl Locking {
         let mut nodes = self.0.voter.addresses();
         nodes.extend(self.0.members.iter().map(|(node, address)| (*node, address.clone())));
         nodes.entry(self.0.node.0).or_default();
+
         let mut held: BTreeMap<SessionId, u32> = BTreeMap::new();
         for shard in &self.0.shards {
             shard.voter.reader().read(|state| {
-                state.sessions.iter().for_each(|(id, of)| *held.entry(*id).or_default() += of.buckets);
+                for (id, session) in &state.sessions {
+                    *held.entry(*id).or_default() += session.buckets;
+                }
             });
         }
+
         self.0.voter.reader().read(|state| {
             for (_, node) in live(state) {
                 nodes.entry(node.0).or_default();
             }
+
             nodes
                 .iter()
                 .map(|(node, address)| {
@@ -258,7 +268,11 @@ impl Inner {
     fn each_bucket(&self, mut inspect: impl FnMut(&State, Bucket)) {
         for (place, shard) in self.shards.iter().enumerate() {
             let kept = (0..=Bucket::MAX).filter(|bucket| usize::from(*bucket) % self.shards.len() == place);
-            shard.voter.reader().read(|state| kept.for_each(|bucket| inspect(state, bucket)));
+            shard.voter.reader().read(|state| {
+                for bucket in kept {
+                    inspect(state, bucket);
+                }
+            });
         }
     }
 }
@@ -271,10 +285,12 @@ pub(super) fn watch_versions(
     if shards.len() == 1 {
         return (first.reader().map(), Vec::new());
     }
+
     let beside = shards.iter().map(|shard| shard.voter.reader().map());
     let maps: Vec<watch::Receiver<u64>> = std::iter::once(first.reader().map()).chain(beside).collect();
     let sum = |maps: &[watch::Receiver<u64>]| maps.iter().map(|map| *map.borrow()).sum();
     let (sender, all) = watch::channel(sum(&maps));
+
     let following = tokio::spawn(async move {
         let mut maps = maps;
         loop {

@@ -231,6 +231,7 @@ impl Locking {
             ballast: options.ballast,
             may_reinitialize: options.may_reinitialize,
         };
+
         let voter = Arc::new(Voter::start(voters.clone()).await?);
         match Self::start_on(&voter, &voters, members, weight, frozen_read_max).await {
             Ok(locking) => {
@@ -254,6 +255,7 @@ impl Locking {
         let local_witnesses = LocalWitnesses::open(&options.fs, &options.state_dir)?;
         let mut keepers: Vec<Arc<Voter>> =
             voter.start_shards(options).await?.into_iter().map(Arc::new).collect();
+
         let node = NodeId(options.node_id);
         let mut requests = RequestSequence::new();
         weight::publish_at_start(voter, &mut requests, node, weight).await;
@@ -266,6 +268,7 @@ impl Locking {
                 return Err(StartError::Raft(error.to_string()));
             }
         };
+
         if keepers.is_empty() {
             keepers.push(Arc::clone(voter));
         }
@@ -275,6 +278,7 @@ impl Locking {
         let counters = Arc::new(Counters::default());
         let start = |(place, keeper)| GroupClient::start(place, keeper, &holdings, &session_lease, &counters);
         let shards: Vec<GroupClient> = keepers.into_iter().enumerate().map(start).collect();
+
         let (map, following) = map::watch_versions(voter, &shards);
         let config = voter.reader().read(|state| state.config);
         let inner = Arc::new(Inner {
@@ -301,6 +305,7 @@ impl Locking {
             weight: watch::Sender::new(weight),
             tasks: Mutex::new(following),
         });
+
         inner.tasks.lock().push(tokio::spawn(renew(Arc::downgrade(&inner), options.lease)));
         inner.tasks.lock().push(tokio::spawn(weight::keep_published(Arc::downgrade(&inner))));
         inner.tasks.lock().push(tokio::spawn(local_witness::flush_when_full(Arc::downgrade(&inner))));
@@ -359,6 +364,7 @@ impl Locking {
                     futures::future::join_all(voters.iter().map(|voter| voter.replace_dead_leader(node)))
                         .await;
                 }
+
                 first.change(change).await?;
                 Ok(self.mirror_to_groups().await?)
             }
@@ -517,16 +523,21 @@ impl Locking {
     /// Flushes queued and local witnesses, closes the session and stops the voters.
     pub async fn shutdown(&self) {
         self.decline_leadership();
-        std::mem::take(&mut *self.0.tasks.lock()).iter().for_each(tokio::task::JoinHandle::abort);
+        for task in std::mem::take(&mut *self.0.tasks.lock()) {
+            task.abort();
+        }
+
         if let Err(error) = self.flush_local_witnesses().await {
             tracing::warn!(%error, "cannot submit the local witnesses; they are kept for the next start");
         }
         futures::future::join_all(self.0.shards.iter().map(|shard| shard.batcher.finish())).await;
+
         let session = self.session();
         let mut requests = self.0.requests.lock().await;
         if let Err(error) = requests.propose(&self.0.voter, Command::SessionClose { session }).await {
             tracing::warn!(%error, %session, "cannot close the session; the next session will replace it");
         }
+
         let voters = self.voters();
         futures::future::join_all(voters.iter().map(|voter| voter.step_down())).await;
         futures::future::join_all(voters.iter().map(|voter| voter.shutdown())).await;
@@ -549,6 +560,7 @@ impl Inner {
         let sent = boottime();
         let session = self.session_lease.lock().session;
         self.renewal_pending_since.set(self.renewal_pending_since.at().or(Some(sent)));
+
         // This attempt times out when the next one is due.
         let acknowledged = match self.voter.renew(session, self.length.renew_every()).await {
             Ok(live) => {
@@ -566,6 +578,7 @@ impl Inner {
         if acknowledged && self.session_lease.lock().lease.renewed(sent, boottime()) {
             return;
         }
+
         tracing::error!(%session, "the session expired; its buckets are released");
         self.replace_session().await;
     }
@@ -578,7 +591,10 @@ impl Inner {
             Ok(session_lease) => {
                 // Reset the holdings before installing the new lease, so that no old epoch is used under it.
                 self.holdings.reset(session_lease.session);
-                self.shards.iter().for_each(|shard| shard.refresh_holdings(&self.holdings));
+                for shard in &self.shards {
+                    shard.refresh_holdings(&self.holdings);
+                }
+
                 *self.session_lease.lock() = session_lease;
                 self.renewal_pending_since.set(None);
                 self.sessions.send_replace(session_lease.session);

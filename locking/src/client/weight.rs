@@ -91,8 +91,11 @@ pub(super) async fn keep_published(inner: Weak<Inner>) {
     let Some(mut weights) = inner.upgrade().map(|inner| inner.weight.subscribe()) else { return };
     loop {
         // Check even without a change, because other nodes may have been down at the last attempt.
-        let changed = tokio::time::timeout(CHECK_EVERY, weights.changed()).await;
-        let Some(inner) = inner.upgrade().filter(|_| !matches!(changed, Ok(Err(_)))) else { return };
+        if let Ok(Err(_)) = tokio::time::timeout(CHECK_EVERY, weights.changed()).await {
+            return;
+        }
+        let Some(inner) = inner.upgrade() else { return };
+
         let weight = *weights.borrow_and_update();
         if is_published(&inner.voter, inner.node, weight) {
             continue;

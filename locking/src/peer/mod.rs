@@ -109,6 +109,7 @@ impl PeerHandler {
         if payload.len() > MESSAGE_BYTES_MAX {
             return Err(Refused(format!("a message of {} bytes is too long", payload.len())));
         }
+
         match self.endpoint(group) {
             GroupEndpoint::Absent if group > 0 => Err(Refused(format!(
                 "group {group} of the coordination service is not running at this node: it is starting, or \

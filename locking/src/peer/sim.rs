@@ -139,6 +139,7 @@ impl Peers for SimPeerEndpoint {
         let from = self.from;
         let process = self.process.clone();
         let outcome = network.choose_faults(from, to);
+
         let way = async move {
             if !outcome.arrives || !network.is_running(from, process.as_ref()) {
                 return std::future::pending().await;
@@ -146,17 +147,20 @@ impl Peers for SimPeerEndpoint {
             let Some(handler) = outcome.handler else {
                 return Err(CallError::NoAnswer(format!("node {to} is not listening")));
             };
+
             tokio::time::sleep(outcome.delays[0]).await;
             // A delivered message is handled even if its sender stops waiting.
             let carried =
                 tokio::spawn(async move { handler.handle(from, group, kind.number(), payload).await });
             let answer = carried.await.map_err(|error| CallError::NoAnswer(error.to_string()))?;
+
             tokio::time::sleep(outcome.delays[1]).await;
             if outcome.reply_lost || network.is_cut(to, from) || !network.is_running(from, process.as_ref()) {
                 return std::future::pending().await;
             }
             answer.map_err(|refused| CallError::Refused(refused.0))
         };
+
         Box::pin(async move {
             let late = || CallError::NoAnswer(format!("no reply within {deadline:?}"));
             tokio::time::timeout(deadline, way).await.unwrap_or_else(|_| Err(late()))

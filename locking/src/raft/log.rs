@@ -141,11 +141,13 @@ impl Log {
             entries.iter().filter_map(|entry| number_in(&entry.name, ".seg")).collect();
         numbers.sort_unstable();
         drop_unfinished(&*fs, directory, &mut numbers)?;
+
         let (mut log, records) = if numbers.is_empty() {
             (Self::create(fs, directory, options, new_store)?, Vec::new())
         } else {
             Self::reopen(fs, directory, options, &numbers)?
         };
+
         let spares = entries.iter().filter(|entry| number_in(&entry.name, ".spare").is_some());
         log.spares = spares.map(|entry| directory.join(&entry.name)).collect();
         Ok((log, records))
@@ -187,12 +189,14 @@ impl Log {
             if let Some((previous, last)) = &before {
                 check_continuity(&path, *previous, last, *number, &read.header)?;
             }
+
             let entries = read.records.iter().filter(|record| record.kind == Kind::Append);
             let last_index = entries.map(|record| record.index).max().unwrap_or(0);
             records.append(&mut read.records);
             segments.push_back(Segment { number: *number, path, last_index });
             before = Some((*number, read));
         }
+
         let (number, last) = before.expect("there is a segment");
         let path = segment_path(directory, number);
         let file = fs.open_write(&path)?;
@@ -201,6 +205,7 @@ impl Log {
             write_zeros(&*file, offset, last.length)?;
             file.sync()?;
         }
+
         let mut log = Self {
             fs,
             directory: directory.to_owned(),
@@ -216,6 +221,7 @@ impl Log {
             committed: None,
             purged: None,
         };
+
         for record in &records {
             log.track_record(record.kind, record.index, &record.payload);
         }
@@ -255,6 +261,7 @@ impl Log {
             }
         }
         self.write_frame(&body)?;
+
         if self.offset >= self.options.segment_bytes {
             self.begin_segment()?;
         }
@@ -287,6 +294,7 @@ impl Log {
             Some(spare) => reuse_segment(&*self.fs, &self.directory, &header, &spare),
             None => create_segment(&*self.fs, &self.directory, &header, self.options),
         };
+
         (self.file, self.zeroed) = made.map_err(io::Error::other)?;
         self.offset = HEADER_BYTES as u64;
         self.segments.push_back(Segment {
@@ -330,6 +338,7 @@ impl Log {
                 removed = true;
             }
         }
+
         if removed {
             tracing::debug!(purged, segments = self.segments.len(), "removed purged log segments");
         }
@@ -356,19 +365,25 @@ impl Log {
                 bytes += size(&next);
                 group.push(next);
             }
+
             if group.iter().all(|operation| operation.done.is_none()) {
                 // The newest deferred operation supersedes the others.
                 lazy = group.pop().into_iter().collect();
                 continue;
             }
+
             if failure.is_none() {
                 failure = self.write(&group).err().map(|error| error.to_string());
             }
             if let Some(failure) = &failure {
                 tracing::error!(%failure, "the coordination log cannot be written; this voter stops");
             }
+
             for done in group.into_iter().filter_map(|operation| operation.done) {
-                done(failure.as_ref().map_or(Ok(()), |failure| Err(io::Error::other(failure.clone()))));
+                done(match &failure {
+                    Some(failure) => Err(io::Error::other(failure.clone())),
+                    None => Ok(()),
+                });
             }
         }
     }
@@ -421,9 +436,11 @@ fn reuse_segment(
     let file = fs.open_write(spare)?;
     file.write_at(&header.encode(), 0)?;
     file.sync()?;
+
     let path = segment_path(directory, header.segment);
     fs.rename(spare, &path)?;
     fs.sync_dir(directory)?;
+
     // Reopen the file so that errors show its new name.
     let file = fs.open_write(&path)?;
     let length = file.metadata()?.length;
@@ -450,6 +467,7 @@ fn read_segment(fs: &dyn Fs, path: &Path, number: u64) -> Result<ReadSegment, Op
     if header.segment != number {
         return Err(damaged(0, "the segment number does not match the file name"));
     }
+
     let mut records = Vec::new();
     let mut end = HEADER_BYTES;
     let mut next_frame = header.first_frame;
@@ -465,6 +483,7 @@ fn read_segment(fs: &dyn Fs, path: &Path, number: u64) -> Result<ReadSegment, Op
         end = next;
         next_frame += 1;
     }
+
     if let Some(behind) = frame::any_frame_after(&bytes, end, number) {
         return Err(damaged(end, &format!("unreadable, but valid data follows at byte {behind}")));
     }

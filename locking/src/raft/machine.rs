@@ -166,6 +166,7 @@ impl Machine {
         let mut current = self.reader.lock();
         let TrackedState { applied, touched, .. } = &mut *current;
         applied.last = Some(entry.log_id());
+
         match &entry.payload {
             EntryPayload::Blank => {
                 touched.heads = true;
@@ -228,6 +229,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             Ok((inside, state))
         })
         .await?;
+
         let mut current = self.reader.lock();
         // The snapshot's membership replaces the previous membership (L-RS4).
         current.applied = Applied { last: inside.last_log_id, membership: inside.last_membership, state };
@@ -236,6 +238,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         self.reader.notify_observer(&current.applied.state, AffectedBuckets::Any);
         let last = current.applied.last;
         drop(current);
+
         self.reader.publish_index(last, true);
         Ok(())
     }

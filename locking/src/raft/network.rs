@@ -108,6 +108,7 @@ fn truncate_append(request: &mut AppendEntriesRequest<TypeConfig>) -> io::Result
         }
         keep += 1;
     }
+
     if keep == request.entries.len() {
         return Ok(None);
     }
@@ -186,12 +187,14 @@ impl RaftPeerClient {
         let transfer = rand::random();
         let total = snapshot.snapshot.length();
         let mut at = 0;
+
         loop {
             let file = snapshot.snapshot.clone();
             let part = tokio::task::spawn_blocking(move || file.read_chunk(at, CHUNK_BYTES)).await;
             let bytes = part.map_err(unreachable)?.map_err(unreachable)?;
             let end = at + bytes.len() as u64;
             let last = end == total;
+
             let chunk = Chunk { transfer, vote, meta: snapshot.meta.clone(), offset: at, total, bytes };
             let deadline = if last { INSTALL_MAX } else { CHUNK_MAX };
             match self.call(Kind::Snapshot, &chunk, deadline).await? {

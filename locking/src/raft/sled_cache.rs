@@ -155,8 +155,10 @@ fn seal(key: &[u8], rest: &[u8]) -> Vec<u8> {
 
 fn unseal<'a>(key: &[u8], value: &'a [u8]) -> io::Result<&'a [u8]> {
     let (crc, rest) = value.split_first_chunk::<4>().ok_or_else(|| invalid("short value".to_owned()))?;
-    let matches = u32::from_le_bytes(*crc) == checksum(key, rest);
-    matches.then_some(rest).ok_or_else(|| invalid("checksum does not match".to_owned()))
+    if u32::from_le_bytes(*crc) != checksum(key, rest) {
+        return Err(invalid("checksum does not match".to_owned()));
+    }
+    Ok(rest)
 }
 
 const HEAD_KEY: &[u8] = b"m";
@@ -263,6 +265,7 @@ impl SledCache {
         if applied.state.witness_count() > self.witnesses_max {
             return self.disable();
         }
+
         let all = (replaced || self.is_disabled).then(|| all_touched(&applied.state));
         if all.is_some() || touched.witnesses.len() > BATCH_WITNESSES {
             self.invalidate()?;
@@ -272,6 +275,7 @@ impl SledCache {
             self.totals = Totals::default();
             self.is_disabled = false;
         }
+
         let touched = all.as_ref().unwrap_or(touched);
         let mut batch = sled::Batch::default();
         let mut started = boottime();
@@ -283,6 +287,7 @@ impl SledCache {
                 started = boottime();
             }
         }
+
         self.put_pages(&mut batch, &applied.state, &touched.buckets)?;
         let head = self.head(applied);
         batch.insert(HEAD_KEY, seal(HEAD_KEY, &coding::encode(&head)?));
@@ -388,6 +393,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
     let mut totals = Totals::default();
     let mut buckets = vec![BucketState { epoch: Epoch::new(0, 0), holder: Holder::Free }; BUCKETS];
     let mut witnesses: Vec<Builder> = (0..SHARDS).map(|_| Builder::default()).collect();
+
     for item in db.iter() {
         let (key, value) = item.map_err(io::Error::other)?;
         let rest = unseal(&key, &value)?;
@@ -395,6 +401,7 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
             head = Some(Head::decode(rest)?);
             continue;
         }
+
         totals.add(&value);
         match (key.first(), key.get(1..3).and_then(|number| number.first_chunk::<2>())) {
             (Some(b'b'), Some(page)) => {
@@ -412,14 +419,18 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
                     .and_then(|key| key.try_into().ok())
                     .ok_or_else(|| invalid("bad key".to_owned()))?;
                 let bucket = u16::from_be_bytes(*bucket);
+
                 // sled iterates in key order, so each shard receives its witnesses in order.
                 let witness = coding::decode(rest)?;
                 let in_order = witnesses[usize::from(bucket) / SHARD_BUCKETS].push(bucket, &subkey, witness);
-                in_order.then_some(()).ok_or_else(|| invalid("keys out of order".to_owned()))?;
+                if !in_order {
+                    return Err(invalid("keys out of order".to_owned()));
+                }
             }
             (Some(_) | None, _) => return Err(invalid("unknown key".to_owned())),
         }
     }
+
     let Some(head) = head else {
         if totals != Totals::default() {
             tracing::info!("an update of the coordination state cache was interrupted; rebuilding the cache");
@@ -433,13 +444,12 @@ fn load(db: &sled::Db, store: u64) -> io::Result<Option<(Applied, Totals)>> {
     if head.store != store {
         return Err(invalid("the cache belongs to another store".to_owned()));
     }
+
     let state = assemble(&head, &buckets, witnesses);
-    let applied = Applied { last: head.last, membership: head.membership, state };
-    applied
-        .state
-        .is_consistent()
-        .then_some(Some((applied, totals)))
-        .ok_or_else(|| invalid("the cached state is inconsistent".to_owned()))
+    if !state.is_consistent() {
+        return Err(invalid("the cached state is inconsistent".to_owned()));
+    }
+    Ok(Some((Applied { last: head.last, membership: head.membership, state }, totals)))
 }
 
 fn assemble(head: &Head, buckets: &[BucketState], witnesses: Vec<Builder>) -> State {

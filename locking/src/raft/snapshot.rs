@@ -175,6 +175,7 @@ impl<'a> Sections<'a> {
         };
         let length = number(0) as usize;
         let crc = number(4);
+
         let start = self.at + SECTION_HEADER_BYTES as u64;
         if length > SECTION_BYTES_MAX || start + length as u64 > self.snapshot.length {
             return Err(coding::invalid("a section of the snapshot is too long".to_owned()));
@@ -183,6 +184,7 @@ impl<'a> Sections<'a> {
         if section_crc(self.number, &content) != crc {
             return Err(coding::invalid("snapshot checksum does not match".to_owned()));
         }
+
         self.at = start + length as u64;
         self.number += 1;
         Ok((length > 0).then_some(content))
@@ -203,8 +205,10 @@ impl<'a> Sections<'a> {
     }
 
     fn end(&mut self) -> io::Result<()> {
-        let ended = self.next()?.is_none() && self.at == self.snapshot.length;
-        ended.then_some(()).ok_or_else(|| coding::invalid("snapshot has trailing data".to_owned()))
+        if self.next()?.is_some() || self.at != self.snapshot.length {
+            return Err(coding::invalid("snapshot has trailing data".to_owned()));
+        }
+        Ok(())
     }
 }
 
@@ -389,6 +393,7 @@ impl Snapshots {
         if self.indexes().map_err(io_error)?.last().is_some_and(|newest| *newest >= index) {
             return Ok(());
         }
+
         let Some(unfinished) = ours else {
             // The file belongs to another directory, so copy it first.
             let mut copy = self.begin_for(snapshot.length)?;
@@ -411,11 +416,13 @@ impl Snapshots {
         if self.indexes()?.last().is_some_and(|newest| *newest >= index) {
             return Ok(());
         }
+
         snapshot.file.sync()?;
         self.fs.rename(&unfinished.path, &self.path(index))?;
         unfinished.named.store(true, Ordering::Release);
         self.fs.sync_dir(&self.directory)?;
         self.length.store(snapshot.length, Ordering::Release);
+
         for older in self.indexes()?.into_iter().filter(|older| *older < index) {
             self.fs.unlink(&self.path(older))?;
         }

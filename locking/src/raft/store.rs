@@ -120,6 +120,7 @@ fn replay(records: &[ReplayedRecord]) -> io::Result<Contents> {
     let purge = records.iter().rev().find(|record| record.kind == Kind::PurgeTo);
     contents.purged = purge.map(|record| coding::decode(&record.payload)).transpose()?;
     let purged = contents.purged;
+
     for record in records {
         match record.kind {
             Kind::Append if purged.is_some_and(|purged| record.index <= purged.index) => {}
@@ -207,6 +208,7 @@ impl LogStore {
             what: format!("its records contradict each other: {error}"),
         };
         let contents = replay(&records).map_err(damaged)?;
+
         let store = log.store();
         let (writer, thread) =
             log.run().map_err(|error| nfs_compat::Error::new("start a thread for", directory, error))?;

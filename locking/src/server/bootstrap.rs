@@ -78,6 +78,7 @@ pub(super) fn read(options: &VoterOptions, store: u64, blank: bool) -> Result<Op
         let founder = Identity { node: options.node_id, id, store, shards: Vec::new() };
         return Ok((!blank).then_some(founder));
     }
+
     let bytes = options.fs.read(&path, IDENTITY_BYTES_MAX)?;
     let identity = Identity::decode(&bytes)
         .map_err(|error| StartError::Raft(format!("cannot decode {}: {error}", path.display())))?;
@@ -102,11 +103,16 @@ pub(super) fn write_atomic(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> nfs_compat
     if fs.exists(&unfinished)? {
         fs.unlink(&unfinished)?;
     }
+
     let file = fs.create(&unfinished)?;
     file.write_at(bytes, 0)?;
     file.sync()?;
+
     fs.rename(&unfinished, path)?;
-    path.parent().map_or(Ok(()), |directory| fs.sync_dir(directory))
+    if let Some(directory) = path.parent() {
+        fs.sync_dir(directory)?;
+    }
+    Ok(())
 }
 
 /// A node that has never been a member and needs a Raft id.
@@ -140,6 +146,7 @@ impl JoiningNode<'_> {
         if let Some(site) = &self.options.peers {
             site.handler.register(0, GroupEndpoint::Waiting(here));
         }
+
         let mut strange = 0;
         for turn in 0u32.. {
             let others = self.query_peers().await;
@@ -170,6 +177,7 @@ impl JoiningNode<'_> {
                     None => "a leader of this site to answer".to_owned(),
                 },
             };
+
             if turn % LOG_EVERY == 0 {
                 tracing::info!(node, waits_for, "this node is new and is waiting to join the site");
             }
@@ -182,6 +190,7 @@ impl JoiningNode<'_> {
         let hello = Hello { site: self.options.site, voters: self.voters.clone(), look: false };
         let Ok(payload) = coding::encode(&hello) else { return Vec::new() };
         let payload = bytes::Bytes::from(payload);
+
         let others = self.voters.iter().copied().filter(|other| *other != self.options.node_id);
         let calls = others.map(|other| {
             let call = self.peers.call(other, 0, Kind::Hello, payload.clone(), HELLO_TIMEOUT);
@@ -209,6 +218,7 @@ impl JoiningNode<'_> {
         if others.iter().any(|(_, here)| here.phase == JoinPhase::Rebuilt && here.voters == self.voters) {
             return BootstrapStep::Follow;
         }
+
         if let Some((other, here)) = others.iter().find(|(_, here)| here.voters != self.voters) {
             return BootstrapStep::WaitFor(format!(
                 "the same [[cluster.member]] on all nodes: here {:?}, on node {other} {:?}",
@@ -224,6 +234,7 @@ impl JoiningNode<'_> {
                     .to_owned(),
             );
         }
+
         if (others.len() + 1) * 2 > self.voters.len() {
             return BootstrapStep::Found;
         }
@@ -242,6 +253,7 @@ impl JoiningNode<'_> {
                 to_store: None,
                 body,
             };
+
             let payload = coding::encode(&frame).ok()?;
             let answer = self.peers.call(other, 0, Kind::Request, payload.into(), JOIN_MAX).await;
             match answer.ok().and_then(|answer| coding::decode::<VoterReply>(&answer).ok()) {

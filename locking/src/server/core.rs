@@ -171,6 +171,7 @@ impl VoterCore {
                 let raft = self.raft.clone();
                 let response = run_to_completion(async move { raft.append_entries(request).await }).await;
                 let response = response.ok_or(VoterError::Stopped)?;
+
                 if response
                     .as_ref()
                     .is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
@@ -255,9 +256,10 @@ impl VoterCore {
         if node_of(frame.from) != from {
             return Err(VoterError::WrongSender { from, claimed: node_of(frame.from) });
         }
-        self.nodes
-            .read(|state| rejection_reason(state, frame.from, frame.store))
-            .map_or(Ok(()), |why| Err(VoterError::Rejected(why)))
+        match self.nodes.read(|state| rejection_reason(state, frame.from, frame.store)) {
+            Some(why) => Err(VoterError::Rejected(why)),
+            None => Ok(()),
+        }
     }
 
     fn check<T>(&self, from: u8, frame: &Frame<T>) -> Result<(), VoterError> {
@@ -273,10 +275,10 @@ impl VoterCore {
     }
 
     fn check_receiver<T>(&self, frame: &Frame<T>) -> Result<(), VoterError> {
-        let meant = frame.to_store.is_none_or(|store| store == self.store);
-        meant
-            .then_some(())
-            .ok_or_else(|| VoterError::WrongDisk { from: node_of(frame.from), node: self.node })
+        if frame.to_store.is_some_and(|store| store != self.store) {
+            return Err(VoterError::WrongDisk { from: node_of(frame.from), node: self.node });
+        }
+        Ok(())
     }
 
     async fn receive_chunk(&self, from: RaftId, chunk: Chunk) -> Result<Bytes, VoterError> {
@@ -285,12 +287,14 @@ impl VoterCore {
         let Some(whole) = self.store_chunk(from, chunk).await? else {
             return reply(&SnapshotChunkReply::More);
         };
+
         let verified = whole.clone();
         let checked = tokio::task::spawn_blocking(move || verified.verify());
         let inside = checked.await??;
         if inside != meta {
             return Err(VoterError::WrongSnapshot { inside: Box::new(inside), meta: Box::new(meta) });
         }
+
         let raft = self.raft.clone();
         let snapshot = Snapshot { meta, snapshot: whole };
         let installed =
@@ -312,10 +316,12 @@ impl VoterCore {
             }
             Some(_) | None => return Err(VoterError::SnapshotReplaced),
         };
+
         let end = offset.saturating_add(bytes.len() as u64);
         if file.length() != offset || end > total || (bytes.is_empty() && end < total) {
             return Err(VoterError::InvalidChunk);
         }
+
         let added = tokio::task::spawn_blocking(move || file.append(&bytes).map(|()| file)).await;
         let file = added??;
         if end == total {

@@ -98,6 +98,7 @@ impl Disk {
             self.keep_ballast(space);
             return Ok(());
         }
+
         if self.fs.exists(&self.path())? {
             self.fs.unlink(&self.path())?;
             self.fs.sync_dir(&self.directory)?;
@@ -107,6 +108,7 @@ impl Disk {
                  start; free some space"
             );
         }
+
         let space = self.space()?;
         if space_level(space) == StateDiskLevel::Full {
             Err(StartError::DiskFull(disk_full_message(&self.directory, space)))
@@ -120,6 +122,7 @@ impl Disk {
         if !self.ballast || space_level(space) != StateDiskLevel::Enough {
             return;
         }
+
         let made = || -> nfs_compat::Result<()> {
             if self.fs.exists(&self.path())? {
                 return Ok(());
@@ -149,6 +152,7 @@ pub(super) async fn watch(core: Weak<VoterCore>, disk: Disk) {
         let looked = disk.clone();
         let found = tokio::task::spawn_blocking(move || looked.check()).await;
         let Some(core) = core.upgrade() else { return };
+
         looks_since_warning = looks_since_warning.saturating_add(1);
         match found {
             Ok(Ok((StateDiskLevel::Enough, _))) => {}

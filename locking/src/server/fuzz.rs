@@ -27,11 +27,13 @@ pub fn voter(data: &[u8]) {
     let header = Header { segment: 1, first_frame: 1, store: 7 }.encode();
     check_log(data);
     check_log(&[&header[..], &encode_frame(1, 1, data).unwrap_or_default()].concat());
+
     for file in snapshot::wrap_in_all_formats(data).chain([data.to_vec()]) {
         drop(read_snapshot(&file));
     }
     drop((coding::decode::<Shard>(data), Identity::decode(data)));
     sled_cache::fuzz_values(data);
+
     assert!(LocalWitnesses::open(&disk_with("/raft/noted", data), Path::new("/")).is_ok());
     drop(coding::decode::<Record>(data));
     drop(rebuilt_at(&*disk_with("/raft/rebuilt", data), Path::new("/")));
@@ -56,14 +58,19 @@ fn check_log(segment: &[u8]) {
 fn read_snapshot(file: &[u8]) -> io::Result<()> {
     let snapshots =
         Snapshots::open(disk_with("/snapshot/0000000000000001.snap", file), Path::new("/snapshot"));
-    snapshots.map_err(io::Error::other)?.newest()?.map_or(Ok(()), |(_, file)| file.state().map(drop))
+    if let Some((_, file)) = snapshots.map_err(io::Error::other)?.newest()? {
+        file.state()?;
+    }
+    Ok(())
 }
 
 fn disk_with(path: &str, data: &[u8]) -> Arc<dyn Fs> {
     let fs = SimFs::new(1);
     let path = Path::new(path);
-    let put = path.parent().map_or(Ok(()), |parent| fs.create_dir_all(parent));
-    put.and_then(|()| fs.create(path)?.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
+    if let Some(parent) = path.parent() {
+        fs.create_dir_all(parent).unwrap_or_else(|error| panic!("{error}"));
+    }
+    fs.create(path).and_then(|file| file.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
     Arc::new(fs)
 }
 

@@ -39,11 +39,13 @@ fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<GroupStorage>, S
     let identity = bootstrap::read(options, first_store, false)?;
     let mut identity =
         identity.ok_or_else(|| StartError::LogLost { path: options.state_dir.join("raft") })?;
+
     let mut groups = Vec::new();
     for group in 1..=options.groups {
         let copy = options.copy.as_ref().map(|copy| copy.with_added_extension(group.to_string()));
         groups.push(open_at(options, &directory(&options.state_dir, group), copy.as_deref())?);
     }
+
     let stores: Vec<u64> = groups.iter().map(|opened| opened.store.store()).collect();
     if identity.shards.is_empty() {
         if let Some((group, _)) = (1..).zip(&groups).find(|(_, opened)| !opened.blank) {
@@ -53,10 +55,14 @@ fn open(options: &VoterOptions, first_store: u64) -> Result<Vec<GroupStorage>, S
         bootstrap::write(&*options.fs, &options.state_dir, &identity)?;
         return Ok(groups);
     }
+
     let differs = (0..stores.len().max(identity.shards.len()))
         .find(|place| stores.get(*place) != identity.shards.get(*place))
         .and_then(|place| u16::try_from(place + 1).ok());
-    differs.map_or(Ok(groups), |group| Err(lost(group)))
+    match differs {
+        Some(group) => Err(lost(group)),
+        None => Ok(groups),
+    }
 }
 
 impl Voter {
@@ -66,10 +72,12 @@ impl Voter {
         if options.groups <= 1 {
             return Ok(Vec::new());
         }
+
         let blocking = options.clone();
         let store = self.core.store;
         let opened = tokio::task::spawn_blocking(move || open(&blocking, store));
         let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
+
         let mut voters = Vec::new();
         let mut failure = None;
         for (group, opened) in (1..).zip(opened) {
@@ -78,11 +86,13 @@ impl Voter {
                 Err(error) => failure = Some(error),
             }
         }
+
         let alone = options.voters() == [options.node_id];
         if failure.is_none() {
             let ready = voters.iter().map(|voter| voter.wait_until_ready(alone));
             failure = futures::future::try_join_all(ready).await.err();
         }
+
         let Some(error) = failure else { return Ok(voters) };
         for voter in voters {
             voter.shutdown().await;
@@ -101,6 +111,7 @@ impl Voter {
         let peers = Arc::clone(&core.peers);
         let context = VoterContext { group, id: core.id, store: core.store, nodes, peers };
         let voter = Self::run(options, opened, context).await?;
+
         let membership = core.reader.membership();
         let is_founding = membership.log_id().as_ref().is_some_and(|changed| changed.index == 0);
         let raft = &voter.core.raft;
@@ -127,17 +138,18 @@ impl Voter {
             let why = match self.read_barrier().await {
                 Ok(()) if self.reader().read(|state| state.config.is_some()) => {
                     let share = self.reader().read(|state| state.share);
-                    let is_it = share.group == group;
-                    return is_it.then_some(()).ok_or_else(|| {
-                        StartError::Raft(format!(
-                            "the directory of group {group} contains the log of group {}",
-                            share.group
-                        ))
-                    });
+                    if share.group == group {
+                        return Ok(());
+                    }
+                    return Err(StartError::Raft(format!(
+                        "the directory of group {group} contains the log of group {}",
+                        share.group
+                    )));
                 }
                 Ok(()) => "the sessions have not been mirrored to the group yet".to_owned(),
                 Err(error) => error.to_string(),
             };
+
             if self.core.is_stopped() || (alone && started.elapsed() >= START_MAX) {
                 return Err(StartError::Raft(format!("group {group}: {why}")));
             }

@@ -102,6 +102,7 @@ pub(super) async fn verify_with_peers(
     let last = log.last_index().max(*opened.machine.reader().applied().borrow());
     let last = last.max(opened.snapshot).unwrap_or(0);
     let marks = opened.mark_file.marks();
+
     let phase = super::core::phase(Some(last), opened.rebuilt_at);
     let remembers = opened.machine.reader().read(|state| super::core::known_stores(state, &log, |_| None));
     let here = HelloReply {
@@ -114,6 +115,7 @@ pub(super) async fn verify_with_peers(
         there: None,
     };
     site.handler.register(0, GroupEndpoint::Waiting(here));
+
     let hello = Hello { site: options.site, voters: voters.clone(), look: true };
     let payload = bytes::Bytes::from(coding::encode(&hello).map_err(super::failed)?);
     let others: Vec<u8> = voters.iter().copied().filter(|other| *other != node).collect();
@@ -124,6 +126,7 @@ pub(super) async fn verify_with_peers(
         let answers = futures::future::join_all(calls).await;
         let heard: Vec<HelloReply> =
             answers.into_iter().filter_map(|answer| decode(Kind::Hello, &answer.ok()?).ok()).collect();
+
         let stranger = |here: &HelloReply| here.there.is_some_and(|there| there != (store, marks.last()));
         if heard.iter().any(stranger) {
             return Err(StartError::AlreadyRunning(duplicate_node_message(node)));
@@ -133,6 +136,7 @@ pub(super) async fn verify_with_peers(
                 return Err(StartError::PutBack(stale_store_message(node)));
             }
         }
+
         if (heard.len() + 1) * 2 > voters.len() {
             return Ok(());
         }
@@ -210,6 +214,7 @@ pub(super) async fn maintain_marks(core: Weak<VoterCore>) {
     loop {
         let changed = tokio::time::timeout_at(draw_at, map.changed()).await;
         let Some(core) = core.upgrade() else { return };
+
         let mut foreign = core.foreign_mark().is_some();
         match changed {
             Ok(Ok(())) => {}
@@ -225,6 +230,7 @@ pub(super) async fn maintain_marks(core: Weak<VoterCore>) {
                 }
             }
         }
+
         if foreign {
             core.stop_with(stale_store_message(core.node)).await;
             return;

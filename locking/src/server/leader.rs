@@ -97,6 +97,7 @@ impl VoterCore {
             if order.term != Some(term) || order.last.len() > ORDERED_CLIENTS_MAX {
                 *order = ProposalOrder { term: Some(term), last: BTreeMap::new() };
             }
+
             let last = order.last.get(&client).copied();
             if after.is_none_or(|after| last.is_some_and(|last| last >= after)) {
                 let (responder, pending): (WriteResponderOf<TypeConfig>, _) =
@@ -106,9 +107,11 @@ impl VoterCore {
                 let write =
                     async move { raft.write(proposal).responder(responder).with_leader(term).await.is_ok() };
                 run_to_completion(write).await.filter(|begun| *begun).ok_or(LeaderUnavailable::Running)?;
+
                 order.last.insert(client, last.map_or(seq, |last| last.max(seq)));
                 drop(order);
                 self.begun.notify_waiters();
+
                 let until = tokio::time::Instant::now() + PROPOSE_MAX;
                 let pending = async move {
                     match tokio::time::timeout_at(until, pending).await {
@@ -118,6 +121,7 @@ impl VoterCore {
                 };
                 return Ok(pending.boxed());
             }
+
             drop(order);
             if tokio::time::timeout_at(until, begun).await.is_err() {
                 return Err(LeaderUnavailable::Now("the preceding request has not arrived".to_owned()));
@@ -152,6 +156,7 @@ impl VoterCore {
                 "the leader has not applied the committed entries yet".to_owned(),
             ));
         }
+
         let live = self.reader.read(|state| state.is_live(session));
         if live {
             let mut watch = self.renewal_tracker.lock();
@@ -204,6 +209,7 @@ impl VoterCore {
                 }
             }
         };
+
         answered.unwrap_or_else(|not| not.reply(self))
     }
 
@@ -221,6 +227,7 @@ impl VoterCore {
                 "the leader has not applied the committed entries yet".to_owned(),
             ));
         }
+
         let known = |state: &State| state.members.get(&NodeId(node)).copied();
         if self.reader.read(known).is_none() {
             let founder = raft_id(node, 0);
@@ -229,6 +236,7 @@ impl VoterCore {
             }
             self.propose_as_leader(Command::Bind { node: NodeId(node), store }).await?;
         }
+
         Ok(match self.reader.read(known) {
             None => JoinVerdict::NotMember,
             Some(member) if member.store == store && member.removed => JoinVerdict::Removed,
@@ -271,6 +279,7 @@ impl VoterCore {
             *watch = None;
             return Vec::new();
         };
+
         let live = self.reader.read(live_sessions);
         // A paused leader could not receive renewals, so it restarts all timers as if it had just been
         // elected.
@@ -280,6 +289,7 @@ impl VoterCore {
             let renewals = Renewals::elected(self.lease, live.iter().copied(), now);
             RenewalTracker { term, renewals, last_check: now }
         });
+
         watch.last_check = now;
         watch.renewals.sync_sessions(&live, now);
         watch.renewals.overdue(now)
@@ -302,6 +312,7 @@ pub(super) async fn expire_sessions(core: std::sync::Weak<VoterCore>) {
                 }
             }
         }
+
         drop(strong);
         tokio::time::sleep(every).await;
     }

@@ -29,9 +29,11 @@ impl VoterCore {
     pub(super) async fn send(&self, to: u8, request: &VoterRequest, deadline: Duration) -> VoterReply {
         if !self.voters.contains(&to) {
             let membership = self.reader.membership();
-            let known = membership.nodes().find(|(id, _)| node_of(**id) == to);
-            known.into_iter().for_each(|(_, node)| self.peers.set_address(to, &node.addr));
+            if let Some((_, node)) = membership.nodes().find(|(id, _)| node_of(**id) == to) {
+                self.peers.set_address(to, &node.addr);
+            }
         }
+
         let member = self.nodes.read(|state| state.members.get(&NodeId(to)).copied());
         let to_store = member.filter(|member| !member.removed).map(|member| member.store);
         let frame = Frame { from: self.id, store: self.store, to: raft_id(to, 0), to_store, body: request };
@@ -39,6 +41,7 @@ impl VoterCore {
             Ok(payload) => payload,
             Err(error) => return VoterReply::Failed(error.to_string()),
         };
+
         let answer = match self.peers.call(to, self.group, Kind::Request, payload.into(), deadline).await {
             Ok(answer) => answer,
             Err(error) => return VoterReply::Again(format!("node {to}: {error}")),
@@ -95,6 +98,7 @@ impl VoterCore {
             if self.is_stopped() {
                 return Err(NoAnswer(STOPPED.to_owned()));
             }
+
             let attempt = attempt.min(until.saturating_duration_since(Instant::now()));
             let why = match tokio::time::timeout(attempt, self.try_leader(&request, attempt)).await {
                 Ok(
@@ -111,6 +115,7 @@ impl VoterCore {
                 Ok(VoterReply::Again(why)) => why,
                 Err(_) => format!("no reply within {attempt:?}"),
             };
+
             if Instant::now() + RETRY_EVERY >= until {
                 return Err(NoAnswer(why));
             }
@@ -140,6 +145,7 @@ impl VoterCore {
             None if self.is_stopped() => return failed(ProposalFailure::Stopped),
             None => return failed(ProposalFailure::Retry("no leader is known".to_owned())),
         };
+
         let core = Arc::clone(self);
         let sync_request = VoterRequest::Propose { request: Arc::clone(request), after };
         let sent = tokio::spawn(async move { core.send(leader, &sync_request, ATTEMPT_MAX).await });
@@ -168,8 +174,11 @@ impl VoterCore {
         let until = Instant::now() + within;
         let reply = self.call_leader(VoterRequest::ReadIndex, ATTEMPT_MAX, until).await?;
         let VoterReply::Index(index) = reply else { return Err(unexpected(reply)) };
-        let applied = self.wait_for_applied(index, until.saturating_duration_since(Instant::now())).await;
-        applied.then_some(()).ok_or_else(|| NoAnswer("this node lags behind the leader".to_owned()))
+
+        if !self.wait_for_applied(index, until.saturating_duration_since(Instant::now())).await {
+            return Err(NoAnswer("this node lags behind the leader".to_owned()));
+        }
+        Ok(())
     }
 
     /// Renews a session with the leader. Returns whether it is live.

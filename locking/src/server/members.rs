@@ -98,11 +98,13 @@ impl VoterCore {
                 }
             }
         };
+
         if self.group == 0 {
             self.propose_as_leader(Command::Enlist { node: NodeId(node), store }).await?;
         } else {
             self.wait_for_member(node, store).await;
         }
+
         let member = self.nodes.read(|state| state.members.get(&NodeId(node)).copied());
         let id = match member {
             Some(member) if member.store != store => return Ok(Err(wrong_store_message(node))),
@@ -118,11 +120,13 @@ impl VoterCore {
                 ));
             }
         };
+
         // Repeating a change that was interrupted during joint consensus completes it.
         let unfinished = self.reader.membership().get_joint_config().len() > 1;
         if self.roles().0.contains(&id) && !unfinished {
             return Ok(Ok(()));
         }
+
         if let Err(why) = self
             .commit_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, BasicNode::new(address))])))
             .await?
@@ -143,6 +147,7 @@ impl VoterCore {
     async fn wait_for_catch_up(&self, id: RaftId) -> bool {
         let mut metrics = self.raft.metrics();
         let until = metrics.borrow_watched().last_applied.map(|last| last.index);
+
         let caught_up = async {
             loop {
                 let matched = metrics.borrow_watched().replication.as_ref().and_then(|of| *of.get(&id)?);
@@ -169,6 +174,7 @@ impl VoterCore {
         if left.is_empty() {
             return Ok(Err(format!("node {node} is the last voter: add another one first")));
         }
+
         if node == self.node {
             // A leader that removed itself would have its messages refused halfway. The next leader removes
             // it instead.
@@ -183,6 +189,7 @@ impl VoterCore {
         if !self.is_quorum_alive(&left).await {
             return Ok(Err("the remaining voters would have no quorum: bring them back first".to_owned()));
         }
+
         for change in [
             (!old_voters.is_empty()).then_some(ChangeMembers::RemoveVoters(old_voters)),
             (!old_learners.is_empty()).then_some(ChangeMembers::RemoveNodes(old_learners)),
@@ -194,6 +201,7 @@ impl VoterCore {
                 return Ok(Err(why));
             }
         }
+
         if self.group == 0 {
             self.propose_as_leader(Command::Retire { node: NodeId(node) }).await?;
         }
@@ -269,6 +277,7 @@ impl VoterCore {
         let Some(to) = self.alive(&to).first().copied() else {
             return Err(VoterError::TargetSilent);
         };
+
         let lacks = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -278,6 +287,7 @@ impl VoterCore {
         if lacks > APPEND_ENTRIES {
             return Err(VoterError::TargetBehind { lacks });
         }
+
         let reply = self.send(node, &VoterRequest::WouldLead, PROBE_TIMEOUT).await;
         if !matches!(reply, VoterReply::Willing) {
             return Err(VoterError::Rejected(unexpected(reply).0));
@@ -299,10 +309,12 @@ impl VoterCore {
         if to == self.id {
             return Ok(());
         }
+
         let vote = self.raft.metrics().borrow_watched().vote;
         let raft = self.raft.clone();
         let triggered = run_to_completion(async move { raft.trigger().transfer_leader(to).await }).await;
         triggered.ok_or(VoterError::Stopped)?.map_err(VoterError::raft)?;
+
         let leads = async {
             while !self.wait_for_leader(to).await {
                 // OpenRaft sends its request only once. If it is lost, the first voter to time out would be
@@ -336,6 +348,7 @@ impl VoterCore {
                 "the leader has not applied the committed entries yet".to_owned(),
             ));
         }
+
         let theirs = self.reader.read(|state| {
             let live = state
                 .sessions

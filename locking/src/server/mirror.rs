@@ -64,12 +64,14 @@ pub(super) async fn keep_mirrored(core: Weak<VoterCore>) {
     else {
         return;
     };
+
     let mut behind_since = None;
     loop {
         let Some(strong) = core.upgrade() else { return };
         theirs.borrow_and_update();
         ours.borrow_and_update();
         let update = strong.pending_mirror();
+
         let mut again = CHECK_EVERY;
         match update {
             None => behind_since = None,
@@ -95,6 +97,7 @@ pub(super) async fn keep_mirrored(core: Weak<VoterCore>) {
                 again = RETRY_EVERY;
             }
         }
+
         drop(strong);
         tokio::select! {
             _ = theirs.changed() => {}

@@ -272,6 +272,7 @@ impl Voter {
         let blocking = options.clone();
         let opened = tokio::task::spawn_blocking(move || open(&blocking));
         let opened = opened.await.map_err(|error| StartError::Raft(error.to_string()))??;
+
         let peers: Arc<dyn Peers> =
             options.peers.as_ref().map_or(Arc::new(NoPeers), |site| Arc::clone(&site.peers));
         let part = resolve_role(&options, &opened, &peers).await?;
@@ -283,6 +284,7 @@ impl Voter {
                 identity::verify_with_peers(&options, &opened, &peers).await?;
             }
         }
+
         let id = match part {
             StartRole::Founder => raft_id(options.node_id, 0),
             StartRole::Member(id) => id,
@@ -290,6 +292,7 @@ impl Voter {
         let context =
             VoterContext { group: 0, id, store: opened.store.store(), nodes: opened.machine.reader(), peers };
         let mut voter = Self::run(&options, opened, context).await?;
+
         match voter.join_or_found(&options, part).await {
             Ok(()) => {
                 if options.peers.is_some() {
@@ -313,10 +316,12 @@ impl Voter {
         let reader = machine.reader();
         let log = store.reader();
         let snapshots = machine.snapshots();
+
         let VoterContext { group, id, store: number, nodes, peers } = context;
         let ways = Arc::clone(&peers);
         let network = Network { peers: ways, me: id, store: number, group, nodes: nodes.clone() };
         let raft = Raft::new(id, Arc::new(raft_config()?), network, store, machine).await.map_err(failed)?;
+
         let core = Arc::new(VoterCore {
             group,
             raft: raft.clone(),
@@ -344,10 +349,12 @@ impl Voter {
             leaves: AtomicBool::new(false),
             ended: tokio::sync::watch::Sender::new(None),
         });
+
         let handler = options.peers.as_ref().map(|site| Arc::clone(&site.handler));
         if let Some(handler) = &handler {
             handler.register(group, GroupEndpoint::Voter(Arc::downgrade(&core)));
         }
+
         let weak = Arc::downgrade(&core);
         let keeping = match group {
             0 => tokio::spawn(leader::expire_sessions(weak)),
@@ -369,6 +376,7 @@ impl Voter {
                 tracing::debug!(%error, "the Raft group is already initialized");
             }
         }
+
         let alone = options.voters() == [options.node_id];
         if alone {
             raft.wait_for_recovery(Some(START_MAX)).await.map_err(failed)?;
@@ -377,6 +385,7 @@ impl Voter {
         if self.reader().read(|state| state.config).is_none() {
             self.found(options).await?;
         }
+
         let (config, found) = self.reader().read(|state| (state.config, state.share.groups));
         let Some(config) = config else {
             return Err(StartError::Raft("the service has no configuration after it was founded".to_owned()));
@@ -424,6 +433,7 @@ impl Voter {
                 }
                 Err(error) => error,
             };
+
             if alone || self.core.is_stopped() {
                 return Err(failed(error));
             }
@@ -443,6 +453,7 @@ impl Voter {
             1 => Command::Found { site, incarnation },
             _ => Command::FoundGroups { site, incarnation, groups },
         };
+
         let request = Request { id: RequestId { client: rand::random(), seq: 1 }, command };
         let answer = self.propose(&Arc::new(request)).await.map_err(failed)?;
         self.read_barrier().await.map_err(failed)?;
@@ -497,12 +508,14 @@ impl Voter {
         let attempt = if change.is_brief() { leader_client::ATTEMPT_MAX } else { longest };
         let until = tokio::time::Instant::now() + longest;
         let reply = self.core.call_leader(VoterRequest::Change(change), attempt, until).await?;
+
         if let VoterReply::Failed(why) = reply {
             return Err(ChangeError::Refused(why));
         }
-        matches!(reply, VoterReply::Changed)
-            .then_some(())
-            .ok_or_else(|| leader_client::unexpected(reply).into())
+        if !matches!(reply, VoterReply::Changed) {
+            return Err(leader_client::unexpected(reply).into());
+        }
+        Ok(())
     }
 
     /// Queries all members and returns whether each supports protocol level `level`.
@@ -590,7 +603,9 @@ impl Voter {
     }
 
     fn detach(&self) {
-        self.tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
         if let Some(handler) = &self.handler {
             handler.unregister(&self.core);
         }
@@ -603,6 +618,7 @@ impl Voter {
         if let Some(Err(error)) = run_to_completion(async move { raft.shutdown().await }).await {
             tracing::warn!(%error, "the coordination service did not stop cleanly");
         }
+
         let threads = self.threads.lock().take();
         let Some(Threads { log, copy }) = threads else { return };
         let joined = tokio::task::spawn_blocking(move || {
@@ -701,10 +717,13 @@ async fn resolve_role(
     opened: &GroupStorage,
     peers: &Arc<dyn Peers>,
 ) -> Result<StartRole, StartError> {
-    if let Some(identity) = opened.identity.as_ref().filter(|_| !opened.blank) {
+    if !opened.blank
+        && let Some(identity) = &opened.identity
+    {
         let founder = identity.id == raft_id(options.node_id, 0);
         return Ok(if founder { StartRole::Founder } else { StartRole::Member(identity.id) });
     }
+
     let voters = options.voters();
     let store = opened.store.store();
     let part = if voters == [options.node_id] {
@@ -715,6 +734,7 @@ async fn resolve_role(
     } else {
         JoiningNode { options, peers: Arc::clone(peers), voters, store }.resolve_role().await?
     };
+
     let id = match part {
         StartRole::Founder => raft_id(options.node_id, 0),
         StartRole::Member(id) => id,
@@ -748,10 +768,12 @@ fn open_at(
     let snapshot = snapshots.index()?;
     let rebuilt_at = rebuild::rebuilt_at(&**fs, &options.state_dir)?;
     let blank = store.reader().is_blank() && snapshot.is_none();
+
     let copy = copy.map(|copy| SledCache::open(copy, store.store()));
     let (copy, applied) = copy.transpose().map_err(StartError::Copy)?.unzip();
     let machine = Machine::new(applied.flatten(), snapshots);
     let copy = copy.map(|copy| copy.spawn_updater(machine.reader())).transpose().map_err(StartError::Copy)?;
+
     let threads = Threads { log, copy };
     Ok(GroupStorage { store, machine, threads, blank, identity: None, mark_file, snapshot, rebuilt_at })
 }
@@ -766,12 +788,14 @@ async fn housekeep(raft: Raft, log: LogReader, snapshots: Arc<Snapshots>) {
             let metrics = metrics.borrow_watched();
             (metrics.last_applied.map_or(0, |id| id.index), metrics.snapshot.map_or(0, |id| id.index))
         };
+
         let bytes = log.bytes() as u64;
         let entries = applied.saturating_sub(covered);
         let long = entries >= SNAPSHOT_ENTRIES || bytes >= SNAPSHOT_BYTES;
         if !long || bytes < snapshots.length() / SNAPSHOT_DIVISOR || tried_at == Some(applied) {
             continue;
         }
+
         tried_at = Some(applied);
         let begun = raft.clone();
         if let Some(Err(error)) = run_to_completion(async move { begun.trigger().snapshot().await }).await {

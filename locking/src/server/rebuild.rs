@@ -99,6 +99,7 @@ impl RebuiltState {
             remove_tree(&**fs, &unfinished, DEPTH_MAX)?;
         }
         let raft = unfinished.join("raft");
+
         let last = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(1, raft_id(node, 0)), INDEX);
         // As in a founding membership, addresses are omitted and come from each node's configuration.
         let founders: BTreeMap<RaftId, BasicNode> =
@@ -109,6 +110,7 @@ impl RebuiltState {
             last_log_id: Some(last),
             last_membership: StoredMembership::new(Some(last), membership),
         };
+
         let mut stores = Vec::new();
         for state in &self.states {
             let directory = match state.share.group {
@@ -117,10 +119,12 @@ impl RebuiltState {
             };
             stores.push(write_group(fs, &directory, &meta, state)?);
         }
+
         let shards = stores.split_off(1);
         let identity = Identity { node, id: raft_id(node, 0), store: stores[0], shards };
         bootstrap::write(&**fs, &unfinished, &identity)?;
         bootstrap::write_atomic(&**fs, &raft.join("rebuilt"), &coding::encode(&INDEX).map_err(failed)?)?;
+
         fs.sync_dir(&raft)?;
         fs.rename(&raft, &state_dir.join("raft"))?;
         fs.sync_dir(state_dir)?;

@@ -41,6 +41,7 @@ impl VoterCore {
         let Some(dead) = leader.filter(|leader| node_of(*leader) == node && node != self.node) else {
             return;
         };
+
         for heir in self.candidates(dead, vote).await {
             tracing::warn!(
                 group = self.group,

@@ -197,6 +197,7 @@ async fn send_all(
         if last || sent.is_err() {
             return;
         }
+
         let mut bytes = BytesMut::with_capacity(CHUNK_BYTES_MAX);
         next = match input.read_buf(&mut bytes).await {
             Ok(0) => admin_chunk::Chunk::InputEnded(wire::InputEnded {}),

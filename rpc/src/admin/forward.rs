@@ -83,6 +83,7 @@ impl<H: ForwardHandler> admin_server::Admin for Receiver<H> {
         if call.forwarded.is_none() {
             return Err(Status::invalid_argument("the call is not marked as forwarded"));
         }
+
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let (admission, run) = match self.handler.admit(from, call).await {
             Ok(run) => (admission::Admission::Admitted(wire::Admitted {}), Some(run)),
@@ -91,6 +92,7 @@ impl<H: ForwardHandler> admin_server::Admin for Receiver<H> {
         };
         let admission = wire::Admission { admission: Some(admission) };
         let admission = wire::AdminEvent { event: Some(admin_event::Event::Admission(admission)) };
+
         if let Some(run) = run {
             let events = Events::new(sender);
             tokio::spawn(async move {
@@ -98,6 +100,7 @@ impl<H: ForwardHandler> admin_server::Admin for Receiver<H> {
                 events.finished(exit_code).await;
             });
         }
+
         let events = tokio_stream::once(Ok(admission)).chain(ReceiverStream::new(events));
         Ok(Response::new(Box::pin(events)))
     }
@@ -156,6 +159,7 @@ async fn request_admission(channel: Channel, call: &Call) -> Result<RemoteComman
     let call = wire::AdminCall { version: VERSION, arguments: call.arguments.clone(), carried };
     // This cannot fail, because the receiver is still in scope.
     let _ = sender.send(wire::AdminChunk { chunk: Some(admin_chunk::Chunk::Call(call)) }).await;
+
     let mut client = admin_client::AdminClient::new(channel);
     let mut events = client.run(ReceiverStream::new(chunks)).await?.into_inner();
     let first = events.message().await?.and_then(|event| event.event);
@@ -163,6 +167,7 @@ async fn request_admission(channel: Channel, call: &Call) -> Result<RemoteComman
         let what = "it sent an unrecognized response: run the same version of roost on both";
         return Err(CommandForwardError::Refused(what.to_owned()));
     };
+
     match admission {
         admission::Admission::Admitted(_) => Ok(RemoteCommand { chunks: sender, events }),
         admission::Admission::NotOwner(version) => {

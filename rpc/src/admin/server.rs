@@ -198,6 +198,7 @@ impl<H: Handler> admin_server::Admin for Service<H> {
         if call.forwarded.is_some() {
             return Err(Status::invalid_argument("the admin socket does not accept forwarded calls"));
         }
+
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let handler = Arc::clone(&self.handler);
         tokio::spawn(async move {
@@ -205,6 +206,7 @@ impl<H: Handler> admin_server::Admin for Service<H> {
             let exit_code = handler.run(call, input, Events(sender.clone())).await;
             Events(sender).finished(exit_code).await;
         });
+
         let events: Self::RunStream = Box::pin(ReceiverStream::new(events).fuse());
         Ok(Response::new(events))
     }

@@ -55,6 +55,7 @@ impl AdminSocket {
             return Err(BindError::TooLong(path.to_owned()));
         }
         refuse_if_taken(path).await?;
+
         let failed = |source| BindError::Failed { path: path.to_owned(), source };
         let mut unfinished = path.as_os_str().to_owned();
         unfinished.push(SUFFIX);
@@ -63,6 +64,7 @@ impl AdminSocket {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             Ok(()) | Err(_) => {}
         }
+
         let listener = UnixListener::bind(&unfinished).map_err(failed)?;
         fs::set_permissions(&unfinished, Permissions::from_mode(mode)).map_err(failed)?;
         let identity = identity(&unfinished).map_err(failed)?;

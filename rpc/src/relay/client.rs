@@ -58,9 +58,11 @@ async fn request_admission(channel: Channel, open: &RelayOpen) -> Result<Pipe, R
     let first = wire::Frame { frame: Some(frame::Frame::Open(open.to_wire())) };
     // This cannot fail, because the receiver is still in scope.
     let _ = outgoing.send(first);
+
     let called = client(channel).carry(UnboundedReceiverStream::new(frames)).await;
     let mut incoming = called.map_err(|status| open_error(&status))?.into_inner();
     let answer = incoming.message().await.map_err(|status| open_error(&status))?;
+
     let refused = |what: &str| RelayOpenError::Refused(what.to_owned());
     let answer = answer.and_then(|frame| frame.frame).ok_or_else(|| refused("it did not answer"))?;
     let frame::Frame::Admission(wire::Admission { admission: Some(admission) }) = answer else {

@@ -242,6 +242,7 @@ impl RelayOpen {
             hidden_capabilities,
             known,
         } = open;
+
         let remote = remote.parse().map_err(|_| "an invalid client address")?;
         let login = match login.ok_or("a login of an unknown protocol")? {
             wire::open::Login::Imap(imap) if imap.tag.len() <= TAG_BYTES_MAX && is_tag(&imap.tag) => {
@@ -261,12 +262,14 @@ impl RelayOpen {
             wire::open::Login::Resumed(resumed) => Login::Resumed { export: resumed.blob },
             wire::open::Login::Visitor(visitor) => Login::Visitor(SharedLogin::from_wire(visitor)?),
         };
+
         if user.is_empty() || user.len() > USER_BYTES_MAX {
             return Err("an empty or overlong user name");
         }
         if session.len() > SESSION_BYTES_MAX || unread.len() > UNREAD_BYTES_MAX {
             return Err("a field that is too long");
         }
+
         Ok(Self {
             user,
             remote,
@@ -336,15 +339,19 @@ impl Envelope {
         if message_id.len() > TEXT_BYTES_MAX {
             return Err("a Message-ID that is too long");
         }
+
         let recipient = |recipient: wire::Recipient| {
             let wire::Recipient { user, mailbox, delivery_key, address, ignores_quota } = recipient;
             let fits = !user.is_empty()
                 && user.len() <= USER_BYTES_MAX
                 && mailbox.len() <= MAILBOX_BYTES_MAX
                 && address.len() <= ADDRESS_BYTES_MAX;
-            fits.then_some(Recipient { user, mailbox, delivery: delivery_key, address, ignores_quota })
-                .ok_or("an invalid recipient")
+            if !fits {
+                return Err("an invalid recipient");
+            }
+            Ok(Recipient { user, mailbox, delivery: delivery_key, address, ignores_quota })
         };
+
         let recipients = recipients.into_iter().map(recipient).collect::<Result<_, _>>()?;
         let message = Message::from_wire(message.ok_or("an envelope without a message")?)?;
         Ok(Self { session, recipients, message, known, sender, message_id })

@@ -136,6 +136,7 @@ impl Pipe {
         if !first.is_empty() {
             state.inbox.push_back(first);
         }
+
         let shared = Arc::new(Shared { state: Mutex::new(state) });
         let (request, end_requests) = watch::channel(None);
         let task = tokio::spawn(receive(incoming, Arc::clone(&shared), request, outgoing.clone()));
@@ -246,11 +247,13 @@ impl AsyncRead for Pipe {
                 }
                 taken += count;
             }
+
             if taken == 0 && buffer.remaining() > 0 && state.status == PipeStatus::Open {
                 state.reader = Some(cx.waker().clone());
                 return Poll::Pending;
             }
         }
+
         this.return_credit(taken);
         Poll::Ready(Ok(()))
     }
@@ -262,20 +265,19 @@ impl AsyncWrite for Pipe {
         if this.ended || bytes.is_empty() {
             return Poll::Ready(if this.ended { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(0) });
         }
+
         // Send under the lock, so that no data frame can follow a `Paused` frame.
         let mut state = this.shared.lock();
-        let count = {
-            if state.over {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the call has ended")));
-            }
-            let count = bytes.len().min(state.credit).min(DATA_BYTES_MAX);
-            if count == 0 || state.paused {
-                state.writer = Some(cx.waker().clone());
-                return Poll::Pending;
-            }
-            state.credit -= count;
-            count
-        };
+        if state.over {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the call has ended")));
+        }
+        let count = bytes.len().min(state.credit).min(DATA_BYTES_MAX);
+        if count == 0 || state.paused {
+            state.writer = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+
+        state.credit -= count;
         let data = Bytes::copy_from_slice(&bytes[..count]);
         let sent = this.send(frame::Frame::Data(data));
         drop(state);
@@ -337,6 +339,7 @@ fn handle_frame(
             if state.other_paused {
                 return Err("data while paused");
             }
+
             let left = state.peer_credit.checked_sub(data.len());
             state.peer_credit = left.ok_or("data beyond the granted credit")?;
             if !data.is_empty() {

@@ -84,6 +84,7 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
             return Err(logged(&edge, refused));
         }
         let open = RelayOpen::from_wire(open).map_err(|what| logged(&edge, malformed(what)))?;
+
         let unread = open.unread.clone();
         let (outgoing, frames) = mpsc::unbounded_channel();
         let admission = match self.handler.admit(edge, open).await {
@@ -97,6 +98,7 @@ impl<H: Handler> relay_server::Relay for Receiver<H> {
             Err(Declined::Unavailable(why)) => admission::Admission::Unavailable(why),
         };
         drop(outgoing);
+
         let admission = wire::Admission { admission: Some(admission) };
         let admitted = wire::Frame { frame: Some(frame::Frame::Admission(admission)) };
         // The admission must be the first frame, even if the session has already written output.

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 use account::api::fencing::{HighWaterMarks, Witness, WitnessError, Witnessed};
 use locking::command::{Answer, Command, GrantScope, NodeId, Refusal, Request, RequestId};
 use locking::state::{DirtyState, Holder, SessionState, State};
-use locking::{Record, SessionId, Value};
+use locking::{LeaseLength, Record, SessionId, Value};
 use model::{AccountId, Epoch};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
@@ -79,9 +79,9 @@ pub enum ClusterFault {
 }
 
 impl Service {
-    pub fn new(seed: u64, account: AccountId, mutant: Option<Mutant>) -> Self {
+    pub fn new(seed: u64, account: AccountId, lease: LeaseLength, mutant: Option<Mutant>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let leases = Leases::new(&mut rng);
+        let leases = Leases::new(&mut rng, lease);
         let inner = Inner {
             state: FOUNDED.clone(),
             account,

@@ -16,7 +16,6 @@ use rand::rngs::StdRng;
 use crate::clock::{Clock, ERROR_PPM};
 use crate::network::Message;
 
-pub const LENGTH: LeaseLength = LeaseLength::DEFAULT;
 /// Interval at which the leader checks for overdue sessions.
 const CHECK_EVERY_US: u64 = 250_000;
 
@@ -35,6 +34,7 @@ pub struct Member {
     pub session: SessionId,
     clock: Clock,
     lease: Lease,
+    renew_every: Duration,
     next_renewal: Duration,
     activity: Activity,
     /// Clock reading at the last suspension. Cleared when a renewal sent after it is acknowledged. Until
@@ -70,7 +70,7 @@ impl Member {
         let due = self.next_at(now_us).is_some_and(|at_us| at_us <= now_us);
         let sent = self.clock.read(now_us);
         due.then(|| {
-            self.next_renewal = sent + LENGTH.renew_every();
+            self.next_renewal = sent + self.renew_every;
             sent
         })
     }
@@ -115,6 +115,7 @@ struct Leader {
 
 pub struct Leases {
     pub members: BTreeMap<u64, Member>,
+    length: LeaseLength,
     leader: Leader,
     /// The service has no quorum until this time.
     no_quorum_until_us: u64,
@@ -126,11 +127,11 @@ fn clock(rng: &mut StdRng, now_us: u64) -> Clock {
 }
 
 impl Leases {
-    pub fn new(rng: &mut StdRng) -> Self {
+    pub fn new(rng: &mut StdRng, length: LeaseLength) -> Self {
         let clock = clock(rng, 0);
-        let renewals = Renewals::elected(LENGTH, [], clock.read(0));
+        let renewals = Renewals::elected(length, [], clock.read(0));
         let leader = Leader { clock, renewals, next_check_us: 0 };
-        Self { members: BTreeMap::new(), leader, no_quorum_until_us: 0 }
+        Self { members: BTreeMap::new(), length, leader, no_quorum_until_us: 0 }
     }
 
     /// Registers a process that has opened a session.
@@ -139,8 +140,9 @@ impl Leases {
         let sent = clock.read(now_us);
         let member = Member {
             session,
-            lease: Lease::new(LENGTH, sent),
-            next_renewal: sent + LENGTH.renew_every(),
+            lease: Lease::new(self.length, sent),
+            renew_every: self.length.renew_every(),
+            next_renewal: sent + self.length.renew_every(),
             clock,
             activity: Activity::Works,
             suspended_at: None,
@@ -164,7 +166,7 @@ impl Leases {
         self.no_quorum_until_us = now_us + away_us;
         let clock = clock(rng, now_us);
         let elected = self.no_quorum_until_us;
-        let renewals = Renewals::elected(LENGTH, live.iter().copied(), clock.read(elected));
+        let renewals = Renewals::elected(self.length, live.iter().copied(), clock.read(elected));
         self.leader = Leader { clock, renewals, next_check_us: elected };
     }
 
@@ -193,8 +195,8 @@ impl Leases {
                 && is_live(member.session)
             {
                 let sent = member.clock.read(to_us);
-                member.lease = Lease::new(LENGTH, sent);
-                member.next_renewal = sent + LENGTH.renew_every();
+                member.lease = Lease::new(self.length, sent);
+                member.next_renewal = sent + self.length.renew_every();
                 self.leader.renewals.received(member.session, self.leader.clock.read(to_us));
             }
         }

@@ -13,7 +13,10 @@
 //! [`oracle`] and [`invariants`] check the properties that must still hold. To run many histories, use `cargo
 //! run -p cluster-tests --release -- --seed N --schedules M`.
 
+use std::time::Duration;
+
 use account::api::fencing::Volume;
+use locking::LeaseLength;
 
 pub mod client;
 pub mod clock;
@@ -63,6 +66,7 @@ pub enum Mutant {
 #[derive(Clone, Copy, Debug)]
 pub struct SimPlan {
     pub volume: Volume,
+    pub lease: LeaseLength,
     pub mutant: Option<Mutant>,
     /// True if the file server acknowledges a sync before writing and can lose that data.
     pub loses: bool,
@@ -73,7 +77,7 @@ pub struct SimPlan {
 impl SimPlan {
     /// The plan that CI runs.
     pub fn new(volume: Volume) -> Self {
-        Self { volume, mutant: None, loses: false, only: None }
+        Self { volume, lease: LeaseLength::DEFAULT, mutant: None, loses: false, only: None }
     }
 
     /// Parses a `--mode` value.
@@ -84,6 +88,11 @@ impl SimPlan {
             "lossy" => Some(Self { loses: true, ..Self::new(Volume::Shared) }),
             _ => None,
         }
+    }
+
+    /// Returns `None` if no lease can have this length.
+    pub fn with_lease(self, seconds: u64) -> Option<Self> {
+        Some(Self { lease: LeaseLength::new(Duration::from_secs(seconds))?, ..self })
     }
 
     /// True if the violation `what` passes the `only` filter.

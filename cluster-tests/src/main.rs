@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use cluster_tests::{SimPlan, many};
+use locking::LeaseLength;
 
 #[derive(Parser)]
 #[command(about = "Run seeded histories of an account on a simulated cluster")]
@@ -22,6 +23,9 @@ struct Arguments {
     /// loses synced data)
     #[arg(long, default_value = "private")]
     mode: String,
+    /// Use leases of this length
+    #[arg(long, value_name = "SECONDS", default_value_t = LeaseLength::DEFAULT.get().as_secs())]
+    lease: u64,
     /// Continue after a failure and count the failures
     #[arg(long)]
     keep_going: bool,
@@ -33,6 +37,11 @@ fn main() -> ExitCode {
         eprintln!("no such mode: {} (private, shared, lossy)", arguments.mode);
         return ExitCode::from(64);
     };
+    let Some(plan) = plan.with_lease(arguments.lease) else {
+        eprintln!("a lease of {} s is out of bounds", arguments.lease);
+        return ExitCode::from(64);
+    };
+
     if arguments.schedules == 1 {
         return one(arguments.seed, plan);
     }

@@ -30,8 +30,9 @@ pub fn run_seed(seed: u64, plan: SimPlan) -> Result<SimOutcome, FailedHistory> {
         }
     };
     let mode = plan.mode();
+    let lease = plan.lease.get().as_secs();
     let report = format!(
-        "{tail}\n\nseed {seed} ({mode} volume): {what}\nreplay: cargo run -p cluster-tests --release -- --seed {seed} --mode {mode}\n"
+        "{tail}\n\nseed {seed} ({mode} volume): {what}\nreplay: cargo run -p cluster-tests --release -- --seed {seed} --mode {mode} --lease {lease}\n"
     );
     Err(FailedHistory { seed, what, report })
 }

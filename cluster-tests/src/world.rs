@@ -85,7 +85,7 @@ pub enum SimOpenError {
 
 impl World {
     pub fn new(seed: u64, plan: SimPlan) -> Self {
-        let SimPlan { volume: kind, mutant, loses, only: _ } = plan;
+        let SimPlan { volume: kind, lease, mutant, loses, only: _ } = plan;
         let volume = SimFs::new(seed);
         let start = nfs_compat::sim::CLOCK_START_UNIX * 1_000_000;
         // The operator creates the home directory, and Roost creates everything in it.
@@ -98,7 +98,7 @@ impl World {
         Self {
             kind,
             own_disks: SimFs::new(seed),
-            service: Arc::new(Service::new(seed ^ 0x5eed, account, mutant)),
+            service: Arc::new(Service::new(seed ^ 0x5eed, account, lease, mutant)),
             seen_us: 0,
             account,
             now: Now { unix_us: start },

@@ -46,13 +46,15 @@ fn data_loss_by_the_file_server_is_never_silent() {
     assert!((0..200).any(is_offline), "no history lost anything");
 }
 
-/// Each line of `seeds.txt` has `mode seed`, followed by the bug that the seed found.
+/// Each line of `seeds.txt` has `mode lease seed`, followed by the bug that the seed found.
 #[test]
 fn regression_seeds_pass() {
     let mut played = 0;
     for line in include_str!("seeds.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let mut words = line.split_whitespace();
         let plan = words.next().and_then(SimPlan::named);
+        let lease = words.next().and_then(|lease| lease.strip_suffix('s')?.parse().ok());
+        let plan = plan.and_then(|plan| plan.with_lease(lease?));
         let seed = words.next().and_then(|seed| seed.parse().ok());
         let (Some(plan), Some(seed)) = (plan, seed) else { panic!("seeds.txt: {line}") };
         if let Err(found) = many::run_seed(seed, plan) {

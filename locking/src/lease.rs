@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use crate::command::SessionId;
 
-/// These four constants are in thousandths of the lease length. With a 10 s lease they are 2.5 s, 8.5 s, 11 s
-/// and 2 s.
+/// These four constants are in thousandths of the lease length. With the default lease they are 1.25 s, 4.25 s,
+/// 5.5 s and 1 s.
 const RENEW_EVERY: u32 = 250;
 const VALID_FOR: u32 = 850;
 const EXPIRE_AFTER: u32 = 1100;
@@ -29,11 +29,16 @@ const _: () =
 pub struct LeaseLength(Duration);
 
 impl LeaseLength {
-    pub const DEFAULT: Self = Self(Duration::from_secs(10));
+    /// The default of `cluster.lease`.
+    pub const DEFAULT: Self = Self(Duration::from_secs(5));
 
     /// Returns `None` unless `length` is between half a second and ten minutes.
     pub fn new(length: Duration) -> Option<Self> {
         (Duration::from_millis(500)..=Duration::from_secs(600)).contains(&length).then_some(Self(length))
+    }
+
+    pub fn get(self) -> Duration {
+        self.0
     }
 
     fn fraction(self, thousandths: u32) -> Duration {
@@ -137,12 +142,12 @@ mod tests {
     }
 
     #[test]
-    fn a_ten_second_lease_has_the_documented_margins() {
+    fn the_default_lease_has_the_documented_margins() {
         let lease = Lease::new(LeaseLength::DEFAULT, ms(1000));
-        assert_eq!(LeaseLength::DEFAULT.renew_every(), ms(2500));
-        assert_eq!(lease.valid_until(), ms(9500));
-        assert!(lease.may_read(ms(9499)) && !lease.may_read(ms(9500)));
-        assert!(lease.may_change(ms(7499)) && !lease.may_change(ms(7500)));
+        assert_eq!(LeaseLength::DEFAULT.renew_every(), ms(1250));
+        assert_eq!(lease.valid_until(), ms(5250));
+        assert!(lease.may_read(ms(5249)) && !lease.may_read(ms(5250)));
+        assert!(lease.may_change(ms(4249)) && !lease.may_change(ms(4250)));
     }
 
     #[test]
@@ -152,28 +157,28 @@ mod tests {
         let renewals = Renewals::elected(LeaseLength::DEFAULT, [SessionId(7)], ms(1000));
         let given_up = (0..20_000).map(ms).find(|now| !lease.may_read(*now)).expect("it ends");
         let expired = (0..20_000).map(ms).find(|now| !renewals.overdue(*now).is_empty()).expect("it ends");
-        assert_eq!(expired - given_up, ms(2500));
+        assert_eq!(expired - given_up, ms(1250));
     }
 
     #[test]
     fn a_renewal_runs_from_its_send_time_and_cannot_revive_an_expired_lease() {
         let mut lease = Lease::new(LeaseLength::DEFAULT, ms(0));
-        assert!(lease.renewed(ms(2500), ms(8000)));
-        assert_eq!(lease.valid_until(), ms(11_000));
-        assert!(lease.renewed(ms(100), ms(8100)), "a late answer to an older renewal");
-        assert_eq!(lease.valid_until(), ms(11_000), "does not shorten it");
-        assert!(!lease.renewed(ms(5000), ms(11_000)), "L-LE2: an expired lease stays expired");
-        assert!(!lease.may_read(ms(11_001)));
+        assert!(lease.renewed(ms(1250), ms(4000)));
+        assert_eq!(lease.valid_until(), ms(5500));
+        assert!(lease.renewed(ms(100), ms(4100)), "a late answer to an older renewal");
+        assert_eq!(lease.valid_until(), ms(5500), "does not shorten it");
+        assert!(!lease.renewed(ms(2500), ms(5500)), "L-LE2: an expired lease stays expired");
+        assert!(!lease.may_read(ms(5501)));
     }
 
     #[test]
     fn a_new_leader_shortens_no_lease() {
         let mut renewals = Renewals::elected(LeaseLength::DEFAULT, [SessionId(1), SessionId(2)], ms(50_000));
-        assert!(renewals.overdue(ms(60_999)).is_empty());
+        assert!(renewals.overdue(ms(55_499)).is_empty());
         renewals.received(SessionId(2), ms(55_000));
-        assert_eq!(renewals.overdue(ms(61_000)), [SessionId(1)]);
+        assert_eq!(renewals.overdue(ms(55_500)), [SessionId(1)]);
         renewals.ended(SessionId(1));
-        assert_eq!(renewals.overdue(ms(66_000)), [SessionId(2)]);
+        assert_eq!(renewals.overdue(ms(60_500)), [SessionId(2)]);
     }
 
     #[test]

@@ -75,12 +75,12 @@ mod tests {
             (1100, Some(1000), QuorumStatus::Good),
             (1249, Some(1000), QuorumStatus::Good),
             (1250, Some(1000), QuorumStatus::Doubtful),
-            (7499, None, QuorumStatus::Good),
+            (4249, None, QuorumStatus::Good),
             // L-LE1: a change must not start if it could outlast the lease.
-            (7500, None, QuorumStatus::Doubtful),
-            (9499, Some(9400), QuorumStatus::Doubtful),
-            (9500, None, QuorumStatus::None),
-            (9500, Some(1000), QuorumStatus::None),
+            (4250, None, QuorumStatus::Doubtful),
+            (5249, Some(5150), QuorumStatus::Doubtful),
+            (5250, None, QuorumStatus::None),
+            (5250, Some(1000), QuorumStatus::None),
         ] {
             assert_eq!(
                 QuorumStatus::of(&lease, asked.map(ms), ms(now)),

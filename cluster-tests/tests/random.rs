@@ -24,6 +24,16 @@ fn assert_all_pass(plan: SimPlan, schedules: u64) {
     }
 }
 
+fn assert_repeats(plan: SimPlan, seed: u64) {
+    let play = || many::run_seed(seed, plan).map_or_else(|found| found.report, |played| played.history);
+    let first = play();
+    let second = play();
+    if first != second {
+        let differ = first.lines().zip(second.lines()).find(|(first, second)| first != second);
+        panic!("seed {seed} on a {} volume has two histories: {differ:?}", plan.mode());
+    }
+}
+
 #[test]
 fn an_account_on_a_private_volume_survives_random_faults() {
     assert_all_pass(SimPlan::new(Volume::Private), schedules());
@@ -60,6 +70,7 @@ fn regression_seeds_pass() {
         if let Err(found) = many::run_seed(seed, plan) {
             panic!("{}", found.report);
         }
+        assert_repeats(plan, seed);
         played += 1;
     }
     assert!(played > 0, "seeds.txt has seeds");
@@ -69,14 +80,7 @@ fn regression_seeds_pass() {
 fn the_same_seed_produces_an_identical_history() {
     for volume in [Volume::Private, Volume::Shared] {
         for seed in testkit::seeds(testkit::size("ROOST_REPLAYED_SCHEDULES", 15, 60)) {
-            let play = || many::run_seed(seed, SimPlan::new(volume)).map(|played| played.history);
-            let text =
-                |played: Result<String, many::FailedHistory>| played.unwrap_or_else(|found| found.report);
-            let (first, second) = (text(play()), text(play()));
-            if first != second {
-                let differ = first.lines().zip(second.lines()).find(|(first, second)| first != second);
-                panic!("seed {seed} on a {volume:?} volume has two histories: {differ:?}");
-            }
+            assert_repeats(SimPlan::new(volume), seed);
         }
     }
 }

@@ -67,6 +67,7 @@ impl PeerSite {
                 () = tokio::time::sleep(ANSWER_WAIT) => return Err(ReplicationError::Timeout),
                 receipt = replication::change(channel, change.clone()) => receipt,
             };
+
             match receipt? {
                 Receipt::Joined(_) => return Ok(()),
                 Receipt::Redirect { node, address } => {
@@ -87,7 +88,9 @@ pub(crate) async fn send_deletions_loop(host: &dyn Host, peer: &PeerSite) {
     let mut logged = None;
     while up.wait_for(|up| *up).await.is_ok() {
         let error = send_pending(host, peer).await.err().map(|error| error.to_string());
-        if let Some(why) = error.as_ref().filter(|_| error != logged) {
+        if error != logged
+            && let Some(why) = &error
+        {
             tracing::warn!(
                 site = peer.name,
                 why,
@@ -95,6 +98,7 @@ pub(crate) async fn send_deletions_loop(host: &dyn Host, peer: &PeerSite) {
             );
         }
         logged = error;
+
         tokio::select! {
             () = tokio::time::sleep(RETRY), if logged.is_some() => {}
             () = peer.deletion_pending.notified() => {}
@@ -128,6 +132,7 @@ impl ChangeReceiver {
         if from.is_paused() {
             return Err(Receipt::Unavailable(PAUSED.into()));
         }
+
         // The user may already have been removed locally or mapped to a different account.
         let found = self.host.auth().lookup_or_removed(user.as_str()).await;
         let found = found
@@ -140,6 +145,7 @@ impl ChangeReceiver {
             mail: None,
             extra: Default::default(),
         });
+
         self.require_owner(account_id(&record.account)).await?;
         match change.change {
             Change::Delete { at_us } => self.delete(replicator, from, &record, at_us).await,
@@ -164,11 +170,14 @@ impl ChangeReceiver {
             return Ok(());
         }
         from.check_may_change(record).map_err(Receipt::unavailable)?;
+
         let mut notify = replicator.sharing(record.user.as_str());
         notify.retain(|site| *site != from.name);
         let deletion = Deletion { at_us, from: Some(from.name.clone()), notify };
         self.host.delete(record, deletion).await.map_err(Receipt::not_yet)?;
-        replicator.peers.iter().for_each(|peer| peer.deletion_pending.notify_one());
+        for peer in &replicator.peers {
+            peer.deletion_pending.notify_one();
+        }
         Ok(())
     }
 
@@ -184,6 +193,7 @@ impl ChangeReceiver {
         if theirs_us > 0 {
             self.delete(replicator, from, record, theirs_us).await?;
         }
+
         let deletions = host.deletion_count();
         let ours_us = host.deleted_at(account_id(&record.account)).await.map_err(Receipt::not_yet)?;
         if theirs_us < ours_us {
@@ -195,6 +205,7 @@ impl ChangeReceiver {
                 "the account was deleted here, and the other site has not applied that yet".into(),
             ));
         }
+
         let opened = host.open(record).await;
         if host.deletion_count() != deletions {
             return Err(Receipt::NotYet("an account is being deleted here".into()));

@@ -64,31 +64,38 @@ impl ReplicationMetrics {
     pub fn register(&self, registry: &mut impl MetricSink) {
         let help = "Messages that no peer site acknowledged in time (semi-prefer, semi-require)";
         registry.register("replication_unconfirmed", help, self.unconfirmed.clone());
+
         let help = "Age of the oldest change that the peer site has not acknowledged";
         registry.register("replication_lag_seconds", help, self.lag.clone());
         let help = "Accounts for which the peer site is behind";
         registry.register("replication_accounts_behind", help, self.accounts_behind.clone());
         let help = "Unacknowledged changes in accounts for which the peer site has reported its version";
         registry.register("replication_changes_behind", help, self.changes_behind.clone());
+
         let help = "Accounts that the peer site has refused repeatedly";
         registry.register("replication_accounts_parked", help, self.parked.clone());
         let help = "Accounts for which the peer site's state is not merged, because it would remove many \
          messages that have no recorded removal";
         registry.register("replication_accounts_guarded", help, self.guarded.clone());
+
         let help = "Round-trip time of a heartbeat";
         registry.register("replication_round_trip_seconds", help, self.round_trip.clone());
         let help = "Largest lead of the peer site's clock over this node's in the last minute, or 0 if \
              it was not ahead";
         registry.register("replication_clock_ahead_seconds", help, self.clock_ahead.clone());
+
         let help = "Operations sent to the peer site, including resends";
         registry.register("replication_sent_operations", help, self.sent_operations.clone());
+
         let help = "Accounts for which the peer site is behind, by catch-up level";
         registry.register("replication_level_accounts_behind", help, self.level_accounts.clone());
         let help = "Age of the oldest change that the peer site has not acknowledged, by catch-up level";
         registry.register("replication_level_lag_seconds", help, self.level_lag.clone());
+
         let help = "Bytes sent to the peer site, by class: fresh (single changes and small messages), bulk \
          (large batches) or compare (state comparison)";
         registry.register("replication_sent_bytes", help, self.sent_bytes.clone());
+
         let help = "State comparisons and full state transfers, used when the journal cannot supply all that \
          the peer site lacks";
         registry.register("replication_compared", help, self.compared.clone());

@@ -165,6 +165,7 @@ impl Replicator {
             run: rand::random::<u64>().max(1),
             up_ms: 0,
         };
+
         let mut others = Vec::new();
         let superblock = store::paths::superblock(&config.mail.root);
         let directory = superblock.parent().map_or_else(|| config.mail.root.clone(), PathBuf::from);
@@ -176,6 +177,7 @@ impl Replicator {
             let dial = move || rpc::peer::site_channel(to.clone(), &name, peers.clone());
             let peer_metrics = metrics.for_peer(&site.name);
             let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
+
             others.push(Arc::new(PeerSite {
                 name: site.name.clone(),
                 slot,
@@ -208,9 +210,11 @@ impl Replicator {
                 is_ahead: AtomicBool::new(false),
             }));
         }
+
         let (changes, receiver) = mpsc::unbounded_channel();
         let (changes, receiver) =
             if others.is_empty() { (None, None) } else { (Some(changes), Some(receiver)) };
+
         let replicator = Arc::new(Self {
             own,
             slot: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -311,14 +315,17 @@ impl Replicator {
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
     pub async fn wait_for_ack(&self, account: AccountId, user: &str, response: &AccountResponse) -> bool {
-        let waits = self.peers.iter().any(|peer| is_semi_sync(self.mode(peer, user)));
-        let Some(until) = response.snapshot.last_own.filter(|_| waits) else { return true };
+        if !self.peers.iter().any(|peer| is_semi_sync(self.mode(peer, user))) {
+            return true;
+        }
+        let Some(until) = response.snapshot.last_own else { return true };
         let entries = if let Reply::Appended { entries, .. } | Reply::Copied { entries, .. } = &response.reply
         {
             entries.as_slice()
         } else {
             &[]
         };
+
         let requires = self.requires_ack(user);
         let there = |peer: &Arc<PeerSite>| {
             let peer = Arc::clone(peer);
@@ -328,6 +335,7 @@ impl Replicator {
         // Only `semi-require` waits for a peer whose stream for this account is stalled.
         let waited_for = self.semi_sync_peers(user).filter(|peer| requires || peer.is_progressing(account));
         let one: Vec<_> = waited_for.map(there).collect();
+
         let wait = if requires { REQUIRED_WAIT } else { PREFERRED_WAIT };
         let confirmed = !one.is_empty() && tokio::time::timeout(wait, select_all(one)).await.is_ok();
         if !confirmed {
@@ -392,11 +400,9 @@ impl Replicator {
     pub fn retry(&self, account: &Arc<dyn Replica>) {
         for peer in &self.peers {
             peer.scrub.request(account.id());
-            peer.streams
-                .lock()
-                .values()
-                .filter(|stream| stream.user == account.user())
-                .for_each(|stream| stream.retry());
+            for stream in peer.streams.lock().values().filter(|stream| stream.user == account.user()) {
+                stream.retry();
+            }
         }
         self.notify_changed(account);
     }
@@ -414,6 +420,7 @@ impl Replicator {
                 Ok(()) | Err(_) => self.fs.sync_dir(&self.directory)?,
             }
         }
+
         peer.paused.store(pause, Ordering::Relaxed);
         let done = if pause { "paused" } else { "resumed" };
         tracing::info!(target: AUDIT, site, "replication with another site is {done}");
@@ -430,6 +437,7 @@ impl Replicator {
         // This runs only once, so the cell is empty.
         let _ = self.host.set(Arc::clone(&host));
         tokio::spawn(crate::receive::missing_bodies::watch(Arc::clone(&host), ended.clone()));
+
         for peer in &self.peers {
             let replicator = Arc::clone(self);
             let peer = Arc::clone(peer);
@@ -443,6 +451,7 @@ impl Replicator {
                 }
             });
         }
+
         let replicator = Arc::clone(self);
         let mut over = ended.clone();
         tokio::spawn(async move {
@@ -452,12 +461,12 @@ impl Replicator {
                     _ = over.wait_for(|ended| *ended) => return,
                 };
                 let Some(account) = account else { return };
-                replicator
-                    .peers
-                    .iter()
-                    .for_each(|peer| crate::send::wake_stream(&replicator, peer, &account));
+                for peer in &replicator.peers {
+                    crate::send::wake_stream(&replicator, peer, &account);
+                }
             }
         });
+
         tokio::spawn(crate::refill::watch(Arc::clone(self), host, ended.clone()));
         tokio::spawn(crate::send::catch_up::run(Arc::clone(self), ended.clone()));
     }
@@ -474,7 +483,9 @@ impl Replicator {
         let Some(host) = self.host.get() else { return };
         self.partial_bodies.lock().prune(self.now_ms(), host.volume().is_full());
         let is_here = |account| host.owner(account) == OwnerNode::Local;
-        self.peers.iter().for_each(|peer| peer.guards.retain(is_here));
+        for peer in &self.peers {
+            peer.guards.retain(is_here);
+        }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -520,6 +531,7 @@ impl PeerSite {
         let lag_ms = behind.iter().map(|behind| behind.lag_ms).max().unwrap_or(0);
         let parked = behind.iter().filter(|behind| behind.is_parked).count();
         let changes = behind.iter().filter_map(|behind| behind.changes).sum::<u64>();
+
         let wide = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         self.peer_metrics.lag.set(lag_ms as f64 / 1000.0);
         self.peer_metrics.accounts_behind.set(wide(behind.len() as u64));
@@ -538,6 +550,7 @@ impl PeerSite {
         if was_late == is_late {
             return;
         }
+
         let site = &self.name;
         let lag_s = lag_ms / 1000;
         if is_late {

@@ -64,7 +64,7 @@ impl Standby {
 
     /// Why logins with this protocol are refused, if they are.
     pub fn refusal(&self, protocol: &str) -> Option<&'static str> {
-        self.reason().filter(|_| !(self.shows_mail && protocol == "imap"))
+        if self.shows_mail && protocol == "imap" { None } else { self.reason() }
     }
 
     /// Promotes or demotes the site. The change is durable on return. Blocking.
@@ -111,6 +111,7 @@ pub async fn watch_promotion(host: Arc<dyn Host>, mut ended: watch::Receiver<boo
     if !host.standby().is_configured() {
         return;
     }
+
     let mut promoted = host.standby().promoted.subscribe();
     // A session's access mode is fixed at login, so a role change must close it.
     let mut stood_by = host.standby().reason().is_some();
@@ -119,6 +120,7 @@ pub async fn watch_promotion(host: Arc<dyn Host>, mut ended: watch::Receiver<boo
         if let Err(why) = host.volume().run(IoClass::Command, move || standby.refresh()).await {
             tracing::debug!(%why, "cannot run the standby promotion check; it will be retried");
         }
+
         let stands_by = host.standby().reason().is_some();
         if stands_by && !(stood_by && host.standby().shows_mail) {
             host.disconnect_all(DEMOTED);
@@ -126,6 +128,7 @@ pub async fn watch_promotion(host: Arc<dyn Host>, mut ended: watch::Receiver<boo
             host.disconnect_all(PROMOTION);
         }
         stood_by = stands_by;
+
         tokio::select! {
             _ = promoted.changed() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}

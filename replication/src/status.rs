@@ -114,6 +114,7 @@ impl Replicator {
         // Read the scan's progress first. Otherwise it could include accounts whose streams started after the
         // list below was built.
         let looked = self.catch_up_status();
+
         let each = self.peers.iter().map(|peer| {
             let lines = peer.streams.lock();
             let about = lines.values().filter(|stream| user.is_none_or(|user| stream.user == user));
@@ -121,6 +122,7 @@ impl Replicator {
                 about.filter_map(|stream| Some((&stream.user, stream.lag(now_ms)?))).unzip();
             let levels = by_level(&behind);
             let seen = user.and_then(|user| lines.values().find(|stream| stream.user == user)?.versions());
+
             let mut behind: Vec<_> = users
                 .into_iter()
                 .zip(behind)
@@ -134,6 +136,7 @@ impl Replicator {
                 })
                 .collect();
             behind.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds).then_with(|| a.user.cmp(&b.user)));
+
             let up = *peer.up.borrow();
             SiteStatus {
                 site: peer.name.clone(),

@@ -55,6 +55,7 @@ pub(crate) async fn send(
         send_pieces(call, (flow, TrafficClass::Compare), octets.into()).await?;
         return Ok(sent);
     }
+
     let (comparison, questions, said) = find_differences(call, state).await?;
     let octets = compute(move || encode_state(&comparison.into_parts())).await??;
     call.send(ReplicationFrame::Parts { octets: octets.len() as u64 }).await?;
@@ -75,6 +76,7 @@ async fn find_differences(
         questions += 1;
         said += next.len();
         call.send(ReplicationFrame::Compare(next)).await?;
+
         let answer = receive_answer(call).await?;
         said += answer.len();
         (comparison, query) = compute(move || {
@@ -102,9 +104,11 @@ pub(crate) async fn plan(
     } else {
         (compute(|| RangeComparison::new(state)).await?, 0)
     };
+
     let wanted = wire::encode_wanted(&comparison.wanted()).map_err(refused)?;
     peer.peer_metrics.sent(TrafficClass::Compare, (said + wanted.len()) as u64);
     call.send(ReplicationFrame::Wanted(wanted.into())).await?;
+
     let mut shown = Vec::new();
     loop {
         let piece = receive_answer(call).await?;
@@ -118,6 +122,7 @@ pub(crate) async fn plan(
             )));
         }
     }
+
     let plan = move || {
         let MergePreview { local, remote, merged } =
             comparison.preview(&decode_state(&shown)?).map_err(refused)?;

@@ -82,10 +82,12 @@ impl Replicator {
         let began = time::now();
         let peer = self.peers.iter().find(|peer| peer.name == site);
         let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
+
         let SyncStatus { version: here, pending_bodies } = account.sync_status().await?;
         let PeerProbe { seen: there, pending_bodies: awaited_there, round_trips, .. } =
             probe_peer(self, peer, account, &here).await?;
         let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+
         let level = SyncBacklog {
             to_send: ops_ahead(&here, &there),
             to_receive: ops_ahead(&there, &here),
@@ -105,10 +107,12 @@ impl Replicator {
     ) -> Result<[SitePlan; 2], ReplicationError> {
         let peer = self.peers.iter().find(|peer| peer.name == site);
         let peer = peer.ok_or_else(|| ReplicationError::UnknownSite { site: site.to_owned() })?;
+
         let state = account.state().await?;
         let mut there = probe_peer(self, peer, account, state.version()).await?;
         let reports = compare::plan(&mut there.call, peer, *state, &there.seen).await;
         let [here, there] = reports?;
+
         let refused_here = peer.policy.user_refusal(account.user()).map(str::to_owned);
         let stream = peer.streams.lock().get(&account.id()).cloned();
         let refused_there = stream.and_then(|stream| stream.lag(time::unix_us() / 1000)?.error);

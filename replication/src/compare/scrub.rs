@@ -40,6 +40,7 @@ impl ScrubSchedule {
         if is_its_hour(account, hour) && checked.done.insert(account) {
             checked.wanted.insert(account, ATTEMPTS);
         }
+
         let Some(attempts) = checked.wanted.remove(&account) else { return false };
         if attempts > 1 {
             checked.wanted.insert(account, attempts - 1);
@@ -54,7 +55,8 @@ impl ScrubSchedule {
 
     /// Whether the account is due. Does not use up an attempt.
     pub(crate) fn is_due(&self, account: AccountId, unix_ms: u64) -> bool {
-        let (hour, checked) = (unix_ms / HOUR_MS, self.0.lock());
+        let hour = unix_ms / HOUR_MS;
+        let checked = self.0.lock();
         let is_done = checked.hour == hour && checked.done.contains(&account);
         checked.wanted.contains_key(&account) || (is_its_hour(account, hour) && !is_done)
     }

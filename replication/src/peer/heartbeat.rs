@@ -43,6 +43,7 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
         let answer = replication::send_heartbeat(channel, &replicator.heartbeat(), HEARTBEAT_TIMEOUT).await;
         HeartbeatResult { answer, new_channel, took: time::now().duration_since(began) }
     };
+
     let mut in_flight = FuturesUnordered::new();
     let mut started = time::now();
     // A new connection that got a reply while the current one is still waiting.
@@ -54,6 +55,7 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
             Some(greeted) = in_flight.next() => Some(greeted),
         };
         let up = *peer.up.borrow();
+
         let Some(HeartbeatResult { answer, new_channel, took }) = greeted else {
             peer.update_lag();
             replicator.prune();
@@ -62,34 +64,41 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
                 peer.mark_down(PAUSED.to_owned());
                 continue;
             }
+
             if time::now().duration_since(started) >= REPLACE_AFTER
                 && let Some(channel) = better.take()
             {
                 peer.switch_channel(channel);
                 in_flight.clear();
             }
+
             let is_first = in_flight.is_empty();
             if is_first {
                 started = time::now();
                 better = None;
             }
-            in_flight.push(greet((!up || !is_first).then(|| (peer.dial)())));
+            let new_channel = if up && is_first { None } else { Some((peer.dial)()) };
+            in_flight.push(greet(new_channel));
             continue;
         };
+
         // Ignore the reply to a heartbeat that was sent before the pause.
         if peer.is_paused() {
             continue;
         }
+
         // Do not measure the round trip on a new connection, where it includes the handshake.
-        let learn = |greeting| {
-            peer.record_heartbeat(replicator.now_ms(), greeting, new_channel.is_none().then_some(took))
+        let round_trip = new_channel.is_none().then_some(took);
+        let has_gone_on = match &answer {
+            Ok(greeting) => peer.record_heartbeat(replicator.now_ms(), greeting, round_trip),
+            Err(_) => false,
         };
-        let has_gone_on = answer.as_ref().is_ok_and(learn);
         if up && !has_gone_on && answer.as_ref().is_ok_and(|greeting| greeting.run != 0) {
             // Either the peer was restored from a backup too quickly to be marked down, or a different node
             // is answering for the first time.
             replicator.on_peer_up(peer, false);
         }
+
         let found = answer
             .map_err(|broken| broken.0)
             .and_then(|found| peer.check_identity(&found).map_err(|error| error.to_string()));
@@ -110,12 +119,12 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
                 peer.mark_up();
             }
             (Err(_), Some(_)) if up => {}
-            (Err(why), new_channel) => match better.take().filter(|_| new_channel.is_none()) {
-                Some(channel) => {
+            (Err(why), new_channel) => match better.take() {
+                Some(channel) if new_channel.is_none() => {
                     peer.switch_channel(channel);
                     in_flight.clear();
                 }
-                None => peer.mark_down(why),
+                _ => peer.mark_down(why),
             },
         }
     }
@@ -130,14 +139,17 @@ impl PeerSite {
         if let Some(took) = round_trip {
             self.peer_metrics.round_trip.set(took.as_secs_f64());
         }
+
         let Some(theirs_ms) = greeting.unix_ms else { return has_gone_on };
         self.clock.observe(theirs_ms, at_ms);
         let ahead_ms = self.skew.lock().observe(at_ms, theirs_ms, time::unix_us() / 1000);
         self.peer_metrics.clock_ahead.set(ahead_ms as f64 / 1000.0);
+
         let is_ahead = ahead_ms > SKEW_WARNING_MS;
         if self.is_ahead.swap(is_ahead, Ordering::Relaxed) == is_ahead {
             return has_gone_on;
         }
+
         let site = &self.name;
         let ahead_s = ahead_ms as f64 / 1000.0;
         if is_ahead {

@@ -134,6 +134,7 @@ impl Handler for ReplicationHandler {
             }
             Err(receipt) => Err(receipt),
         };
+
         if let Err(receipt) = ended {
             let _ = arriving.receipts.answer(receipt).await;
             // Drain the input. Otherwise a peer that is still sending would see a closed stream instead of
@@ -156,6 +157,7 @@ impl ChangeReceiver {
             self.replicator.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
         let peer = replicator.peers.iter().find(|peer| peer.name == from.site);
         let peer = peer.ok_or_else(|| refused(format!("site {} is not known here", from.site)))?;
+
         if peer.is_paused() {
             return Err(refused(PAUSED.into()));
         }
@@ -165,6 +167,7 @@ impl ChangeReceiver {
         if !peer.policy.accepts(&opening.user) {
             return Err(refused(NOT_ACCEPTED.into()));
         }
+
         let record = self.record(&opening.user).await.map_err(|error| refused(error.to_string()))?;
         let id = account_id(&record.account);
         if !opening.account.is_empty() && opening.account != id.as_bytes()[..] {
@@ -174,6 +177,7 @@ impl ChangeReceiver {
             );
             return Err(refused(why));
         }
+
         self.require_owner(id).await?;
         let is_transient = || !self.host.is_serving(id);
         let account = self.open_after_deletions((&replicator, peer), &record, opening.deleted_us).await?;
@@ -271,9 +275,11 @@ impl InboundStream<'_> {
         if !receipts.answer(Receipt::Joined(joined)).await {
             return Ok(());
         }
+
         let (whole, mut unwritten) = mpsc::channel(1);
         let (written, mut unsynced) = mpsc::channel(1);
         let (synced, mut stable) = mpsc::channel(2);
+
         let read = async move {
             while let Some(batch) = self.read(frames, receipts).await? {
                 let is_last = batch.is_last;
@@ -283,6 +289,7 @@ impl InboundStream<'_> {
             }
             Ok(())
         };
+
         // When a stage stops, its closed channel also stops the stages before it.
         let write = async move {
             while let Some(mut batch) = unwritten.recv().await {
@@ -296,6 +303,7 @@ impl InboundStream<'_> {
             }
             Ok(())
         };
+
         let sync = async move {
             while let Some((batch, files, place)) = unsynced.recv().await {
                 self.sync_files(files).await.map_err(Receipt::unavailable)?;
@@ -303,7 +311,8 @@ impl InboundStream<'_> {
             }
             Ok(())
         };
-        let count = async move {
+
+        let commit = async move {
             while let Some(batch) = stable.recv().await {
                 if !receipts.answer(Receipt::Joined(self.commit(batch).await?)).await {
                     break;
@@ -311,7 +320,8 @@ impl InboundStream<'_> {
             }
             Ok(())
         };
-        try_join4(read, write, sync, count).await.map(|_| ())
+
+        try_join4(read, write, sync, commit).await.map(|_| ())
     }
 
     /// Clears the removal guard if this site has all of the peer's operations, and starts sending if the peer
@@ -339,6 +349,7 @@ impl InboundStream<'_> {
         if policy.allows_any_origin() {
             return Ok(());
         }
+
         let version = self.account.sync_status().await.map_err(refusal_receipt)?.version;
         let refusal_of = |(record, _): &(Record, _)| {
             if version.covers(record.dot) { None } else { policy.origin_refusal(record.dot.rid().site()) }
@@ -349,13 +360,18 @@ impl InboundStream<'_> {
             Some((at, _)) => batch.received.truncate(at),
             None => {}
         }
+
         let lacks = |site: &SiteId| {
             batch.state.as_ref().is_some_and(|state| version.lacks_some_of(*site, state.version()))
         };
         // A state can also alter data that both sites have, so the peer must be allowed to originate changes.
         let theirs = batch.state.as_ref().map(|_| self.from.slot);
-        let lacking = theirs.into_iter().chain((0..).map_while(SiteId::new).filter(lacks));
-        lacking.filter_map(|site| policy.origin_refusal(site)).next().map_or(Ok(()), Err)
+        for site in theirs.into_iter().chain((0..).map_while(SiteId::new).filter(lacks)) {
+            if let Some(refusal) = policy.origin_refusal(site) {
+                return Err(refusal);
+            }
+        }
+        Ok(())
     }
 
     fn key(&self) -> StreamKey {
@@ -376,6 +392,7 @@ impl InboundStream<'_> {
                 batch.waited = waited.into_iter().map(EntryId::from_bytes).collect();
                 return Ok(Some(batch));
             }
+
             if let ReplicationFrame::Compare(query) = frame {
                 let answer = self.answer(&mut batch, query).await.map_err(Receipt::unavailable)?;
                 if !receipts.answer(Receipt::Answer(answer)).await {
@@ -389,8 +406,10 @@ impl InboundStream<'_> {
                 }
                 continue;
             }
+
             self.add_frame(&mut batch, frame).await.map_err(Receipt::unavailable)?;
         }
+
         batch.is_last = true;
         let is_empty = batch.received.is_empty() && batch.bodies.is_empty() && batch.state.is_none();
         Ok((!is_empty).then_some(batch))
@@ -406,6 +425,7 @@ impl InboundStream<'_> {
         let Some(PartialItem::Message { of, octets, left, part }) = &mut batch.open else {
             return Ok(frames.next().await);
         };
+
         if let (BodyBuffer::Here(incoming), Some(entry)) = (&*part, of.entry())
             && incoming.is_on_volume()
             && let BodyBuffer::Here(incoming) = std::mem::replace(part, BodyBuffer::Lent(entry))
@@ -413,6 +433,7 @@ impl InboundStream<'_> {
             let received = incoming.size();
             self.replicator.partial_bodies.lock().insert(self.key(), entry, incoming, received);
         }
+
         let frame = frames.next().await;
         if let (BodyBuffer::Lent(entry), Some(_)) = (&*part, &frame) {
             let incoming = self.replicator.partial_bodies.lock().take(self.key(), *entry, *octets - *left);
@@ -482,6 +503,7 @@ impl InboundStream<'_> {
             | ReplicationFrame::Compare(_)
             | ReplicationFrame::Wanted(_) => {}
         }
+
         // An empty message has no pieces.
         if batch.open.as_ref().is_some_and(PartialItem::is_complete) {
             self.finish(batch).await?;
@@ -508,6 +530,7 @@ impl InboundStream<'_> {
         let open = batch.open.take().ok_or(ReplicationError::UnexpectedData)?;
         let length = piece.len() as u64;
         let rest = |left: u64| left.checked_sub(length).ok_or(ReplicationError::TooMuchData);
+
         batch.open = Some(match open {
             PartialItem::Message { of, octets, left, part } => {
                 let left_then = rest(left)?;
@@ -540,6 +563,7 @@ impl InboundStream<'_> {
             incoming.write(&piece)?;
             return Ok(BodyBuffer::Here(incoming));
         }
+
         if self.receiver.host.volume().is_full() {
             return Ok(BodyBuffer::Dropped);
         }
@@ -582,16 +606,21 @@ impl InboundStream<'_> {
         if !self.account.links_files() {
             return Ok(None);
         }
+
         let new = batch.received.iter().filter_map(|(_, written)| written.as_ref());
         let files = new.chain(batch.bodies.iter().map(|(_, written)| written));
         let files: Vec<_> = files.map(|(message, _)| Arc::clone(message)).collect();
         let open = u32::try_from(files.len().min(FILES_MAX)).unwrap_or(u32::MAX);
         let open = FILES.acquire_many(open).await?;
+
         let write = |message: Arc<Spooled>| message.write().map(|()| message);
         let written = self.map_parallel(files, write).await?;
+
         // The bodies are no longer in memory, so release their permits.
         let new = batch.received.iter_mut().filter_map(|(_, written)| written.as_mut());
-        new.chain(batch.bodies.iter_mut().map(|(_, written)| written)).for_each(|(_, room)| *room = None);
+        for (_, permit) in new.chain(batch.bodies.iter_mut().map(|(_, written)| written)) {
+            *permit = None;
+        }
         Ok(Some(UnsyncedFiles { written, _open: open }))
     }
 

@@ -60,8 +60,11 @@ impl<Part> PartialBodies<Part> {
 
     /// Marks a stream's parts as abandoned when it ends.
     pub fn abandon(&mut self, way: StreamKey, now_ms: u64) {
-        let on_it = self.0.iter_mut().filter(|((of, _), _)| *of == way);
-        on_it.for_each(|(_, held)| _ = held.left_ms.get_or_insert(now_ms));
+        for ((of, _), held) in &mut self.0 {
+            if *of == way {
+                held.left_ms.get_or_insert(now_ms);
+            }
+        }
     }
 
     /// Drops abandoned parts that exceed the age or size limit.

@@ -161,7 +161,7 @@ impl StreamProgress {
 
     /// The last error, if the account is parked.
     pub fn parked(&self) -> Option<&str> {
-        self.why.as_deref().filter(|_| self.refusals >= PARKED_AFTER)
+        if self.refusals >= PARKED_AFTER { self.why.as_deref() } else { None }
     }
 
     /// The error that is currently blocking the stream.

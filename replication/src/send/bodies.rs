@@ -25,17 +25,20 @@ impl StreamSender {
         let mut located = self.stream.account.locate(pending.to_vec()).await?;
         let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
         in_flight.bodies.extend(pending.iter().filter(|entry| !here.contains(entry)));
+
         let mut octets = 0;
         located.retain(|held| {
             let fits = octets < BODIES_BYTES_MAX;
             octets += if fits { held.size } else { 0 };
             fits
         });
+
         // Bodies with a semi-sync waiter skip the queue.
         let is_waited_for = self.urgent().iter().any(|entry| pending.contains(entry));
         let permit =
             if is_waited_for { Some(SendPermit::FRESH) } else { self.permit(octets, in_flight).await };
         let Some(permit) = permit else { return Ok(BodySendOutcome::Later) };
+
         let mut any = false;
         for held in located.chunks(READ_AT_ONCE) {
             for (held, reading) in held.iter().zip(self.read(held.to_vec(), in_flight).await?) {
@@ -51,6 +54,7 @@ impl StreamSender {
         if !any {
             return Ok(BodySendOutcome::Gone);
         }
+
         self.end_batch(call, None, false).await?;
         in_flight.add(&[], permit);
         Ok(BodySendOutcome::Sent)
@@ -69,12 +73,14 @@ impl StreamSender {
         let Some(reader) = self.stream.account.reader() else {
             return Err(StreamEnd::Broken("the account was closed".into()));
         };
+
         // Use each offset once. If the peer's partial body is wrong, the retry sends the whole message.
         let offset = |held: BodyRef| {
             let started = in_flight.resume_offsets.remove(&held.entry).filter(|octets| *octets < held.size);
             (held, started.unwrap_or(0))
         };
         let held: Vec<_> = held.into_iter().map(offset).collect();
+
         let read = move |(held, offset): &(BodyRef, u64)| {
             let size = held.size;
             let offset = *offset;
@@ -98,6 +104,7 @@ impl StreamSender {
         self.peer.peer_metrics.sent(class, size - offset);
         let mut sent = offset + first.len() as u64;
         send_pieces(call, (flow, class), first).await?;
+
         while sent < size {
             let (back, next) = self
                 .on_volume(class != TrafficClass::Fresh, move || {
@@ -106,6 +113,7 @@ impl StreamSender {
                 })
                 .await?;
             body = back;
+
             let next = next.map_err(|error| StreamEnd::Broken(error.to_string()))?;
             if next.is_empty() {
                 return Err(StreamEnd::Broken("a message became shorter while it was sent".into()));

@@ -97,6 +97,7 @@ impl Replicator {
         let (Some(host), Some(buckets)) = (self.host.get(), &progress.buckets) else {
             return CatchUpStatus { trouble: error, ..CatchUpStatus::default() };
         };
+
         let mut of = 0;
         let mut done = 0;
         let mut is_any_unowned = false;
@@ -111,6 +112,7 @@ impl Replicator {
                 OwnerNode::Unowned => is_any_unowned = true,
             }
         }
+
         CatchUpStatus {
             all: done == of && !is_any_unowned && progress.listing_error.is_none(),
             at: done.max(progress.at.min(of)),
@@ -159,6 +161,7 @@ impl CatchUpScan {
         let mut list = UserList::default();
         // True if buckets were acquired since the users were listed. They may have users that the list lacks.
         let mut is_unsure = false;
+
         loop {
             version.borrow_and_update();
             let looked = time::now();
@@ -167,6 +170,7 @@ impl CatchUpScan {
             if self.replicator.has_come.swap(false, Ordering::Relaxed) {
                 round = round.min(began.map_or(looked, |began| began + rest.min(ROUND_AFTER_OUTAGE)));
             }
+
             if looked >= round || listed.is_none_or(|listed| looked.duration_since(listed) >= USER_LIST_TTL) {
                 let all = self.users(&mut list).await;
                 if looked < round {
@@ -181,11 +185,13 @@ impl CatchUpScan {
                 began = Some(looked);
                 round = looked + ROUND_INTERVAL;
             }
+
             let taken = self.queue_acquired(&users, &mut queue);
             if !taken.is_empty() {
                 again = USER_LIST_TTL;
             }
             is_unsure |= listed != Some(looked) && !taken.is_empty();
+
             while let Some(user) = queue.next() {
                 self.spawn_check(user).await;
                 if version.has_changed().unwrap_or(false) && looked.elapsed() > DEBOUNCE {
@@ -195,12 +201,14 @@ impl CatchUpScan {
             if !queue.is_empty() {
                 continue;
             }
+
             let Some(has_looked) = self.finish_checks(&mut queue, &mut version).await else {
                 // An ownership change must not increase the backoff, because rebalancing can last for
                 // minutes.
                 tokio::time::sleep(DEBOUNCE).await;
                 continue;
             };
+
             let mut until = if has_looked && !is_unsure {
                 self.replicator.progress.lock().done.clone_from(&queue.held);
                 round
@@ -232,13 +240,16 @@ impl CatchUpScan {
             _all = self.concurrency.acquire_many(CONCURRENCY as u32) => {}
             Ok(()) = version.changed() => return None,
         }
+
         let mut progress = self.replicator.progress.lock();
         let left = std::mem::take(&mut progress.left);
         let is_done = left.is_empty();
         if is_done {
             progress.error = None;
         }
-        left.into_iter().for_each(|user| queue.add(user, 0));
+        for user in left {
+            queue.add(user, 0);
+        }
         Some(is_done)
     }
 
@@ -336,6 +347,7 @@ impl CatchUpScan {
         let Ok(permit) = Arc::clone(&self.concurrency).acquire_owned().await else { return };
         let replicator = Arc::clone(&self.replicator);
         let host = Arc::clone(&self.host);
+
         tokio::spawn(async move {
             let looked = check_account(&replicator, &*host, &user).await;
             let mut progress = replicator.progress.lock();
@@ -403,7 +415,9 @@ async fn check_account(
     let account = host.open(record).await?;
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
-    replicator.peers.iter().for_each(|peer| send::wake_stream(replicator, peer, &account));
+    for peer in &replicator.peers {
+        send::wake_stream(replicator, peer, &account);
+    }
     Ok(())
 }
 

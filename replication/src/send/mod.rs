@@ -109,6 +109,7 @@ pub(crate) async fn probe_peer(
     if !*peer.up.borrow() {
         return Err(ReplicationError::Peer(peer.down_reason.lock().clone()));
     }
+
     let call = Arc::new(ReplicationStream::new(Arc::clone(account)));
     let sender = StreamSender { replicator: Arc::clone(replicator), peer: Arc::clone(peer), stream: call };
     let opened = tokio::time::timeout(RECEIPT_WAIT, sender.open(seen)).await;
@@ -156,6 +157,7 @@ fn decode_receipt(joined: BatchAck) -> Result<(PeerReceipt, ResumeOffsets), Stre
         bodiless: is_bodiless,
         digest,
     } = joined;
+
     let seen = wire::decode_version(&seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
     let entries = |entries: Vec<[u8; 16]>| entries.into_iter().map(EntryId::from_bytes).collect();
     let acked = AckedState { seen, pending_bodies: entries(pending_bodies), whole: entries(whole) };
@@ -198,6 +200,7 @@ impl StreamSender {
             if up.wait_for(|up| *up).await.is_err() {
                 return;
             }
+
             any.mark_unchanged();
             let ended = tokio::select! {
                 ended = self.serve() => ended,
@@ -205,7 +208,9 @@ impl StreamSender {
                 _ = up.wait_for(|up| !*up) => StreamEnd::Broken("the peer site is unreachable".into()),
             };
             self.stream.set_catch_up(None);
-            let wait = match if self.has_moved() { StreamEnd::NotOurs } else { ended } {
+
+            let ended = if self.has_moved() { StreamEnd::NotOurs } else { ended };
+            let wait = match ended {
                 StreamEnd::Idle | StreamEnd::NotOurs => {
                     if self.try_close() {
                         return;
@@ -261,6 +266,7 @@ impl StreamSender {
                     wait
                 }
             };
+
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 () = self.stream.retry_now.notified() => {}
@@ -322,6 +328,7 @@ impl StreamSender {
         self.record_state(&there.acked);
         self.stream.set_catch_up(Some(CatchUp::Incremental));
         let mut had = Some(self.await_lost_ops(had, &there.acked.seen).await?);
+
         let mut in_flight = InFlightBatches::new(resume_offsets);
         let mut relaying = RelayBackoff::default();
         // An inconclusive comparison is repeated only after the next change.
@@ -331,10 +338,13 @@ impl StreamSender {
             let _comparing;
             self.stream.clear_changed();
             let lsn = self.stream.account.snapshot().map_or(0, |snapshot| snapshot.lsn);
+
             match self.missing(&mut there, &in_flight, had.take()).await? {
                 PeerBacklog::Records(mut records) if !records.is_empty() => {
                     if there.is_full || there.is_bodiless {
-                        records.iter_mut().for_each(|outgoing| outgoing.bytes = None);
+                        for outgoing in &mut records {
+                            outgoing.bytes = None;
+                        }
                     }
                     if !self.is_semi_sync() {
                         relaying
@@ -349,13 +359,13 @@ impl StreamSender {
                         self.await_ack(&mut call, &mut there, &mut in_flight).await?;
                         continue;
                     }
+
                     if let Some(permit) = self.permit_for(&records, &in_flight).await {
                         let class = permit.class;
                         in_flight.add(&records, permit);
-                        in_flight
-                            .oldest()
-                            .into_iter()
-                            .for_each(|oldest| self.stream.set_oldest_unacked(oldest));
+                        if let Some(oldest) = in_flight.oldest() {
+                            self.stream.set_oldest_unacked(oldest);
+                        }
                         self.send_records(&call, records, &mut in_flight, class).await?;
                         self.end_batch(&call, self.shown(), false).await?;
                         if in_flight.batches.len() < BATCHES_MAX {
@@ -378,9 +388,11 @@ impl StreamSender {
                     if in_flight.finish_round(&there.acked, &self.urgent()) {
                         continue;
                     }
+
                     relaying.reset();
                     self.log_if_unparked(self.stream.mark_caught_up());
                     self.record_caught_up(&there.acked, lsn);
+
                     if !std::mem::take(&mut has_checked) && self.begin_scrub() {
                         has_checked = true;
                         there = self.scrub(&mut call).await?;
@@ -390,6 +402,7 @@ impl StreamSender {
                         there = self.query_peer(&mut call).await?;
                         continue;
                     }
+
                     tokio::select! {
                         () = self.stream.changed.notified() => {}
                         () = tokio::time::sleep(IDLE) => return Ok(StreamEnd::Idle),
@@ -476,6 +489,7 @@ impl StreamSender {
             tokio::time::sleep(ROLLBACK_POLL).await;
             had = self.local_version().await?;
         }
+
         self.stream.account.on_no_rollback(self.peer.slot);
         Ok(had)
     }
@@ -538,15 +552,19 @@ impl StreamSender {
                 *there = self.receipt(call).await?;
             }
         }
+
         let has = |there: &PeerReceipt| (there.acked.seen.clone(), there.acked.pending_bodies.clone());
         if is_in != Some(true) && has(there) == has(&before) {
             return Err(StreamEnd::Refused("the peer site applied none of the changes".into()));
         }
+
         // A full peer accepts operations but not their bodies, which is not progress.
         if !there.is_full {
             self.log_if_unparked(self.stream.record_ack(time::unix_us() / 1000));
         }
-        in_flight.oldest().into_iter().for_each(|oldest| self.stream.set_oldest_unacked(oldest));
+        if let Some(oldest) = in_flight.oldest() {
+            self.stream.set_oldest_unacked(oldest);
+        }
         Ok(())
     }
 
@@ -584,17 +602,20 @@ impl StreamSender {
             self.stream.account.state().await.map_err(|error| StreamEnd::Refused(error.to_string()))?;
         let (state, here) =
             compare::digest(state).await.map_err(|error| StreamEnd::Refused(error.to_string()))?;
+
         self.end_batch(call, self.shown(), true).await?;
         let there = self.receipt(call).await?;
         if there.digest.is_empty() || there.acked.seen != *state.version() {
             // The account changed meanwhile, or the peer runs the previous release.
             return Ok(there);
         }
+
         self.peer.scrub.conclude(self.stream.account.id());
         self.peer.peer_metrics.checked.inc();
         if there.digest == here {
             return Ok(there);
         }
+
         self.peer.peer_metrics.differing.inc();
         let user = &self.stream.user;
         let site = &self.peer.name;
@@ -606,6 +627,7 @@ impl StreamSender {
              has lost data. The copies are being merged. Please report this, with the logs of \
              both sites"
         );
+
         let _comparing = self.peer.scheduler.acquire_compare().await;
         self.report(compare::send(call, &self.peer.scheduler, *state, &there.acked.seen).await?);
         self.query_peer(call).await
@@ -642,6 +664,7 @@ impl StreamSender {
             .await
             .map_err(|error| StreamEnd::NotYet(error.to_string()))?;
         let opening = StreamOpening { user, slot, seen: seen.into(), account, deleted_us };
+
         let mut channel: Channel = self.peer.any.borrow().clone();
         for round_trips in 1..=REDIRECTS_MAX {
             let mut call = line_protocol::ReplicationCall::open(channel, &opening).await?;
@@ -737,6 +760,7 @@ impl StreamSender {
                 let reading = bytes.as_ref().and_then(|held| Some((held.entry, bodies.next().flatten()?)));
                 let octets = reading.as_ref().map(|(_, reading)| reading.size);
                 let offset = reading.as_ref().map_or(0, |(_, reading)| reading.offset);
+
                 self.peer.peer_metrics.sent_operations.inc();
                 self.peer.peer_metrics.sent(class, record.len() as u64);
                 self.peer.scheduler.throttle(class, record.len()).await;

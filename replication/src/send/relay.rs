@@ -44,7 +44,11 @@ impl RelayBackoff {
     ) {
         // Operations without a body are cheap, so they are not held back.
         let comes = |outgoing: &OutgoingRecord| outgoing.bytes.is_some() && hears(outgoing.record.dot.rid());
-        let Some(first) = records.iter().position(comes).filter(|_| self.next <= LAST_WAIT) else { return };
+        let Some(first) = records.iter().position(comes) else { return };
+        if self.next > LAST_WAIT {
+            return;
+        }
+
         if first == 0 {
             let replica = records[0].record.dot.rid();
             let waiting_for = Some((replica, seen_there.seq(replica)));

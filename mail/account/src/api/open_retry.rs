@@ -94,6 +94,7 @@ impl OpenRetry {
         let fresh = Waiting { witness, since: now, wait: FIRST_WAIT, next: now, is_lost: false };
         let same = self.waiting.take().filter(|waiting| waiting.witness == witness);
         let mut waiting = same.unwrap_or(fresh);
+
         let end = waiting.since + RETRY_PERIOD;
         waiting.is_lost |= now >= end;
         let verdict = if waiting.is_lost {
@@ -106,6 +107,7 @@ impl OpenRetry {
             waiting.wait = (waiting.wait * 2).min(LONGEST_WAIT);
             RetryVerdict::RetryAfter(wait)
         };
+
         self.waiting = Some(waiting);
         verdict
     }

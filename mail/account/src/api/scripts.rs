@@ -65,11 +65,13 @@ impl Scripts {
         if bytes > SCRIPT_BYTES_MAX as u64 {
             return Err(ScriptRefused::TooLarge);
         }
+
         let others = self.all.iter().filter(|script| script.name != name.as_str());
         let others: usize = others.map(|script| script.text.len()).sum();
         if others as u64 + bytes > SCRIPTS_BYTES_MAX as u64 {
             return Err(ScriptRefused::TooMuch);
         }
+
         if self.get(name.as_str()).is_some() {
             return Ok(());
         }

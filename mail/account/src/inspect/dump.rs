@@ -103,6 +103,7 @@ fn mailbox(
     let is_marked = entry.view.as_ref().and_then(|view| snapshot.metadata.legacy.is_marked(view));
     list_flags.extend(is_marked.map(|is| if is { "\\Marked" } else { "\\UnMarked" }.to_owned()));
     list_flags.sort();
+
     DumpedMailbox {
         name: name.as_str().to_owned(),
         raw_name: encode_utf7(name.as_str()),
@@ -140,6 +141,7 @@ fn message(
     let keywords = message.keywords.as_deref().unwrap_or_default();
     let mut keywords: Vec<_> = keywords.iter().map(|keyword| keyword.as_str().to_owned()).collect();
     keywords.sort();
+
     DumpedMessage {
         uid: message.uid.get(),
         flags,

@@ -44,12 +44,14 @@ impl OfflineAccount {
             return Ok(None);
         };
         let home = home.with_storage(storage(account));
+
         let mut entries = Vec::new();
         for line in JournalListing::new(&**fs, &journal, account).map_err(to_open_error)? {
             if let JournalItem::Record(entry) = line.map_err(to_open_error)? {
                 entries.push(entry);
             }
         }
+
         let up_to = entries.last().map_or(u64::MAX, |last| last.lsn);
         let called = home.home().display().to_string();
         let (image, covered) =
@@ -59,11 +61,13 @@ impl OfflineAccount {
                 (None, Some(first)) => (AccountImage::new(account, first.record.dot.rid().site()), 0),
                 (None, None) => return Ok(None),
             };
+
         let last = entries.last().map_or(covered, |last| last.lsn);
         let gap = || OpenError::Durability("records after the last readable checkpoint".into());
         let mut image = replay_after(image, covered, entries, last)?.ok_or_else(gap)?;
         let snapshot =
             image.view_builder.snapshot(&image.state, (model::Epoch::from_u64(0), last), ModSeq::default());
+
         // The epoch does not matter, because nothing is written.
         let format = match recorded_format(&image.state, &**fs, &home)? {
             Some(converted) => converted.open(fs, &home, Epoch::from_u64(0)),

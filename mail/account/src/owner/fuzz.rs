@@ -22,12 +22,15 @@ pub fn state(data: &[u8]) {
             "verification progress must round-trip"
         );
     }
+
     if let Some((clean_close, site)) = clean_close::decode(data).zip(SiteId::new(1)) {
         clean_close.apply_to(&mut AccountImage::new(AccountId::from_bytes([7; 16]), site));
     }
+
     let (whole, run) = data.split_at(data.len() / 2);
     let file = CheckpointRef { name: String::new(), length: 0, hash: 0 };
     drop(AccountImage::decode_chain(&[whole, run].map(|payload| (file.clone(), payload.to_vec().into()))));
+
     if let Ok(image) = AccountImage::decode(data)
         && let Ok(written) = image.encode()
     {

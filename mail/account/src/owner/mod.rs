@@ -176,6 +176,7 @@ impl Owner {
         let snapshot = Snapshot::empty(setup.account);
         let outbound = OutboundBuffer::after(image.state.version());
         let suspects_rollback = setup.sites.count() > 0 && image.state.version().seq(replica) > 0;
+
         Self {
             replication: ReplicationState {
                 outbound,
@@ -221,6 +222,7 @@ impl Owner {
     /// Executes and commits requests in order. Returns one result for each.
     pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<AccountResponse, Refused>> {
         self.prepare_for(now, &batch);
+
         let mut answers = Vec::with_capacity(batch.len());
         let mut decided = Vec::new();
         for request in batch {
@@ -239,6 +241,7 @@ impl Owner {
             }
             decided.push(self.dispatch(now, request));
         }
+
         answers.extend(self.finish_batch(now, decided));
         answers
     }
@@ -260,7 +263,10 @@ impl Owner {
     }
 
     pub(crate) fn check_healthy(&self) -> Result<(), Refused> {
-        self.broken.map_or(Ok(()), |broken| Err(Refused::Unavailable(broken.to_owned())))
+        match self.broken {
+            Some(why) => Err(Refused::Unavailable(why.to_owned())),
+            None => Ok(()),
+        }
     }
 
     /// Returns the damage reports since the last call. They have already been logged.
@@ -358,17 +364,21 @@ impl Owner {
         if !self.batch.records.is_empty() {
             self.skip_uncommitted(now);
         }
+
         let batch = std::mem::take(&mut self.batch);
         if let Err(failure) = self.commit_batch(&batch) {
             tracing::error!(account = %self.setup.account, user = self.setup.user, %failure, "commit failed; the account will be reopened from its journal");
             if matches!(failure, CommitFailure::NotStored { .. }) {
-                batch.staged.iter().for_each(|(mailbox, base)| self.setup.format.unstage(*mailbox, base));
+                for (mailbox, base) in &batch.staged {
+                    self.setup.format.unstage(*mailbox, base);
+                }
             }
             self.mark_failed(&failure);
             let refused =
                 |answer: Result<Reply, Refused>| Err(answer.err().unwrap_or_else(|| failure.refused()));
             return decided.into_iter().map(refused).collect();
         }
+
         if !batch.records.is_empty() {
             self.offer_committed(&batch.records);
             self.note_incarnation_committed(&batch.records);
@@ -376,6 +386,7 @@ impl Owner {
             self.apply_writeback(now);
         }
         self.update_modseq_map();
+
         let snapshot = &self.snapshot;
         let done = |reply| AccountResponse { reply, snapshot: Arc::clone(snapshot) };
         decided.into_iter().map(|answer| answer.map(done)).collect()
@@ -400,6 +411,8 @@ impl Owner {
     }
 
     pub(crate) fn publish(&mut self) {
+        debug_assert!(self.log.lsn() >= self.snapshot.lsn, "a snapshot never goes back (J6)");
+
         self.sync_keywords();
         let at = (self.setup.fencing.epoch, self.log.lsn());
         self.snapshot = self.image.view_builder.snapshot(&self.image.state, at, self.log.modseq());

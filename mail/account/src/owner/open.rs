@@ -104,25 +104,29 @@ impl Owner {
         if let Some(converted) = recorded_format(&start.image.state, &*setup.fs, &setup.home)? {
             setup.format = converted.open(&setup.fs, &setup.home, setup.fencing.epoch);
         }
+
         let mut high_water = HighWaterMarks::from_state(&start.image.state);
-        witness.iter().for_each(|witness| high_water.join(&witness.high_water));
+        if let Some(witness) = witness {
+            high_water.join(&witness.high_water);
+        }
         high_water.uid_validity = high_water.uid_validity.max(setup.rollback.uid_validity_floor());
         let replica = replica_of(&start.image, &setup, now);
         let uncounted = UncommittedTail::read(&setup, &start, replica, &mut high_water);
+
         let LoadedAccount { mut image, found, loss, healed } = start;
         image.state.clock_mut().observe(Stamp::from_u64(high_water.modseq));
         // An earlier owner may have created the journal and stopped before the first record.
         let is_new = loss.is_none() && found.mark.is_none_or(|mark| mark.lsn == 0);
         image.view_builder.quota = Arc::clone(&setup.quota);
         image.writeback.epoch = setup.fencing.epoch;
+
         // A stale owner that could still rename files has the previous epoch (L-OB1).
         let oldest = found.mark.as_ref().map_or(setup.fencing.epoch, |mark| mark.epoch);
         let left_renames = image.writeback.resume(oldest, now.unix_us);
-        image
-            .writeback
-            .departed
-            .iter()
-            .for_each(|left| setup.format.record_retired(&left.base, now.unix_s()));
+        for left in &image.writeback.departed {
+            setup.format.record_retired(&left.base, now.unix_s());
+        }
+
         let is_settled = found.is_settled;
         let home = setup.home.clone();
         let fs = Arc::clone(&setup.fs);
@@ -130,12 +134,16 @@ impl Owner {
         let log = CommitLog::new(fs, &home, setup.account, setup.node, fencing, found, (high_water, stalls));
         let mut owner = Self::assemble(setup, image, log, (replica, high_water), now);
         owner.recovery.uncommitted = uncounted;
-        healed.into_iter().for_each(|healed| owner.report_damage(healed));
+        for healed in healed {
+            owner.report_damage(healed);
+        }
+
         let wanted = owner.existing_mailboxes().into_iter().map(|(id, _)| id).collect();
         owner.image.writeback.cancel_placements(&wanted);
         if left_renames || (owner.log.records_since_checkpoint() > 0 && !is_settled) {
             owner.image.writeback.unsynced = wanted;
         }
+
         owner.restore_revived(now);
         owner.publish();
         owner.skip_earlier_recent();
@@ -155,15 +163,19 @@ impl Owner {
         } else {
             self.resume_recovery_scan(now)?;
         }
+
         let refused = |refused: Refused| OpenError::NotStored(refused.to_string());
         self.adopt_store(now, is_new).map_err(refused)?;
         if is_new {
             self.report_invalid_names()?;
         }
+
         // If the store cannot be listed, it is scanned again later. Journaled mail stays readable meanwhile.
-        let discovered = (!self.defer_empty_home(now)).then(|| self.discover(now));
+        let discovered = if self.defer_empty_home(now) { None } else { Some(self.discover(now)) };
         // Clients would take an empty mailbox as a sign that its messages were removed.
-        self.scan.missing_key.take().map_or(Ok(()), |why| Err(OpenError::NotStored(why)))?;
+        if let Some(why) = self.scan.missing_key.take() {
+            return Err(OpenError::NotStored(why));
+        }
         match discovered {
             None => {}
             Some(Ok(true)) => {
@@ -187,6 +199,7 @@ impl Owner {
         self.try_adopt_subscriptions(now);
         self.finish_batch(now, Vec::new());
         self.check_healthy().map_err(refused)?;
+
         self.image.writeback.reconcile_all = true;
         self.apply_writeback(now);
         self.load_dir_times();
@@ -235,6 +248,7 @@ impl LoadedAccount {
         } else {
             journal::account_of(&*setup.fs, &setup.home.journal()).ok().flatten()
         };
+
         match account.filter(|account| *account != setup.account) {
             Some(other) => {
                 let user = &setup.user;
@@ -273,6 +287,7 @@ impl LoadedAccount {
             let file = setup.home.journal().join(mark.name().to_string());
             OpenError::Behind(Box::new(Shortfall { witness: *witness, file, short, found }))
         };
+
         let journal = setup.home.journal();
         let replay = match read_exact(&*setup.fs, &journal, setup.account, &mark) {
             Ok(replay) => replay,
@@ -291,6 +306,7 @@ impl LoadedAccount {
                 return Err(behind(journal.join(short.to_string()), found));
             }
         };
+
         let pin = replay.checkpoint;
         match Self::replay(setup, pin, &replay.entries, mark, Some(mark.name())) {
             // The segments matched their pins, so the file that this host cannot see yet must be a
@@ -335,20 +351,24 @@ impl LoadedAccount {
                 return Ok(None);
             }
         };
+
         let Some((found, _)) = chain.links.last() else { return Ok(None) };
         let pin = CheckpointPin { name, length: found.length, hash: found.hash };
         drop(chain);
+
         let file = journal.join(mark.name().to_string());
         // This host may only have an old view of the segment.
         fs.revalidate(&file)?;
         if !journal::lacks_last_segment(fs, &journal, setup.account, mark)? {
             return Ok(None);
         }
+
         let newest = newest_segment(setup)?.max(Some(mark.name()));
         let mut start = match Self::replay(setup, Some(pin), &[], *mark, newest) {
             Err(OpenError::Durability(_)) => return Ok(None),
             start => start?,
         };
+
         // The next checkpoint begins a segment that replaces the lost one.
         start.found.records_since_checkpoint = CHECKPOINT_AT_ONCE;
         let wrong = "the newest segment of the journal is missing, truncated or corrupt";
@@ -364,6 +384,7 @@ impl LoadedAccount {
             let records = orphan.records;
             tracing::warn!(%account, %segment, records, "ignoring an orphaned journal segment that no later segment continues");
         }
+
         let Some(mark) = tail.mark else {
             let mut fresh = Self::fresh(setup);
             fresh.found.newest = tail.newest;
@@ -408,10 +429,12 @@ impl LoadedAccount {
                 newest_or_empty(setup, if is_shared { loss.lsn } else { u64::MAX }, checkpoint)?
             }
         };
+
         loss.proven_lsn = before.last().map_or(covered, |entry| entry.lsn.max(covered));
         let known = before.iter().map(|entry| entry.lsn).filter(|lsn| *lsn > covered);
         loss.has_gap =
             !known.chain(loss.after_lsns.iter().copied()).zip(covered + 1..).all(|(is, next)| is == next);
+
         let mut not_joined = Vec::new();
         for entry in before.iter().filter(|entry| entry.lsn > covered) {
             image.writeback.epoch = entry.segment.epoch;
@@ -421,6 +444,7 @@ impl LoadedAccount {
         }
         // Records that cannot be applied are reissued, together with those after the damage.
         loss.after.splice(..0, not_joined);
+
         let mark = JournalLoss::restart_mark(setup, loss.lsn)?;
         let found =
             JournalAtOpen { mark: Some(mark), newest: newest_segment(setup)?, ..JournalAtOpen::default() };
@@ -436,6 +460,7 @@ impl LoadedAccount {
     ) -> Result<Self, OpenError> {
         let clean_close = pin.and_then(|_| clean_close::read(setup, entries, &mark));
         let is_settled = clean_close.as_ref().is_some_and(|clean_close| clean_close.lsn() == mark.lsn);
+
         let mut healed = Vec::new();
         let (image, records_since_checkpoint) = match pin {
             None => (apply_entries(AccountImage::new(setup.account, setup.site), entries)?, mark.lsn),
@@ -457,6 +482,7 @@ impl LoadedAccount {
                 None => (without_checkpoint(setup, mark.lsn, pin)?, CHECKPOINT_AT_ONCE),
             },
         };
+
         let segments: BTreeSet<_> = entries.iter().map(|entry| entry.segment).collect();
         let found = JournalAtOpen {
             mark: Some(mark),
@@ -493,6 +519,7 @@ fn load_checkpoint(
         healed.push(heal_log::checkpoint(setup, pin));
         return Ok(None);
     };
+
     if !twins.is_empty() {
         image.links.clear();
     }
@@ -510,12 +537,14 @@ fn load_paged(
     if let Some(image) = AccountImage::from_pages(setup, &pin, healed) {
         return Ok(Some(image));
     }
+
     let mut image = load_checkpoint(setup, &pin, healed)?;
     // Skip this if a `.twin` copy was read, because a new checkpoint follows at once.
-    image
-        .iter_mut()
-        .filter(|image| !image.links.is_empty())
-        .for_each(|image| image.spill(setup, pin, CheckpointAuthor::Predecessors));
+    if let Some(image) = &mut image
+        && !image.links.is_empty()
+    {
+        image.spill(setup, pin, CheckpointAuthor::Predecessors);
+    }
     Ok(image)
 }
 
@@ -590,6 +619,7 @@ fn without_checkpoint(setup: &Setup, last: u64, corrupt: CheckpointPin) -> Resul
     let journal = setup.home.journal();
     let shown = journal::JournalListing::new(&*setup.fs, &journal, setup.account);
     let shown = shown.map_err(|error| lost(&error.to_string()))?;
+
     let mut entries: Vec<Entry> = Vec::new();
     for line in shown {
         match line.map_err(|error| lost(&error.to_string()))? {
@@ -600,6 +630,7 @@ fn without_checkpoint(setup: &Setup, last: u64, corrupt: CheckpointPin) -> Resul
             | journal::JournalItem::Orphan(_) => {}
         }
     }
+
     // A checkpoint that was never pinned may cover uncommitted records. It must be at or below the commit
     // point, and come from an epoch that committed.
     let (mut image, mut covered) = newest_or_empty(setup, last, Some(corrupt))?;
@@ -610,6 +641,7 @@ fn without_checkpoint(setup: &Setup, last: u64, corrupt: CheckpointPin) -> Resul
     {
         (image, covered) = newest_or_empty(setup, covered - 1, Some(corrupt))?;
     }
+
     let joined = replay_after(image, covered, entries, last)?;
     joined.ok_or_else(|| lost("records since the previous checkpoint are missing"))
 }
@@ -623,7 +655,7 @@ pub(crate) fn replay_after(
 ) -> Result<Option<AccountImage>, OpenError> {
     entries.retain(|entry| entry.lsn > covered);
     let is_whole = entries.iter().map(|entry| entry.lsn).eq(covered + 1..=last);
-    is_whole.then(|| apply_entries(image, &entries)).transpose()
+    if is_whole { apply_entries(image, &entries).map(Some) } else { Ok(None) }
 }
 
 fn apply_entries(mut image: AccountImage, entries: &[Entry]) -> Result<AccountImage, OpenError> {

@@ -167,6 +167,7 @@ impl Reader {
         let (known, worth) = self.lookup_cached(now, messages, wanted);
         let is_enough = |known: &CachedFields| known.has(wanted);
         let unknown = messages.iter().zip(&known).filter(|(_, known)| !known.as_ref().is_some_and(is_enough));
+
         let to_read = |(message, known): (_, &Option<CachedFields>)| {
             let fields = wanted | worth | known.as_ref().map_or(Fields::NONE, CachedFields::fields);
             // Read the body only if this request needs it, and never just to fill the cache.
@@ -180,6 +181,7 @@ impl Reader {
                 },
             }
         };
+
         let mut read = self.read(now, mailbox, &unknown.map(to_read).collect::<Vec<_>>()).into_iter();
         known
             .into_iter()
@@ -195,13 +197,16 @@ impl Reader {
         wanted: Fields,
     ) -> (Vec<Option<CachedFields>>, Fields) {
         // Each piece of a download asks for the parts again, and decoding many parts from the cache costs more than the piece.
-        let download = if let [message] = messages { Some(message.entry) } else { None };
-        let download = download.filter(|_| wanted.intersects(Fields::PARTS));
+        let download = match messages {
+            [message] if wanted.intersects(Fields::PARTS) => Some(message.entry),
+            _ => None,
+        };
         if let Some(described) =
             download.and_then(|entry| self.recent.get(entry)).filter(|known| known.has(wanted))
         {
             return (vec![Some(described)], Fields::NONE);
         }
+
         let nothing = || (vec![None; messages.len()], Fields::NONE);
         let (mut known, worth) =
             self.cache.as_ref().map_or_else(nothing, |cache| cache.lookup(now, messages, wanted));
@@ -212,6 +217,7 @@ impl Reader {
                 *known = Some(described);
             }
         }
+
         if let (Some(entry), [Some(described)]) = (download, known.as_slice())
             && described.record().len() > DECODED_BYTES_MIN
         {
@@ -235,6 +241,7 @@ impl Reader {
             } else {
                 (self.header(mailbox, message)?, None, String::new())
             };
+
             let described = CachedFields::from_parsed(
                 &header,
                 parsed,
@@ -243,12 +250,18 @@ impl Reader {
                 *fields,
                 day(now.unix_s()),
             );
-            Ok(body.iter().fold(described, CachedFields::with_body_of))
+            Ok(match body {
+                Some(body) => described.with_body_of(body),
+                None => described,
+            })
         });
+
         let new =
             || all.iter().zip(&read).filter_map(|(one, read)| Some((one.message.entry, read.as_ref().ok()?)));
         if !self.cache.as_ref().is_some_and(|cache| cache.insert_all(new())) {
-            new().for_each(|(entry, described)| self.recent.insert(entry, described));
+            for (entry, described) in new() {
+                self.recent.insert(entry, described);
+            }
         }
         read
     }
@@ -296,6 +309,7 @@ impl Reader {
         if let Some(known) = self.cached_sort_values(messages, sort_spec) {
             return known.into_iter().map(Ok).collect();
         }
+
         let names = sort_spec.fields();
         let references = sort_spec.needs_references().then_some(&b"references"[..]);
         let headers = self.headers(now, mailbox, messages, Fields::named(names.iter().chain(&references)));
@@ -306,12 +320,15 @@ impl Reader {
             Ok(sort_spec.sort_values(message, Some(&envelope), &references))
         };
         let values: Vec<_> = headers.into_iter().zip(messages).map(place).collect();
+
         let found = values
             .iter()
             .zip(messages)
             .filter_map(|(place, message)| Some((message.entry, place.as_ref().ok()?)));
         let mut placed = self.sort_cache();
-        found.for_each(|(entry, place)| placed.insert(sort_spec, entry, place));
+        for (entry, place) in found {
+            placed.insert(sort_spec, entry, place);
+        }
         drop(placed);
         values
     }

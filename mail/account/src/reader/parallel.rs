@@ -56,6 +56,7 @@ pub(crate) fn map_within<File: Sync, Done: Send>(
     if threads <= 1 {
         return files.iter().map(work).collect();
     }
+
     let next = AtomicUsize::new(0);
     let share = || {
         let take = || {
@@ -64,19 +65,25 @@ pub(crate) fn map_within<File: Sync, Done: Send>(
         };
         std::iter::from_fn(take).collect::<Vec<_>>()
     };
+
     let mut done = std::thread::scope(|scope| {
         let help = |_| {
             let helper = HelperPermit::take()?;
-            let help = move || (share(), drop(helper)).0;
+            let help = move || {
+                let _permit = helper;
+                share()
+            };
             std::thread::Builder::new().name("share".to_owned()).spawn_scoped(scope, help).ok()
         };
         let helpers: Vec<_> = (1..threads).map_while(help).collect();
+
         let mut done = share();
         for helper in helpers {
             done.extend(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         }
         done
     });
+
     done.sort_by_key(|(at, _)| *at);
     done.into_iter().map(|(_, done)| done).collect()
 }

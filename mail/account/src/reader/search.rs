@@ -65,6 +65,7 @@ impl Reader {
             let open = &mut || self.window(mailbox, message);
             Search { open, message, header, whole: None }.is_match(&prepared)
         };
+
         if prepared.cost() < WHOLE_MESSAGE {
             return each.iter().map(holds).collect();
         }

@@ -40,6 +40,7 @@ impl Window {
         let kept = kept.unwrap_or_default().to_vec();
         self.start = offset;
         self.octets = Vec::new();
+
         let from = offset + kept.len();
         let wanted = WINDOW_BYTES.min(self.len.saturating_sub(from));
         self.octets = self.body.read_wire(from as u64, wanted).unwrap_or_else(|error| {
@@ -49,6 +50,7 @@ impl Window {
         if self.octets.len() < wanted {
             self.len = from + self.octets.len();
         }
+
         self.octets.reserve_exact(kept.len());
         self.octets.splice(..0, kept);
     }

@@ -285,12 +285,14 @@ impl MessageList {
                 next.add(group.clone());
                 continue;
             }
+
             let mut chunks = Vec::with_capacity(group.chunks.len() + 1);
             for chunk in group.chunks.iter() {
                 if edits.peek().is_none_or(|(uid, _)| *uid > chunk.summary.last) {
                     chunks.push(chunk.clone());
                     continue;
                 }
+
                 let mine: Vec<_> =
                     std::iter::from_fn(|| edits.next_if(|(uid, _)| *uid <= chunk.summary.last)).collect();
                 match chunk.with_flag_edits(&mine) {
@@ -300,6 +302,7 @@ impl MessageList {
             }
             next.push(chunks);
         }
+
         next.extend(edits.filter_map(|(_, message)| message).collect());
         next
     }
@@ -327,6 +330,7 @@ impl MessageList {
         {
             chunks.splice(..0, before.chunks.iter().cloned());
         }
+
         for piece in split_evenly(&mut chunks, GROUP_CHUNKS_MAX) {
             let mut rank = 0;
             for chunk in piece.iter_mut() {
@@ -375,7 +379,9 @@ impl MessageList {
 
 impl Pageable for MessageList {
     fn sweep(&self, sweep: &mut EvictionSweep) {
-        self.chunks().for_each(|chunk| chunk.columns.sweep(sweep));
+        for chunk in self.chunks() {
+            chunk.columns.sweep(sweep);
+        }
     }
 
     fn pages_of(&self, PageRows { last, count }: PageRows<'_>) -> Vec<Vec<u8>> {
@@ -447,6 +453,7 @@ impl Vanished {
                 Arc::make_mut(last).extend(expunged.by_ref().take(space));
             }
         }
+
         while self.chunks.len() > VANISHED_MAX / VANISHED_CHUNK {
             let forgotten = self.chunks.remove(0);
             self.forgotten_to =

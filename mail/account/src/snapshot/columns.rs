@@ -181,7 +181,8 @@ impl Columns {
 
     /// Writes any pages that the spill file lacks. Returns `None` if it is full.
     pub(crate) fn copy_to(&self, spill: &Arc<dyn Spill>) -> Option<[Extent; 3]> {
-        let (FixedColumns { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
+        let FixedColumns { facts, contents, .. } = &*self.fixed;
+        let rows = self.fixed.rows();
         Some([self.marks.copy_to(spill, rows)?, facts.copy_to(spill, rows)?, contents.copy_to(spill, rows)?])
     }
 
@@ -202,7 +203,8 @@ impl Columns {
 
     /// The three pages, serialized.
     pub(crate) fn pages(&self) -> [Vec<u8>; 3] {
-        let (FixedColumns { facts, contents, .. }, rows) = (&*self.fixed, self.fixed.rows());
+        let FixedColumns { facts, contents, .. } = &*self.fixed;
+        let rows = self.fixed.rows();
         [self.flag_columns().write(), facts.get(rows).write(), contents.get(rows).write()]
     }
 
@@ -266,13 +268,22 @@ impl Page for FlagColumns {
     fn write(&self) -> Vec<u8> {
         let mut octets = Vec::with_capacity(self.uids.len() * 16);
         let mut out = PackedWriter(&mut octets);
-        self.uids.iter().for_each(|uid| out.array(&uid.get().to_le_bytes()));
-        self.modseqs.iter().for_each(|modseq| out.array(&modseq.0.to_le_bytes()));
-        self.flags.iter().for_each(|(flags, set)| out.array(&[flags.bits(), *set]));
+        for uid in &self.uids {
+            out.array(&uid.get().to_le_bytes());
+        }
+        for modseq in &self.modseqs {
+            out.array(&modseq.0.to_le_bytes());
+        }
+        for (flags, set) in &self.flags {
+            out.array(&[flags.bits(), *set]);
+        }
+
         out.number(self.keywords.len() as u64);
         for set in &self.keywords {
             out.number(set.len() as u64);
-            set.iter().for_each(|keyword| out.prefixed(keyword.as_str().as_bytes()));
+            for keyword in set.iter() {
+                out.prefixed(keyword.as_str().as_bytes());
+            }
         }
         octets
     }
@@ -305,6 +316,7 @@ impl LoadedColumns {
         from.prefixed();
         let [internal_date, save_date] = self.facts.dates.map(|first| from.number().cast_signed() ^ first);
         let [has] = from.array();
+
         let at = at as u8;
         MessageView {
             uid,
@@ -353,8 +365,12 @@ impl Page for PackedRows {
         let mut octets =
             Vec::with_capacity(size_of_val(&*self.starts) + self.octets.len() + self.name.len() + 32);
         let mut out = PackedWriter(&mut octets);
-        self.starts.iter().for_each(|start| out.array(&start.to_le_bytes()));
-        self.dates.iter().for_each(|date| out.array(&date.to_le_bytes()));
+        for start in &self.starts {
+            out.array(&start.to_le_bytes());
+        }
+        for date in self.dates {
+            out.array(&date.to_le_bytes());
+        }
         out.prefixed(&self.name);
         out.array(&self.octets);
         octets
@@ -381,26 +397,34 @@ impl PackedRows {
         let mut octets = Vec::with_capacity(messages.len() * 128);
         let mut name = Vec::new();
         let mut first = None;
-        let starts = messages.iter().map(|message| {
+
+        let mut starts = Vec::with_capacity(messages.len());
+        for message in messages {
             let MessageView { entry, size, wire_size, .. } = *message;
-            let start = octets.len() as u32;
+            starts.push(octets.len() as u32);
             let mut out = PackedWriter(&mut octets);
             out.array(entry.as_bytes());
             out.number(size);
             out.number(wire_size ^ size);
+
             FileNameFields { entry, size, wire_size }.abridge(&message.base, &mut name);
             pack_name(&mut out, &name, first.get_or_insert_with(|| name.clone()));
             out.number((message.internal_date ^ dates[0]).cast_unsigned());
             out.number((message.save_date ^ dates[1]).cast_unsigned());
+
             let own = Some(message.message.as_bytes()).filter(|own| *own != entry.as_bytes());
             out.array(&[own.map_or(0, |_| HAS_OWN_MESSAGE) | message.uidl.as_ref().map_or(0, |_| HAS_UIDL)]);
-            own.iter().for_each(|own| out.array(*own));
-            message.uidl.iter().for_each(|uidl| out.prefixed(uidl.as_bytes()));
-            start
-        });
+            if let Some(own) = own {
+                out.array(own);
+            }
+            if let Some(uidl) = &message.uidl {
+                out.prefixed(uidl.as_bytes());
+            }
+        }
+
         // Copy the buffer, because shrinking it in place would fragment the heap.
         Self {
-            starts: starts.collect(),
+            starts: starts.into(),
             octets: octets[..].into(),
             dates,
             name: first.unwrap_or_default().into(),

@@ -42,6 +42,7 @@ impl Mailboxes {
                     .map(|old| MailboxChange { old: Some(old), new: None }),
             );
         }
+
         for (name, view) in self.views() {
             while before.next_if(|(earlier, _)| *earlier < name).is_some() {}
             if before.next_if(|(same, was)| Arc::ptr_eq(was, view) && *same == name).is_none() {
@@ -84,8 +85,11 @@ impl Mailboxes {
             if let Some(old) = old.filter(|old| self.by_id.get(old) == Some(&name)) {
                 self.by_id.remove_mut(&old);
             }
-            new.into_iter().for_each(|new| self.by_id.insert_mut(new, name.clone()));
+            if let Some(new) = new {
+                self.by_id.insert_mut(new, name.clone());
+            }
         }
+
         match entry {
             Some(entry) => self.by_name.insert_mut(name, entry),
             None => _ = self.by_name.remove_mut(&name),
@@ -113,7 +117,9 @@ impl<'a> IntoIterator for &'a Mailboxes {
 impl FromIterator<(MailboxName, MailboxEntry)> for Mailboxes {
     fn from_iter<I: IntoIterator<Item = (MailboxName, MailboxEntry)>>(entries: I) -> Self {
         let mut mailboxes = Self::default();
-        entries.into_iter().for_each(|(name, entry)| mailboxes.set(name, Some(entry)));
+        for (name, entry) in entries {
+            mailboxes.set(name, Some(entry));
+        }
         mailboxes
     }
 }

@@ -39,9 +39,11 @@ impl MetadataKey {
         if text.len() > KEY_BYTES_MAX {
             return Err(KeyError::TooLong);
         }
+
         let key = text.to_ascii_lowercase();
         let below = key.strip_prefix("/private").or_else(|| key.strip_prefix("/shared"));
         let below = below.filter(|below| below.starts_with('/')).ok_or(KeyError::Nowhere)?;
+
         let is_bad = |letter: char| !(' '..='~').contains(&letter) || matches!(letter, '*' | '%');
         if below.ends_with('/') || below.contains("//") || below.contains(is_bad) {
             return Err(KeyError::BadCharacter);
@@ -90,6 +92,7 @@ impl Metadata {
         } else {
             self.values.insert_mut(of, values);
         }
+
         self.legacy.update(state, of);
         if of.is_none() {
             let entries = state.metadata().filter(|(key, _)| key.starts_with(APP_PASSWORD));

@@ -365,6 +365,7 @@ impl MailboxView {
         let [before, after] = self.messages.unshared(&old.messages);
         let mut before = before.peekable();
         let mut after = after.peekable();
+
         loop {
             match (before.peek(), after.peek()) {
                 (None, None) => return changes,

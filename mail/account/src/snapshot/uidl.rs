@@ -137,6 +137,7 @@ fn parse(format: &str) -> Option<Vec<UidlToken>> {
             parts.push(UidlToken::Literal(character));
             continue;
         }
+
         let mut digits = String::new();
         while let Some(digit) = characters.next_if(char::is_ascii_digit) {
             digits.push(digit);
@@ -147,6 +148,7 @@ fn parse(format: &str) -> Option<Vec<UidlToken>> {
             if digits.starts_with('0') { digits.parse().ok().filter(|width| *width <= 32)? } else { 0 };
         let hex = characters.next_if(|character| matches!(character, 'X' | 'x')).is_some();
         let number = UidlNumberStyle { hex, zeros };
+
         parts.push(match characters.next()? {
             'u' => UidlToken::Uid(number),
             'v' => UidlToken::Validity(number),

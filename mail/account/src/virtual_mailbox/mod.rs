@@ -125,6 +125,7 @@ impl VirtualMailbox {
         if self.is_shadowed(snapshot) {
             return;
         }
+
         let VirtualDefinition { name, special_use, .. } = &*self.definition;
         let unloaded = || {
             UidValidity::new(1).map(|validity| {
@@ -138,6 +139,7 @@ impl VirtualMailbox {
             name.clone(),
             Some(MailboxEntry { view: self.view().or_else(unloaded), special_use: *special_use }),
         );
+
         for parent in std::iter::successors(name.parent(), MailboxName::parent) {
             if !snapshot.mailboxes.contains_key(&parent) {
                 snapshot.mailboxes.set(parent, Some(MailboxEntry { view: None, special_use: None }));
@@ -161,6 +163,7 @@ impl VirtualMailbox {
         let known = slot.take().filter(|loaded| loaded.epoch == context.snapshot.epoch);
         let mut loaded = known.map_or_else(|| LoadedMailbox::load(self, context), Ok)?;
         loaded.refresh(&self.definition, context)?;
+
         let mut published = self.published.write();
         let known = published.take().filter(|known| known.view.uid_validity == loaded.view.uid_validity);
         let mut origins = known.map(|known| known.origins).unwrap_or_default();
@@ -173,6 +176,7 @@ impl VirtualMailbox {
             .iter()
             .map(|source| MailboxRef { mailbox: source.id, uid_validity: Some(source.uid_validity) })
             .collect();
+
         *published = Some(PublishedView { view: Arc::clone(&loaded.view), sources, origins });
         *slot = Some(loaded);
         Ok(())
@@ -181,7 +185,8 @@ impl VirtualMailbox {
     /// Frees the memory, unless a refresh is running. No session may be using the mailbox.
     pub fn unload(&self) {
         if let Some(mut loaded) = self.loaded.try_lock() {
-            (*loaded, *self.published.write()) = (None, None);
+            *loaded = None;
+            *self.published.write() = None;
         }
     }
 }

@@ -89,6 +89,7 @@ impl LoadedMailbox {
             &bincode::serialize(&(context.site.slot(), mailboxes, search))?,
         );
         let map = UidMap::load(context, context.directory.join(mailbox.id.to_string()), identity)?;
+
         let mut by_source = vec![Vec::new(); map.head.sources.len()];
         for (at, row) in map.rows.iter().enumerate() {
             by_source[row.source as usize].push((row.source_uid, at));
@@ -97,6 +98,7 @@ impl LoadedMailbox {
             .into_iter()
             .map(|rows| LoadedSource { view: None, rows: BTreeMap::from_iter(rows) })
             .collect();
+
         // No message is ever `\Recent` here.
         let empty = MailboxView::empty(mailbox.id, map.head.uid_validity, u32::MAX);
         let view = Arc::new(MailboxView {
@@ -106,6 +108,7 @@ impl LoadedMailbox {
             vanished: Vanished::new(map.head.highest_modseq, Vec::new()),
             ..empty
         });
+
         Ok(Box::new(Self {
             epoch: context.snapshot.epoch,
             lsn: 0,
@@ -132,6 +135,7 @@ impl LoadedMailbox {
         let has_aged = context.drops_unmatched && query != (definition.query)(0);
         let mut plan = RefreshPlan::default();
         let is_first = self.snapshot.ptr_eq(&Weak::new());
+
         // A concurrent refresh may have used a later snapshot.
         if context.snapshot.lsn >= self.lsn {
             self.lsn = context.snapshot.lsn;
@@ -148,14 +152,18 @@ impl LoadedMailbox {
         if context.drops_unmatched {
             plan.removed.append(&mut self.unmatched);
         }
+
         if self.map.is_new() || !plan.added.is_empty() || !plan.removed.is_empty() || !plan.raised.is_empty()
         {
             self.update_map(&mut plan, context)?;
         } else if plan.changed.is_empty() && !is_first {
             return Ok(());
         }
-        let (view, UidMap { head, rows, .. }) = (Arc::make_mut(&mut self.view), &self.map);
-        (view.uid_next, view.highest_modseq) = (head.uid_next, view.highest_modseq.max(head.highest_modseq));
+
+        let view = Arc::make_mut(&mut self.view);
+        let UidMap { head, rows, .. } = &self.map;
+        view.uid_next = head.uid_next;
+        view.highest_modseq = view.highest_modseq.max(head.highest_modseq);
         view.vanished.extend(plan.removed.iter().map(|row| (head.highest_modseq, rows[*row].uid)).collect());
         if is_first {
             self.build_view();
@@ -180,6 +188,7 @@ impl LoadedMailbox {
             .filter_map(|(_, entry)| entry.view.clone())
             .map(|view| ((view.id, view.uid_validity), view))
             .collect();
+
         let mut views: Vec<_> = self
             .map
             .head
@@ -187,6 +196,7 @@ impl LoadedMailbox {
             .iter()
             .map(|source| included.remove(&(source.id, source.uid_validity)))
             .collect();
+
         for ((id, uid_validity), view) in included {
             self.map.head.sources.push(MapSource { id, uid_validity, seen: None });
             self.sources.push(LoadedSource::default());
@@ -206,7 +216,8 @@ impl LoadedMailbox {
     ) -> Result<(), ReadError> {
         let LoadedSource { view: old, rows } = &self.sources[source];
         let seen = self.map.head.sources[source].seen;
-        let messages: Box<dyn Iterator<Item = MessageView>> = match old.as_ref().filter(|_| !has_aged) {
+        let baseline = if has_aged { None } else { old.as_ref() };
+        let messages: Box<dyn Iterator<Item = MessageView>> = match baseline {
             Some(old) if Arc::ptr_eq(old, view) => return Ok(()),
             Some(old) => {
                 let changes = view.changes_since(old);
@@ -226,6 +237,7 @@ impl LoadedMailbox {
                 Box::new(view.iter())
             }
         };
+
         for message in messages {
             let row = rows.get(&message.uid).copied();
             let has_changed = Some(message.modseq) > seen;
@@ -242,22 +254,23 @@ impl LoadedMailbox {
                     Some(found) => found?,
                 },
             };
+
             let Some(row) = row else {
-                plan.added.extend(matches.then_some((
-                    message.internal_date,
-                    source as u32,
-                    message.uid,
-                    message.modseq,
-                )));
+                if matches {
+                    plan.added.push((message.internal_date, source as u32, message.uid, message.modseq));
+                }
                 continue;
             };
+
             if matches {
                 self.unmatched.remove(&row);
             } else {
                 self.unmatched.insert(row);
             }
             plan.changed.push(row);
-            plan.raised.extend((has_changed && message.modseq <= self.view.highest_modseq).then_some(row));
+            if has_changed && message.modseq <= self.view.highest_modseq {
+                plan.raised.push(row);
+            }
         }
         Ok(())
     }
@@ -270,20 +283,22 @@ impl LoadedMailbox {
         let is_new = self.map.is_new();
         let UidMap { head, rows, .. } = &mut self.map;
         let mut clock = Clock::new(context.site);
-        head.sources
-            .iter()
-            .filter_map(|source| source.seen)
-            .chain([self.view.highest_modseq])
-            .for_each(|modseq| clock.observe(Stamp::from_u64(modseq.0)));
+        for modseq in head.sources.iter().filter_map(|source| source.seen).chain([self.view.highest_modseq]) {
+            clock.observe(Stamp::from_u64(modseq.0));
+        }
         head.highest_modseq = clock.issue(context.now.unix_ms()).into();
+
         let mut saved: Vec<usize> = plan.raised.iter().chain(&plan.removed).copied().collect();
-        plan.raised.iter().for_each(|row| rows[*row].modseq_floor = head.highest_modseq);
+        for row in &plan.raised {
+            rows[*row].modseq_floor = head.highest_modseq;
+        }
         for at in &plan.removed {
             let row = &mut rows[*at];
             row.is_removed = true;
             self.sources[row.source as usize].rows.remove(&row.source_uid);
             self.unmatched.remove(at);
         }
+
         // The map may be from a backup. Skipping one UID for each second avoids those that were assigned since.
         if !plan.added.is_empty() && !std::mem::replace(&mut self.has_assigned, true) {
             let by_clock = context.now.unix_s() - head.clock_base;
@@ -292,6 +307,7 @@ impl LoadedMailbox {
                     u32::try_from(by_clock).ok().and_then(Uid::new).ok_or(VirtualError::NoUids)?;
             }
         }
+
         plan.added.sort_unstable_by_key(|(arrival, source, uid, modseq)| (*arrival, *modseq, *source, *uid));
         for (_, source, source_uid, modseq) in std::mem::take(&mut plan.added) {
             saved.push(rows.len());
@@ -304,6 +320,7 @@ impl LoadedMailbox {
         if is_new {
             head.clock_base -= rows.len() as i64;
         }
+
         plan.changed.extend(&saved);
         self.map.save(context.fs, &saved)
     }
@@ -320,6 +337,7 @@ impl LoadedMailbox {
                 found[row] = Some(MessageFlags { uid, modseq: flags.modseq.max(modseq_floor), ..flags });
             }
         }
+
         let shown = rows.iter().zip(&found).filter(|(_, flags)| flags.is_some());
         let origins: Vec<(u32, Uid)> = shown.map(|(row, _)| (row.source, row.source_uid)).collect();
         let flags: Vec<MessageFlags> = found.into_iter().flatten().collect();
@@ -329,6 +347,7 @@ impl LoadedMailbox {
         }
         let keywords: BTreeSet<_> = flags.iter().flat_map(MessageFlags::keywords).collect();
         view.keywords = Arc::new(keywords.into_iter().cloned().collect());
+
         let views: Vec<_> = self.sources.iter().map(|source| source.view.clone()).collect();
         let pages = DerivedPages::new(move |range| {
             let message = |&(source, uid): &(u32, Uid)| {
@@ -346,12 +365,17 @@ impl LoadedMailbox {
         let rows = &self.map.rows;
         changed.sort_unstable();
         changed.dedup();
+
         let mut finders = HashMap::new();
         let mut current = |row: &MapRow| {
-            let source = self.sources[row.source as usize].view.as_ref().filter(|_| !row.is_removed)?;
+            if row.is_removed {
+                return None;
+            }
+            let source = self.sources[row.source as usize].view.as_ref()?;
             let message = finders.entry(row.source).or_insert_with(|| source.finder())(row.source_uid)?;
             Some(MessageView { uid: row.uid, modseq: message.modseq.max(row.modseq_floor), ..message })
         };
+
         for batch in changed.chunks(BATCH) {
             let edits: Edits = batch.iter().map(|row| (rows[*row].uid, current(&rows[*row]))).collect();
             for (uid, new) in &edits {

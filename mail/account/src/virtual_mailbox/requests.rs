@@ -77,6 +77,7 @@ impl VirtualMailbox {
             .view()
             .filter(|view| known.is_none_or(|known| known == view.uid_validity))
             .ok_or(Refused::MailboxGone)?;
+
         let reply = if let Request::Change(Change::EditFlags(edit)) = request {
             self.edit_flags(&view, edit, &send).await?
         } else if let Request::Change(Change::Expunge { which, .. }) = request {
@@ -176,32 +177,31 @@ impl VirtualMailbox {
         let mut copies = Vec::new();
         for (from, group) in self.by_source(uids) {
             let uids = group.keys().copied().collect();
-            match (
-                send(if moves {
-                    Request::Change(Change::Move { from, uids, to: to.clone() })
-                } else {
-                    Request::Change(Change::Copy { from, uids, to: to.clone() })
-                })
-                .await,
-                target,
-            ) {
-                (Ok(AccountResponse { reply: Reply::Copied { uids, entries, .. }, snapshot }), _) => {
+            let change = if moves {
+                Change::Move { from, uids, to: to.clone() }
+            } else {
+                Change::Copy { from, uids, to: to.clone() }
+            };
+
+            match send(change.into()).await {
+                Ok(AccountResponse { reply: Reply::Copied { uids, entries, .. }, snapshot }) => {
                     target =
                         snapshot.by_name(to).and_then(|entry| entry.view.as_deref()).map(MailboxRef::from);
                     pairs.extend(uids.iter().filter_map(|(real, copy)| Some((*group.get(real)?, *copy))));
                     copies.extend(entries);
                 }
-                (Ok(_), _) => {}
-                // A failed COPY leaves no copies (RFC 3501 §6.4.7). A MOVE may stop halfway (RFC 6851 §3.3).
-                (Err(refused), Some(mailbox)) if !moves => {
-                    send(Request::Change(Change::Expunge { mailbox, which: Expunge::These(copies) }))
-                        .await
-                        .or(Err(Refused::Unknown))?;
+                Ok(_) => {}
+                Err(refused) => {
+                    // A failed COPY leaves no copies (RFC 3501 §6.4.7). A MOVE may stop halfway (RFC 6851 §3.3).
+                    if !moves && let Some(mailbox) = target {
+                        let undo = Change::Expunge { mailbox, which: Expunge::These(copies) };
+                        send(undo.into()).await.or(Err(Refused::Unknown))?;
+                    }
                     return Err(refused);
                 }
-                (Err(refused), _) => return Err(refused),
             }
         }
+
         pairs.sort_unstable();
         let Some(MailboxRef { mailbox, uid_validity: Some(uid_validity) }) = target else {
             return Ok(Reply::Done);

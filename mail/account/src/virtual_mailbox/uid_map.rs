@@ -84,6 +84,7 @@ impl UidMap {
             .filter_map(|entry| entry.name.to_string_lossy().parse().ok())
             .max()
             .unwrap_or(0);
+
         let mut newest = None;
         let mut rows = Vec::new();
         for number in (1..=last_file).rev() {
@@ -95,6 +96,7 @@ impl UidMap {
             if head.identity != identity {
                 break;
             }
+
             rows.extend(file.rows);
             if file.is_whole {
                 // The sort is stable, so the row from the newest file stays.
@@ -104,6 +106,7 @@ impl UidMap {
                 return Ok(Self { head: head.clone(), rows, directory, last_file, last_whole: Some(number) });
             }
         }
+
         // The low bits name the site. The rest is the time in half seconds, within 31 bits for old clients.
         let ticks = (context.now.unix_ms() / 500 + last_file) % ((1 << 27) - 1) + 1;
         let uid_validity = UidValidity::new((ticks as u32) << 4 | u32::from(context.site.slot()))
@@ -132,11 +135,13 @@ impl UidMap {
         } else {
             changed.iter().map(|at| self.rows[*at]).collect()
         };
+
         let mut bytes =
             bincode::DefaultOptions::new().serialize(&MapFile { is_whole, head: self.head.clone(), rows })?;
         bytes.extend(blake3::hash(&bytes).as_bytes());
         nfs_compat::publish::publish_new(fs, &self.directory, &number.to_string(), &bytes)?;
         self.last_file = number;
+
         if is_whole {
             self.last_whole = Some(number);
             for entry in fs.read_dir(&self.directory)? {

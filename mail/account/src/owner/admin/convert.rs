@@ -68,6 +68,7 @@ impl Owner {
             Some(running) => running,
             None => self.begin_conversion(now, wanted)?,
         };
+
         // A copy made meanwhile can share an old body, so the last step must have seen all entries.
         let has_seen_all = running.queue.is_empty();
         if has_seen_all {
@@ -76,6 +77,7 @@ impl Owner {
         let staged = self.convert_some(now, &mut running);
         self.commit_now(now)?;
         self.bodies.converted.write().extend(staged.map_err(|error| refused_by_disk(&error))?);
+
         let mut progress = running.progress.clone();
         progress.is_finished = has_seen_all && running.queue.is_empty();
         if !progress.is_finished {
@@ -100,13 +102,20 @@ impl Owner {
                 "its adoption or recovery has not finished; see `roost verify`".to_owned(),
             ));
         }
+
         if let Conversion::ToFormat(dbox) = wanted
             && dbox != self.setup.format.store_type().dbox()
         {
             self.switch_format(now, dbox)?;
         }
-        let (queue, seen, recent_files, progress) = Default::default();
-        Ok(Box::new(RunningConversion { wanted, queue, seen, recent_files, progress }))
+
+        Ok(Box::new(RunningConversion {
+            wanted,
+            queue: Vec::new(),
+            seen: HashSet::new(),
+            recent_files: HashSet::new(),
+            progress: ConversionProgress::default(),
+        }))
     }
 
     fn switch_format(&mut self, now: Now, dbox: Option<DboxKind>) -> Result<(), Refused> {
@@ -114,14 +123,18 @@ impl Owner {
         let home = self.setup.home.clone();
         let refused = |error| refused_by_disk(&error);
         // New mail must not be directed to a bucket that cannot be reached.
-        if let Some(bucket) = home.storage.bucket.as_ref().filter(|_| dbox == Some(DboxKind::Objects)) {
+        if dbox == Some(DboxKind::Objects)
+            && let Some(bucket) = &home.storage.bucket
+        {
             bucket.list().map_err(refused)?;
         }
+
         let recorded = recorded_format(&self.image.state, &*fs, &home).transpose();
         let before =
             recorded.unwrap_or_else(|| ConvertedFormat::initial(&fs, &home, self.setup.format.store_type()));
         let format = ConvertedFormat { dbox, ..before.map_err(refused)? };
         ConvertedFormat::prepare(&*fs, &home, &self.needed_bases(now)).map_err(refused)?;
+
         let stamp = self.stamp(now);
         self.issue(
             stamp,
@@ -132,6 +145,7 @@ impl Owner {
             },
         );
         self.commit_now(now)?;
+
         self.setup.format = format.open(&fs, &home, self.setup.fencing.epoch);
         *self.bodies.format.write() = Arc::clone(&self.setup.format);
         self.keywords_stored = 0;
@@ -159,6 +173,7 @@ impl Owner {
                 }
             }
         }
+
         // Old mail comes first, so that it shares files as before.
         running.queue.sort_by_cached_key(|entry| {
             std::cmp::Reverse(state.entry(*entry).map(|known| known.header().save_date))
@@ -175,12 +190,14 @@ impl Owner {
         let mut staged = Vec::new();
         let bytes_max = running.progress.bytes + STEP_BYTES;
         let stamp = self.stamp(now);
+
         for _ in 0..STEP_MESSAGES {
             let Some(entry) = running.queue.pop_if(|_| running.progress.bytes < bytes_max) else { break };
             running.progress.checked += 1;
             let Some(header) = self.image.state.entry(entry).map(|known| known.header().clone()) else {
                 continue;
             };
+
             let place = self.image.state.place_of(entry);
             let mailbox = place.map_or(self.image.state.inbox(), |place| place.mailbox);
             let outcome = match self.convert_body(now, running, (entry, mailbox), &header) {
@@ -195,6 +212,7 @@ impl Owner {
                 Err(error) if is_damage(&error) => BodyOutcome::Unreadable,
                 outcome => outcome?,
             };
+
             match outcome {
                 BodyOutcome::Unchanged => continue,
                 BodyOutcome::Unreadable => {
@@ -212,6 +230,7 @@ impl Owner {
                     staged.push((entry, base));
                 }
             }
+
             running.progress.converted += 1;
             running.progress.bytes += header.size;
         }
@@ -230,6 +249,7 @@ impl Owner {
         let dbox = Arc::clone(format).into_dbox();
         let (is_object, file) =
             dbox.as_ref().map_or((false, None), |dbox| (dbox.is_object(base), dbox.file_number(base)));
+
         let (is_in_place, as_object) = match running.wanted {
             Conversion::ToFormat(None) => (format.is_listed(base), false),
             Conversion::ToFormat(Some(DboxKind::Objects)) => (is_object, true),
@@ -244,6 +264,7 @@ impl Owner {
             }
             Conversion::ToObjects { .. } | Conversion::FromObjects => return Ok(BodyOutcome::Unchanged),
         };
+
         let body = format.open_sized(mailbox, base, (header.size, header.wire_size))?;
         if is_in_place && body.form() == self.setup.home.storage.encoding.form() {
             return Ok(BodyOutcome::Unchanged);
@@ -251,15 +272,17 @@ impl Owner {
         if examine(&body, 0)?.content != header.content {
             return Ok(BodyOutcome::Unreadable);
         }
+
         let new = self.new_body(now, entry, header.size, header.wire_size);
         let source = Source::Body { body: &body, date: header.internal_date };
-        let stored = match (dbox, format.maildir().filter(|_| is_in_place)) {
+        let stored = match (dbox, format.maildir()) {
             (Some(dbox), _) => dbox.append(mailbox, new, source, as_object).map(BodyOutcome::Staged),
-            (None, Some(maildir)) => {
+            (None, Some(maildir)) if is_in_place => {
                 maildir.reencode(mailbox, base, &body, new).map(|()| BodyOutcome::ReplacedInPlace)
             }
-            (None, None) => format.stage_new(mailbox, new, source).map(BodyOutcome::Staged),
+            (None, _) => format.stage_new(mailbox, new, source).map(BodyOutcome::Staged),
         };
+
         // A missing destination must not be taken for a missing body.
         stored.map_err(|error| {
             if error.is_not_found() {
@@ -278,10 +301,12 @@ impl Owner {
             dbox.remove_unused_files(&needed, now.unix_s())?;
             dbox.remove_unused_objects(&needed)?;
         }
-        let converted = recorded_format(&self.image.state, &*setup.fs, &setup.home)?
-            .filter(|_| matches!(wanted, Conversion::ToFormat(_)));
-        converted.map_or(Ok(0), |format| {
-            format.remove_former(&setup.fs, &setup.home, setup.fencing.epoch, now.unix_s())
-        })
+
+        match recorded_format(&self.image.state, &*setup.fs, &setup.home)? {
+            Some(format) if matches!(wanted, Conversion::ToFormat(_)) => {
+                format.remove_former(&setup.fs, &setup.home, setup.fencing.epoch, now.unix_s())
+            }
+            _ => Ok(0),
+        }
     }
 }

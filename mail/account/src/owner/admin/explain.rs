@@ -40,6 +40,7 @@ impl Owner {
         for id in mailboxes {
             names.extend(self.image.view_builder.name_of(&self.image.state, id).map(|name| (id, name)));
         }
+
         let has_bytes = self.image.view_builder.pending.has_body(entry);
         let shown = match self.image.visible(entry) {
             Some((mailbox, message)) => {

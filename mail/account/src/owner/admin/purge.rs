@@ -43,12 +43,14 @@ impl Owner {
         let Some(dbox) = Arc::clone(&self.setup.format).into_dbox() else {
             return Ok(Freed::default());
         };
+
         // Use the time of the last change before opening. Otherwise an account opened just for the purge
         // would always have to wait.
         let changed_ms = Stamp::from_u64(self.recovery.initial_high_water.modseq).unix_ms();
         let quiet = Now { unix_us: changed_ms.saturating_mul(1000) };
         let before = hold_cutoff(now);
         let quiet = quiet.unix_s();
+
         let all = || self.needed_bases(now);
         let former =
             if self.setup.limits.purge_adopted { dbox.purge_legacy_now(before, quiet, &all) } else { Ok(0) };

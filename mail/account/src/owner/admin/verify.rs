@@ -114,12 +114,14 @@ impl BodyVerifier {
                 if self.verified.bytes >= until {
                     return true;
                 }
+
                 self.next.1 += 1;
                 let is_hollow = self.without_body.contains(&message.entry);
                 if !is_hollow && self.saved_progress.covers(view, message.uid) {
                     self.verified.read_before += 1;
                     continue;
                 }
+
                 self.verified.messages += 1;
                 self.verified.bytes += message.size;
                 let problem = if is_hollow {
@@ -127,12 +129,14 @@ impl BodyVerifier {
                 } else {
                     body_problem(&*self.format, name, view.id, &message)
                 };
+
                 self.is_stuck |= problem.is_some();
                 if !self.is_stuck {
                     self.saved_progress.advance(view, message.uid);
                 }
                 self.found.extend(problem.map(|problem| (message.entry, problem)));
             }
+
             self.verified.mailboxes += 1;
             self.next = (self.next.0 + 1, 0);
             self.is_stuck = false;
@@ -195,12 +199,14 @@ impl Owner {
         if self.is_healthy() {
             self.recheck_missing_bodies(now);
         }
+
         let looked = self.commit(now, vec![Request::Scan(Scan::Messages { mailbox: None })]);
         let refused = looked.into_iter().filter_map(Result::err);
         verified.problems.extend(refused.map(|refused| Problem::Unlisted { what: refused.to_string() }));
         if self.is_healthy() {
             verified.problems.extend(self.removed_since(&before));
         }
+
         let snapshot = self.snapshot();
         let mailboxes = snapshot.mailboxes.iter();
         let mailboxes: Vec<_> = mailboxes
@@ -215,6 +221,7 @@ impl Owner {
                 self.log_failure("cannot verify dovecot-uidlist", &error);
             }
         }
+
         // Missing and damaged messages are not repaired, and are reported individually.
         let is_right = |healed: &&Healed| {
             !matches!(healed.kind, DamageKind::FileRemoved | DamageKind::BodyGone | DamageKind::BodyDamaged)
@@ -224,6 +231,7 @@ impl Owner {
         verified
             .problems
             .extend(journal_problem(&self.setup, &snapshot).map(|what| Problem::Journal { what }));
+
         let pending = &self.image.view_builder.pending;
         BodyVerifier {
             verified,
@@ -249,6 +257,7 @@ impl Owner {
                 view.iter().rev().take_while(|message| old.is_none_or(|old| message.uid >= old.uid_next));
             received.extend(new.map(|message| message.content.id()));
         }
+
         let mut removed = Vec::new();
         for (name, entry) in &before.mailboxes {
             for message in entry.view.iter().flat_map(|view| view.iter()) {
@@ -270,11 +279,13 @@ impl Owner {
         if !view.iter().any(|message| self.setup.format.is_listed(&message.base)) {
             return Ok(());
         }
+
         let lists = self.setup.format.legacy_lists(name)?;
         let is_gone = lists.uid_validity.is_none() && !self.image.writeback.lists.contains(&view.id);
         let damage =
             lists.damage.first().map(|line| line.rsplit_once(": ").map_or(&**line, |(_, what)| what));
         let Some(wrong) = damage.or(is_gone.then_some("it is gone")) else { return Ok(()) };
+
         self.image.writeback.lists.insert(view.id);
         self.write_lists()?;
         let file = self.maildir_of(view.id).join("dovecot-uidlist");
@@ -312,6 +323,7 @@ fn body_problem(
         Err(error) => return Some(Problem::Unreadable { mailbox, uid, base, error: error.to_string() }),
         Ok(examined) => examined,
     };
+
     let what = if examined.size != message.size {
         format!("{} bytes, not {}", examined.size, message.size)
     } else if examined.content != message.content.id() {
@@ -342,10 +354,12 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
         Ok(witness) => witness,
         Err(error) => return Some(error.to_string()),
     };
+
     let mut start = match LoadedAccount::read_committed(&setup.without_paging(), witness.as_ref()) {
         Ok(start) => start,
         Err(error) => return Some(error.to_string()),
     };
+
     // A torn tail was already reported when the account was opened.
     if let Some(Healed { wrong, file, .. }) =
         start.healed.iter().find(|healed| healed.kind == DamageKind::Checkpoint)
@@ -354,6 +368,7 @@ fn journal_problem(setup: &Setup, shown: &Snapshot) -> Option<String> {
             "{file}: {wrong}; --repair rebuilds it, as does the next opening of the account"
         ));
     }
+
     let lsn = start.found.mark.map_or(0, |mark| mark.lsn);
     let read = start.image.view_builder.snapshot(
         &start.image.state,
@@ -372,6 +387,7 @@ fn fingerprint(snapshot: &Snapshot) -> blake3::Hash {
         hasher.update(&(bytes.len() as u64).to_le_bytes());
         hasher.update(bytes);
     };
+
     note(&snapshot.lsn.to_le_bytes());
     for (name, entry) in &snapshot.mailboxes {
         note(name.as_str().as_bytes());
@@ -392,6 +408,7 @@ fn fingerprint(snapshot: &Snapshot) -> blake3::Hash {
             }
         }
     }
+
     for name in snapshot.subscriptions.iter() {
         note(name.as_str().as_bytes());
     }

@@ -54,8 +54,9 @@ impl VerifyProgress {
 impl fmt::Display for VerifyProgress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "{}", self.began_unix_s)?;
-        self.verified
-            .iter()
-            .try_for_each(|(id, (uid_validity, uid))| writeln!(out, "{id} {uid_validity} {uid}"))
+        for (id, (uid_validity, uid)) in &self.verified {
+            writeln!(out, "{id} {uid_validity} {uid}")?;
+        }
+        Ok(())
     }
 }

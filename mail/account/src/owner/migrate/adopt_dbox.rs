@@ -49,6 +49,7 @@ impl Owner {
             return Ok(());
         }
         self.recovery.lost_state |= begun == Some(true);
+
         let store = self.setup.format.legacy_store().map_err(|error| refused_by_disk(&error))?;
         // This must be the first record. After a crash, an account with only other records would seem to have
         // no legacy store.
@@ -56,12 +57,14 @@ impl Owner {
             self.set_adopting_store(now, true);
             self.commit_now(now)?;
         }
+
         self.record_legacy_quota(now)?;
         // After a journal loss the legacy scripts are outdated: the current ones were in the journal.
         if !self.recovery.lost_state {
             self.adopt_scripts(now)?;
             self.adopt_mboxes(now)?;
         }
+
         let Some(store) = store else { return Ok(()) };
         self.report_legacy_damage(&store.root, &store.damage);
         for mailbox in &store.mailboxes {
@@ -72,6 +75,7 @@ impl Owner {
             let inherit = |owner: &mut Self| owner.adopt_dbox_mailbox(now, &store.root, mailbox);
             self.with_legacy_modseqs(now, &mailbox.name, status, inherit)?;
         }
+
         for name in &store.subscriptions {
             self.subscribe(now, name, true)?;
         }
@@ -115,6 +119,7 @@ impl Owner {
         if !self.recovery.lost_state {
             return Ok(());
         }
+
         if !format.is_search_pending().map_err(refused)? {
             // A Maildir's UID list has the UIDs that clients know.
             for (id, _) in self.existing_mailboxes() {
@@ -123,6 +128,7 @@ impl Owner {
             }
             return self.commit_now(now);
         }
+
         // An adopted message may also have a file written by Roost.
         format.search(&|base| is_unrecorded(&self.image.state, base)).map_err(refused)?;
         let wanted = self.existing_mailboxes();
@@ -157,12 +163,13 @@ impl Owner {
         let found = FoundMailbox { name: legacy.name.clone(), id: None };
         // Messages missing from the index get UIDs by their order in the files, which a purge changes.
         let may_differ = self.recovery.lost_state && !legacy.is_whole && self.may_be_purged()?;
-        let uid_validity = legacy.uid_validity.and_then(UidValidity::new).filter(|_| !may_differ);
+        let uid_validity = if may_differ { None } else { legacy.uid_validity.and_then(UidValidity::new) };
         let id = self.claim_found(now, &found, uid_validity)?;
         self.commit_now(now)?;
         if !self.is_adopting(id) {
             return Ok(());
         }
+
         self.adopt_access(now, id, &legacy.access);
         self.record_guid(now, id, legacy.guid)?;
         if legacy.was_marked {
@@ -170,12 +177,14 @@ impl Owner {
         }
         let orders = legacy.messages.iter().filter_map(|message| Some((message.uid, message.pop3_order?)));
         self.record_pop3_orders(now, id, &orders.collect::<Vec<_>>())?;
+
         let damaged = self.adopt_dbox_messages(now, id, legacy)?;
         self.record_legacy_damage(now, id, root, &damaged)?;
         self.raise_uid_next(now, id, legacy.uid_next);
         if legacy.may_have_higher_uids() {
             self.skip_legacy_uids(now, id, legacy)?;
         }
+
         self.clear_recent_up_to(id, legacy.first_recent.saturating_sub(1));
         self.finish_adoption(now, id);
         self.commit_now(now)
@@ -217,6 +226,7 @@ impl Owner {
         let is_one = |message: &LegacyMessage| message.guid.is_some() || self.setup.sites.count() == 0;
         let stays = |damaged: &DamagedMessage| is_sure && damaged.indexed.as_ref().is_some_and(is_one);
         let (gone, mut damaged): (Vec<_>, Vec<_>) = legacy.damaged.iter().cloned().partition(stays);
+
         let cut: HashSet<_> =
             damaged.iter().filter(|damaged| damaged.is_cut).map(|damaged| damaged.uid).collect();
         let text = |message: &LegacyMessage| {
@@ -225,6 +235,7 @@ impl Owner {
         let mut all: Vec<_> = legacy.messages.iter().map(|message| (message, text(message))).collect();
         all.extend(gone.iter().filter_map(|gone| Some((gone.indexed.as_ref()?, LegacyBodyState::Gone))));
         all.sort_by_key(|(message, _)| message.uid);
+
         for messages in all.chunks(BATCH_MESSAGES) {
             let mut guids = Vec::new();
             for (message, text) in messages {
@@ -251,6 +262,7 @@ impl Owner {
         if self.image.state.has_entry(entry) {
             return Ok(None);
         }
+
         let unread = AdoptedStore::base_of(entry, message, message.wire_size.unwrap_or(0));
         let examined = match text {
             LegacyBodyState::Whole | LegacyBodyState::Cut => self.setup.format.examine(id, &unread),
@@ -271,6 +283,7 @@ impl Owner {
             }
             Err(error) => return Err(refused_by_disk(&error)),
         };
+
         let message_id = imported_message(guid, examined.content);
         let base = AdoptedStore::base_of(entry, message, examined.wire_size);
         let header = EntryHeader {
@@ -284,6 +297,7 @@ impl Owner {
             delivery: None,
             uidl: self.setup.limits.uidl_format.legacy_uidl(uid_validity, message),
         };
+
         let keywords = message.keywords.iter().cloned().map(Flag::Keyword);
         let flags = message.flags.iter().map(Flag::System).chain(keywords).collect();
         let uid = Some((uid_validity, message.uid));
@@ -292,6 +306,7 @@ impl Owner {
         // Stamp zero lets a site that has the complete message win, whichever site adopted it first.
         let stamp = if text == LegacyBodyState::Whole { stamp } else { Stamp::ZERO };
         self.issue_at(stamp, modseq, Op::Append(Append { entry, mailbox: id, header, flags, uid }));
+
         if text == LegacyBodyState::Gone {
             self.record_missing_bodies(now, vec![(entry, base)]);
         }

@@ -25,7 +25,7 @@ const ADOPTING_MAILBOX: &str = "/private/vendor/roost/taking-over";
 /// The mailbox whose adoption this operation completes, if any.
 pub(crate) fn completed_adoption(op: &Op) -> Option<MailboxId> {
     let Op::Metadata { mailbox, key, value: None } = op else { return None };
-    mailbox.filter(|_| key == ADOPTING_MAILBOX)
+    if key == ADOPTING_MAILBOX { *mailbox } else { None }
 }
 
 impl Owner {
@@ -72,10 +72,12 @@ impl Owner {
             legacy.uid_validity = known.uid_validity;
             legacy.uid_next = known.uid_next;
         }
+
         let id = self.claim_found(now, found, legacy.uid_validity.and_then(UidValidity::new))?;
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
         format.adopt(&found.name, id).map_err(|error| refused_by_disk(&error))?;
+
         // After a journal loss the legacy ACL is ignored: rights may have been granted or revoked since it
         // was written.
         if self.is_adopting(id) && !self.recovery.lost_state {
@@ -83,6 +85,7 @@ impl Owner {
             self.adopt_access(now, id, &access);
             self.record_guid(now, id, legacy.guid)?;
         }
+
         self.rescan_mailbox(now, id, true)?;
         let same = self.uid_validity(id).ok().map(UidValidity::get) == legacy.uid_validity;
         if same {
@@ -91,6 +94,7 @@ impl Owner {
         if self.recovery.lost_state {
             self.skip_uids(now, id);
         }
+
         self.finish_adoption(now, id);
         self.finish_batch(now, Vec::new());
         self.check_healthy()
@@ -118,8 +122,10 @@ impl Owner {
     pub(crate) fn try_adopt_subscriptions(&mut self, now: Now) {
         let is_former =
             self.image.state.subscriptions().next().is_none() && !self.image.writeback.subscriptions;
-        let error = is_former.then(|| self.adopt_subscriptions(now).err()).flatten();
-        if let Some(error) = error.as_ref().filter(|_| !self.adoption.subscriptions_unreadable) {
+        let error = if is_former { self.adopt_subscriptions(now).err() } else { None };
+        if let Some(error) = &error
+            && !self.adoption.subscriptions_unreadable
+        {
             self.log_failure("cannot adopt the subscription list; will retry", &error);
         }
         self.adoption.subscriptions_unreadable = error.is_some();
@@ -156,6 +162,7 @@ impl Owner {
         if let Some(named) = named.filter(|named| named.exists) {
             return Ok(named.id);
         }
+
         let uid_validity = match former {
             Some(former) => former,
             None if self.recovery.lost_state => self.recovered_uid_validity(now)?,
@@ -165,18 +172,20 @@ impl Owner {
                 self.new_uid_validity(now.unix_s())?
             }
         };
+
         let stamp = self.stamp(now);
-        let id = match found.id.filter(|_| named.is_none()) {
+        let id = match found.id {
             _ if found.name.is_inbox() => {
                 self.claim_inbox(now, uid_validity);
                 self.image.state.inbox()
             }
-            Some(id) => {
+            Some(id) if named.is_none() => {
                 self.claim_as(stamp, stamp.into(), &found.name, id, uid_validity, None)?;
                 id
             }
-            None => self.claim_new(stamp, stamp.into(), &found.name, uid_validity, None)?,
+            _ => self.claim_new(stamp, stamp.into(), &found.name, uid_validity, None)?,
         };
+
         self.set_adopting(now, id, true);
         Ok(id)
     }

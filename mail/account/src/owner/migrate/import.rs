@@ -80,6 +80,7 @@ impl Owner {
         if numbers.is_some_and(|numbers| known != Some(numbers.uid_validity)) && self.awaits_peer_state() {
             return Ok(ImportOutcome::Unheard);
         }
+
         let numbers = numbers.filter(|numbers| {
             let holder = named.map(|named| named.id);
             known == Some(numbers.uid_validity) || self.can_use_source_uids(holder, name, *numbers)
@@ -104,6 +105,7 @@ impl Owner {
                 self.claim_new(stamp, stamp.into(), name, uid_validity, special_use)?
             }
         };
+
         if let Some(numbers) = numbers {
             self.reserve_source_uids(now, mailbox, numbers);
         }
@@ -147,12 +149,14 @@ impl Owner {
                 known.uid_validity().is_none_or(|now| now < uid_validity && known.greatest_uid(now) == 0);
             unused && !state.has_entries(id) && !self.is_adopting(id)
         };
+
         // A deleted mailbox of this name may have used this UIDVALIDITY for messages that clients remember.
         let was_in_use = state.mailboxes().any(|(id, known)| {
             let same_name = known.name().is_some_and(|claim| claim.path.level == name.leaf());
             let is_another = Some(id) != holder && !known.is_live();
             is_another && same_name && known.uid_validity() == Some(uid_validity)
         });
+
         let fits = uid_validity.get() <= UID_VALIDITY_MAX && uid_next <= u32::MAX - 4 * SOURCE_UID_GAP;
         fits && !was_in_use && holder.is_none_or(is_fresh)
     }
@@ -166,6 +170,7 @@ impl Owner {
         if has_own || !is_near {
             return;
         }
+
         let least = uid_next.max(greatest.saturating_add(1)).saturating_add(SOURCE_UID_GAP);
         let value = [uid_validity.get().to_le_bytes(), least.to_le_bytes()].concat();
         let stamp = self.stamp(now);
@@ -179,8 +184,10 @@ impl Owner {
         let known = self.image.state.mailbox(mailbox)?;
         let (_, value) = known.metadata().find(|(key, _)| *key == LOCAL_UID_FLOOR_KEY)?;
         let (validity, least) = value.split_first_chunk::<4>()?;
-        let same = u32::from_le_bytes(*validity) == uid_validity.get();
-        same.then(|| least.first_chunk::<4>().map(|least| u32::from_le_bytes(*least))).flatten()
+        if u32::from_le_bytes(*validity) != uid_validity.get() {
+            return None;
+        }
+        least.first_chunk::<4>().map(|least| u32::from_le_bytes(*least))
     }
 }
 
@@ -194,6 +201,7 @@ impl Owner {
     ) -> Result<ImportOutcome, Refused> {
         let name = self.image.view_builder.name_of(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
         self.writable_mailbox(&name)?;
+
         let mut new = Vec::with_capacity(messages.len());
         for (message, ahead) in messages.into_iter().zip(0..) {
             let known = self.image.state.has_entry(message.entry);
@@ -203,6 +211,7 @@ impl Owner {
                 new.push((self.new_entry(ahead)?, message));
             }
         }
+
         for (_, message) in &new {
             self.check_keywords(&message.flags)?;
         }
@@ -210,6 +219,7 @@ impl Owner {
         self.check_space()?;
         // Check that there are enough UIDs even if no message keeps its own.
         self.assign_uids(mailbox, new.len())?;
+
         let bases = self.stage_imported(now, mailbox, &new)?;
         let mut renumbered = 0;
         let count = new.len() as u32;
@@ -229,6 +239,7 @@ impl Owner {
                 delivery: None,
                 uidl: message.uidl,
             };
+
             self.note_staged(mailbox, base);
             self.issue(stamp, Op::Append(op::Append { entry, mailbox, header, flags: message.flags, uid }));
         }
@@ -251,7 +262,9 @@ impl Owner {
             match format.stage_new(mailbox, new, bytes) {
                 Ok(base) => staged.push(base),
                 Err(error) => {
-                    staged.iter().for_each(|base| format.unstage(mailbox, base));
+                    for base in &staged {
+                        format.unstage(mailbox, base);
+                    }
                     self.note_io_error(&error);
                     return Err(refused_by_disk(&error));
                 }
@@ -288,9 +301,11 @@ impl Owner {
         if !outdated.is_empty() {
             return Ok(ImportOutcome::Outdated(outdated));
         }
+
         for change in &flags {
             self.check_keywords(&change.set)?;
         }
+
         let mut alike: BTreeMap<(Vec<Flag>, Vec<Flag>), Vec<EntryId>> = BTreeMap::new();
         for FlagChange { message, set, clear } in flags {
             alike.entry((set, clear)).or_default().push(message.entry);
@@ -303,6 +318,7 @@ impl Owner {
             let removed: Vec<_> = removals.iter().map(|seen| seen.entry).collect();
             self.issue_expunge(stamp, &removed);
         }
+
         if let Some((mailbox, numbers)) = uid_next
             && self.uid_validity(mailbox).is_ok_and(|known| known == numbers.uid_validity)
         {

@@ -41,6 +41,7 @@ impl Owner {
         if self.recovery.lost_state {
             return Ok(());
         }
+
         let line = |DamagedMessage { uid, file, is_cut, .. }: &DamagedMessage| {
             format!("{uid} {} {}\0", if *is_cut { "cut" } else { "gone" }, root.join(&**file).display())
         };
@@ -63,6 +64,7 @@ impl Owner {
             let is_cut = words.next()? == "cut";
             let mailbox = name.as_str().to_owned();
             let file = words.next()?.to_owned();
+
             // A peer site may have supplied the complete message.
             let is_from_there = |message: MessageView| {
                 AdoptedStore::extent_of(&message.base).is_some_and(|its| file.ends_with(&*its.file))
@@ -71,6 +73,7 @@ impl Owner {
                 .map_or(!is_cut, |message| is_cut && is_from_there(message))
                 .then(|| Problem::Spoilt { mailbox, uid: uid.get(), file, is_cut })
         };
+
         let values = known.metadata().filter(|(key, _)| key.starts_with(&under));
         values.flat_map(|(_, value)| value.split(|octet| *octet == 0)).filter_map(problem).collect()
     }
@@ -83,6 +86,7 @@ impl Owner {
             (count > 0).then(|| (name.clone(), count))
         });
         let counts: BTreeMap<_, _> = counts.collect();
+
         if accept && !counts.is_empty() {
             let under = self.legacy_damage_prefix();
             let state = &self.image.state;
@@ -95,6 +99,7 @@ impl Owner {
                 .flat_map(|(id, _)| keys(id))
                 .filter(|(_, key)| key.starts_with(&under))
                 .collect();
+
             let stamp = self.stamp(now);
             for (mailbox, key) in notes {
                 self.issue(stamp, Op::Metadata { mailbox, key, value: None });

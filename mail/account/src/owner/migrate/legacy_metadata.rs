@@ -92,6 +92,7 @@ impl Owner {
     ) -> nfs_compat::Result<MailboxLists> {
         let legacy = &self.snapshot.metadata.legacy;
         let orders = legacy.pop3_orders(view);
+
         let mut lines = Vec::new();
         for message in view.iter().filter(|message| self.setup.format.is_listed(&message.base)) {
             // If a line has no GUID, the base name is the GUID.
@@ -100,7 +101,8 @@ impl Owner {
             if has_guid && guids.is_none() {
                 *guids = Some(Guids::read(&*self.setup.fs, self.setup.home.home())?);
             }
-            let guid = guids.as_ref().filter(|_| has_guid).map(|guids| guids.of(message.message));
+            let guid = if has_guid { guids.as_ref().map(|guids| guids.of(message.message)) } else { None };
+
             lines.push(UidlistLine {
                 uid: message.uid.get(),
                 base: message.base.shared(),
@@ -111,6 +113,7 @@ impl Owner {
                 ..UidlistLine::default()
             });
         }
+
         let uid_validity = view.uid_validity.get();
         let uid_next = view.uid_next.get();
         Ok(MailboxLists { uid_validity, uid_next, guid: legacy.guid(view), lines })

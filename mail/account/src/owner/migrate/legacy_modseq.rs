@@ -60,6 +60,7 @@ impl Owner {
             status.filter(|status| may_keep && status.highest_modseq > 0).and_then(|status| {
                 Some(LegacyModSeqs { highest: ModSeq(status.highest_modseq), messages: status.messages? })
             });
+
         let done = take_over(self);
         self.adoption.legacy_modseqs = None;
         done

@@ -34,15 +34,16 @@ fn examine_all(scan: &MboxScan) -> Result<Vec<(&LegacyMessage, Examined)>, Refus
 impl Owner {
     /// Adopts all files with their UIDs. A file that is locked or unreadable fails the attempt, which can be repeated.
     pub(crate) fn adopt_mboxes(&mut self, now: Now) -> Result<(), Refused> {
-        let (Some(store), fs) = (self.setup.home.storage.mbox.clone(), Arc::clone(&self.setup.fs)) else {
-            return Ok(());
-        };
+        let Some(store) = self.setup.home.storage.mbox.clone() else { return Ok(()) };
+        let fs = Arc::clone(&self.setup.fs);
+
         // A Maildir beside the files has UIDs of its own. The files are then taken in as new mail.
         if self.setup.format.mailboxes(now.unix_us).map_err(refused)?.iter().any(|found| found.id.is_none())
             && self.existing_mailboxes().is_empty()
         {
             return Ok(());
         }
+
         for file in store.files(&*fs).map_err(refused)? {
             let Some(scan) = store.scan(&*fs, &file, None, now.unix_s()).map_err(refused)? else { continue };
             let id = self.claim_found(
@@ -54,36 +55,43 @@ impl Owner {
             if !self.is_adopting(id) {
                 continue;
             }
+
             let uid_validity = self.uid_validity(id)?;
             let messages = examine_all(&scan)?;
             let adopted = self.image.state.mailbox(id).map_or(0, |known| known.greatest_uid(uid_validity));
             let new = messages.partition_point(|(message, _)| message.uid.get() <= adopted);
             self.copy_from_mbox(now, id, &scan, &messages[new..], Some(uid_validity))?;
+
             self.raise_uid_next(now, id, scan.mailbox.uid_next);
             self.clear_recent_up_to(id, scan.mailbox.uid_next - 1);
             self.record_cursor(now, &file, &scan, &messages);
             self.finish_adoption(now, id);
             self.commit_now(now)?;
         }
-        store
-            .subscriptions(&*fs)
-            .map_err(refused)?
-            .iter()
-            .try_for_each(|name| self.subscribe(now, name, true).map(drop))
+
+        for name in &store.subscriptions(&*fs).map_err(refused)? {
+            self.subscribe(now, name, true)?;
+        }
+        Ok(())
     }
 
     /// Takes in new mail for one mailbox, or for all. A file that cannot be read now is tried again at the next call.
     pub(crate) fn follow_mboxes(&mut self, now: Now, only: Option<MailboxId>) -> Result<(), Refused> {
-        let Some(store) = self.setup.home.storage.mbox.clone().filter(|_| !self.setup.sites.is_standby())
-        else {
+        let Some(store) = self.setup.home.storage.mbox.clone() else { return Ok(()) };
+        if self.setup.sites.is_standby() {
             return Ok(());
-        };
+        }
+
         let only = only.and_then(|id| self.image.view_builder.name_of(&self.image.state, id));
-        let files = store
-            .files(&*self.setup.fs)
-            .inspect_err(|error| self.log_failure("cannot list the mbox files; will retry", error));
-        for file in files.iter().flatten().filter(|file| only.as_ref().is_none_or(|name| *name == file.name))
-        {
+        let files = match store.files(&*self.setup.fs) {
+            Ok(files) => files,
+            Err(error) => {
+                self.log_failure("cannot list the mbox files; will retry", &error);
+                return Ok(());
+            }
+        };
+
+        for file in files.iter().filter(|file| only.as_ref().is_none_or(|name| *name == file.name)) {
             if let Err(error) = self.follow_mbox(now, &store, file) {
                 self.log_failure("cannot take in new mail from an mbox file; will retry", &error);
             }
@@ -169,6 +177,7 @@ impl Owner {
                 self.commit_now(now)?;
                 self.check_space()?;
             }
+
             let (uid, entry): (Option<QualifiedUid>, _) = match adopted_under {
                 Some(validity) => (
                     Some((validity, message.uid)),
@@ -176,6 +185,7 @@ impl Owner {
                 ),
                 None => (self.assign_uids(mailbox, 1)?.with_validity().next().flatten(), self.new_entry(0)?),
             };
+
             let source =
                 Source::Body { body: &scan.open(message).map_err(refused)?, date: message.internal_date };
             let base = self
@@ -184,6 +194,7 @@ impl Owner {
                 .stage_new(mailbox, self.new_body(now, entry, found.size, found.wire_size), source)
                 .map_err(refused)?;
             self.note_staged(mailbox, Arc::clone(&base));
+
             let header = EntryHeader {
                 message: new_message_id(entry),
                 content: found.content,
@@ -196,6 +207,7 @@ impl Owner {
                 uidl: adopted_under
                     .and_then(|validity| self.setup.limits.uidl_format.legacy_uidl(validity, message)),
             };
+
             let flags = message
                 .flags
                 .iter()

@@ -28,6 +28,7 @@ impl Owner {
         if grants.is_empty() {
             return Ok(Reply::Done);
         }
+
         let mut known = self.granted(mailbox);
         let mut changed = BTreeMap::new();
         for Grant { identifier, change, rights } in grants {
@@ -43,10 +44,12 @@ impl Owner {
             known.insert(identifier.clone(), after);
             changed.insert(identifier, after);
         }
+
         let grows = changed.values().any(|rights| !rights.is_empty());
         if grows && known.values().filter(|rights| !rights.is_empty()).count() > IDENTIFIERS_MAX {
             return Err(Refused::Access(GrantRefused::TooMany));
         }
+
         let stamp = self.stamp(now);
         for (identifier, rights) in changed {
             self.issue_rights(stamp, mailbox, identifier, rights);
@@ -73,6 +76,7 @@ impl Owner {
             let (file, wrong) = damage.split_once(": ").unwrap_or(("", damage));
             self.report_skipped(file.as_ref(), wrong, "the rights granted by this access list");
         }
+
         let list = former.list(&self.setup.user).into_iter();
         let list: Vec<_> = list.map(|(name, rights)| (name.to_string(), rights)).collect();
         let bad = list.iter().find(|(identifier, _)| !is_identifier(identifier));
@@ -83,6 +87,7 @@ impl Owner {
             let wrong = format!("the access list of {}: {why}", self.display_name(mailbox));
             return self.report_skipped(home.home(), wrong, "the rights granted by this access list");
         }
+
         let stamp = self.stamp(now);
         for (identifier, rights) in list {
             self.issue_rights(stamp, mailbox, &identifier, rights);

@@ -41,6 +41,7 @@ impl Owner {
             return Err(Refused::CannotDo { name: append.mailbox, why: "the message to replace is gone" });
         };
         self.check_append(mailbox, &append, Some((from.mailbox, &replaced)))?;
+
         let reply = self.add(now, mailbox, append)?;
         self.expunge(now, from, Expunge::Exactly(vec![uid]))?;
         Ok(reply)
@@ -49,6 +50,7 @@ impl Owner {
     fn add(&mut self, now: Now, mailbox: MailboxId, append: Append) -> Result<Reply, Refused> {
         let uids = self.assign_uids(mailbox, append.messages.len())?;
         let staged = self.stage_all(now, mailbox, &append)?;
+
         let stamp = self.stamp(now);
         let entries = staged.iter().map(|staged| staged.entry).collect();
         for ((message, staged), uid) in append.messages.iter().zip(staged).zip(uids.with_validity()) {
@@ -68,6 +70,7 @@ impl Owner {
             let append = op::Append { entry: staged.entry, mailbox, header, flags, uid };
             self.issue(stamp, Op::Append(append));
         }
+
         Ok(Reply::Appended { mailbox, uid_validity: uids.uid_validity, uids: uids.known(), entries })
     }
 
@@ -108,6 +111,7 @@ impl Owner {
                 found.extend(placement.uid);
             }
         }
+
         let uid_validity = self.uid_validity(holder).ok()?;
         let uids = found.into_iter().filter(|(validity, _)| *validity == uid_validity).map(|(_, uid)| uid);
         Some(Reply::Appended { mailbox: holder, uid_validity, uids: uids.collect(), entries })
@@ -126,6 +130,7 @@ impl Owner {
         }
         let in_place = replaced.is_some_and(|(from, _)| from == mailbox);
         self.check_message_limit(mailbox, messages.len().saturating_sub(usize::from(in_place)))?;
+
         let bytes = messages.iter().map(|message| message.body.wire_size).sum();
         let added = QuotaAmount { bytes, messages: messages.len() as u64 };
         let replaced = replaced.filter(|(from, _)| !self.is_quota_exempt(*from));
@@ -154,7 +159,9 @@ impl Owner {
             match format.stage_new(mailbox, new, bytes) {
                 Ok(base) => staged.push(Staged { entry, base }),
                 Err(error) => {
-                    staged.iter().for_each(|staged| format.unstage(mailbox, &staged.base));
+                    for staged in &staged {
+                        format.unstage(mailbox, &staged.base);
+                    }
                     self.note_io_error(&error);
                     return Err(refused_by_disk(&error));
                 }

@@ -31,6 +31,7 @@ impl Owner {
         if !self.has_inbox() && !self.defer_creation() {
             self.create_inbox(now)?;
         }
+
         for ConfiguredMailbox { name, create, subscribe, .. } in self.setup.configured.clone() {
             let named = self.image.view_builder.named(&self.image.state, &name);
             if !create || named.is_some_and(|named| named.exists) || self.existed_before(&name) {
@@ -44,6 +45,7 @@ impl Owner {
             if self.defer_creation() {
                 continue;
             }
+
             let modseq = self.stamp(now).into();
             let uid_validity = self.first_uid_validity(now)?;
             let mailbox = self.claim_new(Stamp::ZERO, modseq, &name, uid_validity, None)?;
@@ -53,6 +55,7 @@ impl Owner {
                 self.subscribe_created(now, &name);
             }
         }
+
         self.assign_special_uses(now);
         Ok(())
     }
@@ -80,7 +83,9 @@ impl Owner {
     pub(crate) fn assign_special_uses(&mut self, now: Now) {
         for ConfiguredMailbox { name, special_use, .. } in self.setup.configured.clone() {
             let named = self.image.view_builder.named(&self.image.state, &name).filter(|named| named.exists);
-            let (Some(named), Some(purpose)) = (named, special_use) else { continue };
+            let Some(named) = named else { continue };
+            let Some(purpose) = special_use else { continue };
+
             let has_had = self.image.state.mailbox(named.id).is_some_and(|known| known.has_had_special_use());
             if !has_had && !self.is_assigned_elsewhere(purpose) {
                 let modseq = self.stamp(now).into();

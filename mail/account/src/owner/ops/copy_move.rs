@@ -42,10 +42,12 @@ impl Owner {
         let bytes = sources.iter().map(|source| source.wire_size).sum();
         self.check_quota(to, QuotaAmount { bytes, messages: sources.len() as u64 }, false)?;
         self.check_space()?;
+
         let assigned = self.assign_uids(to, sources.len())?;
         let copies = self.stage_copies(now, from.mailbox, to, sources)?;
         let placed = copies.iter().map(|copy| (copy.source.uid, copy.entry)).collect();
         let entries = copies.iter().map(|copy| copy.entry).collect();
+
         let stamp = self.stamp(now);
         for (copy, uid) in copies.into_iter().zip(assigned.with_validity()) {
             self.issue_copy(now, stamp, to, copy, uid);
@@ -158,7 +160,9 @@ impl Owner {
             match format.stage_new(to, new, bytes) {
                 Ok(base) => copies.push(StagedCopy { source, entry, base }),
                 Err(error) => {
-                    copies.iter().for_each(|copy| format.unstage(to, &copy.base));
+                    for copy in &copies {
+                        format.unstage(to, &copy.base);
+                    }
                     self.note_io_error(&error);
                     return Err(refused_by_disk(&error));
                 }
@@ -177,6 +181,7 @@ impl Owner {
     ) {
         let StagedCopy { source, entry, base } = copy;
         self.note_staged(to, Arc::clone(&base));
+
         let header = EntryHeader {
             message: source.message,
             content: source.content.id(),

@@ -68,8 +68,9 @@ impl Owner {
         let held = self.retained_mailboxes(now);
         let over: Vec<_> = self.image.deleted.extract_if(.., |id, _| !held.contains(id)).collect();
         for (id, _) in over {
-            let hidden = self.image.state.hidden_in(id);
-            hidden.for_each(|(_, known, _)| self.release_body(id, &known.header().base, now));
+            for (_, known, _) in self.image.state.hidden_in(id) {
+                self.release_body(id, &known.header().base, now);
+            }
         }
         self.expire_expunged(now);
     }
@@ -101,6 +102,7 @@ impl Owner {
                 bytes,
             })
         };
+
         let held = self.retained_mailboxes(now).into_iter().filter_map(held);
         let mut held: Vec<_> = held.filter(|held| held.messages > 0).collect();
         held.sort_by(|a, b| (&a.name, a.deleted).cmp(&(&b.name, b.deleted)));
@@ -125,7 +127,9 @@ impl Owner {
     pub(crate) fn last_name(&self, mailbox: MailboxId) -> Option<MailboxName> {
         let mut levels = Vec::new();
         let mut next = Some(mailbox);
-        while let Some(id) = next.filter(|_| levels.len() < LEVELS_MAX) {
+        while let Some(id) = next
+            && levels.len() < LEVELS_MAX
+        {
             let path = &self.image.state.mailbox(id)?.name()?.path;
             levels.push(path.level.as_str());
             next = path.parent;
@@ -140,6 +144,7 @@ impl Owner {
         if !self.retained_mailboxes(now).contains(&id) {
             return Err(Refused::MailboxGone);
         }
+
         let messages = self.retained_in(id);
         if self.image.view_builder.name_of(&self.image.state, id).is_none() {
             self.check_new_name(name)?;
@@ -152,6 +157,7 @@ impl Owner {
             self.finish_batch(now, Vec::new());
             self.check_healthy()?;
         }
+
         self.check_message_limit(id, messages.len())?;
         let uids = self.restored_uids(id, &messages)?;
         let count = messages.len() as u64;
@@ -159,6 +165,7 @@ impl Owner {
         let pending = &self.image.view_builder.pending;
         let old: Vec<_> = self.image.state.hidden_in(id).map(|(entry, ..)| entry).collect();
         let mut old: Vec<_> = old.into_iter().filter(|entry| pending.has_body(*entry)).collect();
+
         let (stamp, missing) = self.restore_copies(now, id, messages, uids, &[])?;
         old.retain(|entry| !missing.contains(entry));
         self.issue_expunge_exact(stamp, &old);
@@ -176,6 +183,7 @@ impl Owner {
         without: &[Flag],
     ) -> Result<(Stamp, BTreeSet<EntryId>), Refused> {
         let copies = self.stage_retained(now, id, &messages)?;
+
         let stamp = self.stamp(now);
         let mut missing = BTreeSet::new();
         for ((message, copy), uid) in messages.into_iter().zip(copies).zip(uids) {
@@ -184,6 +192,7 @@ impl Owner {
                 continue;
             };
             self.note_staged(id, Arc::clone(&base));
+
             let state = &self.image.state;
             let keywords = state.keywords(message.entry).into_iter().map(Flag::Keyword);
             let flags = state.system_flags(message.entry).iter().map(Flag::System).chain(keywords);
@@ -192,6 +201,7 @@ impl Owner {
             let append = Append { entry, mailbox: id, header, flags, uid };
             self.issue(stamp, Op::Copy { source: message.entry, append });
         }
+
         if !missing.is_empty() {
             tracing::warn!(account = %self.setup.account, missing = missing.len(), "cannot restore some deleted messages; their bodies are gone");
         }
@@ -227,6 +237,7 @@ impl Owner {
         let last = messages.iter().filter_map(|message| Some(message.uid?.0)).max();
         let old: Vec<_> =
             messages.iter().map(|message| message.uid.filter(|(of, _)| Some(*of) == last)).collect();
+
         if has_numbers || old.iter().any(Option::is_none) {
             return Ok(self.assign_uids(id, messages.len())?.with_validity().collect());
         }
@@ -249,7 +260,9 @@ impl Owner {
                 Ok(base) => copies.push(Some((entry, base))),
                 Err(error) if error.is_not_found() => copies.push(None),
                 Err(error) => {
-                    copies.iter().flatten().for_each(|(_, base)| format.unstage(id, base));
+                    for (_, base) in copies.iter().flatten() {
+                        format.unstage(id, base);
+                    }
                     return Err(refused_by_disk(&error));
                 }
             }

@@ -19,6 +19,7 @@ impl Owner {
             messages.into_iter().map(|message| (Some(message.uid), message.entry)).collect()
         };
         let by_mail_program = matches!(which, Expunge::Deleted | Expunge::DeletedAmong(_));
+
         let mut gone: Vec<(Option<Uid>, EntryId)> = match which {
             Expunge::Deleted => {
                 let view = self.image.view_builder.view(&self.image.state, numbered.mailbox);
@@ -39,6 +40,7 @@ impl Owner {
             }
         };
         gone.sort_unstable();
+
         if !gone.is_empty() {
             let stamp = self.stamp(now);
             let entries: Vec<_> = gone.iter().map(|(_, entry)| *entry).collect();
@@ -49,12 +51,14 @@ impl Owner {
             if by_mail_program {
                 self.note_removals(now, numbered.mailbox, entries.len() as u64);
             }
+
             // A message that a peer moved concurrently survives in its new mailbox (conflict table row 14).
             // Clear `\Deleted`, so that the next EXPUNGE there does not remove it.
             if !self.has_no_peers() {
                 self.issue_flags(stamp, &marked, &[], &[Flag::System(SystemFlag::Deleted)]);
             }
         }
+
         Ok(Reply::Expunged { uids: gone.into_iter().filter_map(|(uid, _)| uid).collect() })
     }
 

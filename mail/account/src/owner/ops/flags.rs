@@ -23,6 +23,7 @@ impl Owner {
         if edit.edit != FlagEdit::Remove {
             self.check_keywords(&edit.flags)?;
         }
+
         let mut modified = Vec::new();
         let mut changes: BTreeMap<FlagDiff, Vec<EntryId>> = BTreeMap::new();
         for message in &messages {
@@ -31,6 +32,7 @@ impl Owner {
                 modified.push(message.uid);
                 continue;
             }
+
             let change = flag_diff(message, edit.edit, &edit.flags);
             if change.0.is_empty() && change.1.is_empty() {
                 continue;
@@ -38,12 +40,14 @@ impl Owner {
             self.check_flags_after(message, &change)?;
             changes.entry(change).or_default().push(message.entry);
         }
+
         if !changes.is_empty() {
             let stamp = self.stamp(now);
             for ((set, clear), entries) in changes {
                 self.issue_flags(stamp, &entries, &set, &clear);
             }
         }
+
         modified.sort();
         Ok(Reply::FlagsEdited { modified })
     }
@@ -89,6 +93,7 @@ fn flag_diff(message: &MessageView, edit: FlagEdit, flags: &[Flag]) -> FlagDiff 
         flags
     };
     let missing = || sorted(flags.iter().filter(|flag| !has(flag)).cloned().collect());
+
     match edit {
         FlagEdit::Add => (missing(), Vec::new()),
         FlagEdit::Remove => (Vec::new(), sorted(flags.iter().filter(|flag| has(flag)).cloned().collect())),

@@ -77,8 +77,10 @@ impl Owner {
     /// Checks that the volume has space for new mail. A reserve is kept so that users can still delete.
     pub(crate) fn check_space(&self) -> Result<(), Refused> {
         let space = self.setup.fencing.watched.space();
-        let full = space.and_then(|space| self.setup.limits.full(space));
-        full.map_or(Ok(()), |why| Err(Refused::NoSpace(why)))
+        match space.and_then(|space| self.setup.limits.full(space)) {
+            Some(why) => Err(Refused::NoSpace(why)),
+            None => Ok(()),
+        }
     }
 
     /// Checks that the mailbox may hold `more` additional messages.
@@ -98,6 +100,7 @@ impl Owner {
         if keywords(flags).count() as u64 > limit {
             return Err(Refused::Limit { what: "keywords on a message", limit });
         }
+
         let state = &self.image.state;
         let new = keywords(flags).filter(|keyword| !state.knows_keyword(keyword)).count();
         let known = (state.known_keywords().count() + new) as u64;
@@ -107,10 +110,12 @@ impl Owner {
                 limit: KEYWORDS_EVER_MAX,
             });
         }
+
         let limit = u64::from(limits.keywords);
         if known <= limit || keywords(flags).next().is_none() {
             return Ok(());
         }
+
         let mut used: HashSet<_> =
             self.image.view_builder.views().flat_map(|(_, view)| view.keywords.iter()).collect();
         let before = used.len();
@@ -136,6 +141,7 @@ impl Quota {
             Some(MailboxAllowance::More(extra)) => *extra,
             None => QuotaAmount::default(),
         };
+
         let check = |what, used: u64, more: u64, limit: Option<u64>, extra: u64, grace: u64| {
             let Some(limit) = limit.map(|limit| limit.saturating_add(extra)) else { return Ok(()) };
             let grace = if is_delivered && used < limit { grace } else { 0 };
@@ -145,6 +151,7 @@ impl Quota {
             }
             Ok(())
         };
+
         check("bytes", used.bytes, more.bytes, self.bytes, extra.bytes, self.grace_bytes)?;
         check("messages", used.messages, more.messages, self.messages, extra.messages, 0)
     }

@@ -35,6 +35,7 @@ impl Owner {
         let name = &self.spelling(name);
         self.check_new_name(name)?;
         self.check_mailboxes(1)?;
+
         let uid_validity = self.new_uid_validity(now.unix_s())?;
         let stamp = self.stamp(now);
         let mailbox = self.claim_new(stamp, stamp.into(), name, uid_validity, special_use)?;
@@ -54,6 +55,7 @@ impl Owner {
             let why = "it holds other mailboxes and is none itself";
             return Err(Refused::CannotDo { name: name.clone(), why });
         }
+
         let stamp = self.stamp(now);
         self.remove_metadata(stamp, named.id);
         self.remove_access(stamp, named.id);
@@ -73,6 +75,7 @@ impl Owner {
         if to.is_below(from) {
             return Err(Refused::CannotDo { name: to.clone(), why: "it would lie below itself" });
         }
+
         let named = self.image.view_builder.named(&self.image.state, from);
         let named = named.ok_or_else(|| Refused::NoMailbox(from.clone()))?;
         if self.image.view_builder.named(&self.image.state, to).is_some_and(|named| !named.exists) {
@@ -81,9 +84,11 @@ impl Owner {
         }
         self.check_new_name(to)?;
         self.check_names_below(from, to)?;
+
         if from.is_inbox() {
             return self.rename_inbox(now, named.id, to);
         }
+
         let (uid_validity, is_new) = match self.uid_validity(named.id) {
             Ok(uid_validity) => (uid_validity, false),
             Err(_) => (self.new_uid_validity(now.unix_s())?, true),
@@ -91,6 +96,7 @@ impl Owner {
         let stamp = self.stamp(now);
         let parent = self.ensure_parent(stamp, stamp.into(), to)?;
         let path = MailboxPath { parent, level: to.leaf().to_owned() };
+
         let left = self
             .image
             .state
@@ -99,6 +105,7 @@ impl Owner {
             .map(|claim| claim.path.clone());
         let claim = MailboxClaim { left, ..self.claim_of(named.id, path, uid_validity, None) };
         self.issue_claim(MailboxClaimKind::Rename, stamp, stamp.into(), claim);
+
         if is_new {
             self.declare_home(stamp, named.id);
         }
@@ -130,6 +137,7 @@ impl Owner {
             let subscribed = self.image.view_builder.subscriptions(&self.image.state);
             name.spelling_in(&|name| subscribed.contains(name), &|| subscribed.iter())
         };
+
         let state = &self.image.state;
         if state.is_subscribed(name.as_str()) == on {
             return Ok(Reply::Done);
@@ -137,6 +145,7 @@ impl Owner {
         if on && self.image.view_builder.subscriptions(state).len() as u64 >= SUBSCRIPTIONS_MAX {
             return Err(Refused::Limit { what: "subscriptions", limit: SUBSCRIPTIONS_MAX });
         }
+
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Subscribe { name: name.as_str().to_owned(), on });
         Ok(Reply::Done)
@@ -227,6 +236,7 @@ impl Owner {
     ) -> Result<(), Refused> {
         let parent = self.ensure_parent(stamp, modseq, name)?;
         let path = MailboxPath { parent, level: name.leaf().to_owned() };
+
         // A name from a rename wins over one from a creation, so after a rename this claim must be a rename
         // too.
         let moved =
@@ -267,10 +277,12 @@ impl Owner {
         if let Some(named) = self.named_exactly(&parent) {
             return Ok(Some(named.id));
         }
+
         let above = self.ensure_parent(stamp, modseq, &parent)?;
         let path = MailboxPath { parent: above, level: parent.leaf().to_owned() };
         let id = self.image.state.mailbox_id_for(&path);
         let uid_validity = self.new_uid_validity(i64::try_from(stamp.unix_ms() / 1000).unwrap_or(0))?;
+
         let claim = self.claim_of(id, path, uid_validity, None);
         self.issue_claim(MailboxClaimKind::Create, stamp, modseq, claim);
         self.declare_home(stamp, id);

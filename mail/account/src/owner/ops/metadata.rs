@@ -25,11 +25,13 @@ impl Owner {
         if changes.is_empty() {
             return Ok(Reply::Done);
         }
+
         let metadata = self.image.view_builder.metadata(&self.image.state);
         check_limits(&metadata, of, &changes).map_err(Refused::Annotation)?;
         if changes.iter().any(|change| matches!(change, Annotation::Value { value: Some(_), .. })) {
             self.check_space()?;
         }
+
         let stamp = self.stamp(now);
         for change in changes {
             match (change, of) {
@@ -74,12 +76,14 @@ fn check_limits(
         if value.len() > VALUE_BYTES_MAX {
             return Err(AnnotationRefused::TooLarge);
         }
+
         let old = metadata.get(of, key).map(|old| old.len());
         count += usize::from(old.is_none());
         bytes += if old.is_none() { key.as_str().len() + value.len() } else { value.len() };
         bytes -= old.unwrap_or(0).min(bytes);
         grows |= old.is_none_or(|old| old < value.len());
     }
+
     if grows && (count > VALUES_MAX || bytes > METADATA_BYTES_MAX) {
         return Err(AnnotationRefused::TooMany);
     }

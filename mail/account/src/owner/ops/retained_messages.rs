@@ -99,7 +99,7 @@ impl Owner {
     /// releases its space later.
     pub(crate) fn defer_release(&mut self, entry: EntryId, now: Now) -> bool {
         let is_held = self.is_retained(entry, now);
-        if let Some(gone) = self.image.expunged.get_mut(&entry).filter(|_| is_held) {
+        if is_held && let Some(gone) = self.image.expunged.get_mut(&entry) {
             gone.is_kept_back = true;
         }
         is_held
@@ -115,9 +115,12 @@ impl Owner {
             .iter()
             .filter(|(entry, gone)| !self.is_within_retention(**entry, gone, expiry, has_room));
         let over: Vec<_> = over.map(|(entry, gone)| (*entry, *gone)).collect();
+
         for (entry, gone) in over {
             self.image.expunged.remove(&entry);
-            if let Some(known) = self.image.state.entry(entry).filter(|_| gone.is_kept_back) {
+            if gone.is_kept_back
+                && let Some(known) = self.image.state.entry(entry)
+            {
                 self.release_body(gone.mailbox, &known.header().base, now);
             }
         }
@@ -132,6 +135,7 @@ impl Owner {
         let builder = &self.image.view_builder;
         let shown: HashSet<MessageId> =
             builder.views().flat_map(|(_, view)| view.iter().map(|message| message.message)).collect();
+
         let mut last: BTreeMap<MessageId, (EntryId, &ExpungedEntry, EntryHeader)> = BTreeMap::new();
         let held = self
             .retained_expunged(now)
@@ -142,10 +146,12 @@ impl Owner {
                 last.insert(held.2.message, held);
             }
         }
+
         let mut mailboxes: BTreeMap<MailboxId, Vec<_>> = BTreeMap::new();
         for held in last.into_values() {
             mailboxes.entry(held.1.mailbox).or_default().push(held);
         }
+
         // A recreated mailbox shares its name with the deleted one.
         let mut named: BTreeMap<MailboxName, (MailboxId, Vec<_>)> = BTreeMap::new();
         for (id, messages) in mailboxes {
@@ -153,6 +159,7 @@ impl Owner {
                 named.entry(name).or_insert((id, Vec::new())).1.extend(messages);
             }
         }
+
         let views = named.into_iter().filter_map(|(name, (id, messages))| {
             let uid_validity = self.image.state.mailbox(id)?.uid_validity()?;
             let view = MailboxView::from_messages(id, uid_validity, self.expunged_views(messages));
@@ -205,6 +212,7 @@ impl Owner {
         });
         let messages: Vec<_> = messages.collect();
         self.check_message_limit(id, messages.len())?;
+
         let count = messages.len();
         let uids = self.assign_uids(id, count)?.with_validity().collect();
         let (_, missing) = self.restore_copies(
@@ -232,12 +240,14 @@ impl Owner {
         if matches!(special_use, Some(SpecialUse::Trash | SpecialUse::Junk)) {
             return;
         }
+
         let burst = &mut self.burst;
         if now.unix_us.saturating_sub(burst.began_us) > BURST_US {
             *burst = RemovalBurst { began_us: now.unix_us, ..RemovalBurst::default() };
         }
         burst.removed += removed;
         burst.of = burst.of.max(self.snapshot.messages).max(burst.removed);
+
         if !burst.is_logged && is_burst(burst.removed, burst.of) {
             burst.is_logged = true;
             let is_kept = !self.setup.limits.hold_expunged.max(self.setup.limits.retention).is_zero()

@@ -42,7 +42,8 @@ impl Owner {
     fn expiring_mailboxes(&self) -> impl Iterator<Item = (&MailboxView, u64)> {
         let rules = &self.setup.limits.autoexpunge;
         let is_active = !rules.is_empty() && !self.setup.sites.is_standby();
-        self.snapshot.mailboxes.iter().take_while(move |_| is_active).filter_map(|(name, entry)| {
+        let mailboxes = is_active.then_some(&self.snapshot.mailboxes);
+        mailboxes.into_iter().flatten().filter_map(|(name, entry)| {
             let (_, age) = rules.iter().find(|(pattern, _)| wildcard::matches(pattern, name.as_str()))?;
             Some((&**entry.view.as_ref()?, age.as_secs()))
         })
@@ -65,6 +66,7 @@ impl Owner {
                 .take_while(move |message| message.save_date.saturating_add_unsigned(age) < expiry.unix_s())
         });
         let entries: Vec<EntryId> = expired.map(|message| message.entry).take(OP_ENTRIES_MAX).collect();
+
         if !entries.is_empty() {
             tracing::info!(
                 user = self.setup.user,

@@ -30,6 +30,7 @@ impl Owner {
             EditScript::Put { name, text } => {
                 scripts.check_limits(&name, text.len() as u64).map_err(Refused::Script)?;
                 self.check_space()?;
+
                 let observed = scripts.get(name.as_str()).map(|script| script.stamp);
                 let stamp = self.stamp(now);
                 self.put_script(stamp, name.as_str(), &text, observed);
@@ -39,6 +40,7 @@ impl Owner {
                 if script.active {
                     return Err(Refused::Script(ScriptRefused::Active));
                 }
+
                 let stamp = self.stamp(now);
                 self.delete_script(stamp, &scripts, script);
             }
@@ -70,6 +72,7 @@ impl Owner {
         if to.as_str().len() > SCRIPT_NAME_BYTES_MAX {
             return Err(Refused::Script(ScriptRefused::Name(ScriptNameError::TooLong)));
         }
+
         let stamp = self.stamp(now);
         self.put_script(stamp, to.as_str(), &script.text, None);
         self.delete_script(stamp, scripts, script);
@@ -103,12 +106,14 @@ impl Owner {
             }
             legacy => legacy.map_err(|error| refused_by_disk(&error))?,
         };
+
         for path in &legacy.passed_over {
             self.report_skipped(path, "it is a link or not a regular file", "a script of the former server");
         }
         if legacy.scripts.is_empty() {
             return Ok(());
         }
+
         let modseq = self.stamp(now).into();
         for (name, path) in legacy.scripts {
             let text = match fs.read(&path, SCRIPT_BYTES_MAX as u64 + 1) {
@@ -119,6 +124,7 @@ impl Owner {
                 }
                 text => text.map_err(|error| refused_by_disk(&error))?,
             };
+
             let known = Scripts::of(&self.image.state);
             let room = ScriptName::new(&name).map_err(ScriptRefused::Name);
             if let Err(why) = room.and_then(|name| known.check_limits(&name, text.len() as u64)) {
@@ -127,6 +133,7 @@ impl Owner {
             }
             self.issue_at(Stamp::ZERO, modseq, Op::ScriptPut { name, text, observed: None });
         }
+
         let active = legacy.active.filter(|name| Scripts::of(&self.image.state).get(name).is_some());
         if active.is_some() {
             self.issue_at(Stamp::ZERO, modseq, Op::ScriptActivate { name: active });

@@ -31,6 +31,7 @@ impl Owner {
         for memory in states {
             additions.entry(memory.key[0] % LISTS).or_default().push(memory);
         }
+
         for (number, additions) in additions {
             let key = format!("{KEY_PREFIX}{}/{number}", self.setup.site);
             let known = self.image.state.metadata().find(|(known, _)| *known == key);
@@ -38,6 +39,7 @@ impl Owner {
             list.retain(|old| old.until_s > now.unix_s() && additions.iter().all(|new| new.key != old.key));
             list.extend(additions.into_iter().filter(|new| new.until_s > now.unix_s()));
             list.drain(..list.len().saturating_sub(LIST_MAX));
+
             let mut value = vec![VERSION];
             options()
                 .serialize_into(&mut value, &list)

@@ -81,6 +81,7 @@ impl Owner {
         let sites = &self.setup.sites;
         // A site that receives no changes from this one cannot assign UIDs for it.
         let is_ours = |site| site == self.setup.site || !sites.sends_to(site);
+
         match home {
             _ if self.setup.rollback.withholds_uids() => UidAuthority::Home,
             Some((site, limit)) if site == self.setup.site => UidAuthority::Ours(limit),
@@ -115,11 +116,13 @@ impl Owner {
         // Two sites may have imported the mailbox concurrently, and each may consider itself the home.
         let is_doubtful = least.is_some() && matches!(numbering, UidAuthority::Ours(_));
         let numbering = if is_doubtful { UidAuthority::Ours(0) } else { numbering };
+
         let given = self
             .greatest_uid(mailbox, uid_validity)
             .max(self.recovery.uncommitted.greatest_uid(mailbox, uid_validity));
         let last = given.max(below);
         let mut last = self.rollback_uid_floor((mailbox, uid_validity), numbering, last);
+
         let mut uids = Vec::with_capacity(count);
         for _ in 0..count {
             // The last UID stays free, so that there always is a UIDNEXT.
@@ -219,12 +222,14 @@ impl Owner {
         for (stamp, entry, mailbox, tag) in self.pending_uids() {
             waiting.entry(mailbox).or_default().push((stamp, entry, tag));
         }
+
         for (mailbox, mut messages) in waiting {
             let Ok(uid_validity) = self.uid_validity(mailbox) else { continue };
             let numbering = self.numbering(mailbox, uid_validity);
             if !numbering.should_assign(waited_for) || self.awaits_bodies(mailbox) {
                 continue;
             }
+
             // The tags of one request ascend in its order. A moved message's entry says nothing about that.
             messages.sort_by_key(|(stamp, entry, tag)| (*stamp, *tag, *entry));
             let uids = self.next_uids(mailbox, uid_validity, numbering, messages.len())?;
@@ -234,6 +239,7 @@ impl Owner {
             if matches!(numbering, UidAuthority::Instead(_)) {
                 self.replication.renumbered.fallback += numbered.len() as u64;
             }
+
             let stamp = self.stamp(now);
             for uids in numbered.chunks(OP_ENTRIES_MAX) {
                 self.issue(stamp, Op::AssignUid { uids: uids.to_vec() });
@@ -256,6 +262,7 @@ impl Owner {
                 by_mailbox.entry(mailbox).or_default().push((entry, placement.tag));
             }
         }
+
         for (mailbox, tags) in by_mailbox {
             self.replication.renumbered.late += tags.len() as u64;
             let exposed_next = self.image.view_builder.exposed_next(mailbox);
@@ -264,6 +271,7 @@ impl Owner {
                 self.issue(stamp, Op::UidLate { mailbox, tags: tags.to_vec(), exposed_next });
             }
         }
+
         self.assign_uids_in_background(now)
     }
 
@@ -287,12 +295,14 @@ impl Owner {
         if self.has_no_peers() || known.home(uid_validity).is_some() {
             return;
         }
+
         let counted_elsewhere = self.local_uid_floor(mailbox, uid_validity);
         // An adopted or imported UIDVALIDITY may have been used here before a rollback.
         if counted_elsewhere.is_none() && !self.is_adopting(mailbox) && known.greatest_uid(uid_validity) == 0
         {
             self.exempt_from_uid_jump((mailbox, uid_validity));
         }
+
         let reached = counted_elsewhere.map_or(0, |least| least.saturating_add(SOURCE_UID_GAP));
         // Messages retained from a deletion can be restored with their UIDs.
         let hidden = self.image.state.hidden_in(mailbox).filter_map(|(.., uid)| Some(uid?.1.get()));
@@ -314,9 +324,12 @@ impl Owner {
             known.is_some_and(|known| known.uid_validity().is_some_and(|v| known.home(v).is_none()))
         };
         let mine: Vec<_> = mine.into_iter().filter(undeclared).collect();
+
         if !mine.is_empty() {
             let stamp = self.stamp(now);
-            mine.into_iter().for_each(|mailbox| self.declare_home(stamp, mailbox));
+            for mailbox in mine {
+                self.declare_home(stamp, mailbox);
+            }
         }
     }
 

@@ -67,6 +67,7 @@ impl Owner {
     pub(crate) fn encode_checkpoint(&mut self) -> Result<EncodedCheckpoint, ImageError> {
         // After a failed commit, the image holds operations that the journal lacks.
         self.check_healthy()?;
+
         let fs = &*self.setup.fs;
         let directory = self.setup.home.checkpoints();
         let is_touched =
@@ -79,6 +80,7 @@ impl Owner {
         {
             self.image.links.clear();
         }
+
         self.image.encode_next(&|run| {
             decode_next(&mut &checkpoint::read_payload(fs, &directory, run).ok()?[..]).ok()
         })
@@ -95,7 +97,8 @@ impl Owner {
         let bears = !files.is_empty() || payload.len() as u64 > self.setup.limits.whole_checkpoint_bytes;
         let written =
             self.log.checkpoint(NewCheckpoint { payload: &payload, depends_on: &files, bears }, next)?;
-        if let Some(file) = written.filter(|_| bears) {
+
+        if bears && let Some(file) = written {
             depends_on.push(CheckpointLink { file, entries });
             self.image.links = depends_on;
         }
@@ -136,11 +139,13 @@ impl AccountImage {
         let mut depends_on = std::mem::take(&mut self.links);
         let mut entries = entries?;
         entries.extend(shown?);
+
         while depends_on.len() > 1
             && let Some(last) = depends_on.pop_if(|last| last.entries <= 2 * entries.len() + 1)
         {
             entries.extend(covered_by(&last.file)?);
         }
+
         let in_runs = entries.len() + depends_on.iter().map(|link| link.entries).sum::<usize>();
         (!depends_on.is_empty() && in_runs <= self.state.entry_count() / DirtyEntries::SHARE)
             .then_some((depends_on, entries))
@@ -257,6 +262,7 @@ impl AccountImage {
         let (modseq_map, lost, deleted, expunged) = decode_next(&mut bytes)?;
         let mut view_builder = view_builder(&state, without_body, &announced);
         view_builder.pending.lost = lost;
+
         let mut writeback = WritebackQueue::load(writeback);
         let location = |(entry, mailbox): (EntryId, MailboxId)| {
             Some((entry, FileInMailbox { mailbox, base: Arc::clone(&state.entry(entry)?.header().base) }))
@@ -265,6 +271,7 @@ impl AccountImage {
         let duplicates = duplicates.filter_map(|entry| Some((entry, state.place_of(entry)?.mailbox)));
         let waiting = std::mem::take(&mut view_builder.pending.hidden);
         writeback.hide(waiting.into_iter().chain(duplicates).filter_map(location));
+
         Ok(Self {
             view_builder,
             state,

@@ -92,11 +92,15 @@ impl Owner {
     /// Syncs all renames and writes the file, including any deferred write-back. Does nothing while file
     /// moves are pending.
     pub(crate) fn write_clean_close(&mut self, now: Now) {
-        let Some(mark) = self.log.mark().filter(|_| self.image.writeback.is_placed()) else { return };
+        let Some(mark) = self.log.mark() else { return };
+        if !self.image.writeback.is_placed() {
+            return;
+        }
         if let Err(error) = self.sync_placed(now) {
             tracing::debug!(account = %self.setup.account, %error, "cannot sync renames; the next owner will repeat the write-back");
             return;
         }
+
         let writeback = self.image.writeback.save();
         let recent = self.image.view_builder.recents();
         let clean_close = CleanClose { version: VERSION, mark: stored_mark(&mark), writeback, recent };

@@ -159,6 +159,7 @@ impl CommitLog {
         if stalls == self.stalls {
             return Ok(());
         }
+
         // Checking a new segment proves nothing about the end of the previous one.
         let counted = self.mark.filter(|mark| newest.is_none_or(|newest| newest.name() != mark.name()));
         for mark in counted.iter().chain(newest) {
@@ -263,7 +264,10 @@ impl CommitLog {
         if self.writer.as_ref().is_some_and(|writer| writer.len() > SEGMENT_BYTES_HIGH || writer.is_dead()) {
             self.writer = None;
         }
-        records.iter().for_each(|record| self.high_water.include(record));
+        for record in records {
+            self.high_water.include(record);
+        }
+
         let mark = self.append(records)?;
         self.witness(mark)?;
         self.mark = Some(mark);
@@ -300,6 +304,7 @@ impl CommitLog {
                 Err(error) => return Err(self.handle_write_error(error, synced_part)),
             }
         }
+
         let mark = self.sync(synced_part)?;
         self.bytes_since_checkpoint += u64::from(mark.length).saturating_sub(before);
         Ok(mark)
@@ -383,6 +388,7 @@ impl CommitLog {
             Some(newest) => newest.next().ok_or(WriteError::Full(newest))?,
             None => first,
         };
+
         for _ in 0..NAMES_MAX {
             let header = match &self.mark {
                 Some(mark) => Header::after(self.account, name, self.node, mark, self.checkpoint),
@@ -442,14 +448,20 @@ impl CommitLog {
         let written =
             made.and_then(|()| checkpoint::write(&*self.fs, &self.checkpoints, epoch, mark.lsn, new));
         let written = written.map_err(|error| CheckpointFailure::PreviousKept(error.to_string()))?;
+
         let name = CheckpointName { epoch, lsn: mark.lsn };
         self.named = Some(name);
         let before =
             self.checkpoint.replace(CheckpointPin { name, length: written.length, hash: written.hash });
         self.writer = None;
-        next.iter().for_each(|record| self.high_water.include(record));
+
+        for record in next {
+            self.high_water.include(record);
+        }
         let begun = self.ensure_writer().map(|writer| {
-            next.iter().try_for_each(|record| writer.append(record).map(drop))?;
+            for record in next {
+                writer.append(record)?;
+            }
             writer.sync()
         });
         let mark = match begun {
@@ -458,6 +470,7 @@ impl CommitLog {
             Err(error) => return Err(self.revert_checkpoint(before, error.to_string())),
         };
         self.witness(mark).map_err(CheckpointFailure::Broken)?;
+
         self.mark = Some(mark);
         self.depends_on = new.depends_on.to_vec();
         self.records_since_checkpoint = next.len() as u64;
@@ -496,7 +509,9 @@ impl CommitLog {
     }
 
     fn try_trim(&self, now: SystemTime, keep_for_sites: bool) -> Result<(), String> {
-        let (Some(mark), Some(newest)) = (self.mark, self.checkpoint) else { return Ok(()) };
+        let Some(mark) = self.mark else { return Ok(()) };
+        let Some(newest) = self.checkpoint else { return Ok(()) };
+
         let fs = &*self.fs;
         let names =
             journal::trim::checkpoint_names(fs, &self.checkpoints).map_err(|error| error.to_string())?;
@@ -505,10 +520,12 @@ impl CommitLog {
             keep_for_sites && self.journal_bytes().map_err(|error| error.to_string())? < PEER_RETENTION_BYTES;
         let spare = spare.unwrap_or(0);
         let passed_lsn = if keeps { 0 } else { spare };
+
         let before = |age| now.checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH);
         let orphans_before = before(ORPHAN_RETENTION);
         let kept_since = before(PEER_RETENTION);
         let retention = journal::trim::Retention { passed_lsn, spare_lsn: spare, kept_since, orphans_before };
+
         let journal = &self.journal;
         let checkpoints = &self.checkpoints;
         let plan = journal::trim::plan(fs, journal, checkpoints, self.account, &mark, &retention);
@@ -529,14 +546,17 @@ impl CommitLog {
         if going.is_empty() {
             return Ok(());
         }
+
         let mut bearing = self.depends_on.clone();
         for name in staying.filter(|name| self.checkpoint.is_none_or(|newest| newest.name != **name)) {
             bearing.extend(checkpoint::dependencies(&*self.fs, &self.checkpoints, &name.to_string())?);
         }
         going.retain(|name| bearing.iter().all(|file| file.name != name.to_string()));
-        going
-            .iter()
-            .try_for_each(|name| checkpoint::remove_mirror(&*self.fs, &self.checkpoints, &name.to_string()))
+
+        for name in going {
+            checkpoint::remove_mirror(&*self.fs, &self.checkpoints, &name.to_string())?;
+        }
+        Ok(())
     }
 }
 

@@ -111,6 +111,7 @@ impl Owner {
                 self.rescan_all(now, false)?;
             }
         }
+
         self.scan.removed_externally = false;
         Ok(Reply::Done)
     }
@@ -121,6 +122,7 @@ impl Owner {
         if !self.image.writeback.departed.is_empty() {
             return self.rescan(now, None);
         }
+
         let listing = self.setup.format.mailboxes(now.unix_us).map_err(|error| refused_by_disk(&error))?;
         if self
             .image
@@ -131,6 +133,7 @@ impl Owner {
         {
             return Ok(Reply::Done);
         }
+
         // Directories are not repaired while changes are uncommitted.
         let is_committed = !self.has_pending();
         self.repair_directories(now)?;
@@ -163,6 +166,7 @@ impl Owner {
             self.note_io_error(&error);
             refused_by_disk(&error)
         })?;
+
         let Some(observed) = observed else {
             // The directory is unchanged, possibly since the previous owner closed it.
             if format.maildir().is_some()
@@ -173,9 +177,13 @@ impl Owner {
             }
             return self.recheck_missing(now, id);
         };
+
         self.scan.unmatched.insert(id);
-        observed.healed.into_iter().for_each(|healed| self.report_damage(healed));
+        for healed in observed.healed {
+            self.report_damage(healed);
+        }
         let Some(view) = self.image.view_builder.view(&self.image.state, id) else { return Ok(()) };
+
         let FileMatch { files, unknown, mut missing } = FileMatch::of(&view, &observed.files);
         let known = || files.iter().zip(view.iter()).filter_map(|(file, message)| Some(((*file)?, message)));
         self.ingest_flags(now, id, known());
@@ -184,6 +192,7 @@ impl Owner {
         if !unknown.is_empty() {
             self.ingest_unknown(now, id, unknown).inspect_err(|_| format.observe_again(id))?;
         }
+
         self.image.writeback.scanned.insert(id);
         self.forget_retired(now);
         if missing.is_empty() {
@@ -207,6 +216,7 @@ impl Owner {
         if self.is_shared() && since < STALE_WRITE_US {
             return;
         }
+
         let names = self.image.view_builder.names(&self.image.state);
         let looked = &self.image.writeback.scanned;
         if looked.len() < names.existing()
@@ -214,6 +224,7 @@ impl Owner {
         {
             return;
         }
+
         match self.sync_placed(now) {
             Ok(()) => self.image.writeback.departed.clear(),
             Err(error) => {
@@ -230,6 +241,7 @@ impl Owner {
             listing.iter().filter(|found| !found.id.is_some_and(|id| self.is_known(id))).collect();
         // Parents first.
         found.sort_by(|a, b| a.name.cmp(&b.name));
+
         for found in found {
             // A copy of a directory carries the same id, which may have become known since.
             if found.id.is_some_and(|id| self.is_known(id)) {
@@ -287,6 +299,7 @@ impl<'a> FileMatch<'a> {
                 None => missing.push(message),
             }
         }
+
         let unknown = all.iter().zip(is_known).filter(|(_, is_known)| !is_known);
         Self { files, unknown: unknown.map(|(file, _)| file.clone()).collect(), missing }
     }
@@ -310,6 +323,7 @@ impl Owner {
                 Some(before) => external_flag_changes(&have, &seen, before, true),
                 None => external_flag_changes(&have, &seen, guessed().as_ref().unwrap_or(&have), false),
             };
+
             if set.is_empty() && clear.is_empty() {
                 continue;
             }
@@ -319,6 +333,7 @@ impl Owner {
                 changes.entry((set, clear)).or_default().push(message.entry);
             }
         }
+
         if changes.is_empty() {
             return;
         }
@@ -349,6 +364,7 @@ fn external_flag_changes(
         let keywords = flags.keywords.iter().cloned().map(Flag::Keyword);
         flags.system.iter().map(Flag::System).chain(keywords).collect::<Vec<_>>()
     };
+
     let set = all(seen).into_iter().filter(|flag| !in_state(have, flag) && !in_state(before, flag));
     let clear = all(before).into_iter().filter(|flag| {
         let provable = known || matches!(flag, Flag::System(_));
@@ -367,6 +383,7 @@ impl Owner {
     ) -> Result<(), Refused> {
         // A scan lists files in hash order. A fixed order lets a seeded simulation repeat its I/O.
         unknown.sort_unstable_by(|a, b| a.base.cmp(&b.base));
+
         let mut new = Vec::new();
         let homes = self.find_foreign_bases(id, &unknown);
         let on_their_way = self.bases_in_transit(id);
@@ -379,6 +396,7 @@ impl Owner {
                 new.push((file, own));
             }
         }
+
         let mut listed = Vec::new();
         let mut unlisted = Vec::new();
         let mut neighbour: Option<ExternalUidList> = None;
@@ -404,6 +422,7 @@ impl Owner {
                 }
                 Ok(examined) => examined,
             };
+
             let neighbour = match &mut neighbour {
                 Some(neighbour) => neighbour,
                 None => neighbour.insert(self.read_external_uids(id)?),
@@ -415,19 +434,23 @@ impl Owner {
                 None => unlisted.push(DiscoveredFile { file, examined, entry: own, listed: None }),
             }
         }
+
         self.report_wrong_sizes(
             id,
             listed.iter().chain(&unlisted).map(|new| (&*new.file.base, &new.examined)),
         );
+
         listed.sort_by_key(|arrival| arrival.listed.as_ref().map(|listed| listed.uid));
         let order =
             |arrival: &DiscoveredFile| (arrival_order(&arrival.file.base), Arc::clone(&arrival.file.base));
         unlisted.sort_by_cached_key(order);
+
         self.save_guids(listed.iter().filter_map(DiscoveredFile::legacy_guid))?;
         let pop3_order = |arrival: &DiscoveredFile| {
             Some((arrival.listed.as_ref()?.uid, arrival.legacy_data()?.pop3_order?))
         };
         self.record_pop3_orders(now, id, &listed.iter().filter_map(pop3_order).collect::<Vec<_>>())?;
+
         self.ingest_in_batches(now, id, &listed)?;
         // Unlisted files get UIDs above any that the other program may have shown to clients.
         self.raise_uid_next(now, id, neighbour.map_or(0, |neighbour| neighbour.uid_next));
@@ -498,6 +521,7 @@ impl Owner {
         let Some(name) = self.image.view_builder.name_of(&self.image.state, id) else {
             return Ok(ExternalUidList::default());
         };
+
         let format = &self.setup.format;
         // After a journal loss, the lists are Roost's own and may omit newer files.
         let is_old = self.is_adopting(id) && !self.recovery.lost_state;
@@ -510,6 +534,7 @@ impl Owner {
                 return Ok(ExternalUidList::default());
             }
         };
+
         if self.is_adopting(id) {
             let root = self.setup.home.maildir().to_owned();
             self.report_legacy_damage(&root, &lists.damage);
@@ -517,6 +542,7 @@ impl Owner {
         if lists.uid_validity.is_none() || lists.uid_validity != self.uid_validity(id).ok().map(|v| v.get()) {
             return Ok(ExternalUidList::default());
         }
+
         let mut marks: HashMap<Arc<str>, LegacyMessageState> = lists.marks.into_iter().collect();
         let listed = |(uid, base, uidl): (u32, Arc<str>, _)| {
             let marks = marks.remove(&base);
@@ -553,6 +579,7 @@ impl Owner {
             };
             let uid = listed.map(|listed| listed.uid).filter(is_free).or(next);
             let (entry, message, is_new) = self.identity(id, arrival, uid_validity.get(), uid)?;
+
             let marks = arrival.legacy_data();
             // The sender may have had no reply, and delivered the message again at another site (V7).
             let has_outlived = self.recovery.lost_state && arrival.entry == Some(entry);
@@ -567,6 +594,7 @@ impl Owner {
                 delivery: has_outlived.then(|| entry.delivery()),
                 uidl: self.legacy_uidl(arrival, uid.map(|uid| (uid_validity, uid))),
             };
+
             let (system, keywords) =
                 marks.map_or((arrival.file.flags, &arrival.file.keywords), |m| (m.system, &m.keywords));
             let named = keywords.iter().cloned().map(Flag::Keyword);
@@ -578,6 +606,7 @@ impl Owner {
             let stamp = if self.recovery.lost_state && !is_new { Stamp::ZERO } else { stamp };
             let modseq = self.adopted_modseq(marks.and_then(|marks| marks.modseq), modseq);
             self.issue_at(stamp, modseq, Op::Append(append));
+
             // The file is already in place. If the index has newer flags than its name, placing renames it.
             // The next scan would otherwise treat the name as an external change.
             if system == arrival.file.flags && *keywords == arrival.file.keywords {
@@ -609,10 +638,12 @@ impl Owner {
         if let Some(entry) = arrival.entry.filter(is_new) {
             return Ok((entry, arrival.legacy_guid().map_or(new_message_id(entry), |(id, _)| id), false));
         }
-        let Some(uid) = uid.filter(|_| arrival.listed.is_some()) else {
+
+        let (Some(uid), Some(_)) = (uid, &arrival.listed) else {
             let entry = self.new_entry(0)?;
             return Ok((entry, new_message_id(entry), true));
         };
+
         let guid = arrival.guid();
         let entry = self.imported_entry(id, (uid_validity, uid), guid.as_bytes())?;
         Ok((entry, imported_message(guid, arrival.examined.content), false))
@@ -650,15 +681,18 @@ impl Owner {
         if self.is_deletion_ongoing(now, id, &missing, &seen) {
             return Ok(());
         }
+
         let missing = self.confirm_missing(now, id, missing, &seen)?;
         if missing.is_empty() {
             return Ok(());
         }
+
         self.check_volume()?;
         let missing = self.classify_missing(now, id, missing)?;
         if missing.is_empty() {
             return Ok(());
         }
+
         self.protect_vanished(now, id, &missing)?;
         self.report_removed_files(id, &missing);
         // A power failure can also undo another program's removal.
@@ -667,6 +701,7 @@ impl Owner {
         let entries: Vec<_> = missing.iter().map(|message| message.entry).collect();
         self.issue_expunge(stamp, &entries);
         self.scan.removed_externally = true;
+
         // The files are gone, so there is nothing to retire.
         self.image
             .writeback
@@ -699,11 +734,13 @@ impl Owner {
         if store::seeded::trusts_listings() {
             return Ok(missing);
         }
+
         missing.retain(|message| !seen.contains(&*message.base) && self.expects_file(message));
         let held = self.restore_from_hold(id, &missing).map_err(|error| refused_by_disk(&error))?;
         missing.retain(|message| !held.contains(&*message.base));
         self.recover_misplaced(id, &mut missing).map_err(|error| refused_by_disk(&error))?;
         self.retain_long_missing(now, id, &mut missing);
+
         if !missing.is_empty() && self.is_shared() {
             let there = self.setup.format.list_uncached(id).map_err(|error| refused_by_disk(&error))?;
             let there: HashSet<_> = there.into_iter().collect();
@@ -725,6 +762,7 @@ impl Owner {
         let own: Vec<_> = missing.iter().filter(is_its_name).collect();
         let bases = own.iter().map(|message| message.base.shared()).collect();
         let held = self.setup.format.in_hold(&bases)?;
+
         for message in own.into_iter().filter(|message| held.contains(&*message.base)) {
             let base = message.base.shared();
             let placing = PendingPlacement { mailbox: id, base, from: Vec::new(), attempts: 0 };
@@ -751,6 +789,7 @@ pub(crate) fn imported_message(guid: &str, content: ContentId) -> MessageId {
 pub(crate) fn entry_in(base: &str) -> Option<EntryId> {
     const DIGITS: usize = 2 * EntryId::BYTES;
     let is_hex = |byte: &u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte);
+
     let mut rest = base.as_bytes();
     let mut before = 0;
     while let Some(skip) = rest.iter().position(is_hex) {

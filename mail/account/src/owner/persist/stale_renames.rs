@@ -65,8 +65,11 @@ impl Owner {
     pub(crate) fn recheck_missing(&mut self, now: Now, id: MailboxId) -> Result<(), Refused> {
         let is_here = |(_, (mailbox, _)): &(&EntryId, &(MailboxId, u64))| *mailbox == id;
         let here: HashSet<_> = self.scan.missed.iter().filter(is_here).map(|(entry, _)| *entry).collect();
-        let view = self.image.view_builder.view(&self.image.state, id).filter(|_| !here.is_empty());
-        let Some(view) = view else { return Ok(()) };
+        let Some(view) = self.image.view_builder.view(&self.image.state, id) else { return Ok(()) };
+        if here.is_empty() {
+            return Ok(());
+        }
+
         let missing = view.iter().filter(|message| here.contains(&message.entry)).collect();
         self.handle_missing_files(now, id, missing)
     }
@@ -99,6 +102,7 @@ impl Owner {
         if !self.is_shared() || self.has_pending() {
             return Ok(());
         }
+
         let found = self.list_directories(now)?;
         let state = &self.image.state;
         let root = self.setup.home.maildir();
@@ -113,6 +117,7 @@ impl Owner {
             Some((id, None)) => state.mailbox(id).is_none_or(Mailbox::is_live),
             None => true,
         };
+
         if !found.iter().all(is_right) || in_place.len() < names.existing() {
             self.image.writeback.reconcile_all = true;
             self.apply_writeback(now);
@@ -138,6 +143,7 @@ impl Owner {
         if !self.is_shared() {
             return Ok(false);
         }
+
         if let Some((entry, home)) = self.find_elsewhere(id, base, own, homes) {
             let has = self.setup.format.has(home, base).map_err(|error| refused_by_disk(&error))?;
             if !has {
@@ -145,6 +151,7 @@ impl Owner {
             }
             return Ok(!has);
         }
+
         // A file from a later epoch is unknown to this owner, which must then be the stale one.
         let is_known = base_epoch(base).is_none_or(|epoch| epoch <= self.setup.fencing.epoch);
         let is_removed = |entry: EntryId| {
@@ -212,6 +219,7 @@ impl Owner {
         if !self.is_shared() {
             return Ok(());
         }
+
         let format = Arc::clone(&self.setup.format);
         for (other, _) in self.existing_mailboxes() {
             if missing.is_empty() {
@@ -220,6 +228,7 @@ impl Owner {
             if other == id {
                 continue;
             }
+
             let there: HashSet<_> = format.list(other)?.into_iter().collect();
             let found: Vec<_> =
                 missing.iter().filter(|message| there.contains(&*message.base)).cloned().collect();

@@ -70,6 +70,7 @@ impl Owner {
         {
             return self.stop(&failure);
         }
+
         self.release_waiting(now);
         if (self.timers.number_unix_us.is_some() || self.has_assignable_uids())
             && let Err(refused) = self.assign_uids_in_background(now)
@@ -84,6 +85,7 @@ impl Owner {
         if !self.is_healthy() {
             return;
         }
+
         self.apply_writeback(now);
         if self.scan.vanished.has_recreated() {
             self.timers.retry_unix_us = Some(now.unix_us.saturating_add(RETRY_US));
@@ -92,11 +94,13 @@ impl Owner {
                 return;
             }
         }
+
         self.queue_moves_from_new();
         self.rename_files(now, RENAMES_PER_TICK, now.unix_us.saturating_sub(RENAME_DELAY_US));
         if !self.is_healthy() {
             return;
         }
+
         if self.wants_checkpoint()
             && self.is_worth_a_checkpoint()
             && let Err(what) = self.checkpoint(now)
@@ -104,6 +108,7 @@ impl Owner {
             self.timers.checkpoint_unix_us = now.unix_us.saturating_add(CHECKPOINT_RETRY_US);
             self.log_failure("cannot write a checkpoint; changes are safe in the journal", &what);
         }
+
         let since_sweep = self.timers.swept_unix_us.map(|swept| now.unix_us.saturating_sub(swept));
         if self.is_healthy() && since_sweep.is_none_or(|since| since >= SWEEP_EVERY_US) {
             self.sweep(now);
@@ -119,6 +124,7 @@ impl Owner {
         if !self.is_healthy() {
             return None;
         }
+
         let writeback = &self.image.writeback;
         let name = writeback.oldest_rename().map(|changed| changed.saturating_add(RENAME_DELAY_US));
         let is_done = writeback.is_placed() && !self.scan.vanished.has_recreated();
@@ -127,6 +133,7 @@ impl Owner {
         // Keep ticking until the bodies that these messages wait for arrive or time out.
         let early = (!self.image.view_builder.pending.early.is_empty()).then_some(0);
         let wants_checkpoint = self.wants_checkpoint() && self.is_worth_a_checkpoint();
+
         [
             wants_checkpoint.then_some(self.timers.checkpoint_unix_us),
             name,
@@ -159,6 +166,7 @@ impl Owner {
         {
             self.log_failure("cannot finish the write-back; the next owner will complete it", &refused);
         }
+
         // An account that is only ever open briefly has no other chance to reclaim space.
         if self.is_healthy() {
             self.reclaim_space(now);
@@ -173,6 +181,7 @@ impl Owner {
         if !self.is_healthy() || self.has_pending() {
             return;
         }
+
         if self.log.records_since_checkpoint() > HAND_OVER_RECORDS {
             self.apply_writeback(now);
             if !self.is_worth_a_checkpoint() {
@@ -184,6 +193,7 @@ impl Owner {
                 );
             }
         }
+
         if self.is_healthy() {
             self.save_dir_times();
         }
@@ -197,12 +207,14 @@ impl Owner {
         // Earlier requests of this batch must be committed first.
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
+
         self.apply_writeback(now);
         self.queue_moves_from_new();
         // Use no time limit, because a stamp can be ahead of this clock.
         self.rename_files(now, usize::MAX, u64::MAX);
         // Renaming commits the flags that other programs have set, and that commit can fail.
         self.check_healthy()?;
+
         let failed = |what: String| Refused::NotStored(what);
         self.write_lists().map_err(|error| failed(error.to_string()))?;
         if self.log.records_since_checkpoint() > 0 {
@@ -248,6 +260,7 @@ impl Owner {
         if !rearrange && !self.image.writeback.reconcile_all {
             return Ok(());
         }
+
         let moved = self.image.view_builder.take_moved(&self.image.state);
         let mut made = Vec::new();
         // After a failure, all directories are checked.
@@ -266,6 +279,7 @@ impl Owner {
                 now.unix_s(),
             )?);
         }
+
         self.note_recreated(&made);
         self.image.writeback.reconcile_all = false;
         Ok(())
@@ -290,10 +304,12 @@ impl Owner {
                 self.image.writeback.retire.extend(placing.source_files());
                 continue;
             }
+
             let Err(error) = self.place_one(now, entry, &placing) else {
                 self.image.writeback.unsynced.extend(placing.from.iter().chain([&placing.mailbox]));
                 continue;
             };
+
             self.scan.vanished.follow_move(&placing.from, placing.mailbox);
             placing.attempts = placing.attempts.saturating_add(error.is_not_found().into());
             self.note_io_error(&error);
@@ -301,6 +317,7 @@ impl Owner {
             if error.is_not_found() && !self.image.view_builder.pending.has_body(entry) {
                 continue;
             }
+
             if error.is_not_found() && placing.attempts >= PLACE_ATTEMPTS_MAX {
                 self.log_failure(
                     "cannot find a message body to move into its mailbox; giving up",
@@ -352,6 +369,7 @@ impl Owner {
             if !is_listed && entry_in(&departed.base).is_some_and(|entry| self.defer_release(entry, now)) {
                 continue;
             }
+
             match self.setup.format.retire(departed.mailbox, &departed.base, now.unix_s()) {
                 Err(error) if !error.is_not_found() => {
                     tracing::warn!(account = %self.setup.account, %error, "cannot retire the file of a removed message; will retry");
@@ -372,6 +390,7 @@ impl Owner {
         if self.setup.format.maildir().is_none() {
             return;
         }
+
         let mut seen = Vec::new();
         for (id, view) in self.image.view_builder.views() {
             let recent = view.recent.load(Ordering::Acquire);
@@ -379,14 +398,18 @@ impl Owner {
             if recent <= before {
                 continue;
             }
+
             let first = Uid::new(before.saturating_add(1)).unwrap_or(Uid::FIRST);
             let (Ok(rank) | Err(rank)) = view.rank_of(first);
             let shown = view.iter_from(rank).take_while(|message| message.uid.get() <= recent);
             seen.push((id, recent, shown.map(|message| message.entry).collect::<Vec<_>>()));
         }
+
         for (id, recent, entries) in seen {
             self.timers.shown_to.insert(id, recent);
-            entries.into_iter().for_each(|entry| self.image.writeback.queue_rename(entry));
+            for entry in entries {
+                self.image.writeback.queue_rename(entry);
+            }
         }
     }
 
@@ -414,6 +437,7 @@ impl Owner {
         let is_placed = |entry: &EntryId| !self.image.writeback.place.contains_key(entry);
         let due = self.image.writeback.renames_due(until_unix_us).filter(is_placed);
         let due: Vec<EntryId> = due.take(limit).collect();
+
         let mut changed = BTreeSet::new();
         for entry in due {
             match self.rename_file(now, entry, &mut changed) {
@@ -426,6 +450,7 @@ impl Owner {
                 Ok(true) | Err(_) => self.note_renamed(entry),
             }
         }
+
         self.setup.format.end_changes();
         changed
     }
@@ -445,6 +470,7 @@ impl Owner {
             let seen = FlagState { system, keywords };
             seen.may_show(&have) || self.image.writeback.had_flags(entry, &seen)
         };
+
         let is_written = self.with_flags(entry, |owner, flags| {
             owner.setup.format.write_flags(mailbox, &base, flags, &is_ours, now.unix_s())
         })?;
@@ -456,13 +482,18 @@ impl Owner {
 
     /// Rescans these mailboxes and commits the external changes. Returns whether that succeeded.
     fn commit_external_flags(&mut self, now: Now, changed: BTreeSet<MailboxId>) -> bool {
-        let heard = changed.into_iter().try_for_each(|mailbox| self.rescan_mailbox(now, mailbox, false));
-        if let Err(refused) = &heard {
-            tracing::warn!(account = %self.setup.account, %refused, "cannot rescan a mailbox before renaming its files; the flags are safe in the journal");
+        let mut has_scanned = true;
+        for mailbox in changed {
+            if let Err(refused) = self.rescan_mailbox(now, mailbox, false) {
+                tracing::warn!(account = %self.setup.account, %refused, "cannot rescan a mailbox before renaming its files; the flags are safe in the journal");
+                has_scanned = false;
+                break;
+            }
         }
+
         // Commit even after an error, because a checkpoint may follow.
         self.finish_batch(now, Vec::new());
-        heard.is_ok() && self.is_healthy()
+        has_scanned && self.is_healthy()
     }
 
     /// Records a completed rename. The earlier flags are remembered until it is durable, because a power
@@ -499,6 +530,7 @@ impl Owner {
             }
             self.image.writeback.lists.remove(&id);
         }
+
         if self.image.writeback.subscriptions {
             let names: Vec<_> = self.snapshot.subscriptions.iter().cloned().collect();
             self.setup.format.write_subscriptions(&names)?;
@@ -542,18 +574,21 @@ impl Owner {
         let all = || self.needed_bases(now);
         let format = &self.setup.format;
         let before = hold_cutoff(now);
-        let former = self.setup.limits.purge_adopted.then(|| format.purge_legacy(before, &all));
-        for purged in former.into_iter().chain([format.purge(before, &all)]) {
-            match purged {
-                Ok(0) => {}
-                Ok(octets) => {
-                    tracing::info!(account = %self.setup.account, octets, "reclaimed the space of removed messages")
-                }
-                Err(error) => {
-                    tracing::warn!(account = %self.setup.account, %error, "cannot reclaim the space of removed messages; will retry");
-                }
+
+        let report = |purged: nfs_compat::Result<u64>| match purged {
+            Ok(0) => {}
+            Ok(octets) => {
+                tracing::info!(account = %self.setup.account, octets, "reclaimed the space of removed messages")
             }
+            Err(error) => {
+                tracing::warn!(account = %self.setup.account, %error, "cannot reclaim the space of removed messages; will retry");
+            }
+        };
+
+        if self.setup.limits.purge_adopted {
+            report(format.purge_legacy(before, &all));
         }
+        report(format.purge(before, &all));
     }
 }
 
@@ -574,6 +609,7 @@ impl Owner {
         if !self.image.writeback.is_placed() || self.has_pending() {
             return Err(ImageError::WorkPending);
         }
+
         // A checkpoint is named after its epoch and last record, so replacing a damaged or uncommitted one
         // needs a new record. A checkpoint also hides earlier uncommitted records, so their numbers must be
         // skipped first.
@@ -583,16 +619,19 @@ impl Owner {
             self.finish_batch(now, Vec::new());
             self.check_healthy()?;
         }
+
         self.sync_placed(now)?;
         let stable = self.stable();
         self.expire_retained(now);
         let held = self.retained_mailboxes(now);
         let expunged = &self.image.expunged;
         self.image.state.forget_removed_except(&stable, &held, &|entry| expunged.contains_key(&entry));
+
         let state = &self.image.state;
         let pending = &mut self.image.view_builder.pending;
         pending.without_body.retain(|entry| state.has_entry(*entry));
         pending.lost.retain(|entry| state.has_entry(*entry));
+
         let encoded = self.encode_checkpoint()?;
         match self.write_checkpoint(encoded, &[]) {
             Ok(()) => {

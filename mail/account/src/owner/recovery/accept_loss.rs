@@ -59,6 +59,7 @@ impl LossReport {
                 | OpenError::NotStored(_)),
             ) => return Err(error),
         };
+
         let mut left = LoadedAccount::read_remaining(&setup.without_paging(), witness.as_ref())?;
         let proven_lsn = left.loss.as_ref().map_or(0, |loss| loss.proven_lsn);
         let snapshot = left.image.view_builder.snapshot(
@@ -75,6 +76,7 @@ impl LossReport {
             without_bytes: 0,
             unnamed: 0,
         };
+
         let state = &left.image.state;
         setup.format.search(&|base| is_unrecorded(state, base))?;
         for view in snapshot.mailboxes.values().filter_map(|entry| entry.view.as_ref()) {
@@ -157,6 +159,7 @@ impl LoadedAccount {
                 read_tail(&*setup.fs, &journal, setup.account, None)
             }
         };
+
         let (checkpoint, entries) = match read {
             Ok(tail) => (tail.checkpoint, tail.entries),
             Err(ReadError::Corrupt(corruption)) => {
@@ -166,6 +169,7 @@ impl LoadedAccount {
             Err(error @ ReadError::Foreign { .. }) => return Err(OpenError::Newer(error.to_string())),
             Err(ReadError::Fs(error)) => return Err(OpenError::Fs(error)),
         };
+
         let loss = JournalLoss {
             what: "the operator accepted the loss".to_owned(),
             segment: None,

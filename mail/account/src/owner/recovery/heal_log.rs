@@ -89,6 +89,7 @@ impl Owner {
             0 => String::new(),
             count => format!(", and {count} more files of the mailbox have a wrong one"),
         };
+
         let wrong = format!("a message has {} octets, which is not the S= in its name{others}", found.size);
         let file = self.maildir_file(id, base);
         self.report_damage(Healed::new(
@@ -112,6 +113,7 @@ impl Owner {
             format!("message files were removed: {which}"),
             done,
         );
+
         let lost = if self.has_no_peers() {
             "these messages, unless that program has moved them"
         } else {
@@ -141,6 +143,7 @@ impl Owner {
             Some(segment) => (DamageKind::JournalCorrupt, journal.join(segment.to_string())),
             None => (DamageKind::Backup, journal),
         };
+
         let done = format!(
             "the account is rebuilt from the remaining checkpoint, journal and message files, and \
              the next {UIDS_SKIPPED} UIDs are skipped"

@@ -74,6 +74,7 @@ impl Owner {
         self.setup.format.begin_search()?;
         self.begin_incarnation(now);
         self.readopt_store(now, loss.proven_lsn == 0 && loss.after.is_empty())?;
+
         let mut renamed = BTreeMap::new();
         // Peer sites resend their own operations.
         let own = loss.after.into_iter().filter(|record| record.dot.rid().site() == self.setup.site);
@@ -86,6 +87,7 @@ impl Owner {
             }
             self.issue_record(record.stamp, record.modseq, with_dots(record.op, &renamed), record.kept);
         }
+
         // The checkpoint replaces these records.
         drop(self.take_records()?);
         self.publish();
@@ -93,6 +95,7 @@ impl Owner {
         self.apply_writeback(now);
         self.recover_staged(now)?;
         self.sync_placed(now)?;
+
         // Flag changes and removals may be lost too, so clients must resynchronize completely.
         let modseq = self.stamp(now).into();
         self.image.modseq_map = ModSeqMap::starting_at(modseq);
@@ -102,6 +105,7 @@ impl Owner {
             self.skip_uids(now, id);
         }
         drop(self.take_records()?);
+
         // Every message has a new modseq, and no checkpoint is trusted.
         self.image.links.clear();
         let encoded = self.encode_checkpoint()?;
@@ -116,6 +120,7 @@ impl Owner {
                 return Err(OpenError::NotStored(failure.to_string()));
             }
         }
+
         // The operations above bypassed the outbound buffer.
         self.replication.outbound = OutboundBuffer::after(self.image.state.version());
         self.publish();
@@ -150,6 +155,7 @@ impl Owner {
                 Err(error) if error.is_not_found() => continue,
                 staged => staged?,
             };
+
             let lost: Vec<_> =
                 staged.into_iter().filter(|base| is_unrecorded(&self.image.state, base)).collect();
             for base in lost {
@@ -193,6 +199,7 @@ impl Owner {
             self.report_damage(
                 Healed::new(DamageKind::JournalGone, file.display(), wrong, done).with_loss(lost),
             );
+
             self.setup.format.begin_search()?;
             self.recovery.lost_state = true;
             self.begin_incarnation(now);
@@ -221,12 +228,14 @@ impl Owner {
         if !self.recovery.lost_state || !self.setup.format.is_search_pending()? {
             return Ok(());
         }
+
         let refused = |refused: Refused| OpenError::NotStored(refused.to_string());
         for (id, _) in self.existing_mailboxes() {
             self.rescan_mailbox(now, id, true).map_err(refused)?;
         }
         self.finish_batch(now, Vec::new());
         self.check_healthy().map_err(refused)?;
+
         if self.scan.has_unreadable {
             self.log_failure(
                 "the scan for messages that survived a journal loss will be repeated",
@@ -269,6 +278,7 @@ fn with_dots(op: Op, renamed: &BTreeMap<Dot, Dot>) -> Op {
         seen_deletes: dots(claim.seen_deletes.clone()),
         ..claim
     };
+
     match op {
         Op::Move { entry, observed, to, uid } => Op::Move { entry, observed: dots(observed), to, uid },
         Op::Expunge { entries } => {

@@ -44,9 +44,14 @@ impl Owner {
         if !self.has_journal() || !self.has_all_bodies() {
             return;
         }
+
         self.image.links.clear();
         match self.checkpoint(now) {
-            Ok(()) => damage.into_iter().for_each(|healed| self.report_damage(healed)),
+            Ok(()) => {
+                for healed in damage {
+                    self.report_damage(healed);
+                }
+            }
             Err(what) => self.log_failure("cannot write a checkpoint to replace the damaged files", &what),
         }
     }

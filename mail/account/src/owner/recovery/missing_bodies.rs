@@ -80,6 +80,7 @@ impl Owner {
         if !self.has_journal() {
             return Err(Refused::NotStored("the account is missing from the mail volume".to_owned()));
         }
+
         let lately = self.scan.vanished.recent_removals(now);
         let messages = self.image.view_builder.used().messages;
         let is_mass = |missing: usize| is_mass_removal(lately + missing as u64, lately + messages);
@@ -88,6 +89,7 @@ impl Owner {
             self.scan.vanished.removed += missing.len() as u64;
             return Ok(missing);
         }
+
         let elsewhere = self.found_elsewhere(id, &missing)?;
         let (moved, lost): (Vec<_>, Vec<_>) =
             missing.into_iter().partition(|message| elsewhere.contains(&*message.base));
@@ -96,6 +98,7 @@ impl Owner {
             self.scan.vanished.removed += lost.len() as u64;
             return Ok([moved, lost].concat());
         }
+
         self.record_missing_bodies(
             now,
             lost.iter().map(|message| (message.entry, message.base.shared())).collect(),
@@ -185,6 +188,7 @@ impl Owner {
                 lost.entry(mailbox).or_default().push(message.base.shared());
             }
         }
+
         for (mailbox, bases) in lost {
             let there = match self.setup.format.list(mailbox) {
                 Err(error) if error.is_not_found() => Vec::new(),
@@ -222,6 +226,7 @@ impl Owner {
         {
             lost.entry(id).or_default().push(message.clone());
         }
+
         for (id, mut messages) in lost {
             // List first, because searching a Maildir for an absent file is slow.
             let listed: HashSet<_> = self.setup.format.list(id).unwrap_or_default().into_iter().collect();
@@ -241,6 +246,7 @@ impl Owner {
         if back.is_empty() {
             return;
         }
+
         tracing::info!(account = %self.setup.account, mailbox = %id, messages = back.len(), "the missing message files are present again");
         let stamp = self.stamp(now);
         for some in back.chunks(OP_ENTRIES_MAX) {
@@ -277,6 +283,7 @@ impl Owner {
         if self.is_shared() || !self.has_journal() {
             return Ok(false);
         }
+
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
         self.image.writeback.reconcile_all = true;
@@ -284,6 +291,7 @@ impl Owner {
         if self.setup.format.list(id).is_ok() {
             return Ok(true);
         }
+
         let Some(name) = self.image.view_builder.name_of(&self.image.state, id) else { return Ok(false) };
         self.setup.format.adopt(&name, id).map_err(|error| refused_by_disk(&error))?;
         self.note_recreated(&[id]);
@@ -349,6 +357,7 @@ impl Owner {
                 damaged.entry(named.id).or_default().push(message.clone());
             }
         }
+
         let home = self.setup.home.home().to_owned();
         for (id, messages) in damaged {
             let (found, lost): (Vec<_>, Vec<_>) =
@@ -357,6 +366,7 @@ impl Owner {
                 let which = owner.describe_uids(id, messages.iter().map(|message| message.uid));
                 format!("`roost verify` found damaged or missing messages, and lists their files: {which}")
             };
+
             if !found.is_empty() {
                 let wrong = wrong(self, &found);
                 self.report_damage(Healed::new(DamageKind::BodyFound, home.display(), wrong, SALVAGED));

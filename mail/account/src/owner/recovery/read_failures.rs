@@ -60,6 +60,7 @@ impl Owner {
         self.report_cache_damage();
         let wait_us = if self.is_shared() { STALE_VIEW_US } else { 0 };
         let due = self.recovery.suspects.take_due(now, wait_us);
+
         // Group the messages, so that each fault is reported once.
         let mut found: BTreeMap<(DamageKind, PathBuf, MailboxId, String), Vec<MessageView>> = BTreeMap::new();
         for entry in due {
@@ -73,10 +74,12 @@ impl Owner {
             };
             found.entry((kind, error.path, id, error.source.to_string())).or_default().push(message);
         }
+
         // If the journal is missing too, the fault is with the volume rather than the messages.
         if found.is_empty() || !self.has_journal() || self.check_volume().is_err() {
             return;
         }
+
         for ((kind, file, id, why), mut messages) in found {
             messages.sort_by_key(|message| message.uid);
             let which = self.describe_uids(id, messages.iter().map(|message| message.uid));

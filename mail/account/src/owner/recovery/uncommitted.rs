@@ -48,7 +48,11 @@ impl UncommittedTail {
         // may have been used.
         let matters =
             setup.sites.count() > 0 && setup.fencing.volume == Volume::Shared && start.loss.is_none();
-        let Some(mark) = start.found.mark.filter(|_| matters) else { return Self::default() };
+        if !matters {
+            return Self::default();
+        }
+        let Some(mark) = start.found.mark else { return Self::default() };
+
         let beyond = match journal::read_beyond(&*setup.fs, &setup.home.journal(), setup.account, &mark) {
             Ok(beyond) => beyond,
             // The committed part was readable, so the account can still be opened.
@@ -57,6 +61,7 @@ impl UncommittedTail {
                 return Self { spent: Some(replica), ..Self::default() };
             }
         };
+
         let mut uncounted = Self::default();
         let mut placed = BTreeMap::new();
         for record in beyond.iter().map(|entry| &entry.record) {
@@ -64,6 +69,7 @@ impl UncommittedTail {
             if record.dot.rid().site() != setup.site {
                 continue;
             }
+
             high_water.include(record);
             uncounted.spent = Some(replica);
             for (mailbox, (uid_validity, uid)) in numbered {
@@ -101,6 +107,7 @@ fn assigned_uids(
             |entry: EntryId, tag: Dot| state.mailbox_of_tag(entry, tag).or(placed.get(&tag).copied());
         return uids.iter().filter_map(|(entry, tag, uid)| Some((mailbox(*entry, *tag)?, *uid))).collect();
     }
+
     let moved = if let Op::Move { to, uid, .. } = &record.op { Some((*to, *uid)) } else { None };
     let Some((mailbox, uid)) = moved.or(record.op.added().map(|append| (append.mailbox, append.uid))) else {
         return Vec::new();
@@ -136,7 +143,9 @@ impl Owner {
                 .of(site)
                 .filter_map(|(replica, _)| Dot::new(replica, state.version().seq(replica)));
             // Messages recovered after a loss have ids that match no operation.
-            seen.chain(state.last_creations()).for_each(|dot| counted.add(dot));
+            for dot in seen.chain(state.last_creations()) {
+                counted.add(dot);
+            }
             counted
         };
         self.setup.format.write_commit_marker((!self.has_no_peers()).then_some(&counted), begins)

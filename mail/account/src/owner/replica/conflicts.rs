@@ -137,11 +137,13 @@ impl Owner {
         if unreported.is_empty() {
             return;
         }
+
         let key = format!("{CONFLICTS_PREFIX}{}", self.setup.site);
         let known = self.image.state.metadata().find(|(known, _)| *known == key);
         let mut kept = known.map_or_else(Vec::new, |(_, list)| decode(list));
         kept.extend(unreported.iter().cloned());
         kept.drain(..kept.len().saturating_sub(CONFLICTS_MAX));
+
         let mut value = vec![VERSION];
         match options().serialize_into(&mut value, &kept) {
             Ok(()) => {
@@ -180,11 +182,13 @@ impl Owner {
             | Conflict::Subscribed { .. }
             | Conflict::Written(_) => None,
         };
+
         let placement = entry.and_then(|entry| self.image.state.place_of(entry));
         let uid = placement.and_then(|placement| placement.uid).map(|(_, uid)| uid.get());
         let here = placement
             .map_or_else(|| "a mailbox".to_owned(), |placement| self.display_name(placement.mailbox));
         let (mailbox, [ours, theirs, became]) = self.describe_conflict(conflict, here);
+
         ConflictRecord {
             unix_ms: now.unix_ms(),
             row,
@@ -216,11 +220,9 @@ impl Owner {
             }
             Conflict::Moved { ours, theirs, .. } => {
                 let [ours, theirs] = [ours, theirs].map(|to| self.display_name(to));
-                let did = [&ours, &theirs].map(|to| format!("moved it to {to}"));
                 let became =
                     if ours == theirs { "it is there once".into() } else { format!("it is in {ours}") };
-                let [ours, theirs] = did;
-                (here, [ours, theirs, became])
+                (here, [format!("moved it to {ours}"), format!("moved it to {theirs}"), became])
             }
             Conflict::Returned { theirs, .. } => {
                 let to = self.display_name(theirs);
@@ -232,9 +234,14 @@ impl Owner {
             }
             Conflict::Renamed { mailbox, theirs } => {
                 let name = self.display_name(mailbox);
-                let did = [format!("named it {name}"), format!("named it {}", theirs.level)];
-                let [ours, theirs] = did;
-                (name.clone(), [ours, theirs, format!("it is {name}")])
+                (
+                    name.clone(),
+                    [
+                        format!("named it {name}"),
+                        format!("named it {}", theirs.level),
+                        format!("it is {name}"),
+                    ],
+                )
             }
             Conflict::SameName { ours, theirs } => {
                 let ours = self.display_name(ours);
@@ -245,9 +252,10 @@ impl Owner {
             Conflict::Cycle { ours, theirs } => {
                 let ours = self.display_name(ours);
                 let theirs = self.display_name(theirs);
-                let did = [format!("put {ours} into it"), "put it into that".into()];
-                let [put, into] = did;
-                (theirs, [put, into, "it is at the top".into()])
+                (
+                    theirs,
+                    [format!("put {ours} into it"), "put it into that".into(), "it is at the top".into()],
+                )
             }
             Conflict::Kept { mailbox } => {
                 let became = "it is there with all of its messages";

@@ -55,11 +55,13 @@ impl Owner {
             if duplicates.is_empty() {
                 continue;
             }
+
             let stamp = self.stamp(now);
             if self.was_duplicate_removed(received.entry, &duplicates) {
                 self.issue_expunge_exact(stamp, &[received.entry]);
                 continue;
             }
+
             let elsewhere = self.last_moved_duplicate(received.entry, &duplicates);
             if let Some((shown, others)) = elsewhere {
                 self.merge_flags_into(stamp, shown, &others);
@@ -88,6 +90,7 @@ impl Owner {
             Some(((!state.is_unmoved(entry), placement.stamp, placement.tag), placement.mailbox, entry))
         };
         let all: Vec<_> = duplicates.iter().copied().chain([entry]).filter_map(placed).collect();
+
         let ((is_moved, ..), at, last) = *all.iter().max()?;
         let others: Vec<_> =
             all.iter().filter(|(_, mailbox, _)| *mailbox != at).map(|(.., entry)| *entry).collect();

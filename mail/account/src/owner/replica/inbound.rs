@@ -56,6 +56,7 @@ impl Owner {
         for ReceivedRecord { record, .. } in &received {
             let _ = self.receive_stamp(now, from, record.stamp);
         }
+
         let mut modseq: ModSeq = self.stamp(now).into();
         let mut can_stage = self.has_inbox();
         let mut refused = None;
@@ -70,11 +71,13 @@ impl Owner {
             if version.next_dot(record.dot.rid()) != Some(record.dot) {
                 break;
             }
+
             if !can_stage && record.op.added().is_some() {
                 self.commit_inbox(now)?;
                 can_stage = true;
                 modseq = self.stamp(now).into();
             }
+
             let deed = DuplicateCandidate::of(&record.op);
             match self.apply_peer_record(now, from, Record { modseq, kept: None, ..record }, body) {
                 Ok(()) => {
@@ -90,11 +93,13 @@ impl Owner {
                 }
             }
         }
+
         self.restore_revived(now);
         // Operations applied before the error are kept. The peer resends the rest.
-        if let Some(refused) = refused.filter(|_| !taken) {
+        if !taken && let Some(refused) = refused {
             return Err(refused);
         }
+
         self.reconcile_duplicates(now, &came);
         self.record_conflicts(now);
         self.resolve_uids(now)?;
@@ -130,6 +135,7 @@ impl Owner {
                 }
             }
         }
+
         if !gone.is_empty() {
             let modseq = self.stamp(now).into();
             self.image.hide(gone, modseq);
@@ -146,6 +152,7 @@ impl Owner {
             Some((place.mailbox != inbox, place.mailbox, place.uid, entry))
         };
         let mut placed: Vec<_> = without_body.filter_map(place).collect();
+
         // Request INBOX first, and ascending UIDs within a mailbox. Newest first would not help: once a
         // client has seen a UID, no lower one may appear (R-U4).
         if placed.len() > PENDING_BODIES_MAX {
@@ -153,6 +160,7 @@ impl Owner {
             placed.truncate(PENDING_BODIES_MAX);
         }
         placed.sort_unstable();
+
         let pending_bodies = placed.into_iter().map(|(.., entry)| entry).collect();
         SyncReply::Status(SyncStatus { version: self.image.state.version().clone(), pending_bodies })
     }
@@ -168,6 +176,7 @@ impl Owner {
             self.handle_rollback(now, record.dot.rid());
         }
         self.receive_stamp(now, from, record.stamp)?;
+
         let mut staged_in = None;
         let mut location = None;
         let entry = record.op.added().map(|append| append.entry);
@@ -180,6 +189,7 @@ impl Owner {
             staged_in = stage;
             location = Some(bytes);
         }
+
         if let Some(claim) = record.op.claim() {
             self.note_created(claim.mailbox);
         }
@@ -209,12 +219,15 @@ impl Owner {
             let base = Arc::clone(&known.header().base);
             let is_hollow = self.image.view_builder.pending.without_body.contains(entry);
             let is_there = self.image.state.place_of(*entry).is_some();
-            let stage = match body.filter(|_| !is_hollow && !is_there) {
-                Some(body) => Some(self.stage_body(append.mailbox, &base, header, &body)?),
-                None => None,
+            let stage = match body {
+                Some(body) if !is_hollow && !is_there => {
+                    Some(self.stage_body(append.mailbox, &base, header, &body)?)
+                }
+                _ => None,
             };
             return Ok((stage, BodyLocation { base, whole: !is_hollow && (is_there || stage.is_some()) }));
         }
+
         let new = self.new_body(now, *entry, header.size, header.wire_size);
         let staged = match (op, body) {
             (Op::Copy { source, .. }, _) => self.stage_copy(*source, append, new)?,
@@ -232,11 +245,13 @@ impl Owner {
         if self.replication.recovers_own_operations && lost < self.replica {
             return;
         }
+
         self.replica = self.replica.max(lost);
         self.begin_incarnation(now);
         // Journal the new incarnation, in case another owner starts before all operations are back.
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
+
         if !std::mem::replace(&mut self.replication.recovers_own_operations, true) {
             self.note_restored();
             let file = self.setup.home.journal();
@@ -290,6 +305,7 @@ impl Owner {
             staged => staged,
         };
         staged.map_err(|error| refused_by_disk(&error))?;
+
         self.note_staged(stage, Arc::clone(base));
         Ok(stage)
     }
@@ -322,6 +338,7 @@ impl Owner {
         if !self.image.view_builder.pending.has_body(source) {
             return Ok(None);
         }
+
         let from = Arc::clone(&known.header().base);
         let mailbox = self.image.state.place_of(source).map_or(append.mailbox, |placement| placement.mailbox);
         let stage = self.staging_mailbox(append.mailbox);
@@ -356,13 +373,16 @@ impl Owner {
                 filled.push((entry, self.stage_pending(now, (entry, placement.mailbox), &header, &body)?));
             }
         }
+
         if !filled.is_empty() {
             self.extend_body_wait(now);
             let stamp = self.stamp(now);
             let entries = filled.iter().map(|(entry, _)| *entry).collect();
             let bases: Vec<&str> = filled.iter().map(|(_, (_, base))| &**base).collect();
             self.issue_with_bodies(stamp, Op::Filled { entries }, BodyLocation::of_filled(&bases));
-            filled.into_iter().for_each(|(entry, (stage, _))| self.note_staged_in(entry, stage));
+            for (entry, (stage, _)) in filled {
+                self.note_staged_in(entry, stage);
+            }
             self.resolve_uids(now)?;
         }
         Ok(self.sync_status())
@@ -375,6 +395,7 @@ impl Owner {
         }
         self.receive_stamp(now, theirs.site(), theirs.newest_stamp())?;
         self.check_removals(theirs)?;
+
         if let Some(lost) = lost_incarnation(self.setup.site, theirs.version(), self.image.state.version()) {
             // Mod-sequences that this site announced before its loss can be above every operation's stamp,
             // and must not be reused. The peer's clock has passed them. A clock that is too far ahead is
@@ -385,11 +406,13 @@ impl Owner {
         self.leave_fork(now, theirs.version());
         self.report_fork(theirs.version());
         let before = self.image.state.version().clone();
+
         // A checkpoint is named after the last record, so write a new record to get an unused name.
         let stamp = self.stamp(now);
         self.issue(stamp, Op::Filled { entries: Vec::new() });
         self.finish_batch(now, Vec::new());
         self.check_healthy()?;
+
         let format = Arc::clone(&self.setup.format);
         let epoch = self.setup.fencing.epoch;
         let base = |entry: EntryId, header: &EntryHeader| {
@@ -401,9 +424,11 @@ impl Owner {
         let modseq = self.stamp(now).into();
         let merged = self.image.merge(theirs, &before, modseq, &base);
         merged.map_err(|unmerged| Refused::Unavailable(unmerged.to_string()))?;
+
         self.add_conflicts(theirs.site(), conflicts);
         self.replication.removal_guard = RemovalGuard::default();
         self.extend_body_wait(now);
+
         let counts = self.commit_merge(now);
         if let Err(refused) = counts {
             // The merged state is uncommitted, and no client has seen it.
@@ -418,15 +443,18 @@ impl Owner {
         self.restore_revived(now);
         self.publish();
         self.apply_writeback(now);
+
         let failed = |what: String| Refused::NotStored(what);
         self.sync_placed(now).map_err(|error| failed(error.to_string()))?;
         let encoded = self.encode_checkpoint()?;
         self.log.raise_high_water(&HighWaterMarks::from_state(&self.image.state));
+
         let received: Vec<_> =
             self.image.state.duplicate_candidates().map(|entry| self.merged_candidate(entry)).collect();
         self.reconcile_duplicates(now, &received);
         self.record_conflicts(now);
         self.resolve_uids(now)?;
+
         let records = self.take_records()?;
         match self.write_checkpoint(encoded, &records) {
             Ok(()) => {}
@@ -450,6 +478,8 @@ pub(crate) fn lost_incarnation(
     theirs: &VersionVector,
     ours: &VersionVector,
 ) -> Option<ReplicaId> {
-    let lost = ours.lacks_some_of(site, theirs);
-    theirs.of(site).map(|(replica, _)| replica).max().filter(|_| lost)
+    if !ours.lacks_some_of(site, theirs) {
+        return None;
+    }
+    theirs.of(site).map(|(replica, _)| replica).max()
 }

@@ -21,7 +21,9 @@ impl Owner {
     pub(crate) fn handle_sync(&mut self, now: Now, request: SyncRequest) -> Result<Reply, Refused> {
         let reported = match request {
             SyncRequest::ApplyReceived { from, received, shown } => {
-                shown.into_iter().for_each(|shown| self.receive_visible_version(now, from, shown));
+                if let Some(shown) = shown {
+                    self.receive_visible_version(now, from, shown);
+                }
                 self.apply_received(now, from, received)?
             }
             SyncRequest::Merge(theirs) => self.merge(now, &theirs)?,
@@ -32,8 +34,9 @@ impl Owner {
                 self.sync_status()
             }
             SyncRequest::Backlog { site, seen, reported, had, in_flight } => {
-                let shown = reported.map(|modseq| VisibleVersion { modseq, seen: seen.clone() });
-                shown.into_iter().for_each(|shown| self.receive_visible_version(now, site, shown));
+                if let Some(modseq) = reported {
+                    self.receive_visible_version(now, site, VisibleVersion { modseq, seen: seen.clone() });
+                }
                 SyncReply::Backlog(self.backlog_for(now, site, seen, had.as_ref(), &in_flight)?)
             }
             SyncRequest::State => SyncReply::State(Box::new(self.image.state.clone())),

@@ -118,12 +118,14 @@ impl ModSeqMap {
             self.sites.insert(site, new(shown));
             return true;
         };
+
         let life = |shown: &VisibleVersion| shown.seen.last_of(site).map(|dot| dot.rid());
         let before = life(&known.last);
         let now = life(&shown);
         if now < before || now == before && shown.modseq < known.last.modseq {
             return false;
         }
+
         if now == before && shown.seen.covers_all(&known.last.seen) {
             known.level = known.level(here);
             known.last = shown;
@@ -136,13 +138,15 @@ impl ModSeqMap {
 
     /// Maps the mod-sequence of the peer's latest report to `known_to`.
     fn add_pair(&mut self, site: SiteId, known_to: ModSeq) {
-        let Some(known) = self.sites.get_mut(&site).filter(|_| known_to >= self.begins) else { return };
-        if known.pairs.last().is_some_and(|(_, before)| *before >= known_to) {
+        let Some(known) = self.sites.get_mut(&site) else { return };
+        if known_to < self.begins || known.pairs.last().is_some_and(|(_, before)| *before >= known_to) {
             return;
         }
+
         let reported = known.last.modseq;
         known.pairs.pop_if(|(before, _)| *before == reported);
         known.pairs.push((reported, known_to));
+
         if known.pairs.len() > PAIRS_MAX {
             let mut number = 0;
             known.pairs.retain(|_| {
@@ -201,7 +205,8 @@ impl Owner {
         let known_to = self.replication.outbound.known_to(&shown.seen, self.log.modseq());
         let AccountImage { state, view_builder, modseq_map, .. } = &mut self.image;
         if modseq_map.record_report(site, shown, state.version())
-            && let Some(known_to) = known_to.filter(|_| view_builder.pending.is_complete(state))
+            && let Some(known_to) = known_to
+            && view_builder.pending.is_complete(state)
         {
             modseq_map.add_pair(site, known_to);
         }
@@ -223,6 +228,7 @@ impl Owner {
             &mut self.replication.translations.full
         };
         *count += 1;
+
         let view = self.image.view_builder.view(&self.image.state, mailbox).ok_or(Refused::MailboxGone)?;
         // A full resynchronization also gets a new mod-sequence, so that the next site can translate it.
         let rises = opens && (known_to.is_none() || reported >= view.highest_modseq);

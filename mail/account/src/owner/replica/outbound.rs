@@ -83,6 +83,7 @@ impl OutboundBuffer {
                 whole.remove(&replica);
             }
         }
+
         records.retain(|Record { dot, .. }| begins.get(&dot.rid()).is_some_and(|begin| dot.seq() > *begin));
         let capacity = records.len() + RECENT_RECORDS_MAX;
         Self { begins, records, capacity }
@@ -100,7 +101,9 @@ impl Owner {
         in_flight: &SentPositions,
     ) -> Result<PeerBacklog, Refused> {
         let version = self.image.state.version().clone();
-        if let Some(known) = self.replication.peer_versions.get(&site).filter(|_| had.is_none()) {
+        if had.is_none()
+            && let Some(known) = self.replication.peer_versions.get(&site)
+        {
             seen.join(known);
         }
         // A peer that lost its own operations gets the full state at once. With only a part, it would reuse
@@ -108,9 +111,12 @@ impl Owner {
         let has_lost = had.is_some_and(|had| seen.lacks_some_of(site, had));
         if had.is_some() && !has_lost {
             // Operations that the peer issued after it was asked have overtaken its report.
-            version.of(site).for_each(|(replica, head)| seen.raise(replica, head));
+            for (replica, head) in version.of(site) {
+                seen.raise(replica, head);
+            }
         }
         self.replication.peer_versions.insert(site, seen.clone());
+
         let seen = &seen;
         if !seen.forked_from(&version).is_empty() {
             // The histories have forked: the same dots name different operations at the peer.
@@ -125,6 +131,7 @@ impl Owner {
         if !has_lost && seen.lacks_some_of(site, &version) {
             return Ok(PeerBacklog::Unsure);
         }
+
         if !has_lost
             && !self.replication.outbound.reaches(seen)
             && let Some(feed) = self.buffer_from_journal()
@@ -134,6 +141,7 @@ impl Owner {
         if has_lost || !self.replication.outbound.reaches(seen) {
             return Ok(PeerBacklog::State(Box::new(self.image.state.clone())));
         }
+
         let limit = if had.is_some() { FIRST_RECORDS } else { RECORDS_MAX };
         let mut outgoing = Vec::<OutgoingRecord>::new();
         let mut octets = 0;
@@ -194,7 +202,9 @@ impl Owner {
         if self.has_no_peers() {
             self.replication.outbound = OutboundBuffer::after(self.image.state.version());
         } else {
-            records.iter().for_each(|record| self.replication.outbound.push(record));
+            for record in records {
+                self.replication.outbound.push(record);
+            }
         }
     }
 
@@ -211,6 +221,7 @@ impl Owner {
         if self.has_no_peers() {
             return version.clone();
         }
+
         // Operations of a site that this one does not receive from cannot be concurrent with anything here.
         let has_all = |(site, seen): (&SiteId, &VersionVector)| {
             version.covers_all(seen) || !self.setup.sites.receives_from(*site)

@@ -39,6 +39,7 @@ impl Owner {
         if forgotten == 0 && (!is_mass_removal(unproven, messages) || unproven <= removals.corroborated) {
             return Ok(());
         }
+
         let whole = match removals.mailboxes.len() {
             0 => String::new(),
             1 => " and 1 whole mailbox".to_owned(),
@@ -52,6 +53,7 @@ impl Owner {
             removals.entries.len(),
             removals.corroborated
         );
+
         // The peer retries every minute, so log only when the removals change.
         if by_site.get(&theirs.site()) != Some(&removals) {
             let user = &self.setup.user;
@@ -78,10 +80,12 @@ impl Owner {
             self.replication.removal_guard.approved.extend(&removals.entries);
             self.replication.removal_guard.approved_mailboxes.extend(&removals.mailboxes);
         }
+
         let mut going: BTreeMap<MailboxId, u64> = removals.mailboxes.iter().map(|id| (*id, 0)).collect();
         for placement in removals.entries.iter().filter_map(|entry| self.image.state.place_of(*entry)) {
             *going.entry(placement.mailbox).or_default() += 1;
         }
+
         let told = going.into_iter().filter_map(|(id, messages)| {
             let name = self.image.view_builder.name_of(&self.image.state, id)?;
             let of = self.image.state.entries_in(id).count() as u64;

@@ -180,11 +180,13 @@ impl Owner {
         last: u32,
     ) -> u32 {
         let mut floors = self.setup.rollback.floors();
+        let Some(floors) = floors.as_mut() else { return last };
         // Never jump in the upper half of the UID range, so that restarts during a partition cannot exhaust
         // it.
-        let Some(floors) = floors.as_mut().filter(|_| !self.has_no_peers() && last < UID_HIGH) else {
+        if self.has_no_peers() || last >= UID_HIGH {
             return last;
-        };
+        }
+
         let leap = || {
             numbering.next(last, self.setup.site).and_then(|next| {
                 uid_allocation::skip_ahead(next, self.setup.site, seed(&self.setup, self.began))

@@ -119,11 +119,12 @@ impl Owner {
         let mut moving = Vec::new();
         let mut staying = 0;
         for (id, mailbox) in self.image.state.mailboxes() {
-            let Some(uid_validity) = mailbox.uid_validity().filter(|_| mailbox.is_live()) else { continue };
+            let Some(uid_validity) = mailbox.uid_validity() else { continue };
             let is_ours = mailbox.home(uid_validity).is_some_and(|(home, _)| home == self.setup.site);
-            if !is_ours || to == self.setup.site {
+            if !mailbox.is_live() || !is_ours || to == self.setup.site {
                 continue;
             }
+
             match self.next_home(id, &stable) {
                 Some((horizon, epoch)) => {
                     let lineage = (epoch, to);
@@ -132,10 +133,13 @@ impl Owner {
                 None => staying += 1,
             }
         }
+
         let moved = moving.len();
         if moved > 0 {
             let stamp = self.stamp(now);
-            moving.into_iter().for_each(|op| self.issue(stamp, op));
+            for op in moving {
+                self.issue(stamp, op);
+            }
         }
         Reply::HomesMoved(HomesMoved { moved, staying })
     }

@@ -70,6 +70,7 @@ impl AccountImage {
                 self.state.clock_mut().observe(Stamp::from_u64(record.modseq.0));
                 let foreign = record.dot.rid().site() != self.state.clock().site();
                 let shows = self.track_bodies(record, foreign);
+
                 if let Op::MailboxDelete { mailbox, .. } = &record.op {
                     self.deleted.insert(*mailbox, record.stamp.unix_ms());
                 }
@@ -78,6 +79,7 @@ impl AccountImage {
                     self.expunged.entry(*source).and_modify(|gone| gone.is_back = true);
                 }
                 self.writeback.subscriptions |= matches!(record.op, Op::Subscribe { .. });
+
                 self.view_builder.invalidate_op(&self.state, &record.op);
                 self.view_builder.pending.arriving = arriving_bodies(record, foreign);
                 // Messages can appear out of UID order if they come from a peer or waited for their body. So can
@@ -98,16 +100,20 @@ impl AccountImage {
                 self.view_builder.pending.force_modseq = false;
                 self.view_builder.pending.overtakes = false;
                 self.view_builder.pending.arriving.clear();
+
                 let numbers = taken.into_iter().chain(modseq_map::superseded_uids(&self.state, &record.op));
-                numbers.for_each(|numbered| self.view_builder.mark_vanished(numbered, record.modseq));
+                for numbered in numbers {
+                    self.view_builder.mark_vanished(numbered, record.modseq);
+                }
                 // The record may exist only to raise the mailbox's HIGHESTMODSEQ ([`ModSeqMap`]).
                 if let Op::UidLate { mailbox, .. } = &record.op
                     && !foreign
                 {
                     self.view_builder.touch(*mailbox, record.modseq);
                 }
-                if let Some(mailbox) =
-                    crate::owner::migrate::adopt_maildir::completed_adoption(&record.op).filter(|_| !foreign)
+                if !foreign
+                    && let Some(mailbox) =
+                        crate::owner::migrate::adopt_maildir::completed_adoption(&record.op)
                 {
                     self.view_builder.forget_vanished_of(mailbox, record.modseq);
                 }
@@ -138,6 +144,7 @@ impl AccountImage {
         if !is_whole {
             pending.without_body.extend(record.op.added().map(|append| append.entry));
         }
+
         let Op::Filled { entries } = &record.op else { return false };
         if foreign {
             return false;
@@ -149,9 +156,12 @@ impl AccountImage {
         if record.kept.is_none() {
             // The record brings no bodies. Waiting messages become visible (`releases_waiting`), and missing
             // bodies stay missing.
-            entries.iter().for_each(|entry| pending.body_arrived(*entry));
+            for entry in entries {
+                pending.body_arrived(*entry);
+            }
             return !entries.is_empty();
         }
+
         let mut shows = false;
         for entry in entries {
             // A conversion gives a visible message a new base.
@@ -190,11 +200,13 @@ impl AccountImage {
             base(entry, header)
         };
         let effects = self.state.merge(theirs, before, &mut new)?;
+
         // The state has no deletion times, so retention starts now.
         let is_live = |id: &MailboxId| self.state.mailbox(*id).is_some_and(Mailbox::is_live);
         let deleted_ms = Stamp::from_u64(modseq.0).unix_ms();
         self.deleted.extend(live.into_iter().filter(|id| !is_live(id)).map(|id| (id, deleted_ms)));
         self.note_expunged(&effects.entries, Stamp::from_u64(modseq.0));
+
         // The state omits messages that were added and removed before the merge. Clients of peer sites may
         // know them, and so may local clients if this site was restored from a backup.
         self.modseq_map = ModSeqMap::starting_at(modseq);

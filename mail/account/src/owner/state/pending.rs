@@ -113,11 +113,13 @@ impl PendingMessages {
         if self.overtakes || self.without_body.is_empty() || first >= uid {
             return false;
         }
+
         let without_body = &self.without_body;
         let numbers = self.numbers.get_or_insert_with(|| {
             let placed = without_body.iter().filter_map(|entry| state.place_of(*entry));
             placed.filter_map(|placement| Some((placement.mailbox, placement.uid?.1))).collect()
         });
+
         let waits = numbers.range((mailbox, first)..(mailbox, uid)).next().is_some();
         if waits {
             self.early.insert(entry);
@@ -133,8 +135,12 @@ impl PendingMessages {
         entry: EntryId,
         was_shown: bool,
     ) -> Option<(MailboxId, Uid)> {
-        let placement = state.place_of(entry).filter(|_| state.shown_duplicate(entry).is_none());
+        let placement = match state.place_of(entry) {
+            Some(_) if state.shown_duplicate(entry).is_some() => None,
+            placement => placement,
+        };
         let shown = placement.and_then(|placement| Some((placement.mailbox, placement.uid?.1)));
+
         let was_there = was_shown
             || self.without_uid.contains(entry)
             || self.without_body.contains(&entry)
@@ -143,13 +149,14 @@ impl PendingMessages {
         if !was_there && placement.is_some() {
             self.returned.push(entry);
         }
-        match placement.filter(|_| shown.is_none()) {
-            Some(placement) => {
+
+        match placement {
+            Some(placement) if shown.is_none() => {
                 let octets = state.entry(entry).map_or(0, |known| known.header().wire_size);
                 self.without_uid.insert(entry, placement.mailbox, octets);
             }
-            None => self.without_uid.remove(entry),
+            _ => self.without_uid.remove(entry),
         }
-        shown.filter(|_| !self.without_body.contains(&entry))
+        if self.without_body.contains(&entry) { None } else { shown }
     }
 }

@@ -219,11 +219,14 @@ impl WritebackQueue {
                         from.push(came_from);
                     }
                 }
+
                 let base = Arc::clone(&known.header().base);
                 // The message was removed and revived before write-back ran, so its file has not moved.
                 if self.left.remove(&entry) {
                     for left in self.retire.extract_if(.., |left| left.base == base) {
-                        from.extend(Some(left.mailbox).filter(|mailbox| !from.contains(mailbox)));
+                        if !from.contains(&left.mailbox) {
+                            from.push(left.mailbox);
+                        }
                     }
                 }
                 self.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });
@@ -250,6 +253,7 @@ impl WritebackQueue {
                 if !from.contains(&location.mailbox) {
                     from.push(location.mailbox);
                 }
+
                 let mailbox = to.mailbox;
                 let base = Arc::clone(&location.base);
                 self.place.insert(entry, PendingPlacement { mailbox, base, from, attempts: 0 });

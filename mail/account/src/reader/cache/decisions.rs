@@ -53,6 +53,7 @@ impl CacheDecisions {
         if self.fields.is_empty() {
             self.purged = today;
         }
+
         let mut is_news = false;
         for field in fields.each() {
             let before = self.fields.get(&field).copied();
@@ -71,6 +72,7 @@ impl CacheDecisions {
                 }
                 Some(_) => Decision::Permanent { asked: today, of_old: today },
             };
+
             is_news |= before != Some(after);
             self.fields.insert(field, after);
         }
@@ -95,6 +97,7 @@ impl CacheDecisions {
             return false;
         }
         self.purged = today;
+
         let is_long = |since: Day| today.saturating_sub(since) >= UNUSED_DAYS;
         let mut may_drop = false;
         self.fields.retain(|_, decision| {

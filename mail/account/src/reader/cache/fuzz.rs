@@ -25,14 +25,17 @@ pub fn cache(data: &[u8]) {
     let path = Path::new("/cache");
     fs.create(path).and_then(|file| file.write_at(data, 0)).unwrap_or_else(|error| panic!("{error}"));
     let cache = FieldCache::new(fs, path.to_owned());
+
     let entry = EntryId::from_bytes([1; EntryId::BYTES]);
     if cache.file.put_all([(DECISIONS, data), (entry, data)]) {
         assert_eq!(cache.file.get_all([entry]), [Some(Bytes::copy_from_slice(data))]);
     }
+
     let mut decisions = cache.load_decisions();
     let today = day(NOW.unix_s());
     decisions.decay(today);
     decisions.learn(Fields::ENVELOPE, RequestedAge::Old, today);
+
     let purged = cache.file.purge(&|_, record| {
         check_record(&record);
         CachedFields::pruned(record, |read| decisions.fields_to_keep(read, today))

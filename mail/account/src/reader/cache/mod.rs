@@ -59,6 +59,7 @@ impl FieldCache {
             CachedFields::read(record?, message.wire_size, wanted.intersects(Fields::PARTS))
         };
         let known: Vec<_> = records.into_iter().zip(messages).map(read).collect();
+
         let today = day(now.unix_s());
         let is_old = |message: &MessageView| today.saturating_sub(day(message.save_date)) >= NEW_DAYS;
         let old = || known.iter().zip(messages).filter(|(_, message)| is_old(message));
@@ -68,6 +69,7 @@ impl FieldCache {
             Some(_) if is_again => RequestedAge::KnownOld,
             Some(_) => RequestedAge::Old,
         };
+
         let mut decisions = self.decisions();
         let decisions = decisions.get_or_insert_with(|| self.load_decisions());
         if decisions.learn(wanted.with_usual(), how, today) {
@@ -117,6 +119,7 @@ impl FieldCache {
         if !(has_decayed || closing && self.file.is_half_dead(is_live)) {
             return Ok(0);
         }
+
         self.file.purge(&|entry, record| match entry {
             DECISIONS => Some(record),
             _ if is_live(entry) => CachedFields::pruned(record, |read| decisions.fields_to_keep(read, today)),

@@ -77,6 +77,7 @@ impl Head {
             end += text.len();
             *ends = end;
         }
+
         let mut record = Vec::with_capacity(end + texts[4].len());
         record.put_u64_le(self.wire_size);
         record.put_u64_le(self.fields.0);
@@ -85,7 +86,9 @@ impl Head {
             // A record that overflows this is too long to be cached anyway.
             record.put_u32_le(u32::try_from(place).unwrap_or(u32::MAX));
         }
-        texts.into_iter().for_each(|text| record.put_slice(text));
+        for text in texts {
+            record.put_slice(text);
+        }
         (self, record.into())
     }
 }
@@ -113,20 +116,22 @@ impl CachedFields {
         let header =
             Some(picked.as_deref().unwrap_or(block)).filter(|header| header.len() <= HEADER_BYTES_MAX);
         let header_len = parsed.as_ref().map_or(block.len(), |parsed| parsed.root.header.len as usize);
+
         let parsed = parsed.or_else(|| {
             fields.intersects(Fields::ENVELOPE).then(|| message::parse(block, &Limits::default()))
         });
-        let of = |field| parsed.as_ref().filter(|_| fields.intersects(field));
+        let of = |field| if fields.intersects(field) { parsed.as_ref() } else { None };
         let envelope = of(Fields::ENVELOPE).map(|parsed| codec::imap::envelope(&parsed.envelope));
         let structure = of(Fields::STRUCTURE).map(|parsed| codec::imap::body_structure(&parsed.root));
         // If the tree cannot be encoded, decoding fails later and the message is parsed again.
         let parts = of(Fields::PARTS).and_then(|parsed| options().serialize(&parsed.root).ok());
+
         let texts =
             [header, envelope.as_deref(), structure.as_deref(), Some(preview.as_bytes()), parts.as_deref()];
         let head = Head { wire_size, fields, read, header_len, ends: [0; 4] };
         let (head, record) = head.encode(texts.map(Option::unwrap_or_default));
         let parts =
-            parsed.filter(|_| fields.intersects(Fields::PARTS)).map(|Message { root, .. }| Arc::new(root));
+            if fields.intersects(Fields::PARTS) { parsed.map(|parsed| Arc::new(parsed.root)) } else { None };
         Self { record, head, parts }
     }
 
@@ -151,9 +156,11 @@ impl CachedFields {
         if fields == had || fields == Fields::NONE {
             return (fields == had).then_some(all.record);
         }
+
         let header = all.header(fields & (Fields::HEADER | Fields::NAMED)).unwrap_or_default();
         let is_whole = fields.intersects(Fields::HEADER) || header.is_empty();
         let header = if is_whole { header } else { filter_header(&header, fields).into() };
+
         let of = |field, text| if fields.intersects(field) { text } else { &[][..] };
         let envelope = of(Fields::ENVELOPE, all.envelope());
         let structure = of(Fields::STRUCTURE, all.body_structure());
@@ -234,10 +241,10 @@ pub(crate) fn preview_if_wanted(
     fields: Fields,
     source: &mut dyn message::source::Source,
 ) -> String {
-    parsed
-        .filter(|_| fields.intersects(Fields::PREVIEW))
-        .map(|parsed| message::preview::preview(&parsed.root, source))
-        .unwrap_or_default()
+    match parsed {
+        Some(parsed) if fields.intersects(Fields::PREVIEW) => message::preview::preview(&parsed.root, source),
+        _ => String::new(),
+    }
 }
 
 /// Filters a header to the named header fields in `fields`. Empty if there are none.

@@ -46,15 +46,16 @@ impl SortCache {
             if self.0.len() == ORDERS_MAX {
                 self.0.remove(0);
             }
-            let (places, bytes) = Default::default();
-            self.0.push(CachedOrder { spec: sort_spec.clone(), values: places, bytes });
+            self.0.push(CachedOrder { spec: sort_spec.clone(), values: Default::default(), bytes: 0 });
             self.0.len() - 1
         });
+
         let bytes = values.weight() + size_of::<EntryId>();
         let kept = self.bytes();
         let has_room =
             kept + bytes <= ACCOUNT_BYTES_MAX && CACHED_BYTES.load(Ordering::Relaxed) + bytes <= BYTES_MAX;
-        if let Some(order) = self.0.get_mut(at).filter(|_| has_room)
+        if has_room
+            && let Some(order) = self.0.get_mut(at)
             && order.values.insert(entry, values.clone()).is_none()
         {
             order.bytes += bytes;

@@ -30,7 +30,9 @@ pub(super) struct PassThroughHasher(u64);
 
 impl Hasher for PassThroughHasher {
     fn write(&mut self, octets: &[u8]) {
-        octets.iter().for_each(|octet| self.0 = self.0.rotate_left(8) ^ u64::from(*octet));
+        for octet in octets {
+            self.0 = self.0.rotate_left(8) ^ u64::from(*octet);
+        }
     }
 
     fn write_u64(&mut self, hash: u64) {
@@ -212,6 +214,7 @@ fn thread_fields(view: &MessageView, envelope: &Envelope, references: &[u8]) -> 
         let answered = envelope.in_reply_to.as_deref().and_then(|value| message::ids(value).next());
         ids.extend(answered.map(id));
     }
+
     let own = envelope.message_id.as_deref().and_then(|value| message::ids(value).next());
     ThreadFields {
         sent: sent(view, envelope),

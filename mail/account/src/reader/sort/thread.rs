@@ -40,6 +40,7 @@ pub(super) fn by_subject(values: &[SortValues]) -> Forest {
     messages.sort_by(|(uid, fields), (other_uid, other)| {
         (&fields.subject.base, fields.sent, uid).cmp(&(&other.subject.base, other.sent, other_uid))
     });
+
     let mut forest = Forest::default();
     let mut last: Option<(u32, &str)> = None;
     for (index, (uid, fields)) in (0..).zip(&messages) {
@@ -56,6 +57,7 @@ pub(super) fn by_subject(values: &[SortValues]) -> Forest {
             }
         }
     }
+
     let first = |root: &u32| messages.get(*root as usize).map(|(uid, fields)| (fields.sent, *uid));
     forest.roots.sort_by_key(first);
     forest
@@ -183,11 +185,14 @@ impl<'a> Threading<'a> {
                     }
                 };
                 // 1.A: an existing link is not changed.
-                if let Some(above) = above.filter(|_| self.container(next).parent.is_none()) {
+                if let Some(above) = above
+                    && self.container(next).parent.is_none()
+                {
                     self.link_child(above, next);
                 }
                 above = Some(next);
             }
+
             // 1.B: the message's own references replace an existing link, even if the new link would close a loop.
             if self.container(message).parent != above {
                 self.container_mut(message).parent = None;
@@ -230,10 +235,12 @@ impl<'a> Threading<'a> {
                 None => roots.push(at),
             }
         }
+
         for at in self.post_order(&roots) {
             if self.container(at).children.iter().all(|child| self.container(*child).uid.is_some()) {
                 continue;
             }
+
             let children = std::mem::take(&mut self.container_mut(at).children);
             let mut kept = Vec::with_capacity(children.len());
             for child in children {
@@ -244,6 +251,7 @@ impl<'a> Threading<'a> {
             }
             self.container_mut(at).children = kept;
         }
+
         for root in roots {
             let knot = self.container_mut(root);
             match (knot.uid, knot.children.as_slice()) {
@@ -305,6 +313,7 @@ impl<'a> Threading<'a> {
             }
         }
         roots.sort_by_key(|root| self.sort_key(*root));
+
         let mut first = self.subject_table(&roots);
         let mut gone = vec![false; self.nodes.len()];
         for root in &roots {
@@ -314,6 +323,7 @@ impl<'a> Threading<'a> {
             }
             let subject = self.thread_subject(*root);
             let Some(known) = first.get(subject).copied().filter(|known| known != root) else { continue };
+
             let joined = self.join(known, *root);
             gone[*root as usize] = true;
             if joined != known {
@@ -322,6 +332,7 @@ impl<'a> Threading<'a> {
                 self.roots.push(joined);
             }
         }
+
         self.roots.extend(roots.into_iter().filter(|root| !gone[*root as usize]));
     }
 
@@ -333,6 +344,7 @@ impl<'a> Threading<'a> {
             if subject.is_empty() {
                 continue;
             }
+
             let known = first.entry(subject).or_insert(*root);
             let knot = self.container(*root);
             let before = self.container(*known);

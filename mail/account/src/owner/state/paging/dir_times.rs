@@ -20,16 +20,17 @@ use crate::owner::state::options;
 impl Owner {
     /// Saves the times of the directories that match the journal.
     pub(crate) fn save_dir_times(&mut self) {
-        let (Some(paging), Some(spilling), Some(maildir), Some(mark)) =
-            (&self.image.paging, &self.setup.paging, self.setup.format.maildir(), self.log.mark())
-        else {
-            return;
-        };
+        let Some(paging) = &self.image.paging else { return };
+        let Some(spilling) = &self.setup.paging else { return };
+        let Some(maildir) = self.setup.format.maildir() else { return };
+        let Some(mark) = self.log.mark() else { return };
+
         let is_settled =
             self.image.writeback.is_placed() && !self.has_pending() && !self.scan.vanished.has_recreated();
         let glances = maildir
             .directory_times(spilling.messages_min, &|id| is_settled && !self.scan.unmatched.contains(&id));
         let Ok(note) = options().serialize(&(stored_mark(&mark), glances)) else { return };
+
         let left = match self.shared_dir_times_path() {
             Some(path) => SpillFile::create(&*self.setup.fs, &path)
                 .and_then(|file| file.set_root(Root::DirectoryTimes, &note)),
@@ -41,9 +42,9 @@ impl Owner {
     }
 
     pub(crate) fn load_dir_times(&mut self) {
-        let (Some(paging), Some(maildir)) = (&self.image.paging, self.setup.format.maildir()) else {
-            return;
-        };
+        let Some(paging) = &self.image.paging else { return };
+        let Some(maildir) = self.setup.format.maildir() else { return };
+
         let note = match self.shared_dir_times_path() {
             Some(path) => SpillFile::open_to_read(&*self.setup.fs, &path)
                 .ok()

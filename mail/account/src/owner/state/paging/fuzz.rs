@@ -30,10 +30,11 @@ fn as_file(data: &[u8]) -> Result<()> {
     let path = Path::new("/pages");
     fs.create(path)?.write_at(data, 0)?;
     let file = SpillFile::open(&fs, path)?;
-    [Root::Table, Root::DirectoryTimes]
-        .into_iter()
-        .filter_map(|root| file.root(root))
-        .for_each(|root| as_root(&root));
+    for root in [Root::Table, Root::DirectoryTimes] {
+        if let Some(root) = file.root(root) {
+            as_root(&root);
+        }
+    }
     Ok(())
 }
 

@@ -176,7 +176,8 @@ impl AccountImage {
         let paging = setup.paging.as_ref()?;
         let (file, table) = match open_local(setup, paging, pin) {
             Ok(Some(own)) => own,
-            Ok(None) => is_shared(setup).then(|| shared_packs::open_from_pack(setup, paging, pin))??,
+            Ok(None) if is_shared(setup) => shared_packs::open_from_pack(setup, paging, pin)?,
+            Ok(None) => return None,
             // Do not fall back to the packs: their data may be why the file was
             // [invalidated](SpillFile::invalidate).
             Err(damage) => {
@@ -185,6 +186,7 @@ impl AccountImage {
                 return None;
             }
         };
+
         let PageTable { release: _, needed, links, stamps, rest, state, views, packed, lacking } = table;
         let copy = PageStore::new(file, PageOrigin::new(setup, paging, *pin), lacking);
         let image = Self::decode_paged(&rest, &(Arc::clone(&copy) as Arc<dyn Spill>), state, views).ok()?;
@@ -201,10 +203,13 @@ impl AccountImage {
             self.paging.is_some() || self.state.entry_count() >= paging.messages_min
         };
         let Some(paging) = setup.paging.as_ref().filter(is_large) else { return };
+
         let copied = self
             .copy_pages(setup, paging, pin)
             .and_then(|table| self.write_table(setup, &pin, table, author));
-        self.paging.iter_mut().for_each(|spilled| spilled.is_whole = copied.is_some());
+        if let Some(spilled) = &mut self.paging {
+            spilled.is_whole = copied.is_some();
+        }
         if copied.is_none() {
             let account = setup.account;
             let user = &setup.user;
@@ -223,7 +228,10 @@ impl AccountImage {
         };
         let begins = !self.paging.as_ref().is_some_and(is_good);
         let wanted = if begins { entries as u64 * MESSAGE_BYTES } else { 0 };
-        paging.has_space_for(wanted).then_some(())?;
+        if !paging.has_space_for(wanted) {
+            return None;
+        }
+
         if begins {
             let file = SpillFile::create(&*paging.fs, &paging.path).ok()?;
             let (origin, stamps) = match self.paging.take() {
@@ -235,6 +243,7 @@ impl AccountImage {
             self.paging =
                 Some(PagingState { copy, needed: InitialSize::default(), stamps, is_whole: false, packed });
         }
+
         let PagingState { copy, packed, .. } = self.paging.as_mut()?;
         packed.unpacked.get_or_insert(copy.file.length());
         let spill = Arc::clone(copy) as Arc<dyn Spill>;
@@ -246,6 +255,7 @@ impl AccountImage {
         } else {
             self.links.clone()
         };
+
         let spilled = self.paging.as_mut()?;
         if begins {
             spilled.needed = InitialSize { length: spilled.copy.file.length() + rest.len() as u64, entries };
@@ -257,6 +267,7 @@ impl AccountImage {
             )
         };
         spilled.stamps = links.iter().map(stamped).collect();
+
         let release = RELEASE.to_owned();
         let needed = spilled.needed;
         let stamps = spilled.stamps.clone();
@@ -331,14 +342,20 @@ impl Owner {
         if damage.is_none() && now.unix_us.abs_diff(self.timers.let_go_unix_us) < IDLE_US {
             return;
         }
+
         self.timers.let_go_unix_us = now.unix_us;
         let mut sweep = EvictionSweep::default();
-        self.image.pageable().for_each(|pages| pages.sweep(&mut sweep));
+        for pages in self.image.pageable() {
+            pages.sweep(&mut sweep);
+        }
         if let Some(maildir) = self.setup.format.maildir() {
             maildir.evict_names(spilling.messages_min, now.unix_us);
         }
         paging.copy.origin.release();
-        self.setup.cache.iter().for_each(|cache| cache.close_if_idle());
+        if let Some(cache) = &self.setup.cache {
+            cache.close_if_idle();
+        }
+
         let is_due =
             damage.is_some() || (is_whole && (sweep.without_copy > CHANGED_PAGES_MAX || self.wants_pack()));
         if let Some(damage) = damage {
@@ -346,6 +363,7 @@ impl Owner {
             // The same fault may have damaged the checkpoints, so write a full one.
             self.image.links.clear();
         }
+
         // On a full volume, writing a record would stop the owner, and mail must stay readable.
         let takes_record = self.log.is_checkpoint_name_taken() || self.recovery.uncommitted.is_pending();
         if is_due

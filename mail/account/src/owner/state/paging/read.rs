@@ -65,7 +65,9 @@ impl PageStore {
 
     /// Returns the damaged file, the first time that this is called after damage is found.
     pub(super) fn take_damage(&self) -> Option<&Path> {
-        self.damaged.get().filter(|_| !self.is_logged.swap(true, Ordering::Relaxed)).map(PathBuf::as_path)
+        let path = self.damaged.get()?;
+        let was_logged = self.is_logged.swap(true, Ordering::Relaxed);
+        if was_logged { None } else { Some(path) }
     }
 
     /// The packs that are not completely fetched.
@@ -116,7 +118,8 @@ impl Spill for PageStore {
         // Look this up before reading the file, because the page may be fetched in between.
         let pack = self.unfetched().iter().find(|pack| pack.octets.contains(&at.offset));
         self.file.read(at).unwrap_or_else(|| {
-            let (PageOrigin { packs, paging, .. }, mut page) = (&*self.origin, None);
+            let PageOrigin { packs, paging, .. } = &*self.origin;
+            let mut page = None;
             (paging.may_block)(&mut || {
                 page = pack.and_then(|pack| self.read_from_pack(pack, at)).or_else(|| {
                     self.note_damage(pack.map_or_else(|| paging.path.clone(), |pack| packs.path(pack.name)));

@@ -39,7 +39,10 @@ pub(super) fn open_from_pack(
     let mut table = decode::<PageTable>(&packs.table(pack_name(pin))?)
         .filter(|table| table.matches_checkpoint(setup, pin))?;
     let end = table.packed.packs.last()?.octets.end;
-    paging.has_space_for(end).then_some(())?;
+    if !paging.has_space_for(end) {
+        return None;
+    }
+
     table.lacking.clone_from(&table.packed.packs);
     let file = SpillFile::create(&*paging.fs, &paging.path).ok()?;
     file.skip_to(end);
@@ -61,6 +64,7 @@ impl PagingState {
             packs: [&self.packed.packs[..], std::slice::from_ref(&pack)].concat(),
             unpacked: None,
         };
+
         let octets = options().serialize(&table).map_err(|error| error.to_string());
         match octets.and_then(|octets| packs.write(&pack, file, &octets).map_err(|error| error.to_string())) {
             Ok(()) => self.packed = table.packed.clone(),
@@ -79,7 +83,8 @@ impl Owner {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
         let is_worth = self.is_shared() && length > self.setup.limits.whole_checkpoint_bytes;
         let is_possible = self.has_free_space() && self.image.view_builder.all_visible();
-        let (Some(paging), Some(pin)) = (&self.image.paging, self.log.pinned()) else { return false };
+        let Some(paging) = &self.image.paging else { return false };
+        let Some(pin) = self.log.pinned() else { return false };
         let has_one = paging.packed.packs.last().is_some_and(|pack| pack.name == pack_name(&pin));
         is_worth && is_possible && !has_one && !std::mem::replace(&mut self.timers.pack_requested, true)
     }
@@ -91,15 +96,16 @@ impl Owner {
     }
 
     pub(crate) fn fetch_pages(&mut self, now: Now) {
-        let Some(PagingState { copy, .. }) =
-            self.image.paging.as_ref().filter(|_| self.next_page_fetch().is_some())
-        else {
+        let Some(PagingState { copy, .. }) = &self.image.paging else { return };
+        if self.next_page_fetch().is_none() {
             return;
-        };
+        }
+
         let later = now.unix_us.saturating_add(IDLE_US);
         let from = self.timers.fetch_unix_us.map_or(later, |from| from.min(later));
         let has_failed = from <= now.unix_us && !copy.fetch(FETCH_BYTES_PER_TICK);
         self.timers.fetch_unix_us = Some(if has_failed { later } else { from });
+
         // Record for the next owner on this node that all pages are local.
         if copy.unfetched().is_empty()
             && let Some(table) = copy.file.root(Root::Table).and_then(|table| decode::<PageTable>(&table))

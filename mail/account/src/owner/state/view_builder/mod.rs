@@ -134,14 +134,18 @@ impl ViewBuilder {
     ) -> Self {
         let mut builder = Self::new(state.account());
         builder.pending.without_body = without_body;
+
         let mut shown = Vec::with_capacity(state.entry_count());
         for (id, _) in state.mailboxes() {
             let reported = reported.get(&id).copied().unwrap_or(Uid::FIRST);
             builder.load_mailbox(state, (id, kept.remove(&id).unwrap_or_default()), reported, &mut shown);
         }
+
         // Inserting in order fills the pages completely.
         shown.sort_unstable();
-        shown.into_iter().for_each(|(entry, place)| builder.shown.set(entry, Some(place)));
+        for (entry, place) in shown {
+            builder.shown.set(entry, Some(place));
+        }
         builder.pending.returned.clear();
         builder
     }
@@ -162,6 +166,7 @@ impl ViewBuilder {
         let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else { return };
         let mut modseqs = kept.modseqs;
         modseqs.sort_by_key(|(uid, _)| *uid);
+
         let pending = &mut self.pending;
         let mut shown = |entry| {
             let shown = pending.classify(state, entry, false).map(|(_, uid)| uid).filter(|uid| {
@@ -176,24 +181,29 @@ impl ViewBuilder {
             .entries_in(id)
             .filter_map(|(entry, placement)| Some((entry, shown(entry)?, placement.stamp)));
         let mut placed: Vec<_> = placed.collect();
+
         let mut last = None;
         placed.sort_unstable_by_key(|(entry, uid, _)| (*uid, *entry));
         for (entry, uid, _) in placed.extract_if(.., |(_, uid, _)| last.replace(*uid) == Some(*uid)) {
             self.pending.late.push(LateUid { entry, mailbox: id, uid });
             self.displaced.insert(entry);
         }
+
         let mut view = MailboxView::empty(id, uid_validity, kept.recent);
         let mut modseqs = modseqs.into_iter().peekable();
         view.highest_modseq = kept.highest_modseq;
         view.vanished = Vanished::new(kept.forgotten_to, kept.vanished);
+        let mut keyword_uses = KeywordUses::new();
         let messages = placed.iter().filter_map(|&(entry, uid, stamp)| {
             let up_to = std::iter::from_fn(|| modseqs.next_if(|(kept, _)| *kept <= uid));
             let modseq =
                 up_to.last().filter(|(kept, _)| *kept == uid).map_or(stamp.into(), |(_, modseq)| modseq);
-            self.message_view(state, entry, (id, uid), modseq)
+            let message = self.message_view(state, entry, (id, uid), modseq)?;
+            count_keywords(&mut keyword_uses, &message);
+            Some(message)
         });
-        let mut keyword_uses = KeywordUses::new();
-        view.fill(messages.inspect(|message| count_keywords(&mut keyword_uses, message)));
+        view.fill(messages);
+
         self.used_bytes += view.size_bytes;
         self.messages += u64::from(view.len());
         shown_as.extend(placed.into_iter().map(|(entry, uid, _)| (entry, (id, uid))));
@@ -227,6 +237,7 @@ impl ViewBuilder {
             };
             (id, view)
         };
+
         let without_body = self.pending.without_body.clone();
         let kept = self.save().into_iter().map(renewed).collect();
         let mut renewed = Self::load(state, kept, without_body, &self.announced_uid_next());
@@ -291,10 +302,12 @@ impl ViewBuilder {
             writeback.rearrange = true;
             self.checked_listing = None;
         }
+
         let may_end_waiting = self.pending.touch(effects);
         for id in &effects.mailboxes {
             self.apply_mailbox(state, *id, modseq, writeback);
         }
+
         let mut shown_in = BTreeSet::new();
         for entry in &effects.entries {
             shown_in.extend(self.apply_entry(state, *entry, modseq, can_be_late, writeback));
@@ -305,6 +318,7 @@ impl ViewBuilder {
                 shown_in.extend(self.apply_entry(state, entry, modseq, true, writeback));
             }
         }
+
         for mailbox in shown_in {
             if let Some(draft) = self.drafts.get_mut(&mailbox) {
                 draft.exposed_next.0 = draft.exposed_next.1;
@@ -327,6 +341,7 @@ impl ViewBuilder {
             self.touch(id, modseq);
             return;
         }
+
         let mut before = BTreeSet::new();
         if let Some(old) = self.drafts.remove(&id) {
             let view = old.finished(state, &self.pending);
@@ -338,11 +353,13 @@ impl ViewBuilder {
                 writeback.hide([(message.entry, FileInMailbox { mailbox: id, base: message.base.shared() })]);
             }
         }
+
         let mut view = MailboxView::empty(id, uid_validity, 0);
         view.vanished.forgotten_to = modseq;
         view.highest_modseq = modseq;
         self.add_draft(Draft::of(view));
         writeback.lists.insert(id);
+
         let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
         for entry in entries {
             // No client has seen the new view, so no UID can be late.
@@ -371,6 +388,7 @@ impl ViewBuilder {
         if self.pending.force_modseq {
             self.mark_others_vanished(state, entry, [before, after], modseq);
         }
+
         let new = after.and_then(|place| self.message_view(state, entry, place, modseq));
         if let (Some(old), Some(new)) = (&old, &new)
             && before == after
@@ -382,6 +400,7 @@ impl ViewBuilder {
                 return None;
             }
         }
+
         if before.is_none() && after.is_none() && !self.pending.without_body.contains(&entry) {
             writeback.hide_new(state, entry);
         }
@@ -391,13 +410,16 @@ impl ViewBuilder {
             writeback.lists.extend([before, after].into_iter().flatten().map(|(mailbox, _)| mailbox));
         }
         writeback.entry_changed(state, entry, before.map(|(mailbox, _)| mailbox).zip(old.as_ref()), after);
+
         if let (Some((mailbox, uid)), Some(old)) = (before, old) {
             self.remove(mailbox, uid, &old, modseq, before != after);
             if before != after || new.is_none() {
                 self.shown.set(entry, None);
             }
         }
-        let (Some((mailbox, uid)), Some(new)) = (after, new) else { return None };
+
+        let (mailbox, uid) = after?;
+        let new = new?;
         let is_taken = self.message(mailbox, uid).is_some_and(|held| held.entry != entry);
         if is_taken || can_be_late && before != after && self.drafts.get(&mailbox)?.exposed_next.0 > uid.get()
         {
@@ -407,6 +429,7 @@ impl ViewBuilder {
             self.displaced.insert(entry);
             return None;
         }
+
         self.insert(mailbox, new, modseq);
         Some(mailbox)
     }
@@ -415,7 +438,9 @@ impl ViewBuilder {
     /// after a loss, or imported at two sites, takes the dates and id of its earliest append.
     fn update_silently(&mut self, mailbox: MailboxId, old: &MessageView, new: &MessageView) {
         let new = MessageView { modseq: old.modseq, ..new.clone() };
-        if let Some(draft) = self.drafts.get_mut(&mailbox).filter(|_| new != *old) {
+        if let Some(draft) = self.drafts.get_mut(&mailbox)
+            && new != *old
+        {
             self.unpublished.insert(mailbox);
             self.used_bytes = self.used_bytes - old.wire_size + new.wire_size;
             draft.edits.insert(new.uid, Some(new));
@@ -654,11 +679,13 @@ impl Draft {
         if is_same && self.touched <= self.view.highest_modseq {
             return;
         }
+
         let keywords = Arc::clone(&self.view.keywords);
         let recent = Arc::clone(&self.view.recent);
         let messages = MessageList::default();
         let vanished = self.view.vanished.clone();
         let mut view = MailboxView { keywords, recent, messages, vanished, ..*self.view };
+
         let mut unused = Vec::new();
         for (uid, edit) in &self.edits {
             if let Some(old) = self.view.messages.by_uid(*uid) {
@@ -667,7 +694,9 @@ impl Draft {
                 for keyword in old.keywords.as_deref().unwrap_or_default() {
                     if let Some(uses) = self.keyword_uses.get_mut(keyword) {
                         *uses -= 1;
-                        unused.extend((*uses == 0).then(|| keyword.clone()));
+                        if *uses == 0 {
+                            unused.push(keyword.clone());
+                        }
                     }
                 }
             }
@@ -677,16 +706,19 @@ impl Draft {
                 count_keywords(&mut self.keyword_uses, new);
             }
         }
+
         for keyword in unused {
             if self.keyword_uses.get(&keyword) == Some(&0) {
                 self.keyword_uses.remove(&keyword);
                 Arc::make_mut(&mut view.keywords).remove(&keyword);
             }
         }
+
         view.learn_keywords(self.edits.values().flatten());
         view.messages = self.view.messages.edited(std::mem::take(&mut self.edits));
         view.vanished.extend(std::mem::take(&mut self.vanished));
         view.highest_modseq = view.highest_modseq.max(self.touched);
+
         // A message whose body is pending can have a UID below visible ones. It will get a new UID.
         view.uid_next = view.uid_next.max(uid_next).max(view.after_last());
         let next = view.uid_next.get().max(self.exposed_next.1);

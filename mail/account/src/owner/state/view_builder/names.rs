@@ -81,6 +81,7 @@ impl MailboxIndex {
         if self.stale.is_empty() {
             return;
         }
+
         let stale = std::mem::take(&mut self.stale);
         if !(self.is_regular && self.update_some(state, stale)) {
             self.clear();
@@ -88,8 +89,11 @@ impl MailboxIndex {
         }
         if !self.is_regular {
             self.clear();
-            from_view(state).for_each(|(name, named)| self.insert(name, named));
+            for (name, named) in from_view(state) {
+                self.insert(name, named);
+            }
         }
+
         #[cfg(test)]
         if self.by_name.len() < super::CHECKED_MAILBOXES_MAX {
             assert_eq!(self.by_name, from_view(state).collect());
@@ -140,7 +144,9 @@ impl MailboxIndex {
             return Some(());
         }
         let parent = state.mailbox(id).and_then(Mailbox::name).and_then(|claim| claim.path.parent);
-        if let Some(parent) = parent.filter(|_| id != self.inbox) {
+        if id != self.inbox
+            && let Some(parent) = parent
+        {
             self.add(state, parent, levels.checked_sub(1)?)?;
         }
         let name = self.claimed_name(state, id).filter(|name| !self.by_name.contains_key(name))?;
@@ -169,7 +175,7 @@ impl MailboxIndex {
     }
 
     fn describe(&self, state: &AccountState, id: MailboxId) -> NamedMailbox {
-        let mailbox = state.mailbox(id).filter(|_| self.is_selectable(state, id));
+        let mailbox = if self.is_selectable(state, id) { state.mailbox(id) } else { None };
         let exists = mailbox.and_then(Mailbox::uid_validity).is_some();
         NamedMailbox { id, exists, special_use: mailbox.and_then(Mailbox::special_use) }
     }

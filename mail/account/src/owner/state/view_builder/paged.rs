@@ -93,6 +93,7 @@ impl ViewBuilder {
         let mut builder = Self::new(state.account());
         builder.shown = VisibleIndex(PagedMap::from_spill(spill, &shown));
         builder.pending.without_body = without_body;
+
         for (id, SpilledView { uid_next, unseen, size_bytes, keyword_uses, messages }) in views {
             let Some(uid_validity) = state.mailbox(id).and_then(|mailbox| mailbox.uid_validity()) else {
                 continue;
@@ -108,6 +109,7 @@ impl ViewBuilder {
                 vanished: Vanished::new(kept.forgotten_to, kept.vanished),
                 ..MailboxView::empty(id, uid_validity, kept.recent)
             };
+
             builder.used_bytes += view.size_bytes;
             builder.messages += u64::from(view.len());
             builder.add_draft(Draft { keyword_uses, ..Draft::of(view) });

@@ -89,6 +89,7 @@ impl ViewBuilder {
         self.publish_mailboxes(state);
         #[cfg(test)]
         self.check_published(state);
+
         let AuxiliaryData { metadata, scripts, access } = self.auxiliary_data(state);
         Arc::new(Snapshot {
             account: self.account,
@@ -138,9 +139,10 @@ impl ViewBuilder {
             }
             changed.extend(self.names.name_of(id).cloned());
         }
+
         for name in changed {
             let entry = self.names.get(&name).map(|named| {
-                let draft = self.drafts.get(&named.id).filter(|_| named.exists);
+                let draft = if named.exists { self.drafts.get(&named.id) } else { None };
                 MailboxEntry {
                     view: draft.map(|draft| Arc::clone(&draft.view)),
                     special_use: named.special_use,
@@ -173,7 +175,9 @@ impl ViewBuilder {
             stale.extend(state.mailboxes().map(|(id, _)| Some(id)).chain([None]));
             AuxiliaryData { metadata: Arc::default(), scripts: Arc::default(), access: Arc::default() }
         });
-        stale.into_iter().for_each(|of| notes.update(state, of));
+        for of in stale {
+            notes.update(state, of);
+        }
         notes.clone()
     }
 }

@@ -74,7 +74,9 @@ impl PeerSite {
                     self.nodes.set_address(node, address);
                     channel = self.nodes.to(node).ok_or(ReplicationError::NoAddress { node })?;
                 }
-                Receipt::NotYet(why) | Receipt::Unavailable(why) => return Err(ReplicationError::Peer(why)),
+                Receipt::NotYet(why) | Receipt::Unavailable(why) | Receipt::UnknownUser(why) => {
+                    return Err(ReplicationError::Peer(why));
+                }
                 Receipt::Answer(_) => break,
             }
         }

@@ -4,15 +4,12 @@ use model::SiteId;
 
 use crate::host::HostError;
 use crate::peer::policy::NOT_ACCEPTED;
-use crate::receive::NO_USER;
 
 /// Why an exchange with a peer site failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicationError {
     #[error("there is no site {site}")]
     UnknownSite { site: String },
-    #[error("{NO_USER} {user} here: both sites need the same users")]
-    UnknownUser { user: String },
     #[error(
         "it says that it is site {found} in slot {found_slot}, and [[replication.site]] here says {site} in slot {slot}: write the same at both. Each site needs a replication.slot of its own"
     )]

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::PeerIdentity;
 use crate::status::text;
-use wire::{account_change, parcel, receipt, replication_client, replication_server};
+use wire::{RefusalCode, account_change, parcel, receipt, replication_client, replication_server};
 
 /// The protocol version, incremented on incompatible changes.
 pub const VERSION: u32 = 1;
@@ -34,6 +34,8 @@ const FRAMES_MAX: usize = 16;
 /// Timeout for the first frame of a stream, which the sender sends immediately.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 const ENTRY_BYTES: usize = 16;
+/// Releases without refusal codes mark and recognize an unknown user by this start of the text. It must not change.
+const UNKNOWN_USER_PREFIX: &str = "there is no user";
 
 /// A heartbeat, which identifies a site and reports its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,12 +145,18 @@ pub enum Receipt {
     NotYet(String),
     /// A failure that needs intervention.
     Unavailable(String),
+    /// The receiver's user database lacks the user. [`Self::unknown_user`] makes the text.
+    UnknownUser(String),
     Answer(Bytes),
 }
 
 impl Receipt {
     pub fn not_yet(error: impl std::fmt::Display) -> Self {
         Self::NotYet(error.to_string())
+    }
+
+    pub fn unknown_user(user: &str) -> Self {
+        Self::UnknownUser(format!("{UNKNOWN_USER_PREFIX} {user} here: both sites need the same users"))
     }
 
     pub fn unavailable(error: impl std::fmt::Display) -> Self {
@@ -484,15 +492,25 @@ impl ReplicationFrame {
 impl Receipt {
     fn into_wire(self) -> wire::Receipt {
         let passes = matches!(self, Self::NotYet(_));
+        let code = match self {
+            Self::Unavailable(_) => RefusalCode::Other,
+            Self::UnknownUser(_) => RefusalCode::UnknownUser,
+            Self::Joined(_) | Self::Redirect { .. } | Self::NotYet(_) | Self::Answer(_) => {
+                RefusalCode::Unspecified
+            }
+        };
+
         let receipt = match self {
             Self::Joined(joined) => receipt::Receipt::Joined(joined.into_wire()),
             Self::Redirect { node, address } => {
                 receipt::Receipt::Elsewhere(wire::Elsewhere { node: u32::from(node), address })
             }
-            Self::NotYet(why) | Self::Unavailable(why) => receipt::Receipt::Unavailable(why),
+            Self::NotYet(why) | Self::Unavailable(why) | Self::UnknownUser(why) => {
+                receipt::Receipt::Unavailable(why)
+            }
             Self::Answer(answer) => receipt::Receipt::Answer(answer),
         };
-        wire::Receipt { receipt: Some(receipt), passes, compares: true }
+        wire::Receipt { receipt: Some(receipt), code: code.into(), passes, compares: true }
     }
 
     fn from_wire(receipt: wire::Receipt) -> Option<Self> {
@@ -502,7 +520,13 @@ impl Receipt {
                 Self::Redirect { node: u8::try_from(node).ok()?, address }
             }
             receipt::Receipt::Unavailable(why) if receipt.passes => Self::NotYet(why),
-            receipt::Receipt::Unavailable(why) => Self::Unavailable(why),
+            receipt::Receipt::Unavailable(why) => match RefusalCode::try_from(receipt.code) {
+                Ok(RefusalCode::UnknownUser) => Self::UnknownUser(why),
+                Ok(RefusalCode::Unspecified) if why.starts_with(UNKNOWN_USER_PREFIX) => {
+                    Self::UnknownUser(why)
+                }
+                Ok(RefusalCode::Unspecified | RefusalCode::Other) | Err(_) => Self::Unavailable(why),
+            },
             receipt::Receipt::Answer(answer) => Self::Answer(answer),
         })
     }
@@ -566,4 +590,58 @@ fn entries_from_wire(entries: &[Bytes]) -> Option<Vec<[u8; ENTRY_BYTES]>> {
 #[allow(unreachable_pub, clippy::all, reason = "generated")]
 mod wire {
     tonic::include_proto!("roost.replication.v1");
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    const NO_ADA: &str = "there is no user ada here: both sites need the same users";
+
+    /// A refusal as releases without codes define it.
+    #[derive(PartialEq, Message)]
+    struct RefusalWithoutCode {
+        #[prost(string, tag = "3")]
+        unavailable: String,
+        #[prost(bool, tag = "14")]
+        passes: bool,
+    }
+
+    fn receive(sent: &impl Message) -> Receipt {
+        Receipt::from_wire(wire::Receipt::decode(&*sent.encode_to_vec()).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_code_decides_whatever_the_text_says() {
+        for receipt in [
+            Receipt::UnknownUser("other words".into()),
+            Receipt::unavailable(NO_ADA),
+            Receipt::not_yet(NO_ADA),
+        ] {
+            assert_eq!(receive(&receipt.clone().into_wire()), receipt);
+        }
+    }
+
+    #[test]
+    fn a_refusal_without_a_code_is_recognized_by_its_text() {
+        let received = |why: &str, passes| receive(&RefusalWithoutCode { unavailable: why.into(), passes });
+        assert_eq!(received(NO_ADA, false), Receipt::unknown_user("ada"));
+        assert_eq!(received(NO_ADA, true), Receipt::not_yet(NO_ADA));
+        assert_eq!(received("paused", false), Receipt::unavailable("paused"));
+    }
+
+    #[test]
+    fn a_release_without_codes_gets_the_text_that_it_recognizes() {
+        let sent = Receipt::unknown_user("ada").into_wire().encode_to_vec();
+        let expected = RefusalWithoutCode { unavailable: NO_ADA.into(), passes: false };
+        assert_eq!(RefusalWithoutCode::decode(&*sent).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_code_of_a_later_release_is_a_plain_refusal() {
+        let sent = wire::Receipt { code: 99, ..Receipt::unknown_user("ada").into_wire() };
+        assert_eq!(receive(&sent), Receipt::unavailable(NO_ADA));
+    }
 }

@@ -20,7 +20,6 @@ use std::time::Duration;
 use account::api::replication::{ReceivedRecord, SyncStatus};
 use account::api::{AccountResponse, Refused};
 use account::snapshot::VisibleVersion;
-use auth::UserRecord;
 use bytes::Bytes;
 use config::SiteRole;
 use futures::future::{try_join_all, try_join4};
@@ -53,8 +52,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sent to a peer whose message bodies were refused for lack of space. Its operations have been applied.
 pub(crate) const FULL: &str = "the mail volume is full: message bodies are accepted when it has free space";
-/// The sender matches this prefix and then checks whether it still has the user itself.
-pub(crate) const NO_USER: &str = "there is no user";
 const RESUMED_ELSEWHERE: &str = "another stream has resumed this message";
 
 /// Maximum number of parallel I/O jobs that write or sync one batch.
@@ -168,7 +165,8 @@ impl ChangeReceiver {
             return Err(refused(NOT_ACCEPTED.into()));
         }
 
-        let record = self.record(&opening.user).await.map_err(|error| refused(error.to_string()))?;
+        let record = self.host.auth().lookup(&opening.user).await.map_err(Receipt::unavailable)?;
+        let record = record.ok_or_else(|| Receipt::unknown_user(&opening.user))?;
         let id = account_id(&record.account);
         if !opening.account.is_empty() && opening.account != id.as_bytes()[..] {
             let why = format!(
@@ -190,11 +188,6 @@ impl ChangeReceiver {
     /// Succeeds if this node owns the account.
     pub(crate) async fn require_owner(&self, id: AccountId) -> Result<(), Receipt> {
         self.host.require_owner(id, OWNER_WAIT).await
-    }
-
-    async fn record(&self, user: &str) -> Result<UserRecord, ReplicationError> {
-        let found = self.host.auth().lookup(user).await?;
-        found.ok_or_else(|| ReplicationError::UnknownUser { user: user.to_owned() })
     }
 }
 

@@ -37,7 +37,7 @@ use store::body::Body;
 
 use super::compare;
 use super::peer::ack_mode::is_semi_sync;
-use super::receive::{FULL, NO_USER};
+use super::receive::FULL;
 use super::replicator::{PeerSite, Replicator};
 use crate::error::ReplicationError;
 use crate::host::{RETURN_WAIT, Replica};
@@ -235,7 +235,7 @@ impl StreamSender {
                     );
                     self.stream.record_transient(why)
                 }
-                StreamEnd::Refused(why) if why.starts_with(NO_USER) && self.has_no_user().await => {
+                StreamEnd::UnknownUser(_) if self.has_no_user().await => {
                     let user = &self.stream.user;
                     let site = &self.peer.name;
                     tracing::info!(
@@ -246,7 +246,7 @@ impl StreamSender {
                     self.unregister(&mut self.peer.streams.lock());
                     return;
                 }
-                StreamEnd::Refused(why) => {
+                StreamEnd::Refused(why) | StreamEnd::UnknownUser(why) => {
                     let was_parked = self.stream.is_parked();
                     let wait = self.stream.record_refusal(why.clone());
                     // Log only once: thousands of accounts can be parked, each retrying every minute.
@@ -681,6 +681,7 @@ impl StreamSender {
                 }
                 Receipt::NotYet(why) => return Err(StreamEnd::NotYet(why)),
                 Receipt::Unavailable(why) => return Err(StreamEnd::Refused(why)),
+                Receipt::UnknownUser(why) => return Err(StreamEnd::UnknownUser(why)),
                 Receipt::Answer(_) => return Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
             }
         }
@@ -732,6 +733,7 @@ impl StreamSender {
             }
             Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
             Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
+            Receipt::UnknownUser(why) => Err(StreamEnd::UnknownUser(why)),
             Receipt::Answer(_) => Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
         }
     }

@@ -52,13 +52,12 @@ pub struct RollbackState {
 
 impl Default for RollbackState {
     fn default() -> Self {
-        let (has_names, needs_agreement, uid_validity) = Default::default();
         Self {
-            has_names,
+            has_names: AtomicBool::default(),
             floors: Mutex::new(Some(UidFloors::new())),
             is_strict: false,
-            needs_agreement,
-            uid_validity,
+            needs_agreement: AtomicBool::default(),
+            uid_validity: AtomicU32::default(),
         }
     }
 }

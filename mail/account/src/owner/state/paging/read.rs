@@ -51,8 +51,14 @@ pub(super) struct PageOrigin {
 
 impl PageStore {
     pub(super) fn new(file: SpillFile, origin: Arc<PageOrigin>, inherited: Vec<Pack>) -> Arc<Self> {
-        let (fetched, damaged, is_logged) = Default::default();
-        Arc::new(Self { file, origin, inherited, fetched, damaged, is_logged })
+        Arc::new(Self {
+            file,
+            origin,
+            inherited,
+            fetched: AtomicU64::default(),
+            damaged: OnceLock::default(),
+            is_logged: AtomicBool::default(),
+        })
     }
 
     pub(super) fn is_damaged(&self) -> bool {

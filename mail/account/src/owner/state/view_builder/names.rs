@@ -40,8 +40,16 @@ pub(crate) struct MailboxIndex {
 
 impl MailboxIndex {
     pub(super) fn new(inbox: MailboxId) -> Self {
-        let (by_name, by_id, changed, moved) = Default::default();
-        Self { inbox, by_name, by_id, existing: 0, is_regular: false, stale: [inbox].into(), changed, moved }
+        Self {
+            inbox,
+            by_name: BTreeMap::default(),
+            by_id: BTreeMap::default(),
+            existing: 0,
+            is_regular: false,
+            stale: [inbox].into(),
+            changed: BTreeSet::default(),
+            moved: BTreeSet::default(),
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&MailboxName, &NamedMailbox)> {

@@ -52,12 +52,14 @@ impl SourceAddress {
                 Some(_) | None => Err(AddressError::Site(text)),
             };
         };
+
         let unreadable = || AddressError::Unreadable(typed.to_owned());
         let implicit_tls = match scheme.to_ascii_lowercase().as_str() {
             "imap" => false,
             "imaps" => true,
             _ => return Err(unreadable()),
         };
+
         // Split at the last `@`, because the user name can contain one.
         let (there, place) = rest.rsplit_once('@').map_or((None, rest), |(user, place)| (Some(user), place));
         let there = there.map_or(Some(user.to_owned()), unescape).ok_or_else(unreadable)?;

@@ -33,6 +33,7 @@ impl SourceNaming {
         if text.eq_ignore_ascii_case("INBOX") {
             return Some(vec!["INBOX".to_owned()]);
         }
+
         let same_case = |start: &str| start.eq_ignore_ascii_case(&self.prefix);
         let rest = match text.get(..self.prefix.len()) {
             Some(start) if same_case(start) => text.get(self.prefix.len()..).unwrap_or_default(),
@@ -40,6 +41,7 @@ impl SourceNaming {
         };
         // INBOX can have a child named INBOX, which must keep its prefix.
         let rest = if rest.eq_ignore_ascii_case("INBOX") { &text } else { rest };
+
         let levels: Vec<String> = match separator {
             Some(separator) => {
                 rest.split(separator).filter(|level| !level.is_empty()).map(str::to_owned).collect()
@@ -119,6 +121,7 @@ pub fn adapt(
                 here.contains_key(whole) || (holds_every_name && !here.contains_key(&mailbox.name));
             is_wanted && whole.levels().count() == mailbox.name.levels().count()
         });
+
         let name = whole.as_ref().unwrap_or(&mailbox.name);
         let name = name.spelling_in(&|name| here.contains_key(name), &|| here.keys());
         if !name.is_inbox() && taken.insert(name.clone()) {
@@ -141,6 +144,7 @@ fn sanitize(levels: &[String]) -> String {
             .map(|character| if allowed(character) { character } else { REPLACEMENT })
             .collect::<String>()
     };
+
     let mut clean: Vec<String> = levels.iter().map(clean).filter(|level| !level.is_empty()).collect();
     if clean.len() > NAME_LEVELS_MAX {
         let deep = clean.split_off(NAME_LEVELS_MAX - 1).join(&REPLACEMENT.to_string());
@@ -149,6 +153,7 @@ fn sanitize(levels: &[String]) -> String {
     if clean.is_empty() {
         clean.push(REPLACEMENT.to_string());
     }
+
     let joined = clean.join(&SEPARATOR.to_string());
     shortened(&joined, "")
 }
@@ -164,6 +169,7 @@ fn shortened(text: &str, ending: &str) -> String {
         if !is_long && whole.len() <= NAME_BYTES_MAX && encode_utf7(&whole).len() < ENTRY_BYTES_MAX {
             return whole;
         }
+
         text.pop();
         while text.ends_with(SEPARATOR) {
             text.pop();

@@ -109,6 +109,7 @@ impl Report {
             // Writing to a String does not fail.
             let _ = writeln!(text, "{}", line(mailbox));
         }
+
         for (word, names) in [
             ("subscribe", &self.subscribed),
             ("unsubscribe", &self.unsubscribed),
@@ -122,6 +123,7 @@ impl Report {
             let _ =
                 writeln!(text, "{} messages are in other mailboxes here, and are not copied", self.elsewhere);
         }
+
         let Self { messages, flags, removals, unchanged, .. } = self;
         let size = size(self.bytes);
         let _ = writeln!(
@@ -147,6 +149,7 @@ fn line(mailbox: &MailboxReport) -> String {
     if let MailboxDisposition::RenamedFrom(old) = &mailbox.state {
         let _ = write!(line, " was {old},");
     }
+
     let mut parts = Vec::new();
     if mailbox.messages > 0 {
         let uids = if mailbox.same_uids { "same UIDs" } else { "new UIDs" };
@@ -166,6 +169,7 @@ fn line(mailbox: &MailboxReport) -> String {
     if parts.is_empty() && mailbox.troubles.is_empty() {
         parts.push("no messages".to_owned());
     }
+
     let _ = write!(line, " {}", parts.join(", "));
     for note in mailbox.because.iter().chain(&mailbox.troubles) {
         let _ = write!(line, "\n    {note}");

@@ -20,6 +20,7 @@ pub fn difference(before: &AccountState, other: &AccountState, after: &AccountSt
     let old = VisibleAccount::of(before);
     let new = VisibleAccount::of(after);
     let mailbox = |id, name: &str| mailbox((before, &old), (after, &new), other, id, name);
+
     let mut report = Report::default();
     for (id, name) in &new.names {
         let state = match old.names.get(id) {
@@ -33,6 +34,7 @@ pub fn difference(before: &AccountState, other: &AccountState, after: &AccountSt
         report.add(MailboxReport { state: MailboxDisposition::Deleted, ..mailbox(*id, name) });
     }
     report.mailboxes.sort_by(|a, b| a.name.cmp(&b.name));
+
     let only_in = |one: &AccountState, other: &AccountState| {
         one.subscriptions().filter(|name| !other.is_subscribed(name)).map(str::to_owned).collect()
     };
@@ -73,8 +75,16 @@ fn mailbox(
     name: &str,
 ) -> MailboxReport {
     let mut report = MailboxReport { name: name.to_owned(), same_uids: true, ..MailboxReport::default() };
+    if old.names.contains_key(&id) {
+        let removed = before.entries_in(id).filter(|(entry, ..)| !new.mailbox_of.contains_key(entry)).count();
+        report.removals = u32::try_from(removed).unwrap_or(u32::MAX);
+    }
+    if !new.names.contains_key(&id) {
+        return report;
+    }
+
     let uid = |state: &AccountState, entry| state.place_of(entry).filter(|place| place.mailbox == id)?.uid;
-    for (entry, place) in after.entries_in(id).filter(|_| new.names.contains_key(&id)) {
+    for (entry, place) in after.entries_in(id) {
         match old.mailbox_of.get(&entry) {
             None => {
                 report.messages += 1;
@@ -89,12 +99,10 @@ fn mailbox(
                 report.renumbered += u32::from(had.is_some() && had != place.uid);
             }
         }
+
         let flags = |state: &AccountState| (state.system_flags(entry), state.keywords(entry));
         report.flags += u32::from(old.mailbox_of.contains_key(&entry) && flags(before) != flags(after));
     }
-    let was_here = before.entries_in(id).filter(|_| old.names.contains_key(&id));
-    let removed = was_here.filter(|(entry, ..)| !new.mailbox_of.contains_key(entry)).count();
-    report.removals = u32::try_from(removed).unwrap_or(u32::MAX);
     report
 }
 
@@ -105,9 +113,11 @@ fn changed_settings(before: &AccountState, after: &AccountState, new: &VisibleAc
         state.scripts().into_iter().map(|script| (script.name, (script.text, script.active))).collect()
     };
     changed.extend(differing_keys(&scripts(before), &scripts(after)).map(|name| format!("script {name}")));
+
     let old = visible_metadata(before.metadata());
     let now = visible_metadata(after.metadata());
     changed.extend(differing_keys(&old, &now).map(|key| format!("metadata {key}")));
+
     for (id, name) in &new.names {
         let (Some(before), Some(after)) = (before.mailbox(*id), after.mailbox(*id)) else { continue };
         let acl = |mailbox: &Mailbox| {
@@ -119,6 +129,7 @@ fn changed_settings(before: &AccountState, after: &AccountState, new: &VisibleAc
         if before.special_use() != after.special_use() {
             changed.push(format!("special use of {name}"));
         }
+
         let old = visible_metadata(before.metadata());
         let now = visible_metadata(after.metadata());
         changed.extend(differing_keys(&old, &now).map(|key| format!("metadata {key} of {name}")));

@@ -145,6 +145,7 @@ impl SourceState {
                 None => {}
             }
         }
+
         let memory = |(mailbox, head): (String, SyncHeader)| SyncState {
             key: format!("{source}{mailbox}/"),
             head,
@@ -191,6 +192,7 @@ impl SyncState {
                     at = at.saturating_add(1);
                 }
             }
+
             for (offset, twin) in piece.twins {
                 if let Some(known) = self.messages.get_mut(&first.saturating_add(offset.into())) {
                     known.duplicate = Some(twin);
@@ -272,6 +274,7 @@ impl SyncState {
                 piece.flags.push(known.flags.clone());
             }
             piece.twins.extend(known.duplicate.map(|twin| ((uid - first) as u16, twin)));
+
             let skip = (uid - end) as u16;
             match piece.runs.last_mut().filter(|run| skip == 0 && run.flags == flags) {
                 Some(run) => run.count += 1,
@@ -279,6 +282,7 @@ impl SyncState {
             }
             end = uid.saturating_add(1);
         }
+
         if piece.runs.is_empty() { None } else { encode(&piece) }
     }
 }

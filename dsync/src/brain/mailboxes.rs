@@ -62,6 +62,7 @@ pub fn pair_mailboxes(
     let paths: BTreeSet<&str> = sources.iter().map(|source| source.path.as_str()).collect();
     let mut left: BTreeSet<usize> = (0..states.len()).collect();
     let mut pairs: Vec<MailboxPair> = Vec::with_capacity(sources.len());
+
     for (number, source) in sources.iter().enumerate() {
         let known =
             |memory: &&usize| states.get(**memory).is_some_and(|memory| memory.head.path == source.path);
@@ -73,22 +74,26 @@ pub fn pair_mailboxes(
         left.retain(|place| Some(*place) != memory && Some(*place) != previous);
         pairs.push(MailboxPair { source: number, memory, previous, local: None, renamed_from: None });
     }
+
     for pair in &mut pairs {
         let Some(source) = sources.get(pair.source) else { continue };
         if pair.memory.is_none() && pair.previous.is_none() {
             pair.memory = find_renamed(source, states, &left, &paths);
             left.retain(|place| Some(*place) != pair.memory);
         }
+
         let head =
             pair.memory.or(pair.previous).and_then(|place| states.get(place)).map(|memory| &memory.head);
         let linked = head.and_then(|head| here.iter().find(|(_, id)| **id == head.here));
         pair.local = linked.map(|(_, id)| *id).or_else(|| here.get(&source.name).copied());
+
         let was_renamed = head.is_some_and(|head| head.path != source.path);
         let kept_name = |name: &MailboxName| head.is_some_and(|head| name.as_str() == head.path);
         let free = !here.contains_key(&source.name);
         pair.renamed_from =
             linked.map(|(name, _)| name.clone()).filter(|name| was_renamed && free && kept_name(name));
     }
+
     MailboxPairs { pairs, gone: left.into_iter().collect() }
 }
 

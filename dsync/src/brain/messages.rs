@@ -122,6 +122,7 @@ pub fn plan_messages(
         found: HashSet::new(),
     };
     search.previous = search.previous_messages(listing, previous);
+
     let mut work = MessagePlan::default();
     for message in &listing.messages {
         search.plan_listed(message, &mut work);
@@ -171,9 +172,10 @@ impl<'a> MessageMatcher<'a> {
     ) -> HashMap<DateAndSize, (&'a MessageView, &'a SyncedMessage)> {
         let Some(previous) = previous else { return HashMap::new() };
         let mut there: HashMap<DateAndSize, u32> = HashMap::new();
-        listing.messages.iter().filter_map(|message| message.facts).for_each(|facts| {
+        for facts in listing.messages.iter().filter_map(|message| message.facts) {
             *there.entry(facts).or_default() += 1;
-        });
+        }
+
         let mut found = HashMap::new();
         let mut twice = HashSet::new();
         for (uid, known) in previous.iter() {
@@ -183,6 +185,7 @@ impl<'a> MessageMatcher<'a> {
                 twice.insert(facts);
             }
         }
+
         found.retain(|facts, _| !twice.contains(facts));
         found
     }
@@ -225,8 +228,8 @@ impl<'a> MessageMatcher<'a> {
         let by_number = || {
             let at =
                 self.local.messages.binary_search_by_key(&there.uid, |message| message.uid.get()).ok()?;
-            let same = self.local.messages.get(at).filter(|_| self.local.same_numbers)?;
-            (date_and_size(same) == wanted).then_some((same, None))
+            let same = self.local.messages.get(at)?;
+            (self.local.same_numbers && date_and_size(same) == wanted).then_some((same, None))
         };
         let by_facts = || self.previous.get(&wanted).map(|(message, known)| (*message, Some(&known.flags)));
         by_number().or_else(by_facts)
@@ -246,6 +249,7 @@ impl<'a> MessageMatcher<'a> {
             DsyncMode::Sync => Flags::merged(before, &there.flags, &ours),
             DsyncMode::Mirror => there.flags.clone(),
         };
+
         let known = SyncedMessage { flags: there.flags.clone(), duplicate };
         let is_known = self.sync_state.get(there.uid) == Some(&known);
         let act =
@@ -257,7 +261,10 @@ impl<'a> MessageMatcher<'a> {
 
     fn plan_removed(&mut self, uid: u32, known: &SyncedMessage, work: &mut MessagePlan) {
         let here = self.find(self.sync_state, uid, known);
-        here.into_iter().for_each(|here| _ = self.found.insert(here.entry));
+        if let Some(here) = here {
+            self.found.insert(here.entry);
+        }
+
         let act = match here {
             Some(here) if self.mode == DsyncMode::Mirror || Flags::of(here) == known.flags => {
                 LocalAction::Remove(seen(here))

@@ -49,7 +49,9 @@ impl IdentityCounts {
 
 fn counts(mailbox: &Identities) -> HashMap<&MessageIdentity, usize> {
     let mut counts = HashMap::new();
-    mailbox.values().for_each(|identity| *counts.entry(identity).or_default() += 1);
+    for identity in mailbox.values() {
+        *counts.entry(identity).or_default() += 1;
+    }
     counts
 }
 

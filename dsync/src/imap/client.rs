@@ -256,11 +256,13 @@ impl Client {
                 {
                     self.capabilities = Some(known.iter().cloned().collect());
                 }
+
                 let output = String::from_utf8_lossy(&text).into_owned();
                 let is_refusal = if tag == b"*" { word == b"BYE" } else { word != b"OK" };
                 if is_refusal && let Some(wait) = backoff(&output) {
                     return Err(ImapClientError::Throttled(wait, output));
                 }
+
                 return if tag == b"*" {
                     self.untagged(&word, &code, output)
                 } else {
@@ -306,11 +308,13 @@ impl Client {
             self.waits = false;
             self.write_pending();
         }
+
         let refused = (word != b"OK").then_some(output);
         if ticket != self.awaited {
             self.events.push_back(Event::Done(ticket, refused));
             return Ok(());
         }
+
         match (self.phase, refused) {
             (Phase::StartTls, Some(why)) => return Err(ImapClientError::EncryptionRefused(why)),
             (Phase::StartTls, None) => {
@@ -361,6 +365,7 @@ impl Client {
     fn log_in(&mut self) -> Result<(), ImapClientError> {
         self.phase = Phase::Login;
         self.extensions.literal_plus = self.has_capability("LITERAL+");
+
         let Credentials { user, secret } = self.options.credentials.clone();
         match secret {
             Secret::Token(token) if self.has_capability("AUTH=XOAUTH2") => {
@@ -381,6 +386,7 @@ impl Client {
                 self.awaited = self.send(|tag| login(tag, &user, &password, can));
             }
         }
+
         // The server may offer more capabilities after login.
         self.capabilities = None;
         Ok(())
@@ -407,6 +413,7 @@ impl Client {
             literal_plus: self.has_capability("LITERAL+"),
             utf8: self.has_capability("UTF8=ACCEPT") || self.has_capability("UTF8=ONLY"),
         };
+
         let wanted = [(self.extensions.vanished, " QRESYNC"), (self.extensions.utf8, " UTF8=ACCEPT")];
         let wanted: String = wanted.iter().filter(|(can, _)| *can).map(|(_, name)| *name).collect();
         if wanted.is_empty() {

@@ -95,6 +95,7 @@ impl Command {
             }
             Self::Logout => written.word("LOGOUT"),
         }
+
         written.finish()
     }
 }
@@ -132,6 +133,7 @@ impl Writer {
             0x80.. => utf8,
             _ => true,
         };
+
         self.put(b" ");
         if text.iter().all(can_be_quoted) {
             let escaped = text.iter().flat_map(|byte| {

@@ -144,6 +144,7 @@ fn try_parse(values: &[Value]) -> Option<Response> {
             _ => None,
         };
     }
+
     let words = |values: &[Value]| {
         values.iter().filter_map(|value| value.atom().map(str::to_ascii_uppercase)).collect::<Vec<_>>()
     };
@@ -205,6 +206,7 @@ fn parse_fetch(items: &[Value]) -> FetchedItems {
     for pair in items.chunks_exact(2) {
         let [name, value] = pair else { continue };
         let Some(name) = name.atom().map(str::to_ascii_uppercase) else { continue };
+
         match name.as_str() {
             "UID" => fetched.uid = value.number().and_then(|uid| uid.try_into().ok()),
             "FLAGS" => {

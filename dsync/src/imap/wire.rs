@@ -83,6 +83,7 @@ impl Reader {
                     None => {}
                 }
             }
+
             let Some(line) = self.line()? else { return Ok(None) };
             if self.segments.is_empty() {
                 if line.is_empty() {
@@ -92,6 +93,7 @@ impl Reader {
                     return Ok(Some(piece));
                 }
             }
+
             match literal_length(&line) {
                 Some((text, length)) => self.begin_literal(text.to_vec(), length)?,
                 None => {
@@ -115,12 +117,14 @@ impl Reader {
                 Ok(None)
             };
         };
+
         let mut line = self.waiting.split_to(self.searched + at);
         self.waiting.advance(1);
         self.searched = 0;
         if line.last() == Some(&b'\r') {
             line.truncate(line.len() - 1);
         }
+
         self.length += line.len();
         if self.length > RESPONSE_BYTES_MAX {
             return Err(WireError::TooLong);
@@ -149,6 +153,7 @@ impl Reader {
         let octets = self.waiting.split_to(here);
         literal.left -= here as u64;
         let is_complete = literal.left == 0;
+
         let piece = match &mut literal.gathered {
             Some(gathered) => {
                 gathered.extend_from_slice(&octets);
@@ -180,7 +185,11 @@ fn literal_length(line: &[u8]) -> Option<(&[u8], u64)> {
     let at = rest.iter().rposition(|byte| *byte == b'{')?;
     let digits = rest.get(at + 1..)?;
     let digits = digits.strip_suffix(b"+").unwrap_or(digits);
-    let length = std::str::from_utf8(digits).ok().filter(|_| digits.iter().all(u8::is_ascii_digit))?;
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+
+    let length = std::str::from_utf8(digits).ok()?;
     let before = rest.get(..at)?;
     // `~{5}` is a literal that may hold NUL (RFC 3516).
     Some((before.strip_suffix(b"~").unwrap_or(before), length.parse().ok()?))
@@ -191,6 +200,7 @@ fn status(line: &[u8]) -> Option<ResponseFrame> {
     if line == b"+" || line.starts_with(b"+ ") {
         return Some(ResponseFrame::Continue);
     }
+
     let mut words = line.splitn(3, |byte| *byte == b' ');
     let tag = words.next()?;
     let word = words.next()?;
@@ -209,6 +219,7 @@ fn values(segments: Vec<Segment>) -> Result<Vec<Value>, WireError> {
     let put = |open: &mut Vec<Vec<Value>>, value: Value| {
         open.last_mut().map(|list| list.push(value)).ok_or(WireError::NoImap)
     };
+
     for segment in segments {
         let text = match segment {
             Segment::Literal(text) => {
@@ -221,6 +232,7 @@ fn values(segments: Vec<Segment>) -> Result<Vec<Value>, WireError> {
             }
             Segment::Plain(text) => text,
         };
+
         let mut rest = &text[..];
         while let Some((first, tail)) = rest.split_first() {
             match first {
@@ -230,8 +242,9 @@ fn values(segments: Vec<Segment>) -> Result<Vec<Value>, WireError> {
                     open.push(Vec::new());
                     rest = tail;
                 }
+                b')' if open.len() == 1 => return Err(WireError::NoImap),
                 b')' => {
-                    let list = open.pop().filter(|_| !open.is_empty()).ok_or(WireError::NoImap)?;
+                    let list = open.pop().ok_or(WireError::NoImap)?;
                     put(&mut open, Value::List(list))?;
                     rest = tail;
                 }
@@ -248,7 +261,11 @@ fn values(segments: Vec<Segment>) -> Result<Vec<Value>, WireError> {
             }
         }
     }
-    open.pop().filter(|_| open.is_empty()).ok_or(WireError::NoImap)
+
+    if open.len() > 1 {
+        return Err(WireError::NoImap);
+    }
+    open.pop().ok_or(WireError::NoImap)
 }
 
 fn quoted(rest: &[u8]) -> Result<(Vec<u8>, &[u8]), WireError> {

@@ -49,6 +49,7 @@ impl SyncRun<'_> {
     pub(super) async fn apply(&mut self, mut planned: SyncPlan) -> Result<Report, SyncError> {
         let total = planned.tasks.iter().map(|task| task.work.to_copy.len() as u64).sum();
         self.progress.send_modify(|progress| progress.total = total);
+
         let mut report = Report { unchanged: planned.unchanged, ..Report::default() };
         planned.tasks.reverse();
         while let Some(task) = planned.tasks.pop() {
@@ -59,11 +60,13 @@ impl SyncRun<'_> {
             }
             report.add(done);
         }
+
         // Delete children before their parents.
         planned.gone.sort_by(|a, b| b.name.cmp(&a.name));
         for gone in &mut planned.gone {
             self.remove_mailbox(gone).await?;
         }
+
         let subscriptions = &planned.subscriptions;
         for (names, on) in [(&subscriptions.on, true), (&subscriptions.off, false)] {
             for name in names {
@@ -74,6 +77,7 @@ impl SyncRun<'_> {
             let notes = vec![planned.remembered.subscriptions_entry(&subscriptions.at_source)];
             self.import_changes(ImportChanges { notes, ..ImportChanges::default() }).await?;
         }
+
         planned.report_rest(&mut report);
         Ok(report)
     }
@@ -104,30 +108,34 @@ impl SyncRun<'_> {
             }
             Err(error) => return Err(error),
         };
+
         let new = || remembered.new_mailbox(&task.mailbox.path, task.status.uid_validity, here);
-        let is_new = task.sync_state.is_none();
+        let before = task.sync_state.as_ref().map(|sync_state| sync_state.head.clone());
         let mut sync_state = task.sync_state.take().unwrap_or_else(new);
-        let before = Some(sync_state.head.clone()).filter(|_| !is_new);
         sync_state.head.here = here;
         sync_state.head.path.clone_from(&task.mailbox.path);
+
         let mut left = self.copy_messages(&mut task, &mut sync_state).await?;
         left.is_incomplete |= !left.unread.is_empty();
         // A message that was expunged at the source during the run is not an error.
         self.source.retain_present(&task.mailbox, &mut left.unread).await;
         left.is_incomplete |= self.apply_changes(&task.work.changes, &mut sync_state).await?;
+
         let last = task.work.to_copy.last().map_or(0, |message| message.uid.saturating_add(1));
         let next = last.max(task.status.uid_next).max(sync_state.head.next);
         sync_state.head.next = left.unread.iter().copied().chain(left.rest).min().unwrap_or(next);
         let is_complete = !left.is_incomplete;
-        sync_state.head.settled = self.source.synced_modseq(&task.status).filter(|_| is_complete);
+        sync_state.head.settled = if is_complete { self.source.synced_modseq(&task.status) } else { None };
+
         let mut notes =
             if Some(&sync_state.head) == before.as_ref() { Vec::new() } else { sync_state.pending_entries() };
         notes.extend(task.previous.iter().flat_map(SyncState::removal_entries));
         if !notes.is_empty() {
-            let numbers = numbers(task.status.uid_validity, next).filter(|_| is_complete);
+            let numbers = if is_complete { numbers(task.status.uid_validity, next) } else { None };
             let uid_next = numbers.map(|numbers| (here, numbers));
             self.import_changes(ImportChanges { uid_next, notes, ..ImportChanges::default() }).await?;
         }
+
         task.report
             .troubles
             .extend(left.unread.iter().map(|uid| format!("UID {uid} cannot be read at the source")));
@@ -147,14 +155,14 @@ impl SyncRun<'_> {
             let to = task.mailbox.name.clone();
             self.account.change(Change::Rename { from: from.clone(), to }).await?;
         }
-        let is_needed = task.sync_state.is_none() || !task.work.to_copy.is_empty();
-        if let Some(here) = task.local.filter(|_| !is_needed) {
-            return Ok(here);
+
+        if let Some(sync_state) = &task.sync_state
+            && task.work.to_copy.is_empty()
+        {
+            // A mailbox that was deleted locally stays deleted while the source has no new mail for it.
+            return Ok(task.local.unwrap_or(sync_state.head.here));
         }
-        if let Some(sync_state) = task.sync_state.as_ref().filter(|_| !is_needed) {
-            // The mailbox was deleted locally, and the source has no new mail for it.
-            return Ok(sync_state.head.here);
-        }
+
         let name = task.local.and_then(current).unwrap_or_else(|| task.mailbox.name.clone());
         let last = task.work.to_copy.last().map_or(1, |message| message.uid.saturating_add(1));
         let numbers = if task.is_new_arrival {
@@ -163,6 +171,7 @@ impl SyncRun<'_> {
             numbers(task.status.uid_validity, task.status.uid_next.max(last))
         };
         let special_use = task.mailbox.special_use;
+
         let until = time::now() + PEER_WAIT;
         loop {
             match self.account.import_mailbox(name.clone(), special_use, numbers).await? {
@@ -187,6 +196,7 @@ impl SyncRun<'_> {
         let mut waiting: VecDeque<SourceMessage> = task.work.to_copy.iter().cloned().collect();
         task.report.messages = 0;
         task.report.bytes = 0;
+
         let mut limit = BATCH_MESSAGES_MAX;
         let mut refusals = 0;
         while !waiting.is_empty() {
@@ -195,13 +205,14 @@ impl SyncRun<'_> {
                 |messages: &[SourceMessage]| messages.iter().map(|message| message.uid).collect::<Vec<_>>();
             let ahead: Vec<_> =
                 waiting.iter().take(batch_len(waiting.iter(), limit)).map(|message| message.uid).collect();
+
             let fetched = self.source.fetch(&task.mailbox, &uids(&now), &ahead, &self.spooling).await;
             let (arrived, refused) = match fetched {
                 Ok(fetched) => fetched,
                 Err(error @ (SyncError::Lost(_) | SyncError::Throttled(..))) => {
                     limit = (now.len() / 8).max(1);
                     if matches!(error, SyncError::Throttled(..)) || !self.should_skip(task, &now) {
-                        now.into_iter().rev().for_each(|message| waiting.push_front(message));
+                        requeue(&mut waiting, now);
                         self.back_off(error).await?;
                     } else {
                         self.source.disconnect();
@@ -217,27 +228,30 @@ impl SyncRun<'_> {
                 }
                 Err(error) => return Err(error),
             };
+
             if !arrived.is_empty() {
                 refusals = 0;
             } else if let Some(why) =
                 refused.as_ref().filter(|why| is_temporary(why) && refusals < REFUSALS_MAX)
             {
                 refusals += 1;
-                now.into_iter().rev().for_each(|message| waiting.push_front(message));
+                requeue(&mut waiting, now);
                 self.back_off(SyncError::Lost(why.clone())).await?;
                 continue;
             }
+
             self.failures = 0;
             let received: HashSet<u32> = arrived.iter().map(|arrived| arrived.uid).collect();
             let (received, missing): (Vec<_>, Vec<_>) =
                 now.into_iter().partition(|message| received.contains(&message.uid));
             self.store(task, sync_state, &received, arrived, &left).await?;
             self.progress.send_modify(|progress| progress.done += received.len() as u64);
+
             match refused {
                 Some(_) if missing.len() == 1 && received.is_empty() => left.unread.extend(uids(&missing)),
                 Some(_) => {
                     limit = 1;
-                    missing.into_iter().rev().for_each(|message| waiting.push_front(message));
+                    requeue(&mut waiting, missing);
                 }
                 None => {
                     // Cyrus and Courier omit a message that they cannot open, and still say OK.
@@ -283,6 +297,7 @@ impl SyncRun<'_> {
                 uidl: arrived.uidl,
                 even_if_removed: self.job.mode == DsyncMode::Mirror,
             });
+
             sync_state
                 .record(arrived.uid, Some(SyncedMessage { flags: message.flags.clone(), duplicate: None }));
             if left.unread.is_empty() {
@@ -292,11 +307,13 @@ impl SyncRun<'_> {
         if imported.is_empty() {
             return Ok(());
         }
+
         sync_state.head.settled = None;
         let mailbox = sync_state.head.here;
         let notes = self.notes_to_store(sync_state.pending_entries());
         let renumbered = self.account.import_messages(mailbox, imported, notes).await?;
         sync_state.mark_written();
+
         if renumbered > 0 {
             task.report.same_uids = false;
             let why = "their source UIDs are already used or skipped here";
@@ -317,6 +334,7 @@ impl SyncRun<'_> {
             let mut some: Vec<&MessageChange> = some.iter().collect();
             let before: Vec<_> =
                 some.iter().map(|change| (change.uid, sync_state.get(change.uid).cloned())).collect();
+
             loop {
                 for change in some.iter().filter(|change| change.uid > 0) {
                     sync_state.record(change.uid, change.known.clone());
@@ -331,6 +349,7 @@ impl SyncRun<'_> {
                 if outdated.is_empty() {
                     break;
                 }
+
                 is_incomplete = true;
                 let outdated: HashSet<_> = outdated.into_iter().collect();
                 let is_outdated =
@@ -357,7 +376,11 @@ impl SyncRun<'_> {
             // Mail may have arrived since planning.
             is_empty = found.and_then(|(_, entry)| entry.view.as_ref()).is_none_or(|view| view.is_empty());
         }
-        if let Some(name) = gone.name.clone().filter(|_| gone.is_removed && is_empty) {
+
+        if gone.is_removed
+            && is_empty
+            && let Some(name) = gone.name.clone()
+        {
             self.account.change(Change::Delete { name }).await?;
         }
         if let Some(sync_state) = &gone.sync_state {
@@ -373,6 +396,13 @@ impl SyncRun<'_> {
 
 fn numbers(uid_validity: u32, uid_next: u32) -> Option<SourceUids> {
     UidValidity::new(uid_validity).map(|uid_validity| SourceUids { uid_validity, uid_next })
+}
+
+/// Puts `messages` back at the front of the queue, in their order.
+fn requeue(waiting: &mut VecDeque<SourceMessage>, messages: Vec<SourceMessage>) {
+    for message in messages.into_iter().rev() {
+        waiting.push_front(message);
+    }
 }
 
 /// The number of leading messages that fit in one batch.

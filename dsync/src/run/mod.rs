@@ -152,6 +152,7 @@ pub async fn run(
         failures: 0,
         fatal: BTreeMap::new(),
     };
+
     let planned = loop {
         let planned = match &job.restore {
             Some(restore) => run.plan_restore(restore, environment).await,
@@ -162,11 +163,13 @@ pub async fn run(
             Err(error) => run.back_off(error).await?,
         }
     };
+
     let removals = planned.removals();
     let messages = planned.messages;
     if !job.is_dry && !job.may_remove_many && is_mass_removal(removals, messages) {
         return Err(SyncError::MassRemoval { removals, messages });
     }
+
     let report = if job.is_dry { planned.report() } else { run.apply(planned).await? };
     run.source.close().await;
     Ok(report)

@@ -87,12 +87,14 @@ impl SyncRun<'_> {
         let prefix = SourceState::prefix(&self.job.label);
         let AccountResponse { reply: notes, snapshot } = self.account.recall_notes(prefix).await?;
         let remembered = SourceState::read(&self.job.label, notes);
+
         let here = views(&snapshot).map(|(name, view)| (name.clone(), view.id)).collect();
         let holds_every_name = self.account.reader().is_some_and(|reader| reader.supports_every_name());
         crate::names::adapt(&mut survey.mailboxes, &here, holds_every_name);
         mailboxes::resolve_name_clashes(&mut survey.mailboxes, &remembered.mailboxes, &here);
         let subscriptions = self.subscriptions(&survey, &remembered, &snapshot);
         let (states, mut spared) = self.partition_states(&survey, &remembered, &here);
+
         let SourceSurvey { mut mailboxes, mut refused, outside: mut left_out, damage, .. } = survey;
         refused.retain(|(mailbox, _)| self.is_wanted(&mailbox.path));
         left_out.retain(|outside| self.is_wanted(&outside.path));
@@ -104,6 +106,7 @@ impl SyncRun<'_> {
         mailboxes.sort_by_key(|mailbox| {
             self.is_view(mailbox).then(|| mailbox.special_use != Some(SpecialUse::All))
         });
+
         let mailboxes::MailboxPairs { pairs, gone } = mailboxes::pair_mailboxes(&mailboxes, &states, &here);
         spared.extend(pairs.iter().filter_map(|pair| pair.local));
         let gone = gone.into_iter().filter_map(|place| states.get(place));
@@ -117,12 +120,14 @@ impl SyncRun<'_> {
             messages: snapshot.messages,
             elsewhere: 0,
         };
+
         // A mailbox that was never seen before may be a known one under a new name.
         let is_known =
             |path: &str| planned.remembered.mailboxes.iter().any(|sync_state| sync_state.head.path == path);
         if let Some((unknown, _)) = refused.iter().find(|(mailbox, _)| !is_known(&mailbox.path)) {
             planned.postpone_deletions(&unknown.path);
         }
+
         for pair in pairs {
             let Some(mailbox) = mailboxes.get(pair.source) else { continue };
             match self
@@ -146,6 +151,7 @@ impl SyncRun<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         // Sync views first, so that an archived message is copied before it is removed from its old mailbox.
         planned.tasks.sort_by_key(|task| !task.is_view);
         for (mailbox, why) in refused {
@@ -154,6 +160,7 @@ impl SyncRun<'_> {
             }
             planned.left_out.push(SkippedMailbox { path: mailbox.path, why, is_error: true });
         }
+
         if !damage.is_empty() {
             planned.postpone_removals("all of the store");
         }
@@ -177,11 +184,15 @@ impl SyncRun<'_> {
         let left_out: Vec<_> = skipped.chain(survey.refused.iter().map(|(mailbox, _)| mailbox)).collect();
         let mut paths: BTreeSet<&str> = survey.outside.iter().map(|outside| outside.path.as_str()).collect();
         // A public mailbox can have the path of a personal one.
-        survey.mailboxes.iter().for_each(|mailbox| _ = paths.remove(mailbox.path.as_str()));
+        for mailbox in &survey.mailboxes {
+            paths.remove(mailbox.path.as_str());
+        }
+
         let names = paths.iter().filter_map(|path| MailboxName::new(path).ok());
         let names = names.chain(left_out.iter().map(|mailbox| mailbox.name.clone()));
         let mut spared: BTreeSet<MailboxId> = names.filter_map(|name| here.get(&name).copied()).collect();
         paths.extend(left_out.iter().map(|mailbox| mailbox.path.as_str()));
+
         let is_current = |path: &str| self.is_wanted(path) && !paths.contains(path);
         let (current, aside): (Vec<_>, Vec<_>) =
             remembered.mailboxes.iter().cloned().partition(|sync_state| is_current(&sync_state.head.path));
@@ -233,10 +244,11 @@ impl SyncRun<'_> {
         originals: &mut Originals,
     ) -> Result<Option<MailboxTask>, SyncError> {
         let open = |place: Option<usize>| {
-            let mut sync_state = place.and_then(|place| states.get(place)).cloned();
-            sync_state.iter_mut().for_each(SyncState::decode_messages);
-            sync_state
+            let mut sync_state = states.get(place?)?.clone();
+            sync_state.decode_messages();
+            Some(sync_state)
         };
+
         // A message can leave its last other mailbox without any change in the view.
         let is_view = self.is_view(mailbox);
         let whole = self.job.mode == DsyncMode::Mirror || is_view;
@@ -247,6 +259,7 @@ impl SyncRun<'_> {
         if is_same && !whole {
             return Ok(None);
         }
+
         let sync_state = open(pair.memory);
         let previous = open(pair.previous);
         let nowhere = MailboxId::from_bytes([0; MailboxId::BYTES]);
@@ -254,6 +267,7 @@ impl SyncRun<'_> {
             remembered.new_mailbox(&mailbox.path, mailbox.status.uid_validity, pair.local.unwrap_or(nowhere))
         };
         let compared = sync_state.clone().unwrap_or_else(new);
+
         let (listing, mut status) = loop {
             match self.source.listing(mailbox, &compared, whole).await {
                 Ok(listed) => break listed,
@@ -261,11 +275,13 @@ impl SyncRun<'_> {
             }
         };
         self.failures = 0;
+
         let view = pair.local.and_then(|id| snapshot.by_id(id)).and_then(|(_, entry)| entry.view.as_ref());
         let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let same_numbers = view.is_some_and(|view| view.uid_validity.get() == status.uid_validity);
         let here = messages::LocalMessages { messages: &messages, same_numbers };
         let mut work = messages::plan_messages(self.job.mode, &listing, &compared, previous.as_ref(), here);
+
         let mut mailbox = mailbox.clone();
         if is_view {
             self.drop_duplicates(&mailbox, &mut work.to_copy, originals).await?;
@@ -273,6 +289,7 @@ impl SyncRun<'_> {
             mailbox.special_use = None;
             status.modseq = None;
         }
+
         let state = match (&pair.renamed_from, view, &sync_state) {
             (Some(old), ..) => MailboxDisposition::RenamedFrom(old.as_str().to_owned()),
             (None, None, None) => MailboxDisposition::New,
@@ -302,6 +319,7 @@ impl SyncRun<'_> {
         let messages: Vec<MessageView> = view.map_or_else(Vec::new, |view| view.iter().collect());
         let here = messages::LocalMessages { messages: &messages, same_numbers: false };
         let work = messages::plan_messages(self.job.mode, &SourceListing::default(), &sync_state, None, here);
+
         let name = found.map(|(name, _)| name.clone());
         // Keep a mailbox that the user renamed locally.
         let is_theirs =
@@ -319,10 +337,14 @@ impl SyncRun<'_> {
     ) -> SubscriptionPlan {
         // A run that covers only some mailboxes leaves subscriptions unchanged.
         let is_whole = self.job.only.is_empty() && self.job.skipped.is_empty();
-        let Some(mut at_source) = survey.subscriptions.clone().filter(|_| is_whole) else {
-            let at_source = remembered.subscriptions.clone().unwrap_or_default();
-            return SubscriptionPlan { at_source, ..SubscriptionPlan::default() };
+        let mut at_source = match &survey.subscriptions {
+            Some(at_source) if is_whole => at_source.clone(),
+            Some(_) | None => {
+                let at_source = remembered.subscriptions.clone().unwrap_or_default();
+                return SubscriptionPlan { at_source, ..SubscriptionPlan::default() };
+            }
         };
+
         let mailboxes = || survey.mailboxes.iter().chain(survey.refused.iter().map(|(mailbox, _)| mailbox));
         if let Some(shared) = self.shared.as_ref().filter(|shared| {
             mailboxes().all(|mailbox| mailbox.name != **shared && !mailbox.name.is_below(shared))
@@ -330,12 +352,14 @@ impl SyncRun<'_> {
             // Skip subscriptions to other users' shared mailboxes, which may not exist locally.
             at_source.retain(|path| MailboxName::new(path).is_ok_and(|name| !name.is_below(shared)));
         }
+
         let names: BTreeMap<&str, &MailboxName> =
             mailboxes().map(|mailbox| (mailbox.path.as_str(), &mailbox.name)).collect();
         let name = |path: &String| {
             names.get(path.as_str()).map(|name| (*name).clone()).or_else(|| MailboxName::new(path).ok())
         };
         let named = |paths: &BTreeSet<String>| paths.iter().filter_map(name).collect::<BTreeSet<_>>();
+
         let now = named(&at_source);
         let here = &*snapshot.subscriptions;
         let before = match self.job.mode {
@@ -376,6 +400,7 @@ pub(super) fn report(
     });
     let first = work.to_copy.first().map(|message| message.uid);
     let renumbered = first.and_then(|first| uids::renumber_reason(here, status, first));
+
     MailboxReport {
         name: mailbox.name.as_str().to_owned(),
         there: (mailbox.name.as_str() != mailbox.path).then(|| mailbox.path.clone()),
@@ -438,7 +463,9 @@ impl SyncPlan {
 
     pub(super) fn report(&self) -> Report {
         let mut report = Report { unchanged: self.unchanged, ..Report::default() };
-        self.tasks.iter().for_each(|task| report.add(task.report.clone()));
+        for task in &self.tasks {
+            report.add(task.report.clone());
+        }
         self.report_rest(&mut report);
         report
     }
@@ -446,7 +473,10 @@ impl SyncPlan {
     /// Adds vanished mailboxes, skipped mailboxes and subscription changes to the report.
     pub(super) fn report_rest(&self, report: &mut Report) {
         report.elsewhere = self.elsewhere;
-        self.gone.iter().filter_map(VanishedMailbox::report).for_each(|gone| report.add(gone));
+        for gone in self.gone.iter().filter_map(VanishedMailbox::report) {
+            report.add(gone);
+        }
+
         for SkippedMailbox { path, why, is_error } in &self.left_out {
             let (because, problems) =
                 if *is_error { (None, vec![why.clone()]) } else { (Some(why.clone()), vec![]) };
@@ -459,6 +489,7 @@ impl SyncPlan {
                 ..MailboxReport::default()
             });
         }
+
         let text = |names: &[MailboxName]| names.iter().map(|name| name.as_str().to_owned()).collect();
         report.subscribed = text(&self.subscriptions.on);
         report.unsubscribed = text(&self.subscriptions.off);

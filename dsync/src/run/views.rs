@@ -45,6 +45,7 @@ impl SyncRun<'_> {
         if let Some(path) = &originals.refused {
             return Err(incomparable(path));
         }
+
         let shown = self.identities(view).await?;
         while let Some(original) = originals.unread.pop() {
             match self.identities(&original).await {
@@ -55,6 +56,7 @@ impl SyncRun<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         let duplicates = originals.read.duplicates(&shown);
         originals.read.add(&shown);
         messages.retain(|message| !duplicates.contains(&message.uid));

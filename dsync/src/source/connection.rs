@@ -58,6 +58,7 @@ impl Connection {
         let stream = connected
             .map_err(|_| lost(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs())))?
             .map_err(|error| lost(error.to_string()))?;
+
         // Loopback traffic cannot be intercepted on the network.
         let is_loopback = stream.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
         let tls_mode = match implicit_tls {
@@ -70,6 +71,7 @@ impl Connection {
         } else {
             endpoint.trust.clone()
         };
+
         let options = Options { credentials: endpoint.credentials.clone(), tls_mode };
         let mut connection = Self {
             wire: Some(Box::new(stream)),
@@ -79,6 +81,7 @@ impl Connection {
             buffer: vec![0; READ_BYTES],
             throttle: endpoint.throttle.map(ReadThrottle::new),
         };
+
         if *implicit_tls {
             connection.encrypt().await?;
         }
@@ -102,6 +105,7 @@ impl Connection {
             Err(_) => ServerName::try_from(host.clone())
                 .map_err(|_| SyncError::Refused(format!("{host} is not a valid TLS server name")))?,
         };
+
         let Some(wire) = self.wire.take() else { return Err(SyncError::Lost(format!("{host}: hung up"))) };
         let encrypted = tokio::time::timeout(CONNECT_TIMEOUT, connector.connect(name, wire)).await;
         match encrypted {
@@ -135,6 +139,7 @@ impl Connection {
             let host = &self.host;
             let lost = |why: &dyn std::fmt::Display| SyncError::Lost(format!("{host}: {why}"));
             let Some(wire) = &mut self.wire else { return Err(lost(&"hung up")) };
+
             if !output.is_empty() {
                 let written = async {
                     wire.write_all(&output).await?;
@@ -148,12 +153,14 @@ impl Connection {
             if let Some(event) = event {
                 return Ok(event);
             }
+
             let read = tokio::time::timeout(IO_TIMEOUT, wire.read(&mut self.buffer)).await;
             let read = read.map_err(|_| lost(&format!("silent for {} s", IO_TIMEOUT.as_secs())))?;
             let count = read.map_err(|error| lost(&error))?;
             if count == 0 {
                 return Err(lost(&"the server hung up"));
             }
+
             self.client.received(self.buffer.get(..count).unwrap_or_default());
             if let Some(pace) = &mut self.throttle {
                 pace.consume(count as u64).await;

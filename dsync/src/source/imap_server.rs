@@ -102,11 +102,13 @@ impl ImapSource {
                 }
             }
         }
+
         let mailboxes = names(self.list(&Command::List, "mailboxes").await?);
         let (subscribed, refused) = self.execute(&Command::Subscriptions).await?;
         let subscriptions = refused.is_none().then(|| names(subscribed));
         let utf8 = self.connection().await?.client.has_utf8_names();
         let mut survey = ServerLists { namespace, mailboxes, subscriptions, utf8 }.survey(takes_undeclared);
+
         for some in std::mem::take(&mut survey.mailboxes).chunks(STATUS_PIPELINE_MAX) {
             let wires: Vec<_> = some.iter().map(|mailbox| mailbox.wire.clone()).collect();
             for (mailbox, status) in some.iter().cloned().zip(self.statuses(&wires).await?) {
@@ -131,6 +133,7 @@ impl ImapSource {
         let connection = self.connection().await?;
         let tickets: Vec<_> =
             wires.iter().map(|wire| connection.client.send_command(&Command::Status(wire.clone()))).collect();
+
         let mut told: Vec<Result<SourceStatus, String>> =
             vec![Err("the server returned no STATUS for it".into()); wires.len()];
         let mut waiting = tickets.len();
@@ -178,6 +181,7 @@ impl ImapSource {
         {
             return Ok(*status);
         }
+
         self.open = None;
         let responses = self.execute_ok(&Command::Examine(mailbox.wire.clone())).await?;
         let mut status = SourceStatus { uid_validity: 0, modseq: None, ..mailbox.status };
@@ -193,6 +197,7 @@ impl ImapSource {
                 }
             }
         }
+
         if status.uid_validity != mailbox.status.uid_validity {
             return Err(SyncError::Lost(format!(
                 "the UIDVALIDITY of {} changed during the run",
@@ -217,13 +222,19 @@ impl ImapSource {
         if status.messages == 0 {
             return Ok((SourceListing::default(), status));
         }
+
         let next = sync_state.head.next.max(1);
-        let since = sync_state.head.settled.filter(|settled| settled.server == self.id && !whole);
-        let since = since.filter(|_| status.modseq.is_some()).map(|settled| settled.modseq);
+        let since = match sync_state.head.settled {
+            Some(settled) if settled.server == self.id && !whole && status.modseq.is_some() => {
+                Some(settled.modseq)
+            }
+            Some(_) | None => None,
+        };
         let mut messages: BTreeMap<u32, SourceMessage> = BTreeMap::new();
         let mut missing = UnlistedMessages::AreGone;
         // For an incremental listing, the number of synced messages that are assumed to still exist.
         let mut remaining = None;
+
         if next > 1 {
             let responses = self.execute_ok(&Command::Flags { first: 1, last: next - 1, since }).await?;
             let mut vanished = Vec::new();
@@ -234,6 +245,7 @@ impl ImapSource {
                     vanished.extend(runs);
                 }
             }
+
             if since.is_some() {
                 let is_vanished =
                     |uid: u32| vanished.iter().any(|(first, last)| (*first..=*last).contains(&uid));
@@ -243,6 +255,7 @@ impl ImapSource {
                 missing = UnlistedMessages::AreGoneIf(gone);
             }
         }
+
         let responses = self.execute_ok(&Command::New { first: next }).await?;
         let mut new = 0;
         for response in responses {
@@ -253,6 +266,7 @@ impl ImapSource {
                 new += usize::from(messages.insert(uid, message).is_none());
             }
         }
+
         // Some servers cannot tell what vanished, and some silently omit a message whose file they cannot open.
         if remaining.map_or(messages.len(), |remaining| remaining + new) != status.messages as usize {
             let present = self.search().await?;
@@ -266,6 +280,7 @@ impl ImapSource {
             }
             missing = UnlistedMessages::AreGoneBut(present.into_iter().collect());
         }
+
         Ok((SourceListing { messages: messages.into_values().collect(), missing }, status))
     }
 
@@ -320,11 +335,13 @@ impl ImapSource {
         self.examine(mailbox).await?;
         let ahead = self.prefetch.take().filter(|ahead| ahead.uids == uids);
         let connection = self.connection().await?;
+
         // A server may run both commands concurrently and interleave their responses.
         let mut asked = vec![ahead.unwrap_or_else(|| BodyFetch::start(connection, uids))];
         if !next.is_empty() {
             asked.push(BodyFetch::start(connection, next));
         }
+
         let mut coming = spooling.begin();
         while asked.first().is_some_and(|bringing| bringing.done.is_none()) {
             match connection.next().await? {
@@ -340,6 +357,7 @@ impl ImapSource {
                     if let FetchedBody::Inline(text) = text {
                         complete = spooling.write(complete, text.into()).await?;
                     }
+
                     let wanted = asked.iter_mut().find(|bringing| bringing.uids.binary_search(&uid).is_ok());
                     if let Some(bringing) = wanted {
                         let dates = SourceDates { internal: internal_date, saved: save_date };
@@ -347,17 +365,20 @@ impl ImapSource {
                     }
                 }
                 Event::Done(done, refused) => {
-                    let finished = asked.iter_mut().find(|bringing| bringing.ticket == done);
-                    finished.into_iter().for_each(|bringing| bringing.done = Some(refused.clone()));
+                    if let Some(bringing) = asked.iter_mut().find(|bringing| bringing.ticket == done) {
+                        bringing.done = Some(refused);
+                    }
                 }
                 Event::Response(_) | Event::StartTls | Event::Ready => {}
             }
         }
+
         let mut asked = asked.into_iter();
         let complete = asked.next();
         self.prefetch = asked.next();
         let (arriving, refused) =
             complete.map_or_else(Default::default, |bringing| (bringing.arriving, bringing.done.flatten()));
+
         let mut arrived = Vec::with_capacity(arriving.len());
         for (uid, dates, finishing) in arriving {
             let body = Arc::new(finishing.wait().await?);

@@ -216,6 +216,7 @@ impl StoreSource {
             let name = mailbox.path.clone();
             let uidl_format = Arc::clone(&self.environment.uidl_format);
             let copy = move || found.copy(&*fs, &name, uid, (incoming, &uidl_format));
+
             match self.environment.volume.run(IoClass::Command, copy).await? {
                 None => {}
                 Some(Ok(message)) => {
@@ -313,6 +314,7 @@ fn fill_wire_sizes(fs: &dyn Fs, location: &Location, encoding: &Encoding, store:
         if message.wire_size.is_some() {
             continue;
         }
+
         // An unreadable message is reported later, when it is copied.
         let Ok(mut plain) = DecodedMessage::open(fs, location, &message.extent, encoding) else { continue };
         let mut counter = WireSizeCounter::default();

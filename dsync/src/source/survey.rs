@@ -53,11 +53,13 @@ impl ServerLists {
             | SourceNamespaceKind::SharedAtRoot
             | SourceNamespaceKind::Undeclared) => space,
         };
+
         let subscriptions = self.subscriptions.as_ref().map(|all| {
             let own = all.iter().filter(|listed| space(listed) == SourceNamespaceKind::Personal);
             own.filter_map(levels).map(|levels| path(&levels)).collect()
         });
         let mut survey = SourceSurvey { subscriptions, ..SourceSurvey::default() };
+
         let mut own = BTreeMap::new();
         for listed in self.mailboxes.iter().filter(|listed| !listed.is_empty_name) {
             let Some(levels) = levels(listed) else { continue };
@@ -79,6 +81,7 @@ impl ServerLists {
                 }
             }
         }
+
         let mut given = AssignedNames::default();
         let mut paths = BTreeSet::new();
         for ((levels, ..), SourceListEntry { wire, special_use, .. }) in own {
@@ -86,6 +89,7 @@ impl ServerLists {
             while !paths.insert(path.clone()) {
                 path = format!("{path} [{}]", wire.escape_ascii());
             }
+
             let wire = wire.clone();
             let name = given.assign(&levels);
             let special_use = *special_use;
@@ -108,12 +112,10 @@ impl ServerLists {
             let start = listed.wire.get(..6)?;
             (start[..5].eq_ignore_ascii_case(b"INBOX") && start[5] == separator as u8).then(|| start.to_vec())
         };
-        let mut others =
-            self.mailboxes.iter().filter(|listed| !listed.wire.eq_ignore_ascii_case(b"INBOX")).peekable();
-        let guessed = others
-            .peek()
-            .and_then(|first| below(first))
-            .filter(|_| others.all(|listed| below(listed).is_some()));
+
+        let others = self.mailboxes.iter().filter(|listed| !listed.wire.eq_ignore_ascii_case(b"INBOX"));
+        let prefixes: Option<Vec<_>> = others.map(below).collect();
+        let guessed = prefixes.and_then(|prefixes| prefixes.into_iter().next());
         let prefix = self.namespace.own.first().cloned().or(guessed).unwrap_or_default();
         SourceNaming { prefix: String::from_utf8_lossy(&prefix).into_owned(), utf8: self.utf8 }
     }

@@ -27,13 +27,6 @@ pub(crate) enum SourceTrustError {
     Verifier(#[from] rustls::client::VerifierBuilderError),
 }
 
-/// Common locations of the system CA bundle.
-const SYSTEM_CA_PATHS: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 const PEM_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,10 +46,14 @@ pub(crate) fn connector(trust: &SourceTrust) -> Result<TlsConnector, SourceTrust
         SourceTrust::Anybody => None,
         SourceTrust::File(path) => Some(read(path)?),
         SourceTrust::System => {
-            let found = SYSTEM_CA_PATHS.iter().find_map(|path| read(&PathBuf::from(path)).ok());
-            Some(found.ok_or(SourceTrustError::NoSystemBundle)?)
+            let known: Vec<_> = tls_trust::Authorities::system().certificates().cloned().collect();
+            if known.is_empty() {
+                return Err(SourceTrustError::NoSystemBundle);
+            }
+            Some(known)
         }
     };
+
     let verifier = Verifier::new(known, Arc::clone(&provider))?;
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

@@ -37,6 +37,7 @@ impl Value for Listener {
         let address = table.iter().find(|(key, _)| key.get_ref() == "address");
         let (_, address) = address.ok_or("a listener table needs address = \"...\"")?;
         let mut listener = Self::from(Endpoint::read(address.get_ref(), base)?);
+
         for (key, value) in table {
             let text = || String::read(value.get_ref(), base);
             match &**key.get_ref() {
@@ -58,6 +59,7 @@ impl Value for Listener {
                 }
             }
         }
+
         if listener.has_permissions() && matches!(listener.address, Endpoint::Tcp(_)) {
             return Err("user, group and mode apply only to a UNIX socket; leave them out".to_owned());
         }
@@ -68,6 +70,7 @@ impl Value for Listener {
         if !self.has_permissions() && !self.proxy_protocol && !self.create_directory {
             return self.address.toml();
         }
+
         let mode = self.mode.map(|mode| quoted(&format!("{mode:04o}")));
         let pairs = [
             ("address", self.address.toml()),

@@ -60,9 +60,9 @@ impl MailLocation {
             "maildir" | "mbox" => MailFormat::Maildir,
             "mdbox" => MailFormat::Mdbox,
             "sdbox" | "dbox" => MailFormat::Sdbox,
-
             other => return Err(format!("{other:?} is not maildir, mdbox, sdbox or mbox; {EXAMPLE}")),
         };
+
         let path = fields.next().ok_or_else(|| format!("the location has no path; {EXAMPLE}"))?;
         if driver != MailFormat::Maildir && Path::new(path).ends_with("Maildir") {
             return Err(
@@ -71,11 +71,14 @@ impl MailLocation {
                     .to_owned(),
             );
         }
+
         let root = UserPath::parse(path, scope)?;
-        let mbox_inbox = text
-            .starts_with("mbox:")
-            .then(|| UserPath::parse(&format!("{}/inbox", path.trim_end_matches('/')), scope))
-            .transpose()?;
+        let mbox_inbox = if text.starts_with("mbox:") {
+            Some(UserPath::parse(&format!("{}/inbox", path.trim_end_matches('/')), scope)?)
+        } else {
+            None
+        };
+
         let mut location =
             Self { mbox_inbox, text: text.to_owned(), driver, root, layout: None, alternative: None };
         for option in fields {

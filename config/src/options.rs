@@ -29,6 +29,7 @@ impl Config {
             .chain(self.dict.iter().map(|dict| &dict.url))
             .flatten()
             .flatten();
+
         let secrets = databases()
             .flat_map(|entry| entry.settings.values().chain(&entry.dnpass))
             .chain(
@@ -39,6 +40,7 @@ impl Config {
             .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret))
             .chain(&self.mail.objects.access_key)
             .chain(&self.mail.objects.secret_key);
+
         let files = databases()
             .map(|entry| &entry.dovecot_file)
             .chain(self.dict.iter().map(|dict| &dict.dovecot_file));
@@ -77,12 +79,14 @@ impl Auth {
                 .filter_map(|entry| Some((passdb(entry, purposes)?, rules(entry))))
                 .collect()
         };
+
         let mut offered = mechanisms(&self.mechanisms);
         if self.passdb.iter().any(|entry| entry.driver == Driver::Oauth2)
             && !offered.iter().any(|one| one.is_bearer())
         {
             offered.extend(mechanisms(&BEARER));
         }
+
         auth::Options {
             passdbs: passdbs(false, if self.userdb.is_empty() { &[Password, User][..] } else { &[Password] }),
             masters: passdbs(true, &[Password]),
@@ -145,6 +149,7 @@ fn passdb(entry: &PassdbEntry, purposes: &'static [LookupPurpose]) -> Option<Pas
             settings: settings(entry),
         }))
     };
+
     match entry.driver {
         Driver::Sql => external(ExternalDriver::Sql),
         Driver::Ldap => external(ExternalDriver::Ldap),
@@ -198,6 +203,7 @@ fn settings(entry: &PassdbEntry) -> Vec<(String, SecretText)> {
         ("audience", entry.audience.as_ref().map(|list| list.join(" "))),
         ("tls_ca_cert_file", entry.tls_ca_cert_file.as_ref().map(|path| path.display().to_string())),
     ];
+
     let texts = texts.into_iter().filter_map(|(key, text)| Some((key, SecretText::Inline(text?))));
     let urls = entry.url.iter().flatten().map(|url| ("url", url.0.clone()));
     let own = texts.chain(urls).chain(entry.dnpass.clone().map(|password| ("dnpass", password)));

@@ -47,14 +47,19 @@ impl UserPath {
 
     /// The path, if it is the same for all users.
     pub fn fixed(&self) -> Option<PathBuf> {
+        if self.text.starts_with('~') || self.template.sources().next().is_some() {
+            return None;
+        }
         self.expand(Path::new(""), "")
-            .filter(|_| !self.text.starts_with('~') && self.template.sources().next().is_none())
     }
 
     /// The longest path that contains this one for every user. `None` for a path in the home.
     pub fn common_prefix(&self) -> Option<PathBuf> {
         let Some(TemplatePart::Text(start)) = self.template.0.first() else { return None };
-        self.fixed().or_else(|| Some(start.rsplit_once('/').filter(|_| !start.starts_with('~'))?.0.into()))
+        if start.starts_with('~') {
+            return None;
+        }
+        self.fixed().or_else(|| Some(start.rsplit_once('/')?.0.into()))
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -73,6 +78,7 @@ impl UserPath {
             }
             None => text.starts_with('/') && (scope == Scope::OneUser || one != other),
         };
+
         if !is_apart || text.contains(['\n', '\0']) {
             return Err(format!(
                 "{text:?} does not give each account its own directory; use a path below ~/, or \

@@ -150,6 +150,7 @@ pub(crate) fn read_duration(value: &DeValue<'_>, (years, in_words): (u64, &str))
     let (Ok(number), Some((_, factor))) = (number.parse::<u64>(), unit) else {
         return Err(format!("{text:?} is not a duration; write {DURATION}"));
     };
+
     let duration = number
         .checked_mul(*factor)
         .map(Duration::from_millis)
@@ -189,6 +190,7 @@ impl Value for Size {
         if value.is_integer() {
             return u32::read(value, base).map(|bytes| Self(bytes.into()));
         }
+
         let text = text(SIZE, value)?.trim();
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
@@ -200,6 +202,7 @@ impl Value for Size {
             .or(unit.strip_suffix('B'))
             .unwrap_or(&unit);
         let unit = SIZE_UNITS.iter().find(|(name, _)| *name == unit);
+
         let (Ok(number), Some((_, factor))) = (number.parse::<u64>(), unit) else {
             return Err(format!("{text:?} is not a size; write {SIZE}"));
         };

@@ -57,7 +57,12 @@ impl Block {
 
     /// Takes a setting that has several spellings. The first one that is set wins.
     pub fn take_any(&mut self, keys: &[&str]) -> Option<String> {
-        keys.iter().fold(None, |found, key| found.or(self.take(key)))
+        let mut first = None;
+        for key in keys {
+            let value = self.take(key);
+            first = first.or(value);
+        }
+        first
     }
 
     /// Takes a setting that is `yes` or `no`. Any other value stays in the block.

@@ -6,11 +6,13 @@ pub(crate) fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut continues = false;
     let physical =
         text.split(if text.contains('\n') { '\n' } else { '\r' }).map(|line| without_comment(line).trim());
+
     for (number, line) in (1..).zip(physical).filter(|(_, line)| !line.is_empty()) {
         let content = line.strip_suffix('\\').unwrap_or(line).trim_end();
-        match lines.last_mut().filter(|_| continues) {
-            Some((_, joined)) => joined.extend([" ", content]),
-            None => lines.push((number, content.to_owned())),
+        if continues && let Some((_, joined)) = lines.last_mut() {
+            joined.extend([" ", content]);
+        } else {
+            lines.push((number, content.to_owned()));
         }
         continues = line.ends_with('\\');
     }

@@ -61,6 +61,7 @@ impl Parser<'_> {
     fn parse(&mut self, file: &Path, text: &str, depth: usize) -> Result<(), ConfError> {
         let outer = self.open.len();
         let syntax = |line, why| Err(ConfError::Syntax { file: file.to_owned(), line, why });
+
         for (line, text) in logical_lines(text) {
             let (word, rest) = text.split_once([' ', '\t']).unwrap_or((&text, ""));
             if depth.max(self.open.len()) > DEPTH_MAX {
@@ -87,7 +88,11 @@ impl Parser<'_> {
                 self.open.pop();
             }
         }
-        self.open.get(outer).map_or(Ok(()), |(_, line)| syntax(*line, "this block is not closed"))
+
+        match self.open.get(outer) {
+            Some((_, line)) => syntax(*line, "this block is not closed"),
+            None => Ok(()),
+        }
     }
 
     fn open_block(&mut self, head: &str, line: usize) {
@@ -110,6 +115,7 @@ impl Parser<'_> {
         if let Some(path) = text.strip_prefix('<').filter(|path| *path != ">") {
             return format!("<{}", file.with_file_name(path.trim()).display());
         }
+
         let own = self.current().get(key).map(str::to_owned);
         let expand = |word: &str| {
             if let Some(name) =
@@ -117,10 +123,15 @@ impl Parser<'_> {
             {
                 return std::env::var(name).ok();
             }
+
             let name = word.strip_prefix('$')?.trim_start_matches("SET:");
             let default = DEFAULTS.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
-            own.as_deref().filter(|_| name == key).or(self.root.get(name)).or(default).map(str::to_owned)
+            if name == key && own.is_some() {
+                return own.clone();
+            }
+            self.root.get(name).or(default).map(str::to_owned)
         };
+
         let words: Vec<String> =
             text.split(' ').map(|word| expand(word).unwrap_or_else(|| word.to_owned())).collect();
         words.join(" ").trim().to_owned()

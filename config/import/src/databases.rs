@@ -23,6 +23,7 @@ impl Importer {
             for (index, mut block) in blocks.into_iter().enumerate() {
                 block.name = block.take("driver").unwrap_or(block.name).to_ascii_lowercase();
                 let label = format!("{kind} {}", block.name);
+
                 let entry = self.database(&mut block, index < last);
                 match entry {
                     // The other userdb has the same fields. Without one, the passdb answers.
@@ -36,6 +37,7 @@ impl Importer {
                 }
             }
         }
+
         self.inline_oauth2();
     }
 
@@ -43,6 +45,7 @@ impl Importer {
         let mut entry = table([("driver", block.name.as_str())]);
         let args = block.take("args").unwrap_or_default();
         let mut fields = Block { settings: block.take_pairs("fields"), ..Block::default() };
+
         if self.is_2_4
             && block.kind == "passdb"
             && ["passwd-file", "sql", "ldap"].contains(&block.name.as_str())
@@ -55,6 +58,7 @@ impl Importer {
                 scheme.as_deref().unwrap_or(if block.name == "passwd-file" { "CRYPT" } else { "PLAIN" }),
             );
         }
+
         match block.name.as_str() {
             "passwd-file" => self.passwd_file(block, &args, &mut entry)?,
             "sql" | "ldap" | "oauth2" | "dict" if !args.is_empty() => {
@@ -84,6 +88,7 @@ impl Importer {
             }
             _ => return Err("Roost has no such driver, so its users cannot log in".to_owned()),
         }
+
         self.fields(block, fields, &mut entry)?;
         entry.put_some(
             "username_format",
@@ -124,6 +129,7 @@ impl Importer {
             &std::fs::read(&path).map_err(|error| format!("cannot read its script: {error}"))?,
         )
         .into_owned();
+
         let is_foreign = |line: &str| {
             (line.contains("require") && !line.contains("json"))
                 || ["dovecot.http", "popen", "os.execute"].iter().any(|call| line.contains(call))
@@ -134,8 +140,11 @@ impl Importer {
                     .to_owned(),
             );
         }
+
         entry.put("path", path);
-        settings.settings.into_iter().for_each(|(key, value)| entry.put(&format!("settings.{key}"), value));
+        for (key, value) in settings.settings {
+            entry.put(&format!("settings.{key}"), value);
+        }
         Ok(())
     }
 
@@ -158,6 +167,7 @@ impl Importer {
         let defaults = pairs(&block.take("default_fields").unwrap_or_default());
         fields.settings.splice(0..0, defaults.into_iter().map(|(name, value)| (name + ":default", value)));
         fields.settings.extend(pairs(&block.take("override_fields").unwrap_or_default()));
+
         for (name, value) in fields.settings {
             let (name, is_default) =
                 name.strip_suffix(":default").map_or((&*name, block.name == "static"), |name| (name, true));
@@ -187,6 +197,7 @@ fn passdb_rules(block: &mut Block, has_next: bool, entry: &mut Table) -> Result<
             key != "pass" && (key, value.as_str()) != (&"result_success".to_owned(), "continue")
         });
     }
+
     match block.take("result_failure").as_deref().unwrap_or("continue") {
         "continue" | "continue-fail" => {
             entry.put_some("continue_on_failure", (has_next && denies.is_none()).then_some(true))
@@ -194,6 +205,7 @@ fn passdb_rules(block: &mut Block, has_next: bool, entry: &mut Table) -> Result<
         "return" | "return-fail" if !has_next => {}
         _ => return Err("Roost cannot follow its result_failure".to_owned()),
     }
+
     let names = [block.take_list("mechanisms"), block.take_list("mechanisms_filter")].concat();
     let known: Vec<&str> =
         names.iter().filter_map(|name| auth::Mechanism::from_name(name)).map(auth::Mechanism::name).collect();

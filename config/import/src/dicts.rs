@@ -27,6 +27,7 @@ impl Importer {
         let uri = defined
             .map_or(uri, |(_, name)| self.conf.child("dict", "").get(name).unwrap_or_default())
             .to_owned();
+
         let entry = match uri.split_once(':').unwrap_or_default() {
             (driver @ ("mysql" | "pgsql" | "sqlite"), file) => {
                 Ok(table([("driver", "sql"), ("sql_driver", driver), ("dovecot_file", &self.absolute(file))]))
@@ -50,6 +51,7 @@ impl Importer {
         if block.get("driver").unwrap_or(&block.name) == "proxy" && self.is_own_socket(&socket) {
             block = self.conf.child("dict_server", "").child("dict", &remote).clone();
         }
+
         let entry = match block.take("driver").unwrap_or_else(|| block.name.clone()).as_str() {
             "sql" => self.inline_sql_dict(&mut block),
             "file" => Ok(table([
@@ -71,6 +73,7 @@ impl Importer {
             }
             _ => Err("it is not defined, or Roost lacks its driver".to_owned()),
         };
+
         self.report_block(&block, "");
         self.add_dict(name, entry)
     }

@@ -27,6 +27,7 @@ impl Importer {
         self.is_2_4 = self.conf.take_any(&["dovecot_config_version", "dovecot_storage_version"]).is_some();
         normalize(&mut self.conf);
         self.base_dir = self.conf.take("base_dir").unwrap_or_else(|| "/run/dovecot".to_owned()).into();
+
         if !self.is_2_4 && self.conf.get("protocols").is_none() {
             self.conf.set("protocols", "imap pop3 lmtp");
         }
@@ -35,6 +36,7 @@ impl Importer {
         self.plugins.extend(
             global.iter().flat_map(|plugin| PROTOCOLS.map(|protocol| (plugin.clone(), protocol.to_owned()))),
         );
+
         let mut blocks = self.conf.take_blocks("protocol");
         // Where two protocols disagree, the more common one wins.
         blocks.sort_by_key(|block| PROTOCOLS.iter().position(|name| *name == block.name));
@@ -45,12 +47,14 @@ impl Importer {
                 .into_iter()
                 .filter(|name| negated.as_ref().map_or(*name == block.name, |other| name != other))
                 .collect();
+
             if !self.is_2_4 && block.get("mail_plugins").is_some() {
                 self.plugins.retain(|(_, protocol)| !names.contains(&protocol.as_str()));
             }
             for plugin in block.take_list("mail_plugins") {
                 self.plugins.extend(names.iter().map(|name| (plugin.clone(), (*name).to_owned())));
             }
+
             let is_own =
                 |key: &str| !names.is_empty() && OF_ONE_PROTOCOL.iter().any(|prefix| key.starts_with(prefix));
             for (key, value) in &block.settings {
@@ -59,6 +63,7 @@ impl Importer {
                     self.conf.set(key, value);
                 }
             }
+
             block.settings.retain(|(key, value)| self.conf.get(key) != Some(value));
             self.conf.blocks.extend(block.blocks.extract_if(.., |inner| is_own(&inner.kind)));
             self.conf.blocks.push(block);
@@ -74,19 +79,19 @@ fn normalize(block: &mut Block) {
             block.set(&if key.starts_with("ssl_") { key } else { format!("{prefix}{key}") }, value);
         }
     }
-    let prefix = format!("{}_", block.kind);
-    for name in block
-        .settings
-        .iter_mut()
-        .map(|(key, _)| key)
-        .chain(block.blocks.iter_mut().map(|inner| &mut inner.kind))
-    {
-        // In Dovecot 2.3, the keys of an unnamed `dict { }` are the operator's own names.
-        if let Some(rest) =
-            name.strip_prefix(&prefix).filter(|_| block.kind != "dict" || !block.name.is_empty())
-        {
-            *name = rest.to_owned();
+
+    // In Dovecot 2.3, the keys of an unnamed `dict { }` are the operator's own names.
+    if block.kind != "dict" || !block.name.is_empty() {
+        let prefix = format!("{}_", block.kind);
+        let keys = block.settings.iter_mut().map(|(key, _)| key);
+        for name in keys.chain(block.blocks.iter_mut().map(|inner| &mut inner.kind)) {
+            if let Some(rest) = name.strip_prefix(&prefix) {
+                *name = rest.to_owned();
+            }
         }
     }
-    block.blocks.iter_mut().for_each(normalize);
+
+    for inner in &mut block.blocks {
+        normalize(inner);
+    }
 }

@@ -36,14 +36,17 @@ impl Importer {
             .filter_map(|name| Some((name.to_owned(), self.conf.take(&format!("mail_{name}"))?)))
             .collect();
         global.extend(location.clone().map(|text| ("mail".to_owned(), text)));
+
         let mut rows: Vec<Row> = self.userdbs().flat_map(|entry| known_rows(entry)).collect();
         let has = |name: &str| rows.iter().chain([&global]).any(|row| row.contains_key(name));
         if !has("uid") || !has("home") {
             rows.extend(self.sample_users().unwrap_or_default());
         }
+
         let parsed = location.as_ref().and_then(|text| self.check_location(text));
         let own =
             rows.iter().filter_map(|row| self.check_location(row.get("mail")?)).collect::<Vec<_>>().pop();
+
         // An invalid location keeps the node from starting. Without it, a store could be adopted without its indexes.
         let mut location = location;
         let store = location
@@ -51,6 +54,7 @@ impl Importer {
             .and_then(|text| text.split(':').nth(1))
             .filter(|path| path.starts_with('/'))
             .map(str::to_owned);
+
         let homes: Vec<(&String, Option<&String>)> = rows
             .iter()
             .chain([&global])
@@ -61,15 +65,18 @@ impl Importer {
         };
         // Roost keeps each account's journal in its home, so users cannot share one.
         let is_shared = store.is_some() && !homes.is_empty() && !homes.iter().any(is_personal);
-        let default = global.get("home").filter(|_| !is_shared).or(store.as_ref());
-        let directories = homes.iter().filter(|_| !is_shared).map(|(home, user)| fixed_part(home, *user));
-        let root = common_root(directories.filter(|path| path.is_dir()))
-            .or(default.or(homes.first().map(|(home, _)| *home)).map(|path| fixed_part(path, None)));
+        let default = if is_shared { store.as_ref() } else { global.get("home").or(store.as_ref()) };
+
+        let directories = homes.iter().map(|(home, user)| fixed_part(home, *user));
+        let common = if is_shared { None } else { common_root(directories.filter(|path| path.is_dir())) };
+        let root =
+            common.or(default.or(homes.first().map(|(home, _)| *home)).map(|path| fixed_part(path, None)));
         let root = root.or_else(|| self.root_of_scripts());
         let owner = self.run_as(&rows, &global, root.as_deref());
         let root = root
             .filter(|root| root.parent().is_some())
             .or(owner.map(|user| user.dir).filter(|home| home.is_dir() && home.parent().is_some()));
+
         if root.is_none() {
             self.note(
                 "mail.root",
@@ -84,17 +91,21 @@ impl Importer {
             );
         }
         self.out.put_some("mail.root", root.as_ref().map(|root| root.display().to_string()));
+
         let pattern =
             default.filter(|home| root == Some(fixed_part(home, None))).and_then(|home| account_dir(home));
         let pattern = pattern.filter(|pattern| {
             !pattern.contains('%') && (pattern.contains("{user}") || pattern.contains("{domain}"))
         });
-        if let Some(home) = default.filter(|_| is_shared || pattern.is_none() || self.has_bare_names(&rows)) {
+        if let Some(home) = default
+            && (is_shared || pattern.is_none() || self.has_bare_names(&rows))
+        {
             let key = if is_shared { "override_fields.home" } else { "default_fields.home" };
-            self.userdbs()
-                .filter(|entry| is_shared || entry.at(key).is_none())
-                .for_each(|entry| entry.put(key, home.as_str()));
+            for entry in self.userdbs().filter(|entry| is_shared || entry.at(key).is_none()) {
+                entry.put(key, home.as_str());
+            }
         }
+
         if !is_shared
             && !homes.is_empty()
             && homes.iter().all(|(home, _)| {
@@ -103,11 +114,12 @@ impl Importer {
             })
         {
             // The same local part in any domain leads to one home, so it must be one account.
-            self.userdbs()
-                .filter(|entry| ignores_domain(entry))
-                .for_each(|entry| entry.put("default_fields.user", "%n"));
+            for entry in self.userdbs().filter(|entry| ignores_domain(entry)) {
+                entry.put("default_fields.user", "%n");
+            }
         }
         self.out.put("mail.account_dir", pattern.as_deref().unwrap_or("{user}"));
+
         // An alias has the home of its user, and must get that user's store too.
         let are_inside = |store: &String| {
             let inside: BTreeSet<_> = homes
@@ -120,6 +132,7 @@ impl Importer {
         if let Some(store) = store.filter(are_inside) {
             location = location.map(|text| text.replacen(&store, "~/..", 1));
         }
+
         self.out.put_some("mail.create_at_location", location.as_ref().map(|_| true));
         self.out.put_some("mail.location", location);
         parsed.or(own)
@@ -156,6 +169,7 @@ impl Importer {
         .ok()?;
         let runtime = tokio::runtime::Runtime::new().ok()?;
         let _context = runtime.enter();
+
         config.auth.options([0; 32]).userdbs.into_iter().find_map(|(driver, _)| {
             let auth::PassdbOptions::External(options) = driver else { return None };
             let source = userdb::open(&options, &read_file, None).ok()?;
@@ -184,23 +198,23 @@ impl Importer {
         let uids: BTreeSet<&String> = rows.iter().filter_map(|row| row.get("uid")).collect();
         let names: BTreeSet<String> =
             uids.into_iter().map(|uid| find(uid).map_or_else(|| uid.clone(), |user| user.name)).collect();
+
         let is_system = |entry: &mut Table| {
             entry.text_at("driver") == Some("passwd") && entry.at("override_fields.uid").is_none()
         };
         if names.len() > 1 || self.userdbs().any(is_system) {
             self.unsupported("userdb: a separate uid for each user", MIGRATE_UIDS);
         }
+
         let of_root = root.and_then(|root| root.metadata().ok()).filter(|root| root.uid() != 0);
-        let uid = names
-            .first()
-            .filter(|_| names.len() == 1)
-            .or(global.get("uid"))
-            .cloned()
-            .or(of_root.as_ref().map(|root| root.uid().to_string()));
+        let of_users = if names.len() == 1 { names.first() } else { None };
+        let uid =
+            of_users.or(global.get("uid")).cloned().or(of_root.as_ref().map(|root| root.uid().to_string()));
         let Some(uid) = uid else {
             self.note("mail_uid", "the owner of the mail is not known; set node.run_as");
             return None;
         };
+
         let user = find(&uid);
         let is_primary = |gid: &String| {
             let gid = gid.parse().ok().map(Gid::from_raw).or_else(|| Some(Group::from_name(gid).ok()??.gid));
@@ -211,6 +225,7 @@ impl Importer {
             .chain([global])
             .find_map(|row| row.get("gid").cloned())
             .or(of_root.map(|root| root.gid().to_string()));
+
         let name = user.as_ref().map_or(uid, |user| user.name.clone());
         self.out.put(
             "node.run_as",
@@ -230,6 +245,7 @@ fn known_rows(entry: &Table) -> Vec<Row> {
         .text_at("path")
         .and_then(|path| dovecot_conf::read_text(path.as_ref(), &read_file).ok())
         .unwrap_or_default();
+
     let of_line = |line: &str| -> Row {
         let columns = ["user", "", "uid", "gid", "", "home"].into_iter().zip(line.split(':').map(str::trim));
         let extra = line
@@ -244,6 +260,7 @@ fn known_rows(entry: &Table) -> Vec<Row> {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect()
     };
+
     let mut rows: Vec<Row> =
         text.lines().filter(|line| line.contains(':') && !line.starts_with('#')).map(of_line).collect();
     if rows.is_empty() {
@@ -256,6 +273,7 @@ fn known_rows(entry: &Table) -> Vec<Row> {
                 .unwrap_or_default(),
         ));
     }
+
     rows.into_iter()
         .map(|row| fields("default_fields").into_iter().chain(row).chain(fields("override_fields")).collect())
         .collect()

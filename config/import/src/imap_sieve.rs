@@ -13,6 +13,7 @@ impl Importer {
         if !self.has_plugin("imap_sieve") {
             return self.drop_unused("imapsieve");
         }
+
         self.copy(&[("imapsieve_url", "sieve.imap_url", text)]);
         for number in 1.. {
             let key = |name: &str| format!("imapsieve_mailbox{number}_{name}");
@@ -30,6 +31,7 @@ impl Importer {
             }
             self.out.push("sieve.imap", entry);
         }
+
         let has_cause = |block: &mut Block| {
             block.clone().take_list("cause").iter().any(|cause| !cause.eq_ignore_ascii_case("delivery"))
         };
@@ -57,13 +59,17 @@ impl Importer {
             }
             _ => return,
         }
-        block.blocks.iter_mut().for_each(|inner| self.rule_block(inner, entry.clone()));
+
+        for inner in &mut block.blocks {
+            self.rule_block(inner, entry.clone());
+        }
     }
 
     fn antispam(&mut self) {
         if !self.has_plugin("antispam") {
             return self.drop_unused("antispam");
         }
+
         let appends = self.conf.take_flag("antispam_allow_append_to_spam") == Some(true);
         let mut list = |name: &str| -> Vec<String> {
             let mut take =
@@ -76,6 +82,7 @@ impl Importer {
             let any_case: Vec<String> = take("_pattern_ignorecase").split(';').flat_map(spellings).collect();
             exact.split(';').map(str::to_owned).chain(any_case).filter(|word| !word.is_empty()).collect()
         };
+
         let [program, arguments, to_spam, to_ham] =
             ["", "_arg", "_spam_arg", "_notspam_arg"].map(|ending| list(&format!("pipe_program{ending}")));
         let [spam, trash] = [list("spam"), list("trash")]
@@ -86,6 +93,7 @@ impl Importer {
                 "the spam filter is not trained; only the pipe backend is translated",
             );
         }
+
         for name in &spam {
             for (key, own, has_append) in [("mailbox", &to_spam, appends), ("from", &to_ham, false)] {
                 let mut entry = table([(key, name.as_str())]);

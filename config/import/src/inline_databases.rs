@@ -34,10 +34,12 @@ impl Importer {
         if servers.is_empty() {
             servers.extend(self.conf.blocks.iter().filter(|server| server.kind == driver).cloned());
         }
+
         if driver == "sqlite" {
             let path = self.inherited(block, "sqlite", "path").or(servers.pop().map(|server| server.name));
             return Ok(vec![format!("sqlite:{}", self.absolute(&path.ok_or("sqlite_path is not set")?))]);
         }
+
         let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let mut urls = Vec::new();
         for mut server in servers {
@@ -49,6 +51,7 @@ impl Importer {
             if !password.is_empty() {
                 self.note(&format!("{driver}: password"), SECRET);
             }
+
             let (scheme, socket) =
                 if driver == "pgsql" { ("postgres", "host") } else { (driver.as_str(), "socket") };
             let mut query: Vec<(String, String)> = server
@@ -62,9 +65,12 @@ impl Importer {
                         .map(|file| ("ssl-ca".to_owned(), file)),
                 );
             }
-            query.extend(host.starts_with('/').then(|| (socket.to_owned(), host.clone())));
+            if host.starts_with('/') {
+                query.push((socket.to_owned(), host.clone()));
+            }
             let query: Vec<String> =
                 query.iter().map(|(key, value)| format!("{key}={}", encode(value))).collect();
+
             let address = format!("{}:{port}", if host.starts_with('/') { "localhost" } else { &host });
             let url = format!(
                 "{scheme}://{user}:{password}@{}/{name}?{}",
@@ -80,6 +86,7 @@ impl Importer {
     pub(crate) fn inline_ldap(&mut self, block: &mut Block, fields: &mut Block, entry: &mut Table) {
         let role = if block.kind == "passdb" { "pass" } else { "user" };
         entry.put_some("url", self.inherited(block, "ldap", "uris").map(|uris| words(&uris)));
+
         let filter = format!("{role}_filter");
         for (from, to) in [
             ("auth_dn", "dn"),
@@ -93,6 +100,7 @@ impl Importer {
         ] {
             entry.put_some(to, self.inherited(block, "ldap", from));
         }
+
         for (from, to) in [("bind", "auth_bind"), ("starttls", "tls")] {
             entry.put_some(
                 to,
@@ -103,6 +111,7 @@ impl Importer {
         if entry.contains_key("dnpass") {
             self.note("ldap_auth_dn_password", SECRET);
         }
+
         let attributes = |fields: Vec<(String, String)>| {
             fields.iter().map(|(name, value)| format!("={name}={value}")).collect::<Vec<_>>().join(",")
         };
@@ -125,11 +134,13 @@ impl Importer {
         }
         settings.put_some("username_format", block.take("username_validation_format"));
         settings.put_some("tls_ca_cert_file", block.take("ssl_client_ca_file"));
+
         let keys =
             block.child("local_validation", "").child("dict", "fs").child("fs", "posix").take("prefix");
         settings
             .put_some("local_validation_key_dict", keys.map(|prefix| format!("fs:posix:prefix={prefix}")));
         settings.extend(table(block.settings.drain(..)));
+
         if settings.contains_key("client_secret") {
             self.note("oauth2: client_secret", SECRET);
         }

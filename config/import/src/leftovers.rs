@@ -42,11 +42,13 @@ impl Importer {
                 self.drop_unused(prefix);
             }
         }
+
         let plugins: BTreeSet<String> = self.plugins.iter().map(|(plugin, _)| plugin.clone()).collect();
         for plugin in plugins.iter().filter(|plugin| !TRANSLATED_PLUGINS.contains(&plugin.as_str())) {
             let (impact, text) = classify("", "mail_plugins", plugin);
             self.report(impact, &format!("mail_plugins: {plugin}"), text);
         }
+
         let mut conf = std::mem::take(&mut self.conf);
         conf.settings.retain(|(key, _)| !INHERITED.split(' ').any(|pattern| wildcard::matches(pattern, key)));
         // These only define databases, and each use of one is accounted for.
@@ -72,9 +74,9 @@ impl Importer {
     }
 
     pub(crate) fn drop_block(&mut self, block: &Block) {
-        settings(block, "")
-            .iter()
-            .for_each(|(place, key, _)| self.report(Impact::NotNeeded, &format!("{place}{key}"), ""));
+        for (place, key, _) in settings(block, "") {
+            self.report(Impact::NotNeeded, &format!("{place}{key}"), "");
+        }
     }
 
     /// Drops the settings of a feature that is turned off.
@@ -104,6 +106,7 @@ fn classify(place: &str, key: &str, value: &str) -> (Impact, &'static str) {
         wildcard::matches(name, if name.contains(':') { &full } else { key })
             && wildcard::matches(wanted, &value)
     };
+
     let entry = TABLE
         .split("\n\n")
         .skip(1)

@@ -106,6 +106,7 @@ pub fn import(
             .out
             .put_some(key, path.map(std::path::absolute).transpose()?.map(|path| path.display().to_string()));
     }
+
     importer.flatten();
     importer.tls();
     importer.listeners();
@@ -118,6 +119,7 @@ pub fn import(
     importer.search_and_push();
     let replica = importer.replica();
     importer.leftovers();
+
     let body = output::render(&importer.out);
     importer.validate(&body);
     importer.findings.sort_by_key(|finding| finding.impact);
@@ -174,8 +176,9 @@ impl Importer {
                 databases.chain(dicts).collect()
             }
         };
-        errors
-            .iter()
-            .for_each(|error| self.unsupported("Roost will not start until this is corrected", error));
+
+        for error in &errors {
+            self.unsupported("Roost will not start until this is corrected", error);
+        }
     }
 }

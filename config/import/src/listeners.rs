@@ -34,6 +34,7 @@ impl Importer {
             self.out.put("tls.starttls", false);
             return self.drop_unused("ssl_");
         }
+
         let mut conf = std::mem::take(&mut self.conf);
         match self.certificate(&mut conf) {
             Some(files) => self.out.put("tls", files),
@@ -47,6 +48,7 @@ impl Importer {
             }
         }
         self.conf = conf;
+
         match self.conf.take("ssl_min_protocol").map(|version| version.to_ascii_lowercase()).as_deref() {
             Some("tlsv1.3" | "latest") => self.out.put("tls.min_version", "1.3"),
             Some("tlsv1.2") | None => {}
@@ -83,6 +85,7 @@ impl Importer {
                 .iter()
                 .any(|(name, protocol, _)| *name == service && protocols.iter().any(|on| on == protocol))
         };
+
         for (service, name, port) in
             DEFAULT_PORTS.into_iter().filter(|(service, ..)| is_on(service, &self.protocols))
         {
@@ -90,6 +93,7 @@ impl Importer {
             listener.set("port", listener.get("port").unwrap_or(port).to_owned());
         }
         self.conf.child("service", "lmtp").child("unix_listener", "lmtp");
+
         for protocol in self
             .protocols
             .clone()
@@ -101,6 +105,7 @@ impl Importer {
                 "nothing listens on its ports; for submission, use the MTA with listen.sasl",
             );
         }
+
         for mut service in self.conf.take_blocks("service") {
             let known = SERVICES.iter().find(|(name, ..)| *name == service.name).map(|(.., key)| *key);
             if INTERNAL.split(' ').any(|name| name == service.name)
@@ -109,6 +114,7 @@ impl Importer {
                 self.drop_block(&service);
                 continue;
             }
+
             let is_policy = service.get("executable").is_some_and(|program| program.contains("quota-status"));
             if let Some(key) =
                 known.or(is_policy.then_some("quota_policy")).or((service.name == "auth").then_some("sasl"))
@@ -132,6 +138,7 @@ impl Importer {
         let is_tls =
             listener.take_flag("ssl").unwrap_or(["imaps", "pop3s"].contains(&listener.name.as_str()));
         let has_header = listener.take_flag("haproxy") == Some(true);
+
         let label = format!("inet_listener on port {port}");
         if port == 0 || (is_tls && self.out.at("tls.starttls").is_some()) {
             return;
@@ -140,6 +147,7 @@ impl Importer {
             return self
                 .unsupported(&label, format!("{key} has no implicit TLS, so nothing listens on this port"));
         }
+
         let has_ipv6 = TcpListener::bind("[::1]:0").is_ok();
         for host in
             (if own.is_empty() { everywhere } else { &own }).iter().map(|host| host.trim_matches(['[', ']']))
@@ -156,6 +164,7 @@ impl Importer {
                     );
                     address = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
                 }
+
                 let path = format!("listen.{key}{}", if is_tls { "s" } else { "" });
                 let mut entry = table([("address", address.to_string())]);
                 entry.put("proxy_protocol", true);
@@ -176,6 +185,7 @@ impl Importer {
         let mode = listener
             .take("mode")
             .unwrap_or_else(|| if listener.name == "lmtp" { "0666" } else { "0600" }.to_owned());
+
         let is_internal =
             ["userdb", "master", "login", "token", "tokenlogin"].contains(&kind.as_str()) && key == "sasl";
         if is_internal
@@ -184,6 +194,7 @@ impl Importer {
         {
             return;
         }
+
         let mut entry = table([("address", format!("unix:{}", path.display())), ("mode", mode)]);
         entry.put_some("user", listener.take("user"));
         entry.put_some("group", listener.take("group"));

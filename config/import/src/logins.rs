@@ -23,6 +23,7 @@ impl Importer {
             ("auth_default_domain", "auth.default_realm", text),
             ("auth_failure_delay", "auth.failure_delay", duration),
         ]);
+
         if self.conf.get("auth_mechanisms").is_none() {
             self.conf.set("auth_mechanisms", "plain");
         }
@@ -35,17 +36,20 @@ impl Importer {
                 ),
             }
         }
+
         self.out
             .put("auth.master_separator", self.conf.take("auth_master_user_separator").unwrap_or_default());
         self.out.put_some(
             "auth.username_format",
             self.conf.take("auth_username_format").filter(|format| changes_names(format)),
         );
+
         if self.conf.take("auth_cache_size").and_then(|size| bytes(&size)).is_some_and(|size| size > 0) {
             let wanted =
                 self.conf.take("auth_cache_ttl").and_then(|ttl| milliseconds(&ttl)).unwrap_or(CACHE_MS_MAX);
             self.out.put("auth.cache", format!("{}s", wanted.min(CACHE_MS_MAX) / 1000));
         }
+
         self.networks();
         self.last_login();
     }
@@ -53,16 +57,16 @@ impl Importer {
     fn networks(&mut self) {
         let proxies = self.conf.take_list("login_trusted_networks");
         let balancers = self.conf.take_list("haproxy_trusted_networks");
-        proxies
-            .iter()
-            .chain(&balancers)
-            .for_each(|network| self.out.push("auth.trusted_networks", network.replace(['[', ']'], "")));
+        for network in proxies.iter().chain(&balancers) {
+            self.out.push("auth.trusted_networks", network.replace(['[', ']'], ""));
+        }
         if !balancers.is_empty() && balancers != proxies {
             self.note(
                 "haproxy_trusted_networks",
                 "Roost has one list of trusted networks, for PROXY headers, XCLIENT and ID",
             );
         }
+
         let allows = self
             .conf
             .take_flag("auth_allow_cleartext")
@@ -73,6 +77,7 @@ impl Importer {
         } else if !proxies.is_empty() {
             self.out.put("auth.plaintext_without_tls", "trusted");
         }
+
         if is_required
             && self.out.at("auth.mechanisms").is_some_and(|list| list.to_string().contains("SCRAM"))
         {
@@ -81,6 +86,7 @@ impl Importer {
                 "SCRAM logins are accepted without TLS; remove SCRAM from auth.mechanisms to prevent that",
             );
         }
+
         // Roost allows this on loopback anyway.
         for block in
             self.conf.blocks.iter_mut().filter(|block| {
@@ -101,6 +107,7 @@ impl Importer {
         if services.is_empty() {
             return self.drop_unused("last_login");
         }
+
         let key = self.conf.child("last_login", "").take("key").or(self.conf.take("last_login_key"));
         if let Some(name) = self.dict_of_plugin("last_login") {
             self.out.put("auth.last_login_to", name);

@@ -21,6 +21,7 @@ impl Importer {
         let mut namespaces = self.conf.take_blocks("namespace");
         let is_inbox = |block: &mut Block| block.take_flag("inbox").unwrap_or(block.name == "inbox");
         let mut inbox = namespaces.extract_if(.., is_inbox).next().unwrap_or_default();
+
         let location = location(&mut inbox).or(location(&mut self.conf));
         let location = self.homes(location);
         let is_dotted = location.as_ref().is_none_or(|at| {
@@ -29,6 +30,7 @@ impl Importer {
                 && at.layout.is_none_or(|layout| layout == MailLayout::MaildirPlusPlus)
         });
         self.out.put_some("mail.format", location.map(|at| at.driver.name()));
+
         if self.out.at("mail.format").is_none() && inbox.get("separator").is_none() {
             self.note("separator", "the mail format is not known, so clients see \".\" as with Maildir; for mdbox or sdbox, set quirks.imap_separator = \"/\"");
         }
@@ -39,14 +41,19 @@ impl Importer {
             inbox.remove("prefix");
             self.out.put("quirks.imap_below_inbox", true);
         }
+
         for mut mailbox in [inbox.take_blocks("mailbox"), self.conf.take_blocks("mailbox")].concat() {
             self.mailbox(&mut mailbox);
             self.conf.blocks.push(mailbox);
         }
         self.conf.blocks.extend(inbox.take_blocks("imapsieve_from"));
         self.conf.blocks.push(inbox);
+
         self.out.put("acl.enabled", false);
-        namespaces.into_iter().for_each(|namespace| self.other_namespace(namespace, &separator));
+        for namespace in namespaces {
+            self.other_namespace(namespace, &separator);
+        }
+
         self.protocol_settings();
         self.storage();
     }
@@ -54,10 +61,12 @@ impl Importer {
     /// Converts a mailbox name as clients see it to Roost's own form.
     pub(crate) fn mailbox_name(&self, name: &str) -> String {
         let name = name.replace(self.out.text_at("quirks.imap_separator").unwrap_or("/"), "/");
-        name.strip_prefix("INBOX/")
-            .filter(|_| self.out.at("quirks.imap_below_inbox").is_some())
-            .unwrap_or(&name)
-            .to_owned()
+        if self.out.at("quirks.imap_below_inbox").is_some()
+            && let Some(inner) = name.strip_prefix("INBOX/")
+        {
+            return inner.to_owned();
+        }
+        name
     }
 
     /// Parses a location, and reports it if Roost cannot serve it in full.
@@ -85,6 +94,7 @@ impl Importer {
             block.remove("special_use");
             entry.put("special_use", purpose);
         }
+
         let auto = block.take("auto").map(|value| value.to_ascii_lowercase()).filter(|value| value != "no");
         entry.put_some("subscribe", auto.as_ref().filter(|value| *value == "create").map(|_| false));
         entry.put_some("create", auto.map(|_| true));
@@ -94,6 +104,7 @@ impl Importer {
                 entry.put("autoexpunge", age);
             }
         }
+
         if entry.len() > 1 {
             self.out.push("mail.mailbox", entry);
         }
@@ -103,6 +114,7 @@ impl Importer {
         if block.take_flag("disabled") == Some(true) {
             return self.drop_block(&block);
         }
+
         let prefix = block.get("prefix").unwrap_or_default();
         let label = format!("namespace {} with prefix {prefix:?}", block.name);
         if let Some(location) =
@@ -110,6 +122,7 @@ impl Importer {
         {
             return self.virtual_namespace(block, location, &label);
         }
+
         match (block.get("type"), prefix.split_once(separator)) {
             (Some("shared"), Some((first, rest)))
                 if !first.contains(['%', '$']) && !first.eq_ignore_ascii_case("INBOX") =>
@@ -143,6 +156,7 @@ impl Importer {
             ("lda_mailbox_autocreate", "lmtp.create_mailboxes", flag),
             ("lda_mailbox_autosubscribe", "lmtp.subscribe_mailboxes", flag),
         ]);
+
         if let Some(delimiters) = self.conf.remove("recipient_delimiter") {
             self.out.put("mail.recipient_delimiter", delimiters.chars().take(1).collect::<String>());
             if delimiters.len() > 1 {
@@ -152,6 +166,7 @@ impl Importer {
                 );
             }
         }
+
         if let Some(limit) =
             self.conf.take("mail_max_userip_connections").and_then(|limit| limit.parse::<u16>().ok())
         {
@@ -162,13 +177,14 @@ impl Importer {
                 "Roost counts all of a user's addresses together, so its limit is five times as high",
             );
         }
-        let has_recipient = self.conf.take("lmtp_hdr_delivery_address").is_none_or(|which| which != "none");
-        let headers = [
-            ("Return-Path", true),
-            ("Delivered-To", has_recipient),
-            ("Received", self.conf.take_flag("lmtp_add_received_header") != Some(false)),
-        ];
-        headers.iter().filter(|(_, is_on)| *is_on).for_each(|(name, _)| self.out.push("lmtp.headers", *name));
+
+        self.out.push("lmtp.headers", "Return-Path");
+        if self.conf.take("lmtp_hdr_delivery_address").is_none_or(|which| which != "none") {
+            self.out.push("lmtp.headers", "Delivered-To");
+        }
+        if self.conf.take_flag("lmtp_add_received_header") != Some(false) {
+            self.out.push("lmtp.headers", "Received");
+        }
     }
 }
 

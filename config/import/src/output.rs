@@ -64,12 +64,15 @@ pub(crate) fn render(root: &Table) -> String {
 fn section(table: &Table, prefix: &str) -> String {
     let mut entries: Vec<_> = table.iter().collect();
     entries.sort_by_key(|(key, _)| ORDER.iter().position(|first| first == key).unwrap_or(ORDER.len()));
+
     let mut lines = String::new();
     let mut inner = String::new();
     for (key, value) in entries {
         let tables: Vec<&Table> =
             value.as_array().into_iter().flatten().filter_map(Value::as_table).collect();
-        if let Some(table) = value.as_table().filter(|_| prefix.is_empty()) {
+        if prefix.is_empty()
+            && let Some(table) = value.as_table()
+        {
             inner += &format!("\n[{key}]\n{}", section(table, &format!("{key}.")));
         } else if tables.is_empty() || prefix == "listen." {
             lines += &format!("{key} = {value}\n");

@@ -14,9 +14,12 @@ impl Importer {
         }
         if !self.has_plugin("quota") {
             // Roost would otherwise enforce limits from the user database and from maildirsize.
-            self.userdbs().for_each(|entry| entry.put("override_fields.quota_storage_size", "0"));
+            for entry in self.userdbs() {
+                entry.put("override_fields.quota_storage_size", "0");
+            }
             return self.drop_unused("quota");
         }
+
         if let Some(root) = self.conf.take("quota") {
             self.quota_root(&root);
         }
@@ -28,12 +31,18 @@ impl Importer {
             .map(|at| self.conf.blocks.remove(at))
         {
             self.out.put("quota.grace", "10M");
-            root.take_blocks("warning").into_iter().for_each(|warning| self.warning_block(warning));
-            root.settings.drain(..).for_each(|(key, value)| self.conf.set(&format!("quota_{key}"), value));
+            for warning in root.take_blocks("warning") {
+                self.warning_block(warning);
+            }
+            for (key, value) in root.settings.drain(..) {
+                self.conf.set(&format!("quota_{key}"), value);
+            }
+
             let driver = self.conf.take("quota_driver");
             self.quota_root(driver.as_deref().unwrap_or("count"));
             self.report_block(&root, "");
         }
+
         self.copy(&[
             ("quota_full_tempfail", "quota.full_tempfail", flag),
             ("quota_storage_size", "quota.storage", size),
@@ -45,6 +54,7 @@ impl Importer {
             ("quota_storage_grace", "quota.grace", |grace| bytes(grace).and(text(grace))),
         ]);
         self.quota_rules();
+
         if self.has_plugin("quota_clone") {
             let dict = self.dict_of_plugin("quota_clone");
             self.out.put_some("quota.report_to", dict);
@@ -100,16 +110,17 @@ impl Importer {
         let mut rules = self.take_numbered("quota_rule");
         for mailbox in self.conf.blocks.iter_mut().filter(|block| block.kind == "mailbox") {
             let extra = mailbox.take("quota_storage_extra").map(|size| format!("bytes=+{size}"));
-            let limit = mailbox
-                .take_flag("quota_ignore")
-                .filter(|is_on| *is_on)
-                .map(|_| "ignore".to_owned())
-                .or(extra);
+            let is_ignored = mailbox.take_flag("quota_ignore") == Some(true);
+            let limit = if is_ignored { Some("ignore".to_owned()) } else { extra };
             rules.extend(
                 limit.map(|limit| (format!("mailbox {}", mailbox.name), format!("{}:{limit}", mailbox.name))),
             );
         }
-        for (key, rule) in rules.iter().filter(|_| first.is_some() || rules.len() > 1) {
+        if first.is_none() && rules.len() <= 1 {
+            return;
+        }
+
+        for (key, rule) in &rules {
             match rule
                 .split_once(':')
                 .filter(|(mailbox, _)| mailbox.len() == 1 || !mailbox.contains(['*', '?']))
@@ -143,6 +154,7 @@ impl Importer {
             if is_count { "messages" } else { "storage" },
             percent.as_deref().unwrap_or("100")
         );
+
         for execute in block.blocks.iter_mut().filter(|inner| inner.kind == "execute") {
             let arguments = execute.take("args").unwrap_or_default();
             self.warning(

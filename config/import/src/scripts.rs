@@ -13,15 +13,17 @@ impl Importer {
     pub(crate) fn scripts(&mut self) {
         self.imap_events();
         if !self.has_plugin("sieve") {
-            ["sieve_before", "sieve_after", "sieve_default"]
-                .iter()
-                .for_each(|prefix| self.drop_unused(prefix));
+            for prefix in ["sieve_before", "sieve_after", "sieve_default"] {
+                self.drop_unused(prefix);
+            }
         }
+
         self.script_locations();
         self.script_limits();
         self.extensions();
         self.scanner("spamtest");
         self.scanner("virustest");
+
         let host = self
             .conf
             .take("submission_host")
@@ -33,6 +35,7 @@ impl Importer {
             );
         }
         self.out.put("sieve.submission", host.as_deref().unwrap_or("127.0.0.1:25"));
+
         let protected = self.conf.take_list("sieve_editheader_protected");
         self.out.put_some("sieve.protected_headers", Some(protected).filter(|names| !names.is_empty()));
     }
@@ -41,23 +44,27 @@ impl Importer {
         let own = self.conf.take("sieve");
         let directory = self.conf.take_any(&["sieve_dir", "sieve_storage"]);
         let link = own.as_deref().unwrap_or("~/.dovecot.sieve").trim_start_matches("file:");
-        let combined = directory
-            .filter(|_| !link.contains(';'))
-            .map(|directory| format!("file:{directory};active={link}"));
-        self.personal_scripts(combined.or(own));
+        let personal = match directory {
+            Some(directory) if !link.contains(';') => Some(format!("file:{directory};active={link}")),
+            _ => own,
+        };
+        self.personal_scripts(personal);
+
         let global = self.conf.take_any(&["sieve_global", "sieve_global_dir"]);
         self.global_scripts(global);
         if let Some(location) = self.conf.take_any(&["sieve_default", "sieve_global_path"]) {
             let source = self.script_source("sieve_default", &location);
             self.out.put_some("sieve.default", source);
         }
+
         for place in ["before", "after"] {
             for (key, location) in self.take_numbered(&format!("sieve_{place}")) {
-                self.script_source(&key, &location)
-                    .into_iter()
-                    .for_each(|source| self.out.push(&format!("sieve.{place}"), source));
+                if let Some(source) = self.script_source(&key, &location) {
+                    self.out.push(&format!("sieve.{place}"), source);
+                }
             }
         }
+
         let mut blocks = self.conf.take_blocks("sieve_script");
         blocks.sort_by_key(|block| {
             block.get("precedence").and_then(|value| value.parse().ok()).unwrap_or(u32::MAX)
@@ -71,14 +78,15 @@ impl Importer {
                     self.personal_scripts(Some(format!("file:{directory};active={active}")));
                 }
                 "global" => self.global_scripts(block.take("path")),
-                "default" => self
-                    .script_block(&mut block)
-                    .into_iter()
-                    .for_each(|source| self.out.put("sieve.default", source)),
-                place @ ("before" | "after") => self
-                    .script_block(&mut block)
-                    .into_iter()
-                    .for_each(|source| self.out.push(&format!("sieve.{place}"), source)),
+                "default" => {
+                    let source = self.script_block(&mut block);
+                    self.out.put_some("sieve.default", source);
+                }
+                place @ ("before" | "after") => {
+                    if let Some(source) = self.script_block(&mut block) {
+                        self.out.push(&format!("sieve.{place}"), source);
+                    }
+                }
                 _ => {}
             }
             self.report_block(&block, "");
@@ -118,10 +126,12 @@ impl Importer {
             self.unsupported(key, "scripts in LDAP do not run");
             return None;
         }
+
         let path = self.script_path(location);
-        let path = name
-            .filter(|_| Path::new(&path).is_dir())
-            .map_or(path.clone(), |name| format!("{path}/{name}.sieve"));
+        let path = match name {
+            Some(name) if Path::new(&path).is_dir() => format!("{path}/{name}.sieve"),
+            _ => path,
+        };
         self.compiles(key, &path);
         // Dovecot starts without the script, and a panel may add and remove it.
         Some(format!("optional:{path}"))
@@ -147,9 +157,10 @@ impl Importer {
         let errors: Vec<_> = files
             .filter_map(|file| Some((sieve::check_trusted(&std::fs::read(&file).ok()?).err()?, file)))
             .collect();
-        errors.iter().for_each(|(error, file)| {
-            self.unsupported(key, format!("{} does not run: {error}", file.display()))
-        });
+
+        for (error, file) in &errors {
+            self.unsupported(key, format!("{} does not run: {error}", file.display()));
+        }
         errors.is_empty()
     }
 
@@ -163,6 +174,7 @@ impl Importer {
             self.conf.set("sieve_max_script_size", "2M");
             self.note("sieve_max_script_size", "a script can have at most 2 MiB");
         }
+
         self.copy(&[
             ("sieve_max_script_size", "sieve.max_script_size", size),
             ("sieve_max_actions", "sieve.max_actions", |limit| {
@@ -176,6 +188,7 @@ impl Importer {
                 from.ends_with("recipient").then_some(true.into())
             }),
         ]);
+
         for kind in ["pipe", "filter", "execute"] {
             self.copy(&[
                 (&format!("sieve_{kind}_bin_dir"), &format!("sieve.{kind}_dir"), text),
@@ -196,6 +209,7 @@ impl Importer {
             if key == "sieve_extensions" && names.iter().any(|name| !name.starts_with(['+', '-'])) {
                 self.note(key, "users can use all of Roost's standard extensions, not only the listed ones");
             }
+
             for name in names {
                 let label = format!("{key}: {name}");
                 let script = format!("require {:?};", name.trim_start_matches(['+', '-']));
@@ -232,6 +246,7 @@ impl Importer {
         ] {
             entry.put_some(to, self.conf.take(&key(from)));
         }
+
         let mut listed = Block { settings: self.conf.take_pairs(&key("text_value")), ..Block::default() };
         let text = |result: u8| {
             listed

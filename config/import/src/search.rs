@@ -20,6 +20,7 @@ impl Importer {
     pub(crate) fn search_and_push(&mut self) {
         // Dovecot lacks the command, so a proxy in front of it does not expect a second login.
         self.out.put("auth.unauthenticate", false);
+
         for (protocol, known) in WORKAROUNDS {
             let setting = format!("{protocol}_client_workarounds");
             for name in self.conf.take_list(&setting).iter().map(|name| name.to_ascii_lowercase()) {
@@ -30,8 +31,10 @@ impl Importer {
                 }
             }
         }
+
         if self.has_plugin("fts") {
-            let arguments = self.conf.take("fts_elastic").filter(|_| self.conf.get("fts") == Some("elastic"));
+            let arguments = self.conf.take("fts_elastic");
+            let arguments = if self.conf.get("fts") == Some("elastic") { arguments } else { None };
             // The path names Dovecot's index. Roost creates its own.
             let cluster = arguments
                 .as_deref()
@@ -40,6 +43,7 @@ impl Importer {
             self.out.put("search.engine", if cluster.is_some() { "opensearch" } else { "embedded" });
             self.out.put_some("search.url", cluster);
         }
+
         if self.has_plugin("push_notification") {
             self.push_drivers();
         }
@@ -54,8 +58,10 @@ impl Importer {
         let shared = self.conf.take("push_notification_ox_url");
         for mut block in self.conf.take_blocks("push_notification") {
             let is_ox = block.get("driver").unwrap_or(&block.name) == "ox";
-            urls.push(block.take_any(&["ox_url", "url"]).or(shared.clone()).filter(|_| is_ox));
+            let url = block.take_any(&["ox_url", "url"]).or(shared.clone());
+            urls.push(if is_ox { url } else { None });
         }
+
         for url in urls {
             let Some(url) = url else {
                 self.unsupported("push_notification_driver", "only the ox driver is translated, so this one sends no push notifications; see docs/features/webhooks.md");
@@ -71,17 +77,20 @@ impl Importer {
         if !root.starts_with('/') || root.contains('%') {
             return self.unsupported(label, "each user's own virtual mailboxes are not shown; define them for all users in [[mail.virtual]]");
         }
+
         let mut found = Vec::new();
         find_definitions(Path::new(root), &[], &mut found);
         if found.is_empty() {
             self.unsupported(label, format!("its virtual mailboxes are not shown, because no dovecot-virtual file can be read in {root}"));
         }
         found.sort();
+
         let prefix = self.mailbox_name(block.get("prefix").unwrap_or_default());
         let mailboxes = block.take_blocks("mailbox");
         for (inner, text) in found {
             let name = format!("{prefix}{inner}");
             let Some(mut entry) = self.definition(&name, &text) else { continue };
+
             let own = mailboxes.iter().find(|mailbox| self.mailbox_name(&mailbox.name) == inner);
             let outer =
                 self.conf.blocks.iter().position(|mailbox| {
@@ -96,6 +105,7 @@ impl Importer {
                     .map(|purpose| purpose.trim_start_matches('\\').to_ascii_lowercase())
                     .filter(|purpose| ["all", "flagged"].contains(&purpose.as_str())),
             );
+
             self.out.push("mail.virtual", entry);
             self.note(
                 label,
@@ -119,6 +129,7 @@ impl Importer {
                 *search = format!("{search} {}", line.trim()).trim().to_owned();
                 continue;
             }
+
             if !search.is_empty() {
                 searches.push(String::new());
             }
@@ -131,6 +142,7 @@ impl Importer {
                 self.mailbox_name(pattern.trim_start_matches(['+', '!']).trim_end())
             ));
         }
+
         searches.dedup_by(|one, other| one.eq_ignore_ascii_case(other));
         let mailbox = config::VirtualMailbox { search: searches.pop()?, ..Default::default() };
         let is_plain = searches.is_empty()
@@ -143,6 +155,7 @@ impl Importer {
             self.unsupported(&setting, format!("it is not shown: {why}"));
             return None;
         }
+
         let mut entry = table([("name", name), ("search", &mailbox.search)]);
         entry.put("mailboxes", mailboxes);
         Some(entry)
@@ -165,9 +178,11 @@ fn find_definitions(directory: &Path, levels: &[String], found: &mut Vec<(String
                 .unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect()),
         ));
     }
-    for entry in
-        std::fs::read_dir(directory).into_iter().flatten().flatten().filter(|_| levels.len() < LEVELS_MAX)
-    {
+    if levels.len() >= LEVELS_MAX {
+        return;
+    }
+
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let name = model::utf7::decode_utf7(name.as_bytes()).unwrap_or(name);
         let name = name.strip_prefix('.').map_or(name.clone(), |dotted| dotted.replace('.', "/"));

@@ -11,8 +11,10 @@ impl Importer {
         if self.has_plugin("mail_crypt") {
             self.encryption();
         } else {
-            ["mail_crypt", "crypt_"].iter().for_each(|prefix| self.drop_unused(prefix));
+            self.drop_unused("mail_crypt");
+            self.drop_unused("crypt_");
         }
+
         if self.has_plugin("lazy_expunge")
             && self.conf.take_any(&["lazy_expunge", "lazy_expunge_mailbox"]).is_some()
         {
@@ -49,14 +51,19 @@ impl Importer {
         let public = self
             .key_file(&mut conf, "mail_crypt_global_public_key")
             .or_else(|| self.key_file(&mut conf, "crypt_global_public_key_file"));
-        self.out.put_some("mail.encryption.public_key", public.filter(|_| !is_read_only));
+        if !is_read_only {
+            self.out.put_some("mail.encryption.public_key", public);
+        }
+
         let numbered = std::iter::once(String::new()).chain((2..).map(|number: u32| number.to_string()));
         let mut private: Vec<String> = numbered
             .map_while(|number| self.key_file(&mut conf, &format!("mail_crypt_global_private_key{number}")))
             .collect();
         let blocks = conf.blocks.iter_mut().filter(|block| block.kind == "crypt_global_private_key");
         private.extend(blocks.filter_map(|block| self.key_file(block, "crypt_private_key_file")));
-        private.into_iter().for_each(|path| self.out.push("mail.encryption.private_keys", path));
+        for path in private {
+            self.out.push("mail.encryption.private_keys", path);
+        }
         self.conf = conf;
     }
 

@@ -10,38 +10,33 @@
 //! options of `auth`, and `node` builds the others.
 
 mod check;
-mod check_hooks;
-mod check_operation;
 mod file;
-mod keys;
-mod keys_operation;
-mod keys_search;
-mod keys_storage;
 mod listener;
 mod location;
+mod manual;
 mod nearest;
 mod options;
 mod reference;
 mod scripts;
 mod section;
+mod sections;
 mod user_path;
 mod value;
 
 pub use file::{ConfigError, load};
-pub use keys::{
-    Acl, Auth, Cluster, ClusterTls, Config, Dict, DictMap, ImapSieve, Listen, Lmtp, Mail, Mailbox, Member,
-    PassdbEntry, Quirks, Quota, QuotaWarning, Replication, ReplicationSite, ReplicationUsers, ScoreHeader,
-    Sieve, Sni, Tls,
-};
-pub use keys_operation::{Api, ApiToken, Limits, Log, Lua, Metrics, Node};
-pub use keys_search::{Events, Search, VirtualMailbox, Webhook};
-pub use keys_storage::{Alternative, Encryption, Objects, Retention, RetentionPeriod};
 pub use listener::Listener;
 pub use location::{MailLayout, MailLocation};
+pub use manual::manual_page;
 pub use options::PAM_SERVICE;
 pub use reference::show;
 pub use scripts::{PersonalScripts, ScriptSource};
 pub use section::Tables;
+pub use sections::{
+    Acl, Alternative, Api, ApiToken, Auth, Cluster, ClusterTls, Config, Dict, DictMap, Encryption, Events,
+    ImapSieve, Limits, Listen, Lmtp, Log, Lua, Mail, Mailbox, Member, Metrics, Node, Objects, PassdbEntry,
+    Quirks, Quota, QuotaWarning, Replication, ReplicationSite, ReplicationUsers, Retention, RetentionPeriod,
+    ScoreHeader, Search, Sieve, Sni, Tls, VirtualMailbox, Webhook,
+};
 pub use user_path::UserPath;
 pub use value::{
     ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint,

@@ -6,7 +6,7 @@ use auth::passdb::{DatabaseRules, ExternalDriver, ExternalOptions, LookupPurpose
 use auth::variables::Template;
 use auth::{PassdbOptions, PasswdFileOptions, PenaltyOptions, Scheme, StaticPassdbOptions};
 
-use crate::keys::{Auth, Config, PassdbEntry};
+use crate::sections::{Auth, Config, PassdbEntry};
 use crate::value::{Driver, Mechanism, Plaintext};
 
 /// The PAM service of a passdb that names none.

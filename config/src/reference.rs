@@ -2,8 +2,8 @@
 //!
 //! Invariant: the output is valid TOML and loads back as the same configuration, except for hidden secrets.
 
-use crate::keys::Config;
 use crate::section::{Field, Section as _, Shown};
+use crate::sections::Config;
 
 /// Formats `config` as TOML. With `defaults`, formats the documented default of every key instead.
 pub fn show(config: &Config, defaults: bool) -> String {
@@ -37,6 +37,7 @@ fn table(out: &mut String, fields: &[Field], path: &str, style: Style) {
             }
         }
     }
+
     for field in fields {
         let inner = if path.is_empty() { field.name.to_owned() } else { format!("{path}.{}", field.name) };
         match &field.shown {
@@ -52,6 +53,7 @@ fn table(out: &mut String, fields: &[Field], path: &str, style: Style) {
                     heading(out, field, &format!("[[{inner}]]"), style);
                     table(out, fields, &inner, style);
                 }
+
                 if tables.is_empty() && style.sentences {
                     let style = Style { comment: "# ", ..style };
                     heading(out, field, &format!("[[{inner}]]"), style);

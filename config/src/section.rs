@@ -12,6 +12,7 @@ pub(crate) struct Field {
     pub(crate) name: &'static str,
     /// The lines of the key's doc comment.
     pub(crate) doc: &'static [&'static str],
+    pub(crate) is_required: bool,
     pub(crate) shown: Shown,
 }
 
@@ -98,6 +99,7 @@ pub(crate) fn read_table<S: Section>(
             reader.unknown_key(key.span(), name, path, S::KEYS);
         }
     }
+
     for key in S::REQUIRED.iter().filter(|key| !table.iter().any(|(name, _)| name.get_ref() == *key)) {
         reader.complain(span.clone(), format!("[[{path}]] lacks {key}; write {key} = ..."));
     }
@@ -130,6 +132,7 @@ impl<S: Section> Item for Tables<S> {
                 .complain(value.span(), format!("this is a TOML {kind}; write [[{path}]] before each entry"));
             return None;
         };
+
         let mut tables = Vec::new();
         for (index, element) in array.iter().enumerate() {
             reader.record_span(&format!("{path}[{index}]"), element.span());
@@ -191,6 +194,7 @@ macro_rules! section {
                 vec![$($crate::section::Field {
                     name: $crate::section::key_name(stringify!($key)),
                     doc: &[$($doc),+],
+                    is_required: Self::REQUIRED.contains(&$crate::section::key_name(stringify!($key))),
                     shown: $crate::section::Item::shown(&self.$key),
                 }),*]
             }

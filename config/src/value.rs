@@ -322,6 +322,8 @@ macro_rules! choices {
         pub enum $name { $($(#[doc = $doc])? $variant),* }
 
         impl $name {
+            pub(crate) const ALL: &[(&str, Self)] = &[$(($text, Self::$variant)),*];
+
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $text),* }
             }
@@ -329,13 +331,12 @@ macro_rules! choices {
 
         impl Value for $name {
             fn read(value: &DeValue<'_>, _: &Path) -> Result<Self, String> {
-                const ALL: &[(&str, $name)] = &[$(($text, $name::$variant)),*];
                 let all = [$(concat!("\"", $text, "\"")),*].join(", ");
                 let text = text(&format!("one of {all}"), value)?;
-                if let Some((_, choice)) = ALL.iter().find(|(name, _)| name.eq_ignore_ascii_case(text.trim())) {
+                if let Some((_, choice)) = Self::ALL.iter().find(|(name, _)| name.eq_ignore_ascii_case(text.trim())) {
                     return Ok(*choice);
                 }
-                Err(match nearest(&text.to_ascii_lowercase(), ALL.iter().map(|(name, _)| *name)) {
+                Err(match nearest(&text.to_ascii_lowercase(), Self::ALL.iter().map(|(name, _)| *name)) {
                     Some(name) => format!("unknown value {text:?}; did you mean {name:?}? Expected one of {all}"),
                     None => format!("unknown value {text:?}; write one of {all}"),
                 })

@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 
 use toml::de::DeTable;
 
-use crate::check::check;
-use crate::keys::Config;
 use crate::nearest::nearest;
 use crate::section::read_table;
+use crate::sections::{Config, check};
 
 /// An error in a configuration file, with its position and advice on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +39,7 @@ pub fn load(text: &str, path: &Path) -> Result<Config, Vec<ConfigError>> {
     if !reader.errors.is_empty() {
         return Err(reader.finish());
     }
+
     let config: Config = read_table(table.get_ref(), 0..0, "", &mut reader);
     check(&config, &mut reader);
     if reader.errors.is_empty() { Ok(config) } else { Err(reader.finish()) }

@@ -23,11 +23,7 @@ fn check(file: &str, title: &str, body: &str) {
 
 #[test]
 fn the_configuration_reference_is_current() {
-    let keys = config::show(&config::Config::default(), true);
-    let body = format!(
-        "Every key with its default, as `roost config show --defaults` prints them.\n\n```toml\n{keys}```"
-    );
-    check("configuration.md", "Configuration reference", &body);
+    check("configuration.md", "Configuration reference", &config::manual_page());
 }
 
 #[test]

@@ -1,0 +1,28 @@
+//! `[api]`: access to the management API.
+
+use auth::passdb::SecretText;
+
+use crate::section::{Tables, section};
+use crate::value::ApiScope;
+
+section! {
+    /// `[api]`
+    Api requires [] {
+        /// Whether listen.admin_http uses TLS, with the certificates in `[tls]`.
+        tls: bool = false,
+        /// A bearer token. Without any, the API refuses every request. A reload applies changes.
+        tokens: Tables<ApiToken> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[[api.tokens]]`
+    ApiToken requires ["name", "token", "scope"] {
+        /// The client's name in the audit log.
+        name: String = String::new(),
+        /// At least 8 characters, or "file:PATH" or "env:NAME".
+        token: Option<SecretText> = None,
+        /// "read" allows only GET, and "admin" allows every request.
+        scope: ApiScope = ApiScope::Read,
+    }
+}

@@ -1,0 +1,158 @@
+//! `[auth]`: mechanisms, user names, delays after failed logins, and the lists of user databases.
+
+mod passdb;
+
+use std::time::Duration;
+
+use auth::UserName;
+use auth::passdb::Network;
+use auth::variables::{Template, VariableSource};
+
+use super::{Config, Listen};
+use crate::check::check_duration;
+use crate::file::Reader;
+use crate::section::{Tables, section};
+use crate::value::{Driver, Mechanism, Plaintext, Service};
+
+pub use passdb::PassdbEntry;
+
+section! {
+    /// `[auth]`
+    Auth requires [] {
+        /// SASL mechanisms: PLAIN, LOGIN, SCRAM-SHA-256, SCRAM-SHA-1. SCRAM is offered only if every user's
+        /// stored password supports it ({SCRAM-SHA-256} or {PLAIN}). Clients prefer SCRAM, so offering it
+        /// would lock out users with other hashes. OAUTHBEARER and XOAUTH2 are added if a passdb is "oauth2".
+        mechanisms: Vec<Mechanism> = vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
+        /// When plaintext passwords are accepted without TLS: "never", "loopback", "trusted" (loopback and
+        /// trusted_networks) or "always".
+        plaintext_without_tls: Plaintext = Plaintext::Loopback,
+        /// Domain appended to user names that have none.
+        default_realm: Option<String> = None,
+        /// Rewrites each name before it is looked up. "%n" drops the domain.
+        username_format: Option<String> = None,
+        /// Separates the names in USER*MASTER, if there is a master passdb. "" allows only SASL PLAIN's form.
+        master_separator: String = "*".to_owned(),
+        /// How long an answer from SQL or LDAP is reused. A changed password or a disabled login takes this
+        /// long to apply.
+        cache: Duration = Duration::ZERO,
+        /// Delay after the first failed login from an address. It doubles with each further failure.
+        failure_delay: Duration = Duration::from_secs(2),
+        /// Maximum delay after a failed login.
+        failure_delay_max: Duration = Duration::from_secs(15),
+        /// The failure count drops by one after this long without another failure.
+        failure_forgive: Duration = Duration::from_mins(1),
+        /// Networks of webmail servers and proxies, such as "10.0.0.0/8". For these addresses, one user's
+        /// failed logins do not delay other users, and limits.connections_unauthenticated does not apply.
+        /// Only they may connect to a listener that has proxy_protocol = true, or name a client's address with
+        /// XCLIENT or ID.
+        trusted_networks: Vec<Network> = Vec::new(),
+        /// Whether an IMAP client may use UNAUTHENTICATE to log in again on the same connection. Turn it off
+        /// behind a proxy that checks logins. It is never offered to trusted_networks.
+        unauthenticate: bool = true,
+        /// Maximum number of password hashes computed concurrently. 0 means one per processor.
+        hashes_max: u32 = 0,
+        /// The dictionary that receives the time of each login, in UNIX seconds.
+        last_login_to: Option<String> = None,
+        /// The key of that time, below "shared/". %s is the service.
+        last_login_key: String = "last-login/%u".to_owned(),
+        /// The services that count as a login: "imap", "pop3", "sieve", "lmtp" and "lda".
+        last_login_services: Vec<Service> = vec![Service::Imap, Service::Pop3],
+        /// User databases, tried in order. The first that contains the user decides.
+        passdb: Tables<PassdbEntry> = Tables::default(),
+        /// Databases of homes, mail locations and quotas, tried in order. Without any, the passdbs answer.
+        /// A userdb cannot have master, deny, continue_on_failure, mechanisms or unchecked_app_passwords.
+        userdb: Tables<PassdbEntry> = Tables::default(),
+    }
+}
+
+pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
+    let Auth { mechanisms, default_realm, failure_delay, failure_delay_max, .. } = &config.auth;
+    let mut seen: Vec<Mechanism> = Vec::new();
+    for mechanism in mechanisms {
+        let name = mechanism.name();
+        if seen.contains(mechanism) {
+            reader.complain_at("auth.mechanisms", format!("{name} is listed twice"));
+        }
+        seen.push(*mechanism);
+    }
+
+    if default_realm.as_ref().is_some_and(|realm| {
+        realm.is_empty() || realm.starts_with('.') || realm.contains(['/', '@', '\\']) || realm.contains("..")
+    }) {
+        reader.complain_at("auth.default_realm", "write a domain such as \"example.org\"");
+    }
+
+    if failure_delay > failure_delay_max {
+        reader.complain_at("auth.failure_delay", "it is longer than failure_delay_max; write a shorter one");
+    }
+    check_duration(
+        reader,
+        "auth.failure_delay_max",
+        *failure_delay_max,
+        Duration::ZERO,
+        Duration::from_secs(60),
+    );
+    let forgive = config.auth.failure_forgive;
+    check_duration(
+        reader,
+        "auth.failure_forgive",
+        forgive,
+        Duration::from_secs(1),
+        Duration::from_secs(86_400),
+    );
+
+    check_duration(reader, "auth.cache", config.auth.cache, Duration::ZERO, Duration::from_secs(3600));
+    if config.auth.username_format.as_deref().is_some_and(|format| !is_stable_format(format)) {
+        reader.complain_at(
+            "auth.username_format",
+            "write a format that leaves its own result unchanged, such as \"%n\"",
+        );
+    }
+    if let Err(error) = Template::parse(&config.auth.last_login_key) {
+        reader.complain_at("auth.last_login_key", error.to_string());
+    }
+
+    databases(config, reader);
+}
+
+fn databases(config: &Config, reader: &mut Reader<'_>) {
+    let passdb = &config.auth.passdb;
+    for (index, entry) in passdb.iter().enumerate() {
+        passdb::check(entry, &format!("auth.passdb[{index}]"), reader);
+    }
+    for (index, entry) in config.auth.userdb.iter().enumerate() {
+        passdb::check(entry, &format!("auth.userdb[{index}]"), reader);
+        if entry.master.is_some() {
+            reader.complain_at(
+                &format!("auth.userdb[{index}].master"),
+                "only a passdb has master users; remove this key",
+            );
+        }
+    }
+
+    let has_no_users = |entry: &PassdbEntry| matches!(entry.driver, Driver::Oauth2 | Driver::Http);
+    if config.auth.userdb.is_empty() && !passdb.is_empty() && passdb.iter().all(has_no_users) {
+        reader.complain_at(
+            "auth.passdb",
+            "these passdbs only check logins; add an [[auth.userdb]] that knows the users",
+        );
+    }
+
+    let Listen { imap, imaps, pop3, pop3s, lmtp, managesieve, .. } = &config.listen;
+    if passdb.is_empty()
+        && !config.is_edge()
+        && ![imap, imaps, pop3, pop3s, lmtp, managesieve].iter().all(|list| list.is_empty())
+    {
+        let advice = "there is no user database; add [[auth.passdb]] with driver = \"passwd-file\" and \
+             path = \"users\"";
+        reader.complain_at("auth.passdb", advice);
+    }
+}
+
+/// Other nodes and sites look a user up by the formatted name, so the format is applied more than once.
+fn is_stable_format(format: &str) -> bool {
+    let Ok(format) = Template::parse(format) else { return false };
+    let once = UserName::parse("local@domain", None).ok().and_then(|name| format.rename(name));
+    format.sources().all(|source| *source == VariableSource::User)
+        && once.is_some_and(|once| format.rename(once.clone()) == Some(once))
+}

@@ -1,0 +1,120 @@
+//! `[cluster]`: the site's members, their lease and their certificates.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::Config;
+use crate::check::{check_duration, check_key_pair, is_host_and_port, is_label};
+use crate::file::Reader;
+use crate::section::{Tables, section};
+
+/// Upper limit of `cluster.groups`. More Raft groups do not improve throughput.
+const GROUPS_MAX: u16 = 64;
+
+/// Upper limit of `cluster.frozen_read_max`, which bounds how stale a read-only session can become.
+const FROZEN_READ_MAX: Duration = Duration::from_secs(600);
+
+section! {
+    /// `[cluster]`
+    Cluster requires [] {
+        /// Name of the site that this node belongs to.
+        site: String = "a".to_owned(),
+        /// Duration of a node's lease. Other nodes take over a dead node's accounts after it expires.
+        lease: Duration = Duration::from_secs(5),
+        /// How long sessions continue read-only after the lease expires because the site has no quorum.
+        /// Clients are notified, and are disconnected after this time. "0s" disconnects them at once.
+        frozen_read_max: Duration = Duration::from_mins(1),
+        /// Number of Raft groups across which accounts are sharded. It is fixed when the site is created.
+        groups: u16 = 1,
+        /// The Raft voters of this site. With at most one entry, the node runs an embedded single-node Raft.
+        /// A new site forms automatically once a majority of its members is up.
+        member: Tables<Member> = Tables::default(),
+        /// Certificates for connections between nodes, required with more than one member. If they are unset,
+        /// a single node generates its own once, under node.state_dir.
+        tls: ClusterTls = ClusterTls::default(),
+    }
+}
+
+section! {
+    /// `[[cluster.member]]`
+    Member requires ["id", "peer"] {
+        /// The member's `node.id`.
+        id: u8 = 0,
+        /// The address at which this node reaches the member's `listen.peer`.
+        peer: String = String::new(),
+    }
+}
+
+section! {
+    /// `[cluster.tls]`
+    ClusterTls requires [] {
+        /// The CA that signs node certificates.
+        ca: Option<PathBuf> = None,
+        /// This node's certificate.
+        certificate: Option<PathBuf> = None,
+        /// This node's private key.
+        key: Option<PathBuf> = None,
+        /// PEM file with revoked node certificates of any site. To lock out a node with a stolen key at once,
+        /// run `cat a-2.pem >> revoked.pem` and send SIGHUP on every other node.
+        revoked: Option<PathBuf> = None,
+    }
+}
+
+pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
+    let Cluster { site, lease, frozen_read_max, groups, member, tls } = &config.cluster;
+    if !is_label(site) {
+        reader.complain_at("cluster.site", "a name must consist of 1 to 63 letters, digits, - and _");
+    }
+    check_duration(reader, "cluster.lease", *lease, Duration::from_secs(1), Duration::from_secs(60));
+    if *frozen_read_max > FROZEN_READ_MAX {
+        reader.complain_at("cluster.frozen_read_max", "write a duration of at most 10m");
+    }
+    if !(1..=GROUPS_MAX).contains(groups) {
+        reader.complain_at("cluster.groups", format!("write a number from 1 to {GROUPS_MAX}"));
+    }
+
+    let mut ids = HashSet::new();
+    for (index, entry) in member.iter().enumerate() {
+        let path = format!("cluster.member[{index}]");
+        if entry.id == 0 || !ids.insert(entry.id) {
+            reader
+                .complain_at(&format!("{path}.id"), "write a number from 1 to 255 that no other member has");
+        }
+        if !is_host_and_port(&entry.peer) {
+            reader.complain_at(&format!("{path}.peer"), "write a host and port such as \"10.0.0.1:7001\"");
+        }
+    }
+
+    if !member.is_empty() && !config.is_edge() && !ids.contains(&config.node.id) {
+        reader.complain_at(
+            "cluster.member",
+            format!("this node, id {}, is not among the members; add it", config.node.id),
+        );
+    }
+
+    check_key_pair(tls.certificate.as_deref(), tls.key.as_deref(), "cluster.tls", reader);
+    if tls.certificate.is_some() && tls.ca.is_none() {
+        reader.complain_at("cluster.tls.certificate", "write the ca = \"...\" that signed it too");
+    }
+    if tls.ca.is_some() && tls.certificate.is_none() && tls.key.is_none() {
+        reader.complain_at("cluster.tls.ca", "write this node's certificate = \"...\" and key = \"...\" too");
+    }
+    if tls.revoked.is_some() && tls.ca.is_none() {
+        reader.complain_at("cluster.tls.revoked", "write the ca = \"...\" that signed them too");
+    }
+
+    if member.len() > 1 && !config.is_edge() {
+        if tls.ca.is_none() {
+            let advice = "cluster members check each other's certificates; create them with `roost cluster \
+             pki` and set ca, certificate and key in [cluster.tls]";
+            reader.complain_at("cluster.member[1]", advice);
+        }
+        if config.listen.peer.is_none() {
+            reader.complain_at(
+                "listen.peer",
+                "the other members need to connect to this node; set its address and port",
+            );
+        }
+    }
+}

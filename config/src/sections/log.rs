@@ -1,0 +1,18 @@
+//! `[log]`: the log and the audit log.
+
+use std::path::PathBuf;
+
+use crate::section::section;
+use crate::value::{LogFormat, LogLevel};
+
+section! {
+    /// `[log]`
+    Log requires [] {
+        /// "error", "warn", "info", "debug" or "trace".
+        level: LogLevel = LogLevel::Info,
+        /// "text" or "json".
+        format: LogFormat = LogFormat::Text,
+        /// The audit log, as JSON lines. The default is audit.jsonl in node.state_dir.
+        audit: Option<PathBuf> = None,
+    }
+}

@@ -1,0 +1,107 @@
+//! `[node]`: a node's identity, role and confinement, and what an edge may configure.
+
+use std::path::PathBuf;
+
+use super::Config;
+use crate::check::{are_nested, is_label};
+use crate::file::Reader;
+use crate::section::section;
+use crate::value::NodeRole;
+
+/// Upper limit of `node.weight`. Finer steps would make no noticeable difference to a node's share of
+/// accounts.
+const WEIGHT_MAX: u16 = 1000;
+
+/// An edge would ignore these keys, and many of them restrict access.
+const NOT_ON_EDGES: &str = "mail dict replication quota lmtp sieve search events retention acl lua api.tokens \
+    log.audit listen.lmtp listen.sasl listen.quota_policy listen.peer auth.passdb auth.userdb auth.master_separator \
+    auth.failure_delay auth.failure_delay_max auth.failure_forgive limits.connections_per_user limits.message_size \
+    limits.user_searches limits.user_memory limits.user_read_rate limits.mailboxes limits.imap_idle_timeout \
+    limits.pop3_idle_timeout limits.managesieve_idle_timeout quirks.pop3_uidl_format quirks.imap_separator \
+    quirks.imap_below_inbox quirks.pop3_lock quirks.imap_workarounds quirks.pop3_workarounds";
+
+section! {
+    /// `[node]`
+    Node requires [] {
+        /// ID of this node, 1 to 255, unique within the site.
+        id: u8 = 1,
+        /// "full", or "edge" for a node that only terminates TLS, runs logins and proxies sessions to the
+        /// nodes in cluster.member.
+        role: NodeRole = NodeRole::Full,
+        /// Name shown in logs and to other nodes. Defaults to the site name followed by the node ID.
+        name: Option<String> = None,
+        /// This node's relative share of the site's accounts, 1 to 1000. A node with weight 200 owns twice as
+        /// many as a node with weight 100.
+        weight: u16 = 100,
+        /// LOCAL disk directory for the Raft log, Raft state and caches. Never put it on the shared
+        /// filesystem.
+        state_dir: PathBuf = "/var/lib/roost".into(),
+        /// UNIX socket on which this node accepts `roost` commands.
+        admin_socket: PathBuf = "/run/roost/admin.sock".into(),
+        /// The "user" or "user:group" to switch to after binding the listeners, by name or number. Required
+        /// when started as root.
+        run_as: Option<String> = None,
+        /// With `true`, the node can use only the paths in this file and the system's files. If unset, a full
+        /// node may use any path. In both cases it cannot gain privileges or execute files. `false` turns
+        /// the sandbox off.
+        sandbox: Option<bool> = None,
+        /// Further directories that a sandboxed node may read and write, such as homes outside mail.root.
+        sandbox_paths: Vec<PathBuf> = Vec::new(),
+    }
+}
+
+impl Config {
+    pub fn is_edge(&self) -> bool {
+        self.node.role == NodeRole::Edge
+    }
+}
+
+pub(super) fn check(config: &Config, reader: &mut Reader<'_>) {
+    let node = &config.node;
+    if node.id == 0 {
+        reader.complain_at("node.id", "write a number from 1 to 255");
+    }
+    if !(1..=WEIGHT_MAX).contains(&node.weight) {
+        let advice = format!("write a number from 1 to {WEIGHT_MAX}; `roost cluster drain` empties a node");
+        reader.complain_at("node.weight", advice);
+    }
+
+    if node.name.as_ref().is_some_and(|name| !is_label(name)) {
+        reader.complain_at("node.name", "a name must consist of 1 to 63 letters, digits, - and _");
+    }
+    if node
+        .run_as
+        .as_ref()
+        .is_some_and(|user| user.split(':').count() > 2 || user.split(':').any(str::is_empty))
+    {
+        reader.complain_at("node.run_as", "write \"user\" or \"user:group\"");
+    }
+
+    if are_nested(&node.state_dir, &config.mail.root) {
+        let advice = "state_dir and mail.root must not contain each other: state is private to this node and \
+         belongs on a local disk; choose a separate directory, such as \"/var/lib/roost\"";
+        reader.complain_at("node.state_dir", advice);
+    }
+
+    if config.is_edge() {
+        edge(config, reader);
+    }
+}
+
+fn edge(config: &Config, reader: &mut Reader<'_>) {
+    for key in NOT_ON_EDGES.split(' ') {
+        if reader.has(key) {
+            reader.complain_at(key, format!("an edge does not use {key}; set it on the full nodes"));
+        }
+    }
+
+    if config.cluster.member.is_empty() {
+        reader.complain_at("node.role", "an edge needs the site's full nodes in [[cluster.member]]");
+    }
+    if config.cluster.tls.ca.is_none() {
+        reader.complain_at(
+            "node.role",
+            "an edge needs a certificate from `roost cluster pki issue --edge` in [cluster.tls]",
+        );
+    }
+}

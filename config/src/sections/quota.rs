@@ -1,0 +1,67 @@
+//! `[quota]`: default limits, warnings and the policy service's answers.
+
+use crate::check::check_command;
+use crate::file::Reader;
+use crate::section::{Tables, section};
+use crate::value::{QuotaResource, Size};
+
+section! {
+    /// `[quota]`
+    Quota requires [] {
+        /// Maximum bytes per account. "0" means no limit. Dovecot's quota_rule field in the user database
+        /// overrides it.
+        storage: Size = Size(0),
+        /// Maximum messages per account. 0 means no limit. The user database can override it.
+        messages: u32 = 0,
+        /// Percentage by which the last delivered message may exceed the storage quota.
+        grace_percent: u32 = 10,
+        /// Whether delivery to a full account fails temporarily (452), so that the MTA retries, instead of
+        /// bouncing (552).
+        full_tempfail: bool = false,
+        /// The grace as a size. It replaces grace_percent.
+        grace: Option<Size> = None,
+        /// Defaults for the fields quota_rule, quota_rule2 and so on, such as "Trash:storage=+100M".
+        rules: Vec<String> = Vec::new(),
+        /// The dictionary that receives priv/quota/storage and priv/quota/messages after each change.
+        report_to: Option<String> = None,
+        /// Whether to keep the file maildirsize up to date, for panels that read it.
+        maildirsize: bool = false,
+        /// The policy service's action for a message that fits.
+        policy_success: String = "DUNNO".to_owned(),
+        /// Its action for an unknown recipient.
+        policy_nouser: String = "DUNNO".to_owned(),
+        /// Its action for a full account.
+        policy_overquota: String = "552 5.2.2 Mailbox is full".to_owned(),
+        /// Its action for a message that is larger than the whole quota. Defaults to policy_overquota.
+        policy_toolarge: Option<String> = None,
+        /// Programs to run when usage crosses a threshold. Only the first entry that a change crosses runs.
+        warning: Tables<QuotaWarning> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[[quota.warning]]`
+    QuotaWarning requires ["percent", "command"] {
+        /// The threshold, as a percentage of the account's limit.
+        percent: u32 = 0,
+        /// "storage" or "messages".
+        resource: QuotaResource = QuotaResource::Storage,
+        /// If `true`, the program runs when usage falls below the threshold.
+        below: bool = false,
+        /// The program's absolute path and its arguments, which may contain %u, %n and %d.
+        command: Vec<String> = Vec::new(),
+    }
+}
+
+pub(super) fn check(quota: &Quota, reader: &mut Reader<'_>) {
+    for (index, warning) in quota.warning.iter().enumerate() {
+        check_command(&warning.command, &format!("quota.warning[{index}].command"), reader);
+    }
+
+    let mut actions = [&quota.policy_success, &quota.policy_nouser, &quota.policy_overquota]
+        .into_iter()
+        .chain(&quota.policy_toolarge);
+    if actions.any(|action| action.is_empty() || action.contains(char::is_control)) {
+        reader.complain_at("quota", "each policy action must be one line, such as \"DUNNO\"");
+    }
+}

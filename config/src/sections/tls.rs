@@ -1,0 +1,52 @@
+//! `[tls]`: the certificates that clients see.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+
+use crate::check::check_key_pair;
+use crate::file::Reader;
+use crate::section::{Tables, section};
+use crate::value::TlsVersion;
+
+section! {
+    /// `[tls]`
+    Tls requires [] {
+        /// PEM file with the certificate chain.
+        certificate: Option<PathBuf> = None,
+        /// PEM file with the private key.
+        key: Option<PathBuf> = None,
+        /// Minimum TLS version: "1.2" or "1.3".
+        min_version: TlsVersion = TlsVersion::V12,
+        /// Whether plain listeners offer STARTTLS.
+        starttls: bool = true,
+        /// Additional certificates, selected by the server name that the client requests (SNI).
+        sni: Tables<Sni> = Tables::default(),
+    }
+}
+
+section! {
+    /// `[[tls.sni]]`
+    Sni requires ["name", "certificate", "key"] {
+        /// The server name to match. The wildcard in "*.example.org" matches one label.
+        name: String = String::new(),
+        /// PEM file with the certificate chain.
+        certificate: PathBuf = PathBuf::new(),
+        /// PEM file with the private key.
+        key: PathBuf = PathBuf::new(),
+    }
+}
+
+pub(super) fn check(tls: &Tls, reader: &mut Reader<'_>) {
+    check_key_pair(tls.certificate.as_deref(), tls.key.as_deref(), "tls", reader);
+
+    let mut names = HashSet::new();
+    for (index, sni) in tls.sni.iter().enumerate() {
+        if sni.name.strip_prefix("*.").unwrap_or(&sni.name).contains(['*', '?', ' ', ',']) {
+            let advice = "write one name, such as \"mail.example.org\" or \"*.example.org\"";
+            reader.complain_at(&format!("tls.sni[{index}].name"), advice);
+        }
+        if !names.insert(sni.name.to_ascii_lowercase()) {
+            reader.complain_at(&format!("tls.sni[{index}].name"), "this name has a certificate already");
+        }
+    }
+}

@@ -10,6 +10,7 @@ mod dovecot;
 mod exim;
 mod layers;
 mod licences;
+mod links;
 mod packages;
 mod readme;
 mod registries;

@@ -1,4 +1,4 @@
-//! Mechanical style checks: file and function length, module headers, and text that must not be committed.
+//! Mechanical style checks: file and function length, module headers, links, and text that must not be committed.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,6 +20,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
             complaints.extend(crate::layers::check(file, &text));
         }
         check_words(file, &text, &mut complaints);
+        complaints.extend(crate::links::check(root, file, &text));
     }
     if !complaints.is_empty() {
         bail!("{} to fix:\n  {}", complaints.len(), complaints.join("\n  "));

@@ -12,6 +12,41 @@ use crate::results::{Cost, LoadResult, Results, Row};
 const BEGIN: &str = "<!-- written by `cargo xtask bench` -->";
 const END: &str = "<!-- until here -->";
 
+/// A row of the README's table.
+struct Headline {
+    title: &'static str,
+    load: &'static str,
+    step: &'static str,
+    figure: fn(&Cost) -> Figure,
+}
+
+const HEADLINES: [Headline; 4] = [
+    Headline {
+        title: "CPU for one IMAP command, mixed load",
+        load: "mixed-maildir",
+        step: "8 sessions",
+        figure: |cost| cost.processor_ms,
+    },
+    Headline {
+        title: "CPU for one delivery to an account in use",
+        load: "delivery-maildir",
+        step: "10 connections",
+        figure: |cost| cost.processor_ms,
+    },
+    Headline {
+        title: "CPU for one delivery to a closed account",
+        load: "cold-maildir",
+        step: "delivery",
+        figure: |cost| cost.processor_ms,
+    },
+    Headline {
+        title: "Time for the first open of a large existing mailbox",
+        load: "mailbox-maildir",
+        step: "first open, no index",
+        figure: |cost| cost.wall_ms,
+    },
+];
+
 /// Renders the full report.
 pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     let mut text = format!("# Roost beside Dovecot\n\n{}\n\n{}", conditions(&results.machine), METHODOLOGY);
@@ -21,6 +56,7 @@ pub(crate) fn page(results: &Results) -> Result<String, std::fmt::Error> {
     text.push_str(
         "\n[A provider's day](provider.md) and [the growth loads](growth.md) compare Roost with itself at two sizes.\n",
     );
+    text.push_str("[NFS and replication](comparisons.md) and [the cost of features](features.md) are measured separately.\n");
     text.push_str("\n![Roost's share of Dovecot's time](wall.svg)\n\n![Roost's share of Dovecot's processor time](processor.svg)\n");
     for load in &results.loads {
         text.push_str(&table(load)?);
@@ -41,10 +77,18 @@ pub(crate) fn update_readme(readme: &str, results: &Results) -> anyhow::Result<S
     let Some((before, after)) = cut else {
         anyhow::bail!("README.md lacks the markers `{BEGIN}` and `{END}`")
     };
-    let mut text = format!("{before}{BEGIN}\n{}\n\n{}", conditions(&results.machine), bounds(results)?);
-    let dates = results.loads.iter().map(|load| load.when.split(' ').next().unwrap_or_default());
-    if let Some(newest) = dates.max() {
-        writeln!(text, "\nLast measured {newest}; [all figures](docs/bench/README.md).")?;
+
+    let mut text = format!("{before}{BEGIN}\n");
+    text.push_str("| [One server](docs/bench/README.md), Maildir | Dovecot | Roost |\n|---|--:|--:|\n");
+    for Headline { title, load, step, figure } in HEADLINES {
+        if let Some(Row { dovecot, roost, .. }) = results.row(load, step) {
+            writeln!(
+                text,
+                "| {title} | {} ms | {} ms |",
+                short(figure(dovecot).told),
+                short(figure(roost).told)
+            )?;
+        }
     }
     Ok(format!("{text}{END}{after}"))
 }
@@ -129,5 +173,17 @@ fn short(value: f64) -> String {
         value if value >= 10.0 => format!("{value:.1}"),
         value if value >= 0.1 => format!("{value:.2}"),
         value => format!("{value:.3}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_readme_shows_the_recorded_results() {
+        let results = serde_json::from_str(include_str!("../../docs/bench/results.json")).unwrap();
+        let readme = include_str!("../../README.md");
+        assert_eq!(update_readme(readme, &results).unwrap(), readme);
     }
 }

@@ -78,7 +78,7 @@ impl Importer {
         if location.mbox_inbox.is_some() {
             self.note(
                 setting,
-                "mail is copied from the mbox files, which Roost never shrinks; see docs/migrate/mbox.md",
+                "mail is copied from the mbox files, which Roost never shrinks; see docs/migrate/adopting.md",
             );
         } else if text.contains(":INDEX=/") && location.driver == MailFormat::Maildir {
             self.note(setting, "the separate INDEX is not read, so clients check their flags once, and a mailbox keeps only its first 26 keywords");

@@ -63,13 +63,25 @@ fn resolves(page: &Path, link: &str) -> bool {
     }
 
     let Ok(text) = std::fs::read_to_string(target) else { return false };
-    prose_lines(&text).iter().any(|(_, line)| line.starts_with('#') && anchor(line) == wanted)
+    anchors(&text).iter().any(|anchor| anchor == wanted)
 }
 
-/// The anchor that GitHub gives a heading.
-fn anchor(heading: &str) -> String {
-    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-    title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
+/// The anchors that GitHub gives a page's headings. A repeated heading gets a number.
+fn anchors(text: &str) -> Vec<String> {
+    let mut anchors = Vec::new();
+    for (_, heading) in prose_lines(text).iter().filter(|(_, line)| line.starts_with('#')) {
+        let mut name = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        name.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
+
+        let mut anchor = name.clone();
+        let mut repeats = 0;
+        while anchors.contains(&anchor) {
+            repeats += 1;
+            anchor = format!("{name}-{repeats}");
+        }
+        anchors.push(anchor);
+    }
+    anchors
 }
 
 #[cfg(test)]
@@ -78,6 +90,11 @@ mod tests {
 
     fn complaints(file: &str, text: &str) -> Vec<String> {
         check(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), file, text)
+    }
+
+    #[test]
+    fn repeated_headings_are_numbered() {
+        assert_eq!(anchors("# A, b\n## A b\n## `A` b\n"), ["a-b", "a-b-1", "a-b-2"]);
     }
 
     #[test]

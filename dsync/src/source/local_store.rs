@@ -244,7 +244,7 @@ fn survey(store: &LegacyStore, path: &Path) -> SourceSurvey {
     };
     let damage = store.damage.iter().map(|damage| SkippedMailbox {
         path: path.display().to_string(),
-        why: damage.clone(),
+        why: damage.to_string(),
         is_error: true,
     });
     SourceSurvey {

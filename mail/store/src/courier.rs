@@ -15,6 +15,7 @@ use nfs_compat::{Fs, Result};
 
 use crate::format::maildir::layout;
 use crate::format::maildir::lists::{Exists, Uidlist, UidlistLine, subscribed_name};
+use crate::heal::LegacyDamage;
 
 const UIDS: &str = "courierimapuiddb";
 const KEYWORDS: &str = "courierimapkeywords";
@@ -119,7 +120,7 @@ fn parse_uids(text: &str, called: &str) -> Uidlist {
     let mut list = Uidlist::default();
     let mut damage = |at: usize, what: &str| {
         if list.damage.len() < DAMAGE_REPORTS_MAX {
-            list.damage.push(format!("{called}:{}: {what}", at + 1));
+            list.damage.push(LegacyDamage::in_line(called, at + 1, what));
         }
     };
     let number =

@@ -16,6 +16,47 @@ pub struct Healed {
     pub lost: Option<String>,
 }
 
+/// A problem in the files of another server. It becomes a [`Healed`] if they are adopted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LegacyDamage {
+    /// `FILE` or `FILE:LINE`, unless `what` stands alone.
+    pub file: Option<String>,
+    pub what: String,
+}
+
+impl LegacyDamage {
+    pub(crate) fn in_file(file: impl fmt::Display, what: impl fmt::Display) -> Self {
+        Self { file: Some(file.to_string()), what: what.to_string() }
+    }
+
+    pub(crate) fn in_line(file: &str, line: usize, what: impl fmt::Display) -> Self {
+        Self::in_file(format_args!("{file}:{line}"), what)
+    }
+}
+
+impl From<nfs_compat::Error> for LegacyDamage {
+    fn from(error: nfs_compat::Error) -> Self {
+        Self { file: None, what: error.to_string() }
+    }
+}
+
+impl fmt::Display for LegacyDamage {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(file) = &self.file {
+            write!(out, "{file}: ")?;
+        }
+        out.write_str(&self.what)
+    }
+}
+
+/// Lets tests state a report as the operator reads it.
+#[cfg(test)]
+impl PartialEq<&str> for LegacyDamage {
+    fn eq(&self, text: &&str) -> bool {
+        self.to_string().as_str() == *text
+    }
+}
+
 /// Kinds of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DamageKind {

@@ -22,6 +22,7 @@ use super::index;
 use super::legacy::Location;
 use super::tree::Directory;
 use crate::courier;
+use crate::heal::LegacyDamage;
 
 pub(super) const FILE: &str = "dovecot-acl";
 /// Enough for ten thousand names. A larger file is corrupt.
@@ -35,8 +36,8 @@ pub struct LegacyAcl {
     entries: Vec<Entry>,
     /// True if all entries that match a user are combined, as in Roost. Set for Courier's lists.
     adds_up: bool,
-    /// Lines that could not be read: `file:line: what`.
-    pub damage: Vec<String>,
+    /// Lines that could not be read.
+    pub damage: Vec<LegacyDamage>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +81,7 @@ pub(super) fn of_mailbox(
     let called = index::join_path(&directory.below, FILE);
     let mut access = read(fs, &at.root.join(&directory.below), &called)?;
     for line in std::mem::take(&mut access.damage) {
-        damage.report(line, "skipped");
+        damage.report_handled(line, "skipped");
     }
     Ok(access)
 }
@@ -96,11 +97,12 @@ fn read(fs: &dyn Fs, directory: &Path, name: &str) -> Result<LegacyAcl> {
         }
         // Dovecot also denies access to other users if it cannot read the file.
         Err(error) if error.kind == ErrorKind::NotPermitted => {
-            Ok(LegacyAcl { damage: vec![error.to_string()], ..LegacyAcl::default() })
+            Ok(LegacyAcl { damage: vec![error.into()], ..LegacyAcl::default() })
         }
         // The unread part of the file might deny rights.
         Ok(bytes) if bytes.len() as u64 > FILE_BYTES_MAX => {
-            let damage = vec![format!("{name}: it is longer than {FILE_BYTES_MAX} octets")];
+            let damage =
+                vec![LegacyDamage::in_file(name, format!("it is longer than {FILE_BYTES_MAX} octets"))];
             Ok(LegacyAcl { damage, ..LegacyAcl::default() })
         }
         bytes => Ok(parse(&bytes?, name)),
@@ -119,7 +121,8 @@ fn parse(bytes: &[u8], name: &str) -> LegacyAcl {
             // Any line might restrict rights that other lines grant, so discard them all.
             Err(why) => {
                 access.entries.clear();
-                access.damage.push(format!("{name}:{}: {why}, which invalidates the whole list", index + 1));
+                let what = format!("{why}, which invalidates the whole list");
+                access.damage.push(LegacyDamage::in_line(name, index + 1, what));
                 return access;
             }
         }
@@ -306,7 +309,11 @@ mod tests {
             let text = [b"anyone lr\n", corrupt, b"\nuser=bob l\n"].concat();
             let access = parse(&text, "f");
             assert!(access.entries.is_empty(), "eve could do what anyone may");
-            assert!(access.damage.len() == 1 && access.damage[0].starts_with("f:2: "), "{:?}", access.damage);
+            assert!(
+                access.damage.len() == 1 && access.damage[0].to_string().starts_with("f:2: "),
+                "{:?}",
+                access.damage
+            );
         }
     }
 

@@ -10,6 +10,7 @@ use nfs_compat::{Fs, Result};
 use super::acl::LegacyAcl;
 use super::extent::BodyExtent;
 use crate::format::maildir::layout::is_broken_path;
+use crate::heal::LegacyDamage;
 
 /// The on-disk format of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +117,7 @@ pub struct LegacyStore {
     /// May include mailboxes that no longer exist.
     pub subscriptions: Vec<MailboxName>,
     /// One report per problem, naming the file, the problem and the action taken.
-    pub damage: Vec<String>,
+    pub damage: Vec<LegacyDamage>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -113,10 +113,10 @@ fn without_messages(
     }
 
     for line in std::mem::take(&mut uidlist.damage) {
-        damage.report(line, "skipped");
+        damage.report_handled(line, "skipped");
     }
     if let Some(line) = uidlist.disorder.take() {
-        damage.report(line, "sorted");
+        damage.report_handled(line, "sorted");
     }
     let is_indexed = read.as_ref().is_some_and(|read| read.index.messages().next().is_some());
     if is_indexed && uidlist.uid_validity.is_none() && !fs.exists(&path.join(lists::UIDLIST))? {

@@ -6,6 +6,7 @@ use model::{Keyword, MailboxName, SystemFlags};
 use nfs_compat::Result;
 
 use crate::dovecot::{LegacyAcl, LegacyStore, MaildirQuota};
+use crate::heal::LegacyDamage;
 
 pub trait LegacySource {
     /// Reclaims the space of removed messages in the legacy store. The previous server cannot use that store
@@ -66,8 +67,8 @@ pub struct LegacyLists {
     pub uids: Vec<(u32, Arc<str>, Option<Arc<str>>)>,
     /// Per-message state by base, if more is known than the file names show.
     pub marks: Vec<(Arc<str>, LegacyMessageState)>,
-    /// Lines that could not be read: `file:line: what`.
-    pub damage: Vec<String>,
+    /// Lines that could not be read.
+    pub damage: Vec<LegacyDamage>,
 }
 
 /// The latest mailbox status that the previous server's clients can have seen.

@@ -196,7 +196,7 @@ fn inspect_store(
     found.attachments = fs.exists(&attachments).map_err(failed)?.then_some(attachments);
     let mut store = dovecot::read(fs, &found).map_err(failed)?;
     let quota = MaildirQuota::read(fs, path).unwrap_or_else(|error| {
-        store.damage.push(error.to_string());
+        store.damage.push(error.into());
         None
     });
     let is_served = fs.exists(&Home::recognise(fs, home).map_err(failed)?.journal()).map_err(failed)?;
@@ -258,7 +258,7 @@ fn json(format: &str, store: &LegacyStore, dry_run: bool, is_served: bool) -> se
         "format": format,
         "mailboxes": mailboxes.collect::<Vec<_>>(),
         "subscriptions": store.subscriptions.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
-        "damage": store.damage,
+        "damage": store.damage.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "dry_run": dry_run,
         "served_before": is_served,
     })

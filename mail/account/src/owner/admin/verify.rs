@@ -282,8 +282,7 @@ impl Owner {
 
         let lists = self.setup.format.legacy_lists(name)?;
         let is_gone = lists.uid_validity.is_none() && !self.image.writeback.lists.contains(&view.id);
-        let damage =
-            lists.damage.first().map(|line| line.rsplit_once(": ").map_or(&**line, |(_, what)| what));
+        let damage = lists.damage.first().map(|damage| damage.what.as_str());
         let Some(wrong) = damage.or(is_gone.then_some("it is gone")) else { return Ok(()) };
 
         self.image.writeback.lists.insert(view.id);

@@ -73,8 +73,8 @@ impl Owner {
     /// Adopts the ACL that a legacy server had for this mailbox.
     pub(crate) fn adopt_access(&mut self, now: Now, mailbox: MailboxId, former: &LegacyAcl) {
         for damage in &former.damage {
-            let (file, wrong) = damage.split_once(": ").unwrap_or(("", damage));
-            self.report_skipped(file.as_ref(), wrong, "the rights granted by this access list");
+            let file = damage.file.as_ref().map_or_else(|| self.setup.home.home().to_owned(), Into::into);
+            self.report_skipped(&file, &damage.what, "the rights granted by this access list");
         }
 
         let list = former.list(&self.setup.user).into_iter();

@@ -11,7 +11,7 @@ use journal::{CheckpointPin, Torn};
 use model::{MailboxId, MailboxName, Uid};
 use store::format::Examined;
 use store::format::maildir::{directory_of, named_size};
-use store::heal::{DamageKind, Healed};
+use store::heal::{DamageKind, Healed, LegacyDamage};
 
 use crate::owner::Owner;
 use crate::owner::recovery::journal_loss::{JournalLoss, UIDS_SKIPPED};
@@ -38,11 +38,10 @@ impl Owner {
         }
     }
 
-    /// Reports damage in a legacy store. Each sentence has the form `FILE: fault`, with the file relative to
-    /// `root`.
-    pub(crate) fn report_legacy_damage(&mut self, root: &Path, sentences: &[String]) {
-        for sentence in sentences {
-            let (file, wrong) = sentence.split_once(": ").unwrap_or(("", sentence));
+    /// Reports damage in a legacy store. The files are relative to `root`.
+    pub(crate) fn report_legacy_damage(&mut self, root: &Path, damage: &[LegacyDamage]) {
+        for LegacyDamage { file, what: wrong } in damage {
+            let file = file.as_deref().unwrap_or_default();
             let is_list = file.contains("dovecot-uidlist") || file.contains("courierimapuiddb");
             let (kind, lost) = if is_list {
                 (DamageKind::Uidlist, "no message; any whose UID is not recorded elsewhere gets a new one")

@@ -65,7 +65,7 @@ fn intro(id: u32, name: &str, header: u32, size: u8) -> Vec<u8> {
 
 fn read(files: &IndexFiles) -> (Option<LoadedIndex>, Vec<String>) {
     let mut damage = DamageLog::default();
-    (rebuild(files, "i", &mut damage), damage.into_reports())
+    (rebuild(files, "i", &mut damage), damage.into_reports().iter().map(ToString::to_string).collect())
 }
 
 fn uids(files: &IndexFiles) -> (Vec<u32>, Vec<String>) {

@@ -109,7 +109,7 @@ fn a_directory_has_a_mailbox_for_each_file() {
     let names: Vec<_> = store.subscriptions.iter().map(MailboxName::as_str).collect();
     assert_eq!(names, ["Work/2026", "Entw\u{fc}rfe"]);
     assert_eq!(store.damage.len(), 1, "{:?}", store.damage);
-    assert!(store.damage[0].starts_with("nowhere: "), "{:?}", store.damage);
+    assert!(store.damage[0].to_string().starts_with("nowhere: "), "{:?}", store.damage);
     let message = &store.mailboxes[2].messages[0];
     let open = || MboxMessage::open(&fs, path, &message.extent);
     assert!(open().is_ok());

@@ -13,6 +13,7 @@ use model::{MailboxId, MailboxName};
 use nfs_compat::{Fs, Result, publish};
 
 use super::super::{LegacyLists, MailboxLists};
+use crate::heal::LegacyDamage;
 use crate::{courier, text};
 
 pub(crate) const UIDLIST: &str = "dovecot-uidlist";
@@ -29,10 +30,10 @@ pub(crate) struct Uidlist {
     pub(crate) guid: Option<[u8; 16]>,
     /// Ascending by UID.
     pub(crate) lines: Vec<UidlistLine>,
-    /// Lines that could not be read: `file:line: what`.
-    pub(crate) damage: Vec<String>,
-    /// A report (`file:line: what`) if the lines were out of order, which loses nothing.
-    pub(crate) disorder: Option<String>,
+    /// Lines that could not be read.
+    pub(crate) damage: Vec<LegacyDamage>,
+    /// A report if the lines were out of order, which loses nothing.
+    pub(crate) disorder: Option<LegacyDamage>,
 }
 
 /// One message's line in `dovecot-uidlist`.
@@ -72,7 +73,7 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
     let mut lists = Uidlist::default();
     let damage = |line: usize, what: &str, lists: &mut Uidlist| {
         if lists.damage.len() < DAMAGE_REPORTS_MAX {
-            lists.damage.push(format!("{name}:{line}: {what}"));
+            lists.damage.push(LegacyDamage::in_line(name, line, what));
         }
     };
 
@@ -109,7 +110,7 @@ pub(crate) fn parse_uidlist(bytes: &[u8], name: &str) -> Uidlist {
     }
 
     let descent = read.windows(2).find(|pair| pair[0].1.uid > pair[1].1.uid);
-    lists.disorder = descent.map(|pair| format!("{name}:{}: the lines are out of order", pair[1].0));
+    lists.disorder = descent.map(|pair| LegacyDamage::in_line(name, pair[1].0, "the lines are out of order"));
 
     // For a duplicate name the last line wins. For a duplicate UID the first line wins.
     let last: HashMap<Arc<str>, usize> =
@@ -328,7 +329,7 @@ mod tests {
             lists.uids.iter().map(|(uid, base, uidl)| (*uid, &**base, uidl.as_deref())).collect();
         assert_eq!(uids, [(1, "a", None), (11, "b,S=1,W=2", Some("00b6")), (13, "e", Some("e"))]);
         assert_eq!(lists.damage.len(), 4);
-        assert!(lists.damage[0].starts_with("f:3: "));
+        assert!(lists.damage[0].to_string().starts_with("f:3: "));
     }
 
     #[test]
@@ -400,6 +401,6 @@ mod tests {
             [(1, "a"), (3, "c")]
         );
         assert_eq!(lists.damage, ["f:4: an earlier line has the same UID"]);
-        assert_eq!(lists.disorder.as_deref(), Some("f:3: the lines are out of order"));
+        assert_eq!(lists.disorder.unwrap(), "f:3: the lines are out of order");
     }
 }

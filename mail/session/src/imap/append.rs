@@ -392,10 +392,8 @@ impl Imap {
                         OnReply::Replace { uid: by_uid },
                     ),
                 };
-                match self.request_account(request, then) {
-                    Ok(what) => self.suspend(tag, name, what),
-                    Err(ending) => self.finish(&tag, ending, UpdateMode::Any),
-                }
+                let started = self.request_account(request, then);
+                self.proceed(tag, name, started, UpdateMode::Any);
             }
             BackendReply::Spooled(Err(why)) if append.next.is_some() => {
                 self.refuse_message(&tag, spool_failed(&why));

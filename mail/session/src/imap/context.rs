@@ -20,7 +20,7 @@ use model::Uid;
 use super::criteria::Criteria;
 use super::esearch::numbers;
 use super::search::{Search, SearchPurpose};
-use super::{CommandState, Imap, StartResult, TaggedReply, ok};
+use super::{CommandState, Imap, StartResult, Step, TaggedReply, ok};
 
 const CONTEXTS_MAX: usize = 10;
 
@@ -132,7 +132,7 @@ impl Imap {
             return Err(TaggedReply::new(Status::No, None, "No search with this tag gets updates"));
         }
         selected.contexts.retain(|context| !tags.contains(&context.tag));
-        Err(ok("Updates cancelled"))
+        Ok(Step::Done(ok("Updates cancelled")))
     }
 
     /// Starts the follow-up for the first context with changed messages.
@@ -150,7 +150,7 @@ impl Imap {
         Some(self.new_search(command, sort_spec, None).map(|mut search| {
             search.restrict(&changed);
             search.purpose = SearchPurpose::Update { context: index, changed };
-            CommandState::Search(search)
+            Step::Running(CommandState::Search(search))
         }))
     }
 

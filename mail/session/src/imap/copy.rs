@@ -9,7 +9,7 @@ use model::Uid;
 
 use super::selected::uids;
 use super::updates::UpdateMode;
-use super::{Imap, OnReply, StartResult, no, ok};
+use super::{Imap, OnReply, StartResult, Step, no, ok};
 
 /// The updates allowed when these commands complete. Unlike FETCH, they may report expunges (RFC 3501
 /// §7.4.1).
@@ -43,7 +43,7 @@ impl Imap {
             return Err(no(Code::ExpungeIssued, "Some of the messages no longer exist"));
         }
         if uids.is_empty() {
-            return Err(ok(if moves { "No messages to move" } else { "No messages to copy" }));
+            return Ok(Step::Done(ok(if moves { "No messages to move" } else { "No messages to copy" })));
         }
         if let Some(host) = self.host_for_copies(&to) {
             let messages = uids.iter().filter_map(|uid| held.by_uid(*uid)).collect();

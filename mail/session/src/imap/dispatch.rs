@@ -4,7 +4,7 @@ use codec::imap::Body;
 
 use super::quota::set_quota;
 use super::updates::UpdateMode;
-use super::{Imap, StartResult, bad, client_bug, ok};
+use super::{Imap, StartResult, Step, bad, client_bug, ok};
 
 impl Imap {
     pub(super) fn dispatch(&mut self, body: Body) -> StartResult {
@@ -67,7 +67,7 @@ impl Imap {
         match body {
             Body::Capability => self.capability(),
             Body::Id(fields) => self.id(&fields.unwrap_or_default()),
-            Body::Noop => Err(ok("Nothing done")),
+            Body::Noop => Ok(Step::Done(ok("Nothing done"))),
             Body::Logout => self.logout(),
             Body::StartTls => self.starttls(),
             Body::Authenticate(authenticate) => self.authenticate(authenticate),

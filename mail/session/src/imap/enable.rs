@@ -6,7 +6,7 @@ use codec::imap::command::{
 use codec::imap::{Body, Code, NameEncoding, SearchKey, Status};
 
 use super::selected::Recent;
-use super::{Imap, StartResult, TaggedReply, bad, ok};
+use super::{Imap, StartResult, Step, TaggedReply, bad, ok};
 
 /// A set of enabled extensions. The bits are sent between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Imap {
         if condstore || qresync {
             self.enable_condstore();
         }
-        Err(ok("Enabled"))
+        Ok(Step::Done(ok("Enabled")))
     }
 
     /// Enables CONDSTORE. The first call also reports HIGHESTMODSEQ of the selected mailbox (RFC 7162 §3.1,

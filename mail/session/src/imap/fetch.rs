@@ -30,7 +30,7 @@ use super::fetch_line::{FetchLine, FetchNeed, FetchPlan};
 use super::modseq::ClientModSeq;
 use super::selected::Selected;
 use super::updates::UpdateMode;
-use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, bad, no, ok, prefetch};
+use super::{CloseReason, CommandState, Imap, StartResult, Step, TaggedReply, bad, no, ok, prefetch};
 use crate::{BackendReply, BackendRequest, Description, Read, ReadFailed};
 
 /// Messages per batch. Large enough to amortize the thread switch of a backend request.
@@ -218,7 +218,7 @@ impl Imap {
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
         let may_set_seen = !read_only && self.rights_in(held.id).contains(Right::Seen);
         let sets_seen = may_set_seen && items.iter().any(FetchItem::sets_seen);
-        Ok(CommandState::Fetch(Box::new(Fetch {
+        Ok(Step::Running(CommandState::Fetch(Box::new(Fetch {
             uid,
             plan: FetchPlan::new(
                 items,
@@ -238,7 +238,7 @@ impl Imap {
             some_gone: false,
             some_left_out: false,
             unreadable: None,
-        })))
+        }))))
     }
 
     pub(super) fn fetch_step(&mut self, tag: Tag, name: &'static str, mut fetch: Box<Fetch>) -> bool {

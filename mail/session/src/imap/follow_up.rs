@@ -6,7 +6,7 @@
 
 use codec::imap::Tag;
 
-use super::{Imap, RunningCommand, StartResult, TaggedReply};
+use super::{Imap, RunningCommand, StartResult, Step, TaggedReply};
 
 /// What the session returns to after its follow-ups.
 pub(super) enum Interrupted {
@@ -32,7 +32,7 @@ impl Imap {
         {
             let running = self.running.take();
             self.interrupted.get_or_insert_with(|| Box::new(Interrupted::Waiting(running)));
-            if let Some(Ok(state)) = self.start_follow_up(&tag) {
+            if let Some(Ok(Step::Running(state))) = self.start_follow_up(&tag) {
                 self.suspend(tag, "update", state);
             }
             return true;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use codec::imap::{Code, Frame, Status, Tag};
 
 use super::updates::UpdateMode;
-use super::{CloseReason, CommandState, Imap, KEEPALIVE, StartResult, bad, ok};
+use super::{CloseReason, CommandState, Imap, KEEPALIVE, StartResult, Step, bad, ok};
 
 /// An IDLE that waits for DONE.
 pub(super) struct Idle {
@@ -20,7 +20,7 @@ impl Imap {
         self.selected().into_iter().for_each(|selected| selected.layout = None);
         // Send the updates that were deferred until now.
         self.sync(UpdateMode::Any);
-        Ok(CommandState::Idle(Idle { keepalive_at: self.now + KEEPALIVE }))
+        Ok(Step::Running(CommandState::Idle(Idle { keepalive_at: self.now + KEEPALIVE })))
     }
 
     pub(super) fn is_idling(&self) -> bool {

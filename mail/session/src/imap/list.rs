@@ -15,7 +15,7 @@ use model::rights::{Right, Rights};
 use super::mailbox::status_values;
 use super::metadata::write_listed;
 use super::shared::SharedAccount;
-use super::{Imap, OnReply, StartResult, User, no, ok};
+use super::{Imap, OnReply, StartResult, Step, User, no, ok};
 
 /// Maximum patterns in one LIST.
 const PATTERNS_MAX: usize = 64;
@@ -43,7 +43,7 @@ impl Imap {
         if !list.extended && list.patterns.iter().all(|pattern| pattern.as_bytes().is_empty()) {
             let root = if reference.starts_with(SEPARATOR) { "/" } else { "" };
             self.encoder().list_root(root);
-            return Err(ok("List completed"));
+            return Ok(Step::Done(ok("List completed")));
         }
         if self.user.is_none() {
             return Err(super::client_bug("Log in first"));
@@ -176,7 +176,7 @@ impl Imap {
         self.out.lines(rows, move |out, (name, attributes): (MailboxName, Vec<ListAttribute>)| {
             Encoder::new(out, names).lsub(&attributes, &name);
         });
-        Err(ok("Lsub completed"))
+        Ok(Step::Done(ok("Lsub completed")))
     }
 }
 

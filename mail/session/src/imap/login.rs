@@ -13,7 +13,7 @@ use codec::imap::framer::Limits;
 use codec::imap::{Code, Frame, Status, Tag, capability};
 
 use super::updates::UpdateMode;
-use super::{AfterReply, CommandState, Imap, StartResult, TaggedReply, User, bad, no, ok};
+use super::{AfterReply, CommandState, Imap, StartResult, Step, TaggedReply, User, bad, no, ok};
 use crate::{
     AuthSuccess, BackendReply, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Password,
     PendingLogin, Switch,
@@ -75,7 +75,7 @@ impl Imap {
     pub(super) fn capability(&mut self) -> StartResult {
         let names = self.capabilities();
         self.encoder().capability(&names);
-        Err(ok("Capability completed"))
+        Ok(Step::Done(ok("Capability completed")))
     }
 
     pub(super) fn id(&mut self, fields: &[IdField]) -> StartResult {
@@ -87,12 +87,12 @@ impl Imap {
         let field = |name: &str, value: &str| (name.to_owned(), Some(value.to_owned()));
         let fields = [field("name", "Roost"), field("version", env!("CARGO_PKG_VERSION"))];
         self.encoder().id(Some(&fields));
-        Err(ok("ID completed"))
+        Ok(Step::Done(ok("ID completed")))
     }
 
     pub(super) fn logout(&mut self) -> StartResult {
         self.untagged(Status::Bye, None, "Logging out");
-        Err(TaggedReply { after: AfterReply::LogOut, ..ok("Logout completed") })
+        Ok(Step::Done(TaggedReply { after: AfterReply::LogOut, ..ok("Logout completed") }))
     }
 
     pub(super) fn compress(&mut self) -> StartResult {
@@ -107,14 +107,17 @@ impl Imap {
             return Err(no(Code::Cannot, "Start compression before you select a shared mailbox"));
         }
         user.is_compressed = true;
-        Err(TaggedReply { after: AfterReply::Switch(Switch::Compress), ..ok("Compression starts") })
+        Ok(Step::Done(TaggedReply {
+            after: AfterReply::Switch(Switch::Compress),
+            ..ok("Compression starts")
+        }))
     }
 
     pub(super) fn unauthenticate(&mut self) -> StartResult {
         if !self.connection.may_unauthenticate {
             return Err(bad("UNAUTHENTICATE is not available"));
         }
-        Err(TaggedReply { after: AfterReply::Switch(Switch::Unauthenticate), ..ok("Logged out") })
+        Ok(Step::Done(TaggedReply { after: AfterReply::Switch(Switch::Unauthenticate), ..ok("Logged out") }))
     }
 
     /// Hands the remaining input back to the driver, after the OK to COMPRESS or UNAUTHENTICATE.
@@ -128,7 +131,7 @@ impl Imap {
         if !self.may_start_tls() {
             return Err(bad(if self.tls { "TLS is active already" } else { "TLS is not available" }));
         }
-        Err(TaggedReply { after: AfterReply::StartTls, ..ok("Begin TLS negotiation now") })
+        Ok(Step::Done(TaggedReply { after: AfterReply::StartTls, ..ok("Begin TLS negotiation now") }))
     }
 
     /// Asks the driver to start the TLS handshake, after the OK to STARTTLS.
@@ -150,7 +153,7 @@ impl Imap {
             return Err(privacy_required());
         }
         self.request(BackendRequest::Login { user: login.user, password: Password(login.password) });
-        Ok(CommandState::Login)
+        Ok(Step::Running(CommandState::Login))
     }
 
     pub(super) fn authenticate(&mut self, authenticate: Authenticate) -> StartResult {
@@ -162,7 +165,7 @@ impl Imap {
             return Err(if known { privacy_required() } else { no(Code::Cannot, "No such mechanism") });
         }
         self.request(BackendRequest::SaslStart { mechanism, initial });
-        Ok(CommandState::Sasl(Sasl::AwaitingBackend))
+        Ok(Step::Running(CommandState::Sasl(Sasl::AwaitingBackend)))
     }
 
     pub(super) fn login_answered(&mut self, tag: Tag, name: &'static str, answer: BackendReply) {

@@ -13,7 +13,7 @@ use model::{MailboxId, MailboxName, SpecialUse};
 
 use super::quota::storage_units;
 use super::updates::UpdateMode;
-use super::{Imap, OnReply, Options, Sharing, StartResult, TaggedReply, no, ok};
+use super::{Imap, OnReply, Options, Sharing, StartResult, Step, TaggedReply, no, ok};
 
 /// A STATUS that is waiting for a fresh snapshot.
 pub(super) struct PendingStatus {
@@ -26,7 +26,7 @@ impl Imap {
     pub(super) fn noop(&mut self) -> StartResult {
         match self.selected().map(|selected| selected.held.id) {
             Some(id) => self.request_account(Scan::Messages { mailbox: Some(id) }, OnReply::SendUpdates),
-            None => Err(ok("Nothing new")),
+            None => Ok(Step::Done(ok("Nothing new"))),
         }
     }
 
@@ -35,7 +35,7 @@ impl Imap {
         let of = |sharing: &Arc<Sharing>| Namespace { prefix: format!("{}{SEPARATOR}", sharing.prefix) };
         let others: Vec<Namespace> = self.options.sharing.iter().map(of).collect();
         self.encoder().namespace(&personal, &others, &[]);
-        Err(ok("Namespace completed"))
+        Ok(Step::Done(ok("Namespace completed")))
     }
 
     pub(super) fn create(&mut self, mailbox: &WireMailbox, special_use: &[SpecialUse]) -> StartResult {

@@ -281,9 +281,15 @@ enum OnReply {
     },
 }
 
-/// The result of starting a command. `Ok` means that it is still running. `Err` means that it has completed,
-/// possibly with a tagged OK.
-type StartResult = Result<CommandState, TaggedReply>;
+/// How far a command has come without failing.
+enum Step {
+    Running(CommandState),
+    /// The command has completed with this tagged OK.
+    Done(TaggedReply),
+}
+
+/// The result of starting a command. The error is a tagged NO or BAD.
+type StartResult = Result<Step, TaggedReply>;
 
 impl Imap {
     /// Creates a session and queues its greeting. `now_unix_s` is the wall-clock time at `now`.
@@ -395,7 +401,7 @@ impl Imap {
     fn request_account(&mut self, request: impl Into<Request>, then: OnReply) -> StartResult {
         let request = self.authorize(request.into())?;
         self.request(BackendRequest::Account(request));
-        Ok(CommandState::Account(then))
+        Ok(Step::Running(CommandState::Account(then)))
     }
 
     /// Stores the snapshot unless it is older than the current one. Changes are reported to the client later.
@@ -509,15 +515,12 @@ impl Imap {
         let name = dispatch::name_of(&body);
         let moment = dispatch::sync_mode_of(&body);
         self.tally.begin(name);
-        let begun = match self.check_uid_only(&body).and_then(|()| self.route(&body)) {
+        let started = match self.check_uid_only(&body).and_then(|()| self.route(&body)) {
             Ok(Some(host)) => self.forward(&tag, host, body),
             Ok(None) => self.dispatch(body),
             Err(ending) => Err(ending),
         };
-        match begun {
-            Ok(what) => self.suspend(tag, name, what),
-            Err(ending) => self.finish(&tag, ending, moment),
-        }
+        self.proceed(tag, name, started, moment);
         // Any command that parses resets the count, whatever its result.
         self.bad_commands = 0;
         if self.user.is_none() && !self.ended {
@@ -528,6 +531,18 @@ impl Imap {
                     "Too many commands without a login",
                     CloseReason::Misbehaved("no login".to_owned()),
                 );
+            }
+        }
+    }
+
+    /// Suspends a command that is still running, and completes any other.
+    fn proceed(&mut self, tag: Tag, name: &'static str, started: StartResult, moment: UpdateMode) {
+        match started {
+            Ok(Step::Running(what)) => self.suspend(tag, name, what),
+            Ok(Step::Done(ending)) => self.finish(&tag, ending, moment),
+            Err(ending) => {
+                debug_assert!(matches!(ending.status, Status::No | Status::Bad), "an error is NO or BAD");
+                self.finish(&tag, ending, moment);
             }
         }
     }

@@ -100,10 +100,8 @@ impl Imap {
 
     pub(super) fn run_translated(&mut self, tag: Tag, name: &'static str, body: Body) {
         let moment = sync_mode_of(&body);
-        match self.dispatch_selected(body) {
-            Ok(what) => self.suspend(tag, name, what),
-            Err(ending) => self.finish(&tag, ending, moment),
-        }
+        let started = self.dispatch_selected(body);
+        self.proceed(tag, name, started, moment);
     }
 }
 

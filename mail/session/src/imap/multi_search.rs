@@ -15,10 +15,10 @@ use model::rights::Right;
 
 use super::filter::NameFilter;
 use super::progress::Progress;
-use super::search::{Search, SearchPurpose, search_reply};
+use super::search::{Search, SearchPurpose, some_unreadable};
 use super::shared::{HOSTS_MAX, SharedAccount};
 use super::updates::UpdateMode;
-use super::{CommandState, Imap, OnReply, StartResult, no};
+use super::{CommandState, Imap, OnReply, StartResult, Step, no, ok};
 
 pub(super) struct MultiSearch {
     sources: Vec<MailboxFilter>,
@@ -96,10 +96,8 @@ impl Imap {
     }
 
     pub(super) fn search_next_mailbox(&mut self, tag: &Tag, multi: Box<MultiSearch>) {
-        match self.next_search(tag, multi) {
-            Ok(state) => self.suspend(tag.clone(), "ESEARCH", state),
-            Err(ending) => self.finish(tag, ending, UpdateMode::ByUid),
-        }
+        let started = self.next_search(tag, multi);
+        self.proceed(tag.clone(), "ESEARCH", started, UpdateMode::ByUid);
     }
 
     fn next_search(&mut self, tag: &Tag, mut multi: Box<MultiSearch>) -> StartResult {
@@ -123,12 +121,15 @@ impl Imap {
             let mut search = self.new_search(multi.command.clone(), None, (!is_selected).then_some(view))?;
             search.progress = multi.progress.unwrap_or(search.progress);
             search.purpose = SearchPurpose::Multi(name, multi);
-            return Ok(CommandState::Search(search));
+            return Ok(Step::Running(CommandState::Search(search)));
         }
         let Some(host) = multi.hosts.pop_first() else {
-            return Err(search_reply("Search", multi.unreadable));
+            return match multi.unreadable {
+                Some(code) => Err(some_unreadable(code)),
+                None => Ok(Step::Done(ok("Search completed"))),
+            };
         };
         let body = Body::MultiSearch { sources: multi.sources.clone(), search: multi.command.clone() };
-        Ok(self.forward_as(tag, host, body, super::shared::ForwardKind::MultiSearch(multi)))
+        Ok(Step::Running(self.forward_as(tag, host, body, super::shared::ForwardKind::MultiSearch(multi))))
     }
 }

@@ -23,7 +23,7 @@ use super::mailbox::status_values;
 use super::selected::ranks_of_uids;
 use super::shared::watch::Watchers;
 use super::updates::UpdateMode;
-use super::{Imap, OnReply, StartResult, User, no, ok};
+use super::{Imap, OnReply, StartResult, Step, User, no, ok};
 
 const GROUPS_MAX: usize = 1000;
 
@@ -57,7 +57,7 @@ impl Imap {
     pub(super) fn notify(&mut self, set: Option<NotifySet>) -> StartResult {
         let Some(set) = set else {
             self.end_notify();
-            return Err(ok("Notifications are off"));
+            return Ok(Step::Done(ok("Notifications are off")));
         };
         if set.groups.iter().any(|group| group.events.contains(&Event::Unsupported)) {
             return Err(no(Code::BadEvent, "Unsupported event"));

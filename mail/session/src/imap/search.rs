@@ -25,7 +25,7 @@ use super::progress::Progress;
 use super::selected::ranks_of_uids;
 use super::sort::begin_sort;
 use super::updates::{UpdateMode, put};
-use super::{CommandState, Imap, Modes, StartResult, TaggedReply, no, ok};
+use super::{CommandState, Imap, Modes, StartResult, Step, TaggedReply, no, ok};
 use crate::{BackendRequest, Read, ReadFailed};
 
 /// Messages per content search. Large enough to amortize the thread switch of a backend request.
@@ -134,7 +134,7 @@ impl Imap {
         if saves && search.is_err() {
             self.selected().into_iter().for_each(|selected| selected.saved.clear());
         }
-        search.map(CommandState::Search)
+        Ok(Step::Running(CommandState::Search(search?)))
     }
 
     /// Prepares a search of `other`, or else of the selected mailbox.
@@ -309,11 +309,11 @@ impl Imap {
 
 /// The tagged response for SEARCH, SORT or THREAD: NO if `unreadable` holds a code, otherwise OK.
 pub(super) fn search_reply(command: &str, unreadable: Option<Code>) -> TaggedReply {
-    if let Some(code) = unreadable {
-        no(code, "Some of the messages could not be read")
-    } else {
-        ok(format!("{command} completed"))
-    }
+    unreadable.map_or_else(|| ok(format!("{command} completed")), some_unreadable)
+}
+
+pub(super) fn some_unreadable(code: Code) -> TaggedReply {
+    no(code, "Some of the messages could not be read")
 }
 
 /// The value of the first MODSEQ search key, if any.

@@ -14,7 +14,7 @@ use model::{MailboxName, ModSeq, Uid};
 use super::modseq::ClientModSeq;
 use super::selected::Selected;
 use super::updates::{FetchForm, UpdateMode, absent};
-use super::{Imap, Modes, OnReply, StartResult, bad, no, ok};
+use super::{Imap, Modes, OnReply, StartResult, Step, bad, no, ok};
 
 /// Maximum pairs of sequence match data to examine (RFC 7162 §3.2.5.2).
 const MATCHES_MAX: usize = 10_000;
@@ -158,7 +158,7 @@ impl Imap {
         if let Some(user) = &mut self.user {
             user.selected = None;
         }
-        Err(ok("Unselect completed"))
+        Ok(Step::Done(ok("Unselect completed")))
     }
 
     /// "Permanently removes all messages that have the \Deleted flag set [...] No untagged EXPUNGE responses are sent"
@@ -173,8 +173,8 @@ impl Imap {
                 self.request_account(Change::Expunge { mailbox, which: Expunge::Deleted }, OnReply::Close)
             }
             Some((true, _)) | None => {
-                self.unselect().ok();
-                Err(ok("Close completed"))
+                self.unselect()?;
+                Ok(Step::Done(ok("Close completed")))
             }
         }
     }

@@ -14,7 +14,7 @@ use model::{Flag, ModSeq, Uid};
 
 use super::selected::uids;
 use super::updates::{FetchForm, UpdateMode, flags_of};
-use super::{Imap, OnReply, StartResult, no, ok};
+use super::{Imap, OnReply, StartResult, Step, no, ok};
 
 /// A STORE that waits for the account.
 pub(super) struct PendingStore {
@@ -69,7 +69,7 @@ impl Imap {
             self.enable_condstore();
         }
         if uids.is_empty() {
-            return Err(ok("No messages to store"));
+            return Ok(Step::Done(ok("No messages to store")));
         }
         let edit = match action {
             StoreAction::Replace => FlagEdit::Replace,

@@ -20,7 +20,7 @@ use super::relay::{ResponseRelay, Tagged};
 use super::{SharedAccount, unreachable_account};
 use crate::imap::copy::sync_mode;
 use crate::imap::updates::UpdateMode;
-use crate::imap::{CommandState, Imap, OnReply, StartResult, TaggedReply, no, ok};
+use crate::imap::{CommandState, Imap, OnReply, StartResult, Step, TaggedReply, no, ok};
 use crate::{BackendRequest, Read, ReadFailed, SharedSessionError, refused};
 
 /// Bytes to read and forward at a time.
@@ -57,14 +57,14 @@ impl Imap {
             return Err(no(Code::NoPerm, "Permission denied"));
         }
         let uids = messages.iter().map(|message| message.uid).collect();
-        let Some(first) = messages.pop_front() else { return Err(ok("No messages to copy")) };
+        let Some(first) = messages.pop_front() else { return Ok(Step::Done(ok("No messages to copy"))) };
         let Some(tag) = Tag::new(TAG) else { return Err(no(Code::Cannot, "No tag")) };
         let append = AppendCommand { mailbox: to.clone(), message: append_header(&first) };
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body: Body::Append(append) }, &mut command);
         self.open_shared(&host);
         self.send_shared(&host, command.freeze());
-        Ok(CommandState::Transfer(Box::new(SharedCopy {
+        Ok(Step::Running(CommandState::Transfer(Box::new(SharedCopy {
             host,
             from,
             todo: messages,
@@ -74,7 +74,7 @@ impl Imap {
             relayed: ResponseRelay::new(&tag),
             uid,
             moves,
-        })))
+        }))))
     }
 
     pub(in crate::imap) fn transfer_step(
@@ -170,10 +170,8 @@ impl Imap {
             mailbox: transfer.from,
             which: Expunge::Exactly(transfer.uids),
         });
-        match self.request_account(request, OnReply::Moved { uid: transfer.uid, code }) {
-            Ok(what) => self.suspend(tag, name, what),
-            Err(ending) => self.finish(&tag, ending, UpdateMode::Any),
-        }
+        let started = self.request_account(request, OnReply::Moved { uid: transfer.uid, code });
+        self.proceed(tag, name, started, UpdateMode::Any);
     }
 
     /// Returns the account to send the copies to by APPEND, or `None` if this account can copy them directly.

@@ -30,7 +30,7 @@ use super::append::AppendTotals;
 use super::list::PendingList;
 use super::search::modseq_in;
 use super::updates::UpdateMode;
-use super::{CloseReason, CommandState, Imap, StartResult, TaggedReply, dispatch, no, ok};
+use super::{CloseReason, CommandState, Imap, StartResult, Step, TaggedReply, dispatch, no, ok};
 use crate::{BackendRequest, SharedSession, SharedSessionError};
 use relay::{ResponseRelay, Tagged};
 
@@ -260,7 +260,7 @@ impl Imap {
         if let Some(user) = self.user.as_mut().filter(|_| enables_condstore(&body)) {
             user.condstore = true;
         }
-        Ok(self.forward_as(tag, host, body, kind))
+        Ok(Step::Running(self.forward_as(tag, host, body, kind)))
     }
 
     pub(super) fn forward_as(

@@ -19,7 +19,7 @@ use model::MailboxName;
 use super::{ForwardKind, HOSTS_MAX, SharedAccount};
 use crate::imap::boundary::Boundary;
 use crate::imap::filter::NameFilter;
-use crate::imap::{Imap, StartResult};
+use crate::imap::{Imap, StartResult, Step};
 use crate::{BackendReply, BackendRequest, SharedSession, SharedSessionError, Ticket};
 
 /// Delay before a watcher that has ended is replaced.
@@ -166,7 +166,12 @@ impl Imap {
         notify.polls_shared = false;
         let body =
             Body::Notify(Some(NotifySet { status: false, groups: vec![notify.selected_group()?.clone()] }));
-        Some(Ok(self.forward_as(tag, self.shared_selection()?.host.clone(), body, ForwardKind::Poll)))
+        Some(Ok(Step::Running(self.forward_as(
+            tag,
+            self.shared_selection()?.host.clone(),
+            body,
+            ForwardKind::Poll,
+        ))))
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use codec::imap::command::IdField;
 
-use crate::{BackendRequest, Connection};
+use crate::{AuthRequest, BackendRequest, Connection};
 
 impl Connection {
     /// Returns `None` unless the line is an XCLIENT command that this connection may send. The inner value is
@@ -30,6 +30,6 @@ impl Connection {
     /// Only the first address counts, because a proxy may relay its client's own commands afterwards.
     fn forward(&mut self, address: &str) -> Option<BackendRequest> {
         (self.remote, self.may_forward) = (address.parse::<IpAddr>().ok()?.to_canonical(), false);
-        Some(BackendRequest::SetClientAddress(self.remote))
+        Some(BackendRequest::Auth(AuthRequest::SetClientAddress(self.remote)))
     }
 }

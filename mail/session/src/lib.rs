@@ -2,7 +2,7 @@
 //!
 //! A session does no I/O and takes the time as an argument. It consumes client bytes and backend replies, and
 //! produces output bytes and backend requests. A driver in `node` owns the socket, the clock and the threads.
-//! This file defines the interface between that driver and all four protocols.
+//! This file and `backend` define the interface between that driver and all four protocols.
 //!
 //! Invariants:
 //! - `handle` never blocks or fails, and nothing else runs between it and the next `poll`.
@@ -10,7 +10,6 @@
 //! - Buffers are bounded. A session takes no input while [`Session::wants_input`] is false, and emits at most
 //!   [`OUTPUT_HIGH`] bytes before the next [`Input::Drained`].
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,18 +17,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use codec::imap::capability::HiddenCapabilities;
 
-use account::api;
-use account::reader::query::Query;
-use account::reader::sort::{SortOutput, SortSpec, SortValues};
-use account::snapshot::{MessageView, Snapshot};
+use account::snapshot::Snapshot;
 pub use account::{CachedFields as Description, Ticket};
-use codec::imap::Tag;
-use model::rights::AclPrincipal;
-use model::{MailboxId, MailboxName};
-use store::spool::Spooled;
 
+use backend::auth::AuthSuccess;
+pub use backend::auth::{
+    AuthReply, AuthRequest, HandOver, LoggedIn, LoginFailed, Password, PendingLogin, RemoteLogin,
+};
+pub use backend::delivery::{DeliveryReply, DeliveryRequest, Envelope, RecipientId, RecipientRefused};
+pub use backend::read::{Read, ReadFailed, ReadReply};
+pub use backend::shared::{GuestLogin, SharedRequest, SharedSession, SharedSessionError};
+pub use backend::spool::{SpoolFailed, SpoolRequest};
+pub use backend::{BackendReply, BackendRequest, LockRefused};
 use export::SessionExport;
 
+mod backend;
 pub mod export;
 mod forwarding;
 pub mod imap;
@@ -181,303 +183,6 @@ pub enum CloseReason {
     /// The outcome of a change is unknown, so the session can answer neither OK nor NO (L-CM2).
     UnknownFate,
     /// A failure on the server side.
-    Failed(String),
-}
-
-/// Work that a session delegates to the node, because it needs I/O or may be slow.
-#[derive(Debug)]
-pub enum BackendRequest {
-    /// Start a SASL exchange. Reply: `Sasl`, `LoggedIn`, `RemoteLogin` or `LoginFailed`.
-    SaslStart {
-        mechanism: String,
-        initial: Option<Vec<u8>>,
-    },
-    /// The client's next SASL message, decoded.
-    SaslResponse(Vec<u8>),
-    /// A trusted proxy has named its client's address. No reply.
-    SetClientAddress(IpAddr),
-    /// Abort the SASL exchange.
-    SaslCancel,
-    /// IMAP LOGIN, POP3 USER and PASS.
-    Login {
-        user: Vec<u8>,
-        password: Password,
-    },
-    /// Hand the client over to the node that owns the account. On success this session gets no more events.
-    /// Otherwise the reply is `LoginFailed`, or `LoggedIn` if the account has since moved to this node.
-    HandOver(HandOver),
-    /// Modify this session's account, or get a fresh snapshot of it.
-    Account(api::Request),
-    /// Read message bytes or data derived from them.
-    Read(Read),
-    /// IMAP: drive a shared-mailbox session. Only [`SharedSession::Listen`] has a reply, `SharedOutput`.
-    Visit(SharedSession),
-    /// IMAP: like `Visit`, for a separate session that only reports events for NOTIFY.
-    Watch(SharedSession),
-    /// IMAP: notify user `to` of gaining (`on`) or losing access to a mailbox of this account. No reply.
-    Announce {
-        mailbox: MailboxName,
-        to: String,
-        on: bool,
-    },
-    /// ManageSieve: validate a script, which may be slow. Reply: `Checked`.
-    CheckScript(Arc<[u8]>),
-    /// POP3: lock the maildrop for exclusive access (RFC 1939 §3). Reply: `Locked`.
-    LockMaildrop,
-    /// LMTP: start a transaction and forget earlier recipients. No reply.
-    BeginTransaction,
-    /// LMTP: look up a recipient. Reply: `Recipient`.
-    FindRecipient {
-        /// The address, with its local part unquoted.
-        address: String,
-    },
-    /// LMTP: deliver to a recipient that was looked up earlier. Reply: `Delivered`.
-    Deliver {
-        recipient: RecipientId,
-        append: api::Append,
-        envelope: Envelope,
-    },
-    /// Start spooling an incoming message. There is no reply until `SpoolFinish`, except that a failure is
-    /// reported immediately as `Spooled(Err)`.
-    SpoolBegin,
-    /// LMTP: header fields to store in front of the message. It directly follows `SpoolBegin`.
-    SpoolPrefix(Bytes),
-    SpoolWrite(Bytes),
-    /// The message is complete. Reply: `Spooled`.
-    SpoolFinish {
-        /// Earlier messages to spill from memory to the volume. If that fails, this message fails too.
-        earlier: Vec<Arc<Spooled>>,
-    },
-    SpoolAbandon,
-}
-
-/// An operation on a shared-mailbox session: a second IMAP session, in another user's account, that the
-/// driver opens on the node that owns that account.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SharedSession {
-    Begin {
-        /// The user whose account to open.
-        user: Arc<str>,
-        /// This field and the following ones are described at [`GuestLogin`].
-        root: Option<MailboxName>,
-        condstore: bool,
-        qresync: bool,
-        modes: imap::Modes,
-        subscribed: BTreeSet<MailboxName>,
-    },
-    Send {
-        user: Arc<str>,
-        octets: Bytes,
-    },
-    /// Wait for the session's next output.
-    Listen {
-        user: Arc<str>,
-    },
-    /// Close the session once it has processed the input already sent.
-    End {
-        user: Arc<str>,
-    },
-}
-
-/// Why a shared-mailbox session produces no more output.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SharedSessionError {
-    #[error("there is no such user")]
-    NoSuchUser,
-    /// The session did not start, so none of its commands ran.
-    #[error("the account is unreachable: {0}")]
-    NotStarted(String),
-    /// The session was interrupted. The outcome of its last command is unknown.
-    #[error("the session ended: {0}")]
-    Broken(String),
-}
-
-/// The user on whose behalf a shared-mailbox session runs. The calling node has authenticated this user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GuestLogin {
-    pub who: AclPrincipal,
-    /// The prefix under which the client sees this account's mailboxes, such as `shared/bob@example.org`.
-    /// `None` if this is the user's own account.
-    pub root: Option<MailboxName>,
-    /// Whether the client has enabled CONDSTORE (RFC 7162).
-    pub condstore: bool,
-    pub qresync: bool,
-    pub modes: imap::Modes,
-    /// The user's subscriptions below `root`.
-    pub subscribed: BTreeSet<MailboxName>,
-}
-
-/// An authenticated client to hand over to the node that owns its account (L-CN1).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HandOver {
-    /// Canonical user name.
-    pub user: String,
-    pub login: PendingLogin,
-    /// Input that the client pipelined after its login.
-    pub unread: Bytes,
-}
-
-/// A successful login whose response has not been sent yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PendingLogin {
-    Imap {
-        tag: Tag,
-    },
-    Pop3,
-    /// `final_data` is the SASL data to send with the success response.
-    ManageSieve {
-        final_data: Option<Vec<u8>>,
-    },
-    /// A shared-mailbox session. Its login needs no response.
-    Visitor(GuestLogin),
-}
-
-/// A password that `Debug` does not show.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Password(pub Vec<u8>);
-
-impl std::fmt::Debug for Password {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Password(..)")
-    }
-}
-
-/// The SMTP envelope of a message, which the recipient's Sieve script can test.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Envelope {
-    /// The `MAIL FROM` address. Empty if the sender is null or is not a valid address.
-    pub sender: Arc<str>,
-    /// The `RCPT TO` address.
-    pub recipient: Arc<str>,
-    /// The value of the `Message-ID` field, for the log; empty if there is none.
-    pub message_id: Arc<str>,
-}
-
-/// Identifies a recipient within one LMTP session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct RecipientId(pub u32);
-
-/// A read of message data, served from the cache if possible and otherwise from the message file.
-#[derive(Debug)]
-pub enum Read {
-    /// Get the given fields of each message, in the order of `messages`.
-    Describe { mailbox: MailboxId, messages: Vec<MessageView>, fields: account::Fields },
-    /// Read up to `length` bytes of a message in wire format, starting at `offset`. Sequential reads of one
-    /// message are cheap.
-    Octets { mailbox: MailboxId, message: MessageView, offset: u64, length: u32 },
-    /// Read whole messages, stopping at the first that is unreadable or has the wrong length. Reply:
-    /// `Octets`, with the messages concatenated.
-    Whole { mailbox: MailboxId, messages: Vec<MessageView> },
-    /// Measure a range of a message without its transfer encodings. Reply: `Layout`.
-    Layout {
-        mailbox: MailboxId,
-        message: Box<MessageView>,
-        parts: Arc<message::MimePart>,
-        span: message::Span,
-    },
-    /// Use the text index to exclude messages of the view from the query's text keys. Reply: `Narrowed`.
-    Narrow { view: Arc<account::MailboxView>, query: Arc<Query> },
-    /// Test each message against the query.
-    Search { mailbox: MailboxId, messages: Vec<MessageView>, query: Arc<Query> },
-    /// Get the values needed to sort or thread each message.
-    Place { mailbox: MailboxId, messages: Vec<MessageView>, sort_spec: Arc<SortSpec> },
-    /// Sort or thread the messages. This reads nothing, but may be slow.
-    Sort { values: Vec<SortValues>, sort_spec: Arc<SortSpec> },
-}
-
-#[derive(Debug)]
-pub enum BackendReply {
-    /// A SASL challenge to send to the client.
-    Sasl(Vec<u8>),
-    LoggedIn(LoggedIn),
-    Remote(RemoteLogin),
-    LoginFailed(LoginFailed),
-    Account(Result<api::AccountResponse, api::Refused>),
-    Described(Vec<Result<Description, ReadFailed>>),
-    Octets(Result<Bytes, ReadFailed>),
-    SharedOutput(Result<Bytes, SharedSessionError>),
-    Layout(Result<Arc<message::binary::DecodedLayout>, ReadFailed>),
-    /// A query with the same matches in the view.
-    Narrowed(Arc<Query>),
-    /// Whether each requested message matches the query.
-    Found(Vec<Result<bool, ReadFailed>>),
-    /// The sort values of each requested message.
-    Placed(Vec<Result<SortValues, ReadFailed>>),
-    Sorted(Result<SortOutput, ReadFailed>),
-    /// The result of [`managesieve::check`].
-    Checked(Result<(), String>),
-    Locked(Result<(), LockRefused>),
-    Recipient(Result<RecipientId, RecipientRefused>),
-    Delivered(Result<(), refused::LmtpReply>),
-    Spooled(Result<Arc<Spooled>, SpoolFailed>),
-}
-
-#[derive(Debug)]
-pub struct LoggedIn {
-    /// Canonical user name.
-    pub user: String,
-    pub snapshot: Arc<Snapshot>,
-    /// SASL data to send to the client on success, such as SCRAM's server-final message.
-    pub final_data: Option<Vec<u8>>,
-}
-
-/// A successful login to an account that another node owns. The next request is [`BackendRequest::HandOver`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RemoteLogin {
-    /// Canonical user name.
-    pub user: String,
-    /// SASL data to send on success, as in [`LoggedIn`].
-    pub final_data: Option<Vec<u8>>,
-}
-
-/// A successful authentication, for an account on this node or on another.
-#[derive(Debug)]
-enum AuthSuccess {
-    Local(LoggedIn),
-    Remote(RemoteLogin),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LoginFailed {
-    /// The user is unknown or forbidden, or the password is wrong. These are deliberately not distinguished.
-    Credentials,
-    /// The mechanism is not offered, or is offered only with TLS.
-    MechanismUnavailable,
-    PlaintextForbidden,
-    /// The user database or the account is unreachable.
-    Unavailable(String),
-    /// The user has reached the session limit (`LIMIT` in RFC 5530).
-    TooManySessions,
-}
-
-/// Why bytes could not be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadFailed {
-    /// The message file was removed by another program or has already been purged.
-    Gone,
-    /// The disk failed.
-    Failed(String),
-    /// The volume is not responding, so the read was not started.
-    Unavailable(String),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockRefused {
-    /// Another POP3 session holds the maildrop lock (RFC 2449 §8.1.1).
-    InUse,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RecipientRefused {
-    UnknownUser,
-    BadAddress,
-    /// The user database is unreachable.
-    Unavailable(String),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SpoolFailed {
-    NoSpace,
     Failed(String),
 }
 

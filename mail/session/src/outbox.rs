@@ -97,7 +97,7 @@ mod tests {
     fn long_output_is_chunked_and_later_items_wait_for_it() {
         let mut out = Outbox::default();
         out.text.resize(OUTPUT_HIGH + 7, b'x');
-        let ticket = out.request(BackendRequest::SpoolBegin);
+        let ticket = out.request(BackendRequest::Spool(crate::SpoolRequest::Begin));
         out.text.extend_from_slice(b"later");
         assert!(!out.has_capacity(0));
         assert!(matches!(out.next(), Some(Output::Send(first)) if first.len() == OUTPUT_HIGH));

@@ -8,8 +8,8 @@ use auth::{LoginContext, Mechanism};
 use bytes::Bytes;
 use rpc::peer::PeerTransport;
 use session::{
-    BackendReply, BackendRequest, CloseReason, Connection, Input, LoginFailed, Output, PendingLogin,
-    RemoteLogin, Session,
+    AuthReply, AuthRequest, BackendReply, BackendRequest, CloseReason, Connection, Input, LoginFailed,
+    Output, PendingLogin, RemoteLogin, Session,
 };
 use tokio::io::AsyncWriteExt;
 
@@ -138,7 +138,7 @@ impl EdgeLogin<'_> {
                     self.client.tls = true;
                     Input::TlsStarted
                 }
-                Some(Output::Request(_, BackendRequest::SetClientAddress(remote))) => {
+                Some(Output::Request(_, BackendRequest::Auth(AuthRequest::SetClientAddress(remote)))) => {
                     self.client.forwarder = Some(self.client.sender());
                     self.client.remote = remote;
                     self.registration.set_remote(remote);
@@ -150,9 +150,11 @@ impl EdgeLogin<'_> {
                         Ok(LoginReply::Opened) => {
                             return Ok(self.link.take().ok_or(CloseReason::UnknownFate));
                         }
-                        Ok(LoginReply::Challenge(challenge)) => BackendReply::Sasl(challenge),
+                        Ok(LoginReply::Challenge(challenge)) => {
+                            BackendReply::Auth(AuthReply::Challenge(challenge))
+                        }
                         Ok(LoginReply::Accepted { user }) => {
-                            BackendReply::Remote(RemoteLogin { user, final_data: None })
+                            BackendReply::Auth(AuthReply::Remote(RemoteLogin { user, final_data: None }))
                         }
                         Ok(LoginReply::Failed(failed)) => self.fail(failed),
                         Err(error) => {
@@ -187,29 +189,32 @@ impl EdgeLogin<'_> {
         self.link = None;
         self.mechanism = None;
         self.registration.unbind();
-        BackendReply::LoginFailed(failed)
+        BackendReply::Auth(AuthReply::Failed(failed))
     }
 
     async fn forward(&mut self, request: BackendRequest) -> io::Result<LoginReply> {
+        let BackendRequest::Auth(request) = request else {
+            return Ok(LoginReply::Failed(LoginFailed::Credentials));
+        };
         match (request, self.mechanism.take(), &mut self.link) {
-            (BackendRequest::Login { user, password }, ..) => {
+            (AuthRequest::Login { user, password }, ..) => {
                 self.submit(
                     &String::from_utf8_lossy(&user),
                     Credentials::Password { user: user.clone(), password: password.0 },
                 )
                 .await
             }
-            (BackendRequest::SaslStart { mechanism, initial }, ..) => {
+            (AuthRequest::SaslStart { mechanism, initial }, ..) => {
                 self.start_sasl(Mechanism::from_name(&mechanism).ok_or(io::ErrorKind::Unsupported)?, initial)
                     .await
             }
-            (BackendRequest::SaslResponse(first), Some(mechanism), _) => {
+            (AuthRequest::SaslResponse(first), Some(mechanism), _) => {
                 self.start_sasl(mechanism, Some(first)).await
             }
-            (BackendRequest::SaslResponse(response), None, Some(link)) => {
+            (AuthRequest::SaslResponse(response), None, Some(link)) => {
                 link.request(&EdgeRequest::SaslResponse(response)).await
             }
-            (BackendRequest::HandOver(session), _, Some(link)) => {
+            (AuthRequest::HandOver(session), _, Some(link)) => {
                 let tag = if let PendingLogin::Imap { tag } = session.login {
                     Some(tag.as_str().to_owned())
                 } else {

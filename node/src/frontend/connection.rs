@@ -8,6 +8,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -19,7 +20,7 @@ use locking::LeaseState;
 use model::ownership::OwnerNode;
 use rpc::relay::{Login, MovedSession};
 use session::export::SessionExport;
-use session::{CloseReason, Input, Output, Session, SessionActivity};
+use session::{AuthRequest, BackendRequest, CloseReason, Input, Output, Session, SessionActivity};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -28,7 +29,7 @@ use crate::cluster::departures::{HandoverNotice, HandoverOutcome};
 use crate::cluster::router;
 use crate::cluster::sessions::{SessionRegistration, SessionSignal};
 use crate::frontend::backend::{
-    Backend, BackendFuture, BackendOutcome, BackendStep, LocatedAccount, ProxyUpstream, SessionAccount,
+    Backend, BackendFuture, BackendOutcome, BackendStep, OpenedAtOwner, ProxyUpstream, SessionAccount,
 };
 use crate::frontend::lease_loss::ConnectionLease;
 use crate::frontend::proxy::{self, ProxyOutcome};
@@ -167,11 +168,13 @@ impl ClientConnection {
                 }
                 Event::Read(Err(error)) => return SessionExit::Closed(broken(&error)),
                 Event::Settled(ticket, settled) => match self.backend.complete(ticket, *settled) {
-                    Ok(BackendOutcome::Proxied(carried)) => return SessionExit::Proxied(carried),
-                    Ok(BackendOutcome::Answer(answer)) => {
+                    ControlFlow::Break(BackendOutcome::Proxied(carried)) => {
+                        return SessionExit::Proxied(carried);
+                    }
+                    ControlFlow::Break(BackendOutcome::Answer(answer)) => {
                         self.session.handle(time::now(), Input::Answered(ticket, answer))
                     }
-                    Err(more) => working.push(more),
+                    ControlFlow::Continue(more) => working.push(more),
                 },
                 Event::Changed => {
                     let snapshot = changes.as_mut().and_then(|changes| changes.borrow_and_update().clone());
@@ -314,33 +317,24 @@ impl ClientConnection {
         // Release the maildrop lock first, because the session may resume in the same local account.
         self.backend.detach();
         match self.resuming.services.open_at_owner(open).await {
-            BackendStep::Proxied(upstream) => return Some(SessionExit::Proxied(upstream)),
-            BackendStep::Opened(Ok(LocatedAccount::Local(account, user))) => {
-                match self.resuming.resume(account, user, &export) {
-                    Ok(resumed) => {
-                        self.replace(resumed);
-                        return Some(SessionExit::Replaced);
-                    }
-                    Err(why) => tracing::warn!(
-                        why = why.to_string(),
-                        "cannot resume a session after its account returned to this node; \
-                     disconnecting the client"
-                    ),
+            Ok(OpenedAtOwner::Proxied(upstream)) => return Some(SessionExit::Proxied(upstream)),
+            Ok(OpenedAtOwner::Local(account, user)) => match self.resuming.resume(account, user, &export) {
+                Ok(resumed) => {
+                    self.replace(resumed);
+                    return Some(SessionExit::Replaced);
                 }
-            }
-            BackendStep::Opened(Err(failed)) => {
+                Err(why) => tracing::warn!(
+                    why = why.to_string(),
+                    "cannot resume a session after its account returned to this node; \
+                     disconnecting the client"
+                ),
+            },
+            Err(failed) => {
                 tracing::warn!(
                     ?failed,
                     "cannot resume a session after its account moved; disconnecting the client"
                 );
             }
-            BackendStep::Opened(Ok(LocatedAccount::Remote(_)))
-            | BackendStep::Answer(_)
-            | BackendStep::MaildropReleased
-            | BackendStep::Sasl(_)
-            | BackendStep::Login(_)
-            | BackendStep::Octets(..)
-            | BackendStep::Recipient(_) => {}
         }
         self.kick_moved();
         None
@@ -449,15 +443,13 @@ impl ClientConnection {
                     pending.push(bytes);
                 }
                 Some(Output::Request(ticket, request)) => {
-                    if let session::BackendRequest::SetClientAddress(remote) = request {
+                    if let BackendRequest::Auth(AuthRequest::SetClientAddress(remote)) = request {
                         self.registration.set_remote(remote);
                         self.resuming.connection.remote = remote;
                     }
                     if matches!(
                         request,
-                        session::BackendRequest::Account(account::Request::Scan(
-                            account::Scan::Messages { .. }
-                        ))
+                        BackendRequest::Account(account::Request::Scan(account::Scan::Messages { .. }))
                     ) {
                         self.backend.note_selection(|| self.session.activity().mailbox);
                     }

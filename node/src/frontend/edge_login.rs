@@ -3,14 +3,15 @@
 //! Invariant: no protocol parser on this node sees a client's bytes before its login has succeeded.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use auth::LoginContext;
 use codec::imap::Tag;
 use session::{
-    BackendReply, BackendRequest, Connection, HandOver, LoggedIn, LoginFailed, Password, PendingLogin,
-    RemoteLogin, Session, Ticket,
+    AuthReply, AuthRequest, BackendReply, BackendRequest, Connection, HandOver, LoggedIn, LoginFailed,
+    Password, PendingLogin, RemoteLogin, Session, Ticket,
 };
 use tracing::Instrument;
 
@@ -88,22 +89,23 @@ impl Frontend {
         let mut outcome = backend
             .finish(match credentials {
                 Credentials::Password { user, password } => {
-                    BackendRequest::Login { user, password: Password(password) }
+                    AuthRequest::Login { user, password: Password(password) }
                 }
                 Credentials::Sasl { mechanism, initial } => {
-                    BackendRequest::SaslStart { mechanism, initial: Some(initial) }
+                    AuthRequest::SaslStart { mechanism, initial: Some(initial) }
                 }
             })
             .await?;
-        while let BackendOutcome::Answer(BackendReply::Sasl(challenge)) = outcome {
+        while let BackendOutcome::Answer(BackendReply::Auth(AuthReply::Challenge(challenge))) = outcome {
             send(stream, &LoginReply::Challenge(challenge)).await?;
             let EdgeRequest::SaslResponse(response) = receive(stream).await? else {
                 return Err(out_of_order());
             };
-            outcome = backend.finish(BackendRequest::SaslResponse(response)).await?;
+            outcome = backend.finish(AuthRequest::SaslResponse(response)).await?;
         }
         let BackendOutcome::Answer(
-            BackendReply::LoggedIn(LoggedIn { user, .. }) | BackendReply::Remote(RemoteLogin { user, .. }),
+            BackendReply::Auth(AuthReply::LoggedIn(LoggedIn { user, .. }))
+            | BackendReply::Auth(AuthReply::Remote(RemoteLogin { user, .. })),
         ) = &outcome
         else {
             return Ok(Err(failure_of(outcome)));
@@ -120,7 +122,7 @@ impl Frontend {
         };
         if backend.joined.is_none() {
             outcome = backend
-                .finish(BackendRequest::HandOver(HandOver {
+                .finish(AuthRequest::HandOver(HandOver {
                     user,
                     login: login.clone(),
                     unread: Default::default(),
@@ -132,7 +134,7 @@ impl Frontend {
             BackendOutcome::Proxied(upstream) => {
                 Ok((self.admit.unauthenticated(connection.clone()), Some(upstream)))
             }
-            BackendOutcome::Answer(BackendReply::LoggedIn(logged_in)) => {
+            BackendOutcome::Answer(BackendReply::Auth(AuthReply::LoggedIn(logged_in))) => {
                 Ok((self.admit.begin(connection.clone(), logged_in, &login), None))
             }
             BackendOutcome::Answer(_) => Err(failure_of(outcome)),
@@ -141,7 +143,7 @@ impl Frontend {
 }
 
 fn failure_of(outcome: BackendOutcome) -> LoginFailed {
-    let BackendOutcome::Answer(BackendReply::LoginFailed(failed)) = outcome else {
+    let BackendOutcome::Answer(BackendReply::Auth(AuthReply::Failed(failed))) = outcome else {
         return LoginFailed::Unavailable("unexpected backend result".to_owned());
     };
     failed
@@ -149,13 +151,14 @@ fn failure_of(outcome: BackendOutcome) -> LoginFailed {
 
 impl Backend {
     /// Runs all steps of a request.
-    async fn finish(&mut self, request: BackendRequest) -> io::Result<BackendOutcome> {
-        let mut work = self.submit(Ticket(0), request).await.ok_or(io::ErrorKind::InvalidInput)?;
+    async fn finish(&mut self, request: AuthRequest) -> io::Result<BackendOutcome> {
+        let mut work =
+            self.submit(Ticket(0), BackendRequest::Auth(request)).await.ok_or(io::ErrorKind::InvalidInput)?;
         loop {
             let (ticket, step) = work.await;
             match self.complete(ticket, step) {
-                Ok(outcome) => return Ok(outcome),
-                Err(more) => work = more,
+                ControlFlow::Break(outcome) => return Ok(outcome),
+                ControlFlow::Continue(more) => work = more,
             }
         }
     }

@@ -27,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 
 use crate::cluster::sessions::{SessionRegistration, SessionSignal};
-use crate::frontend::backend::{BackendStep, LocatedAccount, ProxyUpstream};
+use crate::frontend::backend::{OpenedAtOwner, ProxyUpstream};
 use crate::frontend::resume::{ResumeContext, ResumedSession};
 use crate::frontend::stream::Stream;
 use crate::time;
@@ -237,7 +237,7 @@ impl ProxySession<'_> {
             known: 0,
         };
         let why = match self.resuming.services.open_at_owner(open).await {
-            BackendStep::Proxied(upstream) => {
+            Ok(OpenedAtOwner::Proxied(upstream)) => {
                 let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::debug!(
                     user = self.upstream.user,
@@ -251,7 +251,7 @@ impl ProxySession<'_> {
                 flows.next_owner();
                 return Ok(None);
             }
-            BackendStep::Opened(Ok(LocatedAccount::Local(account, user))) => {
+            Ok(OpenedAtOwner::Local(account, user)) => {
                 let resumed = SessionExport::read(export)
                     .map_err(super::resume::NotResumed::Export)
                     .and_then(|export| self.resuming.resume(account, user, &export));
@@ -263,14 +263,7 @@ impl ProxySession<'_> {
                     Err(why) => why.to_string(),
                 }
             }
-            BackendStep::Opened(Err(failed)) => format!("{failed:?}"),
-            BackendStep::Opened(Ok(LocatedAccount::Remote(_)))
-            | BackendStep::Answer(_)
-            | BackendStep::MaildropReleased
-            | BackendStep::Sasl(_)
-            | BackendStep::Login(_)
-            | BackendStep::Octets(..)
-            | BackendStep::Recipient(_) => "unexpected backend result".to_owned(),
+            Err(failed) => format!("{failed:?}"),
         };
         tracing::warn!(
             user = self.upstream.user,

@@ -24,7 +24,7 @@ use session::{BackendReply, LoginFailed, SharedSession, SharedSessionError, Tick
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf};
 use tokio::sync::{Mutex, mpsc};
 
-use crate::frontend::backend::{Backend, BackendFuture, BackendStep, LocatedAccount};
+use crate::frontend::backend::{Backend, BackendFuture, BackendStep, OpenedAtOwner};
 use crate::frontend::stream::Stream;
 use crate::services::{LocalSharedSession, Services};
 
@@ -267,27 +267,16 @@ impl Services {
             visitor.groups = who.groups;
         }
         match self.open_at_owner(open.clone()).await {
-            BackendStep::Proxied(upstream) => Ok(Stream::Proxied(Box::new(upstream.pipe))),
-            BackendStep::Opened(Ok(LocatedAccount::Local(account, user))) => {
+            Ok(OpenedAtOwner::Proxied(upstream)) => Ok(Stream::Proxied(Box::new(upstream.pipe))),
+            Ok(OpenedAtOwner::Local(account, user)) => {
                 let (stream, far) = tokio::io::duplex(LOCAL_PIPE_BYTES);
                 let near = LocalSharedSession { open, account, user, stream: far };
                 let starting = || SharedSessionError::NotStarted("this node is starting".into());
                 self.local_shared.0.get().ok_or_else(starting)?.send(near).map_err(|_| starting())?;
                 Ok(Stream::InProcess(stream))
             }
-            BackendStep::Opened(Err(LoginFailed::Unavailable(why))) => {
-                Err(SharedSessionError::NotStarted(why))
-            }
-            BackendStep::Opened(Err(failed)) => Err(SharedSessionError::NotStarted(format!("{failed:?}"))),
-            BackendStep::Opened(Ok(LocatedAccount::Remote(_)))
-            | BackendStep::Answer(_)
-            | BackendStep::MaildropReleased
-            | BackendStep::Sasl(_)
-            | BackendStep::Login(_)
-            | BackendStep::Octets(..)
-            | BackendStep::Recipient(_) => {
-                Err(SharedSessionError::NotStarted("the reply has an unexpected type".into()))
-            }
+            Err(LoginFailed::Unavailable(why)) => Err(SharedSessionError::NotStarted(why)),
+            Err(failed) => Err(SharedSessionError::NotStarted(format!("{failed:?}"))),
         }
     }
 }

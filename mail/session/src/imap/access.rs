@@ -15,7 +15,7 @@ use model::{MailboxId, MailboxName};
 
 use super::updates::UpdateMode;
 use super::{Imap, OnReply, StartResult, TaggedReply, bad, no, ok};
-use crate::BackendRequest;
+use crate::{BackendRequest, SharedRequest};
 
 /// MYRIGHTS requires any one of these rights (RFC 4314 §4).
 const SHOW_RIGHTS: [Right; 6] =
@@ -141,7 +141,7 @@ impl Imap {
         let user = self.user.as_ref().filter(|user| user.guest.is_none());
         if let (Some(view), Some(user), AclSubject::User(to)) = (view, user, to.subject) {
             let on = user.snapshot.access.is_visible_to(view.id, &to);
-            self.out.request(BackendRequest::Announce { mailbox, to, on });
+            self.out.request(BackendRequest::Shared(SharedRequest::Announce { mailbox, to, on }));
         }
         self.finish(tag, ok(done), UpdateMode::Any);
     }

@@ -3,7 +3,7 @@
 //! Messages are streamed to the spool, and the account then adds all of them atomically. REPLACE also
 //! expunges the old message.
 //!
-//! All spool requests for one message share a ticket, and only `SpoolFinish` is awaited. An earlier failure,
+//! All spool requests for one message share a ticket, and only `Finish` is awaited. An earlier failure,
 //! such as a full volume, arrives unsolicited. The session then discards the rest of the command and responds
 //! NO.
 //!
@@ -15,9 +15,9 @@
 
 use std::sync::Arc;
 
+use account::Change;
 use account::api::{self, MailboxRef, NewMessage, Reply};
 use account::snapshot::MailboxKind;
-use account::{Change, Request};
 use bytes::Bytes;
 use codec::imap::command::{
     AppendCommand, AppendLiteral, AppendMessage, BadCommand, MessagePart, PartPosition, PartSource,
@@ -35,7 +35,7 @@ use super::selected::uids;
 use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, OnReply, TaggedReply, bad, no, ok};
 use crate::refused::NO_SPACE;
-use crate::{BackendReply, BackendRequest, SpoolFailed, Ticket};
+use crate::{BackendReply, BackendRequest, SpoolFailed, SpoolRequest, Ticket};
 
 /// Maximum messages per APPEND. The owner commits them in one batch and does nothing else meanwhile.
 const MESSAGES_MAX: usize = 1000;
@@ -231,7 +231,7 @@ impl Imap {
             return self.refuse_message(&tag, ending);
         }
 
-        let spool = self.out.request(BackendRequest::SpoolBegin);
+        let spool = self.out.request(BackendRequest::Spool(SpoolRequest::Begin));
         let internal_date = date.map(codec::imap::date::DateTime::unix_s);
         let encoder = (!is_plain).then(BinaryEncoder::default);
         let append = Box::new(Append {
@@ -280,7 +280,7 @@ impl Imap {
         if append.encoded > self.options.append_bytes_max {
             return self.abandon_append(&tag, &append, self.too_big());
         }
-        self.out.request_on(append.spool, BackendRequest::SpoolWrite(octets));
+        self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Write(octets)));
         self.suspend(tag, name, CommandState::Append(append));
     }
 
@@ -290,7 +290,7 @@ impl Imap {
 
     /// Fails the command and discards the rest of it.
     pub(super) fn abandon_append(&mut self, tag: &Tag, append: &Append, ending: TaggedReply) {
-        self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
+        self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Abandon));
         if append.next.is_some() {
             return self.refuse_message(tag, ending);
         }
@@ -313,7 +313,7 @@ impl Imap {
         append.url = None;
         match self.framer.next_frame() {
             None if self.hung_up => {
-                self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
+                self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Abandon));
                 self.end(CloseReason::ClientHungUp);
                 return false;
             }
@@ -331,11 +331,11 @@ impl Imap {
             }
             Some(Frame::LiteralEnd(Ok(()))) => self.finish_spool(tag, name, append),
             Some(Frame::LiteralEnd(Err(error)) | Frame::Command(Err(error))) => {
-                self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
+                self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Abandon));
                 self.bad_command(&BadCommand { tag: Some(tag), ..error });
             }
             Some(Frame::Fatal(error)) => {
-                self.out.request_on(append.spool, BackendRequest::SpoolAbandon);
+                self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Abandon));
                 self.frame(Frame::Fatal(BadCommand { tag: Some(tag), ..error }));
             }
             Some(
@@ -355,68 +355,46 @@ impl Imap {
                 size if size > self.options.append_bytes_max => {
                     return self.abandon_append(&tag, &append, self.too_big());
                 }
-                _ => self.out.request_on(append.spool, BackendRequest::SpoolWrite(rest.into())),
+                _ => {
+                    self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Write(rest.into())))
+                }
             }
         }
         let earlier = append.whole.take_spill();
-        self.out.request_on(append.spool, BackendRequest::SpoolFinish { earlier });
+        self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Finish { earlier }));
         self.waiting = Some(append.spool);
         self.suspend(tag, name, CommandState::Append(append));
     }
 
-    pub(super) fn append_answered(
+    pub(super) fn append_spooled(
         &mut self,
         tag: Tag,
         name: &'static str,
         append: Box<Append>,
-        answer: BackendReply,
+        spooled: Result<Arc<Spooled>, SpoolFailed>,
     ) {
-        if append.url.is_some() {
-            return self.url_answered(tag, name, append, answer);
+        let body = match spooled {
+            Ok(body) => body,
+            Err(why) if append.next.is_some() => return self.refuse_message(&tag, spool_failed(&why)),
+            Err(why) => return self.finish(&tag, spool_failed(&why), UpdateMode::Any),
+        };
+
+        let Append { to, mut whole, flags, internal_date, next, .. } = *append;
+        whole.add(NewMessage { body, flags, internal_date });
+        if let Some(next) = next {
+            return self.append_message(tag, name, to, whole, next);
         }
-        match answer {
-            BackendReply::Spooled(Ok(body)) => {
-                let Append { to, mut whole, flags, internal_date, next, .. } = *append;
-                whole.add(NewMessage { body, flags, internal_date });
-                if let Some(next) = next {
-                    return self.append_message(tag, name, to, whole, next);
-                }
-                let Target { mailbox, replaced } = to;
-                let messages = whole.messages;
-                let append =
-                    api::Append { mailbox, create: false, messages, delivery: None, ignores_quota: false };
-                let (request, then) = match replaced {
-                    None => (Request::Change(Change::Append(append)), OnReply::Append),
-                    Some(Replaced { from, uid, by_uid }) => (
-                        Request::Change(Change::Replace { from, uid, append }),
-                        OnReply::Replace { uid: by_uid },
-                    ),
-                };
-                let started = self.request_account(request, then);
-                self.proceed(tag, name, started, UpdateMode::Any);
+        let Target { mailbox, replaced } = to;
+        let messages = whole.messages;
+        let append = api::Append { mailbox, create: false, messages, delivery: None, ignores_quota: false };
+        let (request, then) = match replaced {
+            None => (Change::Append(append), OnReply::Append),
+            Some(Replaced { from, uid, by_uid }) => {
+                (Change::Replace { from, uid, append }, OnReply::Replace { uid: by_uid })
             }
-            BackendReply::Spooled(Err(why)) if append.next.is_some() => {
-                self.refuse_message(&tag, spool_failed(&why));
-            }
-            BackendReply::Spooled(Err(why)) => self.finish(&tag, spool_failed(&why), UpdateMode::Any),
-            BackendReply::Sasl(_)
-            | BackendReply::LoggedIn(_)
-            | BackendReply::Remote(_)
-            | BackendReply::Delivered(_)
-            | BackendReply::LoginFailed(_)
-            | BackendReply::Account(_)
-            | BackendReply::Described(_)
-            | BackendReply::Octets(_)
-            | BackendReply::Found(_)
-            | BackendReply::Placed(_)
-            | BackendReply::Sorted(_)
-            | BackendReply::Layout(_)
-            | BackendReply::Narrowed(_)
-            | BackendReply::SharedOutput(_)
-            | BackendReply::Checked(_)
-            | BackendReply::Locked(_)
-            | BackendReply::Recipient(_) => self.fail("unexpected backend reply to APPEND".to_owned()),
-        }
+        };
+        let started = self.request_account(request, then);
+        self.proceed(tag, name, started, UpdateMode::Any);
     }
 
     /// Handles a reply that is not awaited: an early spool failure, or a late reply for a finished command.

@@ -11,7 +11,7 @@ use model::MailboxId;
 use super::append::Append;
 use super::fetch_line::{clip, is_filtered, section_kind};
 use super::{CommandState, Imap, TaggedReply, no};
-use crate::{BackendReply, Description, Read};
+use crate::{Description, Read, ReadReply};
 
 /// Bytes per read.
 const CHUNK: u64 = 64 * 1024;
@@ -78,16 +78,16 @@ impl Imap {
         tag: Tag,
         name: &'static str,
         mut append: Box<Append>,
-        answer: BackendReply,
+        answer: ReadReply,
     ) {
         let Some(part) = &mut append.url else { return };
-        if let BackendReply::Described(described) = &answer
+        if let ReadReply::Described(described) = &answer
             && let [Ok(description)] = &described[..]
             && let Some(span) = part.locate(description)
         {
             part.rest = Some(span);
             self.suspend(tag, name, CommandState::Append(append));
-        } else if let BackendReply::Octets(Ok(octets)) = answer
+        } else if let ReadReply::Octets(Ok(octets)) = answer
             && !octets.is_empty()
         {
             part.rest = part.rest.map(|rest| rest.after(octets.len()));

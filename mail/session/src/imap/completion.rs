@@ -5,7 +5,7 @@ use codec::imap::{Status, Tag};
 
 use super::updates::UpdateMode;
 use super::{CommandState, Imap, OnReply, RunningCommand, TaggedReply, copy, ok};
-use crate::{BackendReply, refused};
+use crate::{AuthReply, BackendReply, ReadReply, refused};
 
 impl Imap {
     pub(super) fn answered(&mut self, answer: BackendReply) {
@@ -14,50 +14,47 @@ impl Imap {
         };
         let RunningCommand { tag, name, what } = *running;
         match (what, answer) {
-            (CommandState::Login, answer) => self.login_answered(tag, name, answer),
-            (CommandState::HandOver, BackendReply::LoggedIn(logged_in)) => self.logged_in(&tag, logged_in),
-            (CommandState::HandOver, BackendReply::LoginFailed(failed)) => self.login_failed(&tag, &failed),
-            (CommandState::Sasl(_), answer) => self.sasl_answered(tag, name, answer),
+            (CommandState::Login, BackendReply::Auth(answer)) => self.login_answered(tag, name, answer),
+            (CommandState::HandOver, BackendReply::Auth(AuthReply::LoggedIn(logged_in))) => {
+                self.logged_in(&tag, logged_in)
+            }
+            (CommandState::HandOver, BackendReply::Auth(AuthReply::Failed(failed))) => {
+                self.login_failed(&tag, &failed)
+            }
+            (CommandState::Sasl(_), BackendReply::Auth(answer)) => self.sasl_answered(tag, name, answer),
             (CommandState::Account(then), BackendReply::Account(result)) => {
                 self.account_answered(tag, name, then, result)
             }
-            (CommandState::Append(append), answer) => self.append_answered(tag, name, append, answer),
+            (CommandState::Append(append), BackendReply::Read(read)) if append.url.is_some() => {
+                self.url_answered(tag, name, append, read)
+            }
+            (CommandState::Append(append), BackendReply::Spooled(spooled)) => {
+                self.append_spooled(tag, name, append, spooled)
+            }
             (CommandState::Fetch(fetch), answer) => self.fetch_answered(tag, name, fetch, answer),
-            (CommandState::Search(search), BackendReply::Found(found)) => {
+            (CommandState::Search(search), BackendReply::Read(ReadReply::Found(found))) => {
                 self.search_answered(tag, name, search, &found)
             }
-            (CommandState::Search(mut search), BackendReply::Narrowed(query)) => {
+            (CommandState::Search(mut search), BackendReply::Read(ReadReply::Narrowed(query))) => {
                 search.set_query(query);
                 self.suspend(tag, name, CommandState::Search(search));
             }
-            (CommandState::Sort(arrange), BackendReply::Placed(values)) => {
+            (CommandState::Sort(arrange), BackendReply::Read(ReadReply::SortValues(values))) => {
                 self.on_sort_values(tag, name, arrange, values)
             }
             (CommandState::Forwarded(forwarded), BackendReply::SharedOutput(received)) => {
                 self.forward_answered(tag, name, forwarded, received)
             }
-            (CommandState::Transfer(transfer), BackendReply::Octets(read)) => {
+            (CommandState::Transfer(transfer), BackendReply::Read(ReadReply::Octets(read))) => {
                 self.transfer_read(tag, name, transfer, read)
             }
             (CommandState::Transfer(transfer), BackendReply::SharedOutput(received)) => {
                 self.transfer_answered(tag, name, transfer, received);
             }
-            (CommandState::Sort(arrange), BackendReply::Sorted(arranged)) => {
+            (CommandState::Sort(arrange), BackendReply::Read(ReadReply::Sorted(arranged))) => {
                 self.on_sorted(&tag, *arrange, arranged)
             }
-            (
-                CommandState::HandOver
-                | CommandState::Account(_)
-                | CommandState::Search(_)
-                | CommandState::Sort(_)
-                | CommandState::Forwarded(_)
-                | CommandState::Transfer(_)
-                | CommandState::Handshake
-                | CommandState::Idle(_),
-                _,
-            ) => {
-                self.fail(format!("unexpected backend reply to {name}"));
-            }
+            _ => self.fail(format!("unexpected backend reply to {name}")),
         }
     }
 

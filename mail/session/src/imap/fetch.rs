@@ -31,7 +31,7 @@ use super::modseq::ClientModSeq;
 use super::selected::Selected;
 use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, StartResult, Step, TaggedReply, bad, no, ok, prefetch};
-use crate::{BackendReply, BackendRequest, Description, Read, ReadFailed};
+use crate::{BackendReply, BackendRequest, Description, Read, ReadFailed, ReadReply};
 
 /// Messages per batch. Large enough to amortize the thread switch of a backend request.
 const BATCH: usize = 1024;
@@ -440,7 +440,7 @@ impl Imap {
                 tracing::info!(%refused, "cannot set the Seen flag; fetched messages stay unseen");
                 self.describe_batch(&mut fetch);
             }
-            (FetchWait::Descriptions, BackendReply::Described(answers)) => {
+            (FetchWait::Descriptions, BackendReply::Read(ReadReply::Described(answers))) => {
                 let batch = std::mem::take(&mut fetch.batch);
                 if answers.len() != batch.len() {
                     return self.fail("wrong number of message descriptions in backend reply".to_owned());
@@ -455,7 +455,7 @@ impl Imap {
                     }
                 }
             }
-            (FetchWait::Layout(span), BackendReply::Layout(layout)) => {
+            (FetchWait::Layout(span), BackendReply::Read(ReadReply::Layout(layout))) => {
                 match (layout, fetch.line.take().zip(self.selected())) {
                     (Ok(layout), Some((line, selected))) if !layout.has_unknown_encoding => {
                         selected.layout =
@@ -466,10 +466,10 @@ impl Imap {
                     (Err(why), _) => fetch.failed(&why),
                 }
             }
-            (FetchWait::Ahead(count), BackendReply::Octets(octets)) => {
+            (FetchWait::Ahead(count), BackendReply::Read(ReadReply::Octets(octets))) => {
                 prefetch::distribute(&mut fetch.batch, count, octets.unwrap_or_default());
             }
-            (FetchWait::Octets, BackendReply::Octets(result)) => {
+            (FetchWait::Octets, BackendReply::Read(ReadReply::Octets(result))) => {
                 return self.on_fetch_octets(tag, name, fetch, result);
             }
             _ => return self.fail("unexpected backend reply to FETCH".to_owned()),

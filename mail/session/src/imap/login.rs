@@ -15,8 +15,8 @@ use codec::imap::{Code, Frame, Status, Tag, capability};
 use super::updates::UpdateMode;
 use super::{AfterReply, CommandState, Imap, StartResult, Step, TaggedReply, User, bad, no, ok};
 use crate::{
-    AuthSuccess, BackendReply, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Password,
-    PendingLogin, Switch,
+    AuthReply, AuthRequest, AuthSuccess, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed,
+    Password, PendingLogin, Switch,
 };
 
 /// The state of an AUTHENTICATE exchange.
@@ -152,7 +152,10 @@ impl Imap {
         if !self.plaintext_is_allowed() {
             return Err(privacy_required());
         }
-        self.request(BackendRequest::Login { user: login.user, password: Password(login.password) });
+        self.request(BackendRequest::Auth(AuthRequest::Login {
+            user: login.user,
+            password: Password(login.password),
+        }));
         Ok(Step::Running(CommandState::Login))
     }
 
@@ -164,59 +167,31 @@ impl Imap {
             let known = later && !self.tls && self.connection.tls_available;
             return Err(if known { privacy_required() } else { no(Code::Cannot, "No such mechanism") });
         }
-        self.request(BackendRequest::SaslStart { mechanism, initial });
+        self.request(BackendRequest::Auth(AuthRequest::SaslStart { mechanism, initial }));
         Ok(Step::Running(CommandState::Sasl(Sasl::AwaitingBackend)))
     }
 
-    pub(super) fn login_answered(&mut self, tag: Tag, name: &'static str, answer: BackendReply) {
+    pub(super) fn login_answered(&mut self, tag: Tag, name: &'static str, answer: AuthReply) {
         match answer {
-            BackendReply::LoggedIn(logged_in) => self.logged_in(&tag, logged_in),
-            BackendReply::Remote(elsewhere) => self.hand_over(tag, name, elsewhere.user),
-            BackendReply::LoginFailed(failed) => self.login_failed(&tag, &failed),
-            BackendReply::Sasl(_)
-            | BackendReply::Account(_)
-            | BackendReply::Described(_)
-            | BackendReply::Octets(_)
-            | BackendReply::Found(_)
-            | BackendReply::Placed(_)
-            | BackendReply::Sorted(_)
-            | BackendReply::Layout(_)
-            | BackendReply::Narrowed(_)
-            | BackendReply::SharedOutput(_)
-            | BackendReply::Checked(_)
-            | BackendReply::Locked(_)
-            | BackendReply::Recipient(_)
-            | BackendReply::Delivered(_)
-            | BackendReply::Spooled(_) => self.fail("unexpected backend reply to LOGIN".to_owned()),
+            AuthReply::LoggedIn(logged_in) => self.logged_in(&tag, logged_in),
+            AuthReply::Remote(elsewhere) => self.hand_over(tag, name, elsewhere.user),
+            AuthReply::Failed(failed) => self.login_failed(&tag, &failed),
+            AuthReply::Challenge(_) => self.fail("unexpected backend reply to LOGIN".to_owned()),
         }
     }
 
-    pub(super) fn sasl_answered(&mut self, tag: Tag, name: &'static str, answer: BackendReply) {
+    pub(super) fn sasl_answered(&mut self, tag: Tag, name: &'static str, answer: AuthReply) {
         match answer {
-            BackendReply::Sasl(challenge) => self.challenge(tag, name, &challenge, Sasl::Challenged),
-            BackendReply::LoggedIn(mut logged_in) => match logged_in.final_data.take() {
+            AuthReply::Challenge(challenge) => self.challenge(tag, name, &challenge, Sasl::Challenged),
+            AuthReply::LoggedIn(mut logged_in) => match logged_in.final_data.take() {
                 Some(data) => self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Local(logged_in))),
                 None => self.logged_in(&tag, logged_in),
             },
-            BackendReply::Remote(mut elsewhere) => match elsewhere.final_data.take() {
+            AuthReply::Remote(mut elsewhere) => match elsewhere.final_data.take() {
                 Some(data) => self.challenge(tag, name, &data, Sasl::Final(AuthSuccess::Remote(elsewhere))),
                 None => self.hand_over(tag, name, elsewhere.user),
             },
-            BackendReply::LoginFailed(failed) => self.login_failed(&tag, &failed),
-            BackendReply::Account(_)
-            | BackendReply::Described(_)
-            | BackendReply::Octets(_)
-            | BackendReply::Found(_)
-            | BackendReply::Placed(_)
-            | BackendReply::Sorted(_)
-            | BackendReply::Layout(_)
-            | BackendReply::Narrowed(_)
-            | BackendReply::SharedOutput(_)
-            | BackendReply::Checked(_)
-            | BackendReply::Locked(_)
-            | BackendReply::Recipient(_)
-            | BackendReply::Delivered(_)
-            | BackendReply::Spooled(_) => self.fail("unexpected backend reply to AUTHENTICATE".to_owned()),
+            AuthReply::Failed(failed) => self.login_failed(&tag, &failed),
         }
     }
 
@@ -256,7 +231,7 @@ impl Imap {
             }
             Sasl::Final(_) => return self.cancel_sasl(&tag, "Expected an empty response"),
             Sasl::AwaitingBackend | Sasl::Challenged => {
-                self.request(BackendRequest::SaslResponse(response));
+                self.request(BackendRequest::Auth(AuthRequest::SaslResponse(response)));
                 self.suspend(tag, name, CommandState::Sasl(Sasl::AwaitingBackend));
             }
         }
@@ -267,7 +242,7 @@ impl Imap {
     /// server receives such a response, it MUST reject the AUTHENTICATE command by sending a tagged BAD response."
     fn cancel_sasl(&mut self, tag: &Tag, text: &str) -> bool {
         // Do not wait for the reply. The exchange is over either way.
-        self.out.request(BackendRequest::SaslCancel);
+        self.out.request(BackendRequest::Auth(AuthRequest::SaslCancel));
         self.login_failures += 1;
         self.finish(tag, bad(text), UpdateMode::Nothing);
         true
@@ -277,7 +252,7 @@ impl Imap {
     fn hand_over(&mut self, tag: Tag, name: &'static str, user: String) {
         let unread = Bytes::copy_from_slice(self.framer.buffered());
         let login = PendingLogin::Imap { tag: tag.clone() };
-        self.request(BackendRequest::HandOver(HandOver { user, login, unread }));
+        self.request(BackendRequest::Auth(AuthRequest::HandOver(HandOver { user, login, unread })));
         self.suspend(tag, name, CommandState::HandOver);
     }
 

@@ -65,7 +65,7 @@ impl Imap {
         self.request(BackendRequest::Read(if messages.is_empty() {
             Read::Sort { values: std::mem::take(&mut arrange.values), sort_spec }
         } else {
-            Read::Place { mailbox: held.id, messages, sort_spec }
+            Read::SortValues { mailbox: held.id, messages, sort_spec }
         }));
         self.suspend(tag, name, CommandState::Sort(arrange));
         true

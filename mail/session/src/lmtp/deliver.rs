@@ -11,7 +11,7 @@ use store::spool::Spooled;
 
 use super::{Lmtp, Mode, REPLY_RESERVE};
 use crate::refused::LmtpReply;
-use crate::{BackendRequest, Envelope, RecipientId, Ticket};
+use crate::{BackendRequest, DeliveryRequest, Envelope, RecipientId, Ticket};
 
 /// Maximum concurrent deliveries of one message.
 const DELIVERIES_AT_ONCE: usize = 32;
@@ -134,6 +134,6 @@ impl Delivering {
             recipient: address.into(),
             message_id: Arc::clone(&self.message_id),
         };
-        Some(BackendRequest::Deliver { recipient: *recipient, append, envelope })
+        Some(BackendRequest::Delivery(DeliveryRequest::Deliver { recipient: *recipient, append, envelope }))
     }
 }

@@ -25,8 +25,9 @@ pub use trace::TraceFields;
 use crate::export::SessionExport;
 use crate::outbox::Outbox;
 use crate::{
-    BackendReply, BackendRequest, CloseReason, CommandTally, Connection, FinishedCommand, Input, Output,
-    RecipientId, RecipientRefused, Session, SessionActivity, SpoolFailed, Ticket,
+    BackendReply, BackendRequest, CloseReason, CommandTally, Connection, DeliveryReply, DeliveryRequest,
+    FinishedCommand, Input, Output, RecipientId, RecipientRefused, Session, SessionActivity, SpoolFailed,
+    SpoolRequest, Ticket,
 };
 
 /// Bytes kept from the start of a message, enough for the topmost `Received:` field.
@@ -294,7 +295,10 @@ impl Lmtp {
         } else if mail.size.is_some_and(|size| size > self.options.message_bytes_max) {
             self.respond(552, "5.3.4", "Message is larger than this server takes");
         } else {
-            self.out.push(Output::Request(Ticket(0), BackendRequest::BeginTransaction));
+            self.out.push(Output::Request(
+                Ticket(0),
+                BackendRequest::Delivery(DeliveryRequest::BeginTransaction),
+            ));
             self.transaction = Some(Box::new(Transaction {
                 mail,
                 recipients: Vec::new(),
@@ -318,7 +322,9 @@ impl Lmtp {
         } else if transaction.recipients.len() >= self.options.recipients_max {
             self.respond(452, "4.5.3", "Too many recipients, send the rest in another transaction");
         } else {
-            let ticket = self.out.request(BackendRequest::FindRecipient { address: address.unquoted() });
+            let ticket = self.out.request(BackendRequest::Delivery(DeliveryRequest::FindRecipient {
+                address: address.unquoted(),
+            }));
             self.mode = Mode::Finding(ticket, address);
         }
     }
@@ -373,14 +379,15 @@ impl Lmtp {
     }
 
     fn begin_spool(&mut self) {
-        let ticket = self.out.request(BackendRequest::SpoolBegin);
+        let ticket = self.out.request(BackendRequest::Spool(SpoolRequest::Begin));
         if let Some(transaction) = &mut self.transaction {
             transaction.is_spooling = true;
             transaction.spool = ticket;
         }
         let fields = self.trace_fields();
         if !fields.is_empty() {
-            self.out.push(Output::Request(ticket, BackendRequest::SpoolPrefix(fields.into())));
+            self.out
+                .push(Output::Request(ticket, BackendRequest::Spool(SpoolRequest::Prefix(fields.into()))));
         }
     }
 
@@ -430,13 +437,13 @@ impl Lmtp {
         if transaction.size > max {
             transaction.failed =
                 Some(Reply::new(552, Some("5.3.4"), "Message is larger than this server takes"));
-            self.out.push(Output::Request(Ticket(0), BackendRequest::SpoolAbandon));
+            self.out.push(Output::Request(Ticket(0), BackendRequest::Spool(SpoolRequest::Abandon)));
             return;
         }
         let space = HEADER_BYTES_MAX.saturating_sub(transaction.header.len());
         transaction.header.extend(octets.iter().take(space));
         let ticket = transaction.spool;
-        self.out.push(Output::Request(ticket, BackendRequest::SpoolWrite(octets)));
+        self.out.push(Output::Request(ticket, BackendRequest::Spool(SpoolRequest::Write(octets))));
     }
 
     fn chunk_ended(&mut self, last: bool) {
@@ -461,7 +468,8 @@ impl Lmtp {
         match transaction.failed.clone() {
             Some(failed) => self.refuse_all(failed),
             None => {
-                let ticket = self.out.request(BackendRequest::SpoolFinish { earlier: Vec::new() });
+                let ticket =
+                    self.out.request(BackendRequest::Spool(SpoolRequest::Finish { earlier: Vec::new() }));
                 self.mode = Mode::Finishing(ticket);
             }
         }
@@ -501,37 +509,22 @@ impl Lmtp {
     /// Aborts the transaction and discards any spooled data.
     fn abandon(&mut self) {
         if self.transaction.take().is_some_and(|transaction| transaction.is_spooling) {
-            self.out.push(Output::Request(Ticket(0), BackendRequest::SpoolAbandon));
+            self.out.push(Output::Request(Ticket(0), BackendRequest::Spool(SpoolRequest::Abandon)));
         }
     }
 
     fn answered(&mut self, ticket: Ticket, answer: BackendReply) {
-        match answer {
-            BackendReply::Recipient(found) => {
-                if let Mode::Finding(pending, address) = &self.mode
-                    && *pending == ticket
-                {
-                    let address = address.clone();
-                    self.on_recipient(address, found);
-                }
+        match (&self.mode, answer) {
+            (Mode::Finding(pending, address), BackendReply::Delivery(DeliveryReply::Recipient(found)))
+                if *pending == ticket =>
+            {
+                self.on_recipient(address.clone(), found)
             }
-            BackendReply::Spooled(spooled) => self.spooled(ticket, spooled),
-            BackendReply::Delivered(outcome) => self.delivered(ticket, outcome),
-            BackendReply::Sasl(_)
-            | BackendReply::Account(_)
-            | BackendReply::LoggedIn(_)
-            | BackendReply::Remote(_)
-            | BackendReply::LoginFailed(_)
-            | BackendReply::Described(_)
-            | BackendReply::Octets(_)
-            | BackendReply::Found(_)
-            | BackendReply::Placed(_)
-            | BackendReply::Sorted(_)
-            | BackendReply::Layout(_)
-            | BackendReply::Narrowed(_)
-            | BackendReply::SharedOutput(_)
-            | BackendReply::Checked(_)
-            | BackendReply::Locked(_) => self.close(CloseReason::Failed("unexpected backend reply".into())),
+            // The lookup was abandoned.
+            (_, BackendReply::Delivery(DeliveryReply::Recipient(_))) => {}
+            (_, BackendReply::Spooled(spooled)) => self.spooled(ticket, spooled),
+            (_, BackendReply::Delivery(DeliveryReply::Delivered(outcome))) => self.delivered(ticket, outcome),
+            _ => self.close(CloseReason::Failed("unexpected backend reply".into())),
         }
     }
 }

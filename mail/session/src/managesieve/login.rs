@@ -15,7 +15,8 @@ use codec::sasl;
 
 use super::{ManageSieve, State, User};
 use crate::{
-    BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Output, PendingLogin, RemoteLogin,
+    AuthRequest, BackendRequest, CloseReason, HandOver, LoggedIn, LoginFailed, Output, PendingLogin,
+    RemoteLogin,
 };
 
 impl ManageSieve {
@@ -110,7 +111,7 @@ impl ManageSieve {
             Some(Some(initial)) => Some(initial),
             Some(None) => return self.bad_command("Initial response is not base64."),
         };
-        let ticket = self.out.request(BackendRequest::SaslStart { mechanism, initial });
+        let ticket = self.out.request(BackendRequest::Auth(AuthRequest::SaslStart { mechanism, initial }));
         self.state = State::LoggingIn(ticket);
     }
 
@@ -127,13 +128,13 @@ impl ManageSieve {
             Err(_) => None,
         };
         let Some(response) = response else { return self.cancel("Response is not a string of base64") };
-        let ticket = self.out.request(BackendRequest::SaslResponse(response));
+        let ticket = self.out.request(BackendRequest::Auth(AuthRequest::SaslResponse(response)));
         self.state = State::LoggingIn(ticket);
     }
 
     pub(super) fn cancel(&mut self, text: &str) {
         // Do not wait for the reply. The exchange is over either way.
-        self.out.request(BackendRequest::SaslCancel);
+        self.out.request(BackendRequest::Auth(AuthRequest::SaslCancel));
         self.reject_login(None, text);
     }
 
@@ -142,7 +143,8 @@ impl ManageSieve {
         let RemoteLogin { user, final_data } = elsewhere;
         let unread = Bytes::copy_from_slice(self.framer.buffered());
         let login = PendingLogin::ManageSieve { final_data };
-        let ticket = self.out.request(BackendRequest::HandOver(HandOver { user, login, unread }));
+        let ticket =
+            self.out.request(BackendRequest::Auth(AuthRequest::HandOver(HandOver { user, login, unread })));
         self.state = State::HandingOver(ticket);
     }
 

@@ -20,8 +20,8 @@ use codec::managesieve::{Code, Command, Frame, Framer, Limits, Status, parse_res
 use crate::export::SessionExport;
 use crate::outbox::Outbox;
 use crate::{
-    BackendReply, CloseReason, CommandTally, Connection, FinishedCommand, Input, LoggedIn, Output, Session,
-    SessionActivity, Ticket,
+    AuthReply, BackendReply, CloseReason, CommandTally, Connection, FinishedCommand, Input, LoggedIn, Output,
+    Session, SessionActivity, Ticket,
 };
 use scripts::{AfterCheck, OnScriptReply};
 
@@ -265,13 +265,17 @@ impl ManageSieve {
         }
         self.last_activity = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
-            (State::LoggingIn(_), BackendReply::Sasl(challenge)) => self.challenge(&challenge),
-            (State::LoggingIn(_), BackendReply::Remote(elsewhere)) => self.hand_over(elsewhere),
-            (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoggedIn(logged_in)) => {
-                self.logged_in(logged_in);
+            (State::LoggingIn(_), BackendReply::Auth(answer)) => match answer {
+                AuthReply::Challenge(challenge) => self.challenge(&challenge),
+                AuthReply::LoggedIn(logged_in) => self.logged_in(logged_in),
+                AuthReply::Remote(elsewhere) => self.hand_over(elsewhere),
+                AuthReply::Failed(failed) => self.login_failed(&failed),
+            },
+            (State::HandingOver(_), BackendReply::Auth(AuthReply::LoggedIn(logged_in))) => {
+                self.logged_in(logged_in)
             }
-            (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoginFailed(failed)) => {
-                self.login_failed(&failed);
+            (State::HandingOver(_), BackendReply::Auth(AuthReply::Failed(failed))) => {
+                self.login_failed(&failed)
             }
             (State::Checking(_, then), BackendReply::Checked(Ok(()))) => self.checked(then),
             (State::Checking(..), BackendReply::Checked(Err(errors))) => self.no(None, &errors),

@@ -15,8 +15,8 @@ use model::MailboxName;
 use super::maildrop::Maildrop;
 use super::{Pop3, State};
 use crate::{
-    AuthSuccess, BackendRequest, CloseReason, HandOver, LockRefused, LoggedIn, LoginFailed, Output, Password,
-    PendingLogin, refused,
+    AuthRequest, AuthSuccess, BackendRequest, CloseReason, HandOver, LockRefused, LoggedIn, LoginFailed,
+    Output, Password, PendingLogin, refused,
 };
 
 /// Capabilities announced both before and after login. RFC 2449 §6 allows no difference for most of them.
@@ -121,7 +121,8 @@ impl Pop3 {
         }
         let Some(name) = self.named.take() else { return self.bad_command("USER first.") };
         let password = Password(password.to_vec());
-        let ticket = self.out.request(BackendRequest::Login { user: name.into_bytes(), password });
+        let ticket =
+            self.out.request(BackendRequest::Auth(AuthRequest::Login { user: name.into_bytes(), password }));
         self.state = State::LoggingIn(ticket);
     }
 
@@ -145,7 +146,7 @@ impl Pop3 {
             Some(None) => return self.bad_command("Initial response is not base64."),
         };
         self.named = None;
-        let ticket = self.out.request(BackendRequest::SaslStart { mechanism, initial });
+        let ticket = self.out.request(BackendRequest::Auth(AuthRequest::SaslStart { mechanism, initial }));
         self.state = State::LoggingIn(ticket);
     }
 
@@ -170,7 +171,7 @@ impl Pop3 {
             Some(proven) if response.is_empty() => self.complete_login(*proven),
             Some(_) => self.cancel("Expected an empty response."),
             None => {
-                let ticket = self.out.request(BackendRequest::SaslResponse(response));
+                let ticket = self.out.request(BackendRequest::Auth(AuthRequest::SaslResponse(response)));
                 self.state = State::LoggingIn(ticket);
             }
         }
@@ -178,7 +179,7 @@ impl Pop3 {
 
     fn cancel(&mut self, text: &str) {
         // Do not wait for the reply. The exchange is over either way.
-        self.out.request(BackendRequest::SaslCancel);
+        self.out.request(BackendRequest::Auth(AuthRequest::SaslCancel));
         self.reject_login(None, text);
     }
 
@@ -205,7 +206,8 @@ impl Pop3 {
     /// Hands the pending login and any pipelined input to the node that owns the account.
     fn hand_over(&mut self, user: String) {
         let unread = Bytes::copy_from_slice(self.lines.unread());
-        let request = BackendRequest::HandOver(HandOver { user, login: PendingLogin::Pop3, unread });
+        let request =
+            BackendRequest::Auth(AuthRequest::HandOver(HandOver { user, login: PendingLogin::Pop3, unread }));
         let ticket = self.out.request(request);
         self.state = State::HandingOver(ticket);
     }

@@ -24,8 +24,8 @@ use codec::pop3::{COMMAND_BYTES_MAX, Code, Command, Status};
 use crate::export::SessionExport;
 use crate::outbox::Outbox;
 use crate::{
-    AuthSuccess, BackendReply, BackendRequest, CloseReason, CommandTally, Connection, FinishedCommand, Input,
-    LoggedIn, Output, Session, SessionActivity, Ticket, refused,
+    AuthReply, AuthSuccess, BackendReply, BackendRequest, CloseReason, CommandTally, Connection,
+    FinishedCommand, Input, LoggedIn, Output, ReadReply, Session, SessionActivity, Ticket, refused,
 };
 use maildrop::Maildrop;
 use transfer::{Listing, Retrieval};
@@ -373,21 +373,24 @@ impl Pop3 {
         }
         self.last_activity = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
-            (State::LoggingIn(_), BackendReply::Sasl(challenge)) => self.challenge(&challenge, None),
-            (State::LoggingIn(_), BackendReply::LoggedIn(logged_in)) => {
-                self.authenticated(AuthSuccess::Local(logged_in))
+            (State::LoggingIn(_), BackendReply::Auth(answer)) => match answer {
+                AuthReply::Challenge(challenge) => self.challenge(&challenge, None),
+                AuthReply::LoggedIn(logged_in) => self.authenticated(AuthSuccess::Local(logged_in)),
+                AuthReply::Remote(elsewhere) => self.authenticated(AuthSuccess::Remote(elsewhere)),
+                AuthReply::Failed(failed) => self.login_failed(&failed),
+            },
+            (State::HandingOver(_), BackendReply::Auth(AuthReply::LoggedIn(logged_in))) => {
+                self.logged_in(logged_in)
             }
-            (State::LoggingIn(_), BackendReply::Remote(elsewhere)) => {
-                self.authenticated(AuthSuccess::Remote(elsewhere));
-            }
-            (State::HandingOver(_), BackendReply::LoggedIn(logged_in)) => self.logged_in(logged_in),
-            (State::LoggingIn(_) | State::HandingOver(_), BackendReply::LoginFailed(failed)) => {
-                self.login_failed(&failed);
+            (State::HandingOver(_), BackendReply::Auth(AuthReply::Failed(failed))) => {
+                self.login_failed(&failed)
             }
             (State::Locking(_, logged_in), BackendReply::Locked(Ok(()))) => self.scan_inbox(*logged_in),
             (State::Locking(..), BackendReply::Locked(Err(refused))) => self.lock_refused(refused),
             (State::Observing(_), BackendReply::Account(outcome)) => self.opened(outcome),
-            (State::Sending(sending), BackendReply::Octets(octets)) => self.on_octets(sending, octets),
+            (State::Sending(sending), BackendReply::Read(ReadReply::Octets(octets))) => {
+                self.on_octets(sending, octets)
+            }
             (State::Updating(_), BackendReply::Account(outcome)) => self.updated(outcome),
             (_, _) => self.close(CloseReason::Failed("unexpected backend reply".to_owned())),
         }

@@ -1,6 +1,6 @@
 //! Handover of a login from the node that accepted it to the node that owns the account (L-CN1).
 
-use session::{HandOver, Input, LoginFailed, PendingLogin, Session};
+use session::{AuthReply, BackendReply, HandOver, Input, LoginFailed, PendingLogin, Session};
 
 use crate::script::check_in;
 use crate::world::{World, connection};
@@ -21,7 +21,7 @@ fn handed_over(world: &World) -> (&str, &str, &[u8]) {
 
 fn fail_handover(world: &mut World, failed: LoginFailed) {
     let (ticket, _) = world.handed_over.remove(0);
-    world.input(0, Input::Answered(ticket, session::BackendReply::LoginFailed(failed)));
+    world.input(0, Input::Answered(ticket, BackendReply::Auth(AuthReply::Failed(failed))));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn an_account_that_moves_here_during_handover_is_opened_locally() {
     let (ticket, _) = world.handed_over.remove(0);
     let snapshot = world.snapshot();
     let logged_in = session::LoggedIn { user: "moved@example.org".into(), snapshot, final_data: None };
-    world.input(0, Input::Answered(ticket, session::BackendReply::LoggedIn(logged_in)));
+    world.input(0, Input::Answered(ticket, BackendReply::Auth(AuthReply::LoggedIn(logged_in))));
     check_in(
         &mut world,
         "

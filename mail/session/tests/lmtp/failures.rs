@@ -1,7 +1,7 @@
 //! LMTP under spool failures, refused deliveries, disconnects and shutdown.
 
 use account::Refused;
-use session::{CloseReason, Input, Session, SpoolFailed, Ticket};
+use session::{BackendReply, CloseReason, Input, Session, SpoolFailed, Ticket};
 
 use crate::world::{World, codes, options};
 
@@ -38,7 +38,7 @@ fn a_late_spool_failure_does_not_affect_the_next_message() {
     world.codes("RSET\r\n");
     world.codes(&format!("{MESSAGE}BDAT 3\r\nxyz"));
     for ticket in 0..4 {
-        let answer = session::BackendReply::Spooled(Err(SpoolFailed::NoSpace));
+        let answer = BackendReply::Spooled(Err(SpoolFailed::NoSpace));
         world.handle(Input::Answered(Ticket(ticket), answer));
     }
     assert_eq!(world.codes("BDAT 0 LAST\r\n"), [250, 250]);
@@ -124,7 +124,7 @@ fn a_kicked_session_replies_421_and_discards_the_message() {
     assert_eq!(codes(&world.take_output()), [421]);
     assert_eq!((world.closed.clone(), world.abandoned), (Some(CloseReason::Kicked("operator")), 1));
     // Backend replies and input after the close are ignored.
-    world.handle(Input::Answered(Ticket(3), session::BackendReply::Spooled(Err(SpoolFailed::NoSpace))));
+    world.handle(Input::Answered(Ticket(3), BackendReply::Spooled(Err(SpoolFailed::NoSpace))));
     world.handle(Input::Received(b"NOOP\r\n"));
     assert_eq!(
         (world.take_output().as_str(), world.session.deadline(), world.session.wants_input()),

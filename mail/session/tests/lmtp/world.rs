@@ -12,8 +12,8 @@ use model::{AccountId, DeliveryKey, MailboxId, MailboxName, UidValidity};
 use nfs_compat::{Fs, SimFs};
 use session::lmtp::{Lmtp, Options, TraceFields};
 use session::{
-    BackendReply, BackendRequest, CloseReason, Connection, Input, OUTPUT_HIGH, Output, RecipientId,
-    RecipientRefused, Session, SpoolFailed, Ticket,
+    BackendReply, BackendRequest, CloseReason, Connection, DeliveryReply, DeliveryRequest, Input,
+    OUTPUT_HIGH, Output, RecipientId, RecipientRefused, Session, SpoolFailed, SpoolRequest, Ticket,
 };
 use store::spool::{Incoming, Spool};
 
@@ -32,7 +32,7 @@ pub(crate) struct World {
     pub(crate) refuses: BTreeMap<&'static str, fn() -> Refused>,
     /// The zero-based spool step (start, each write, finish) at which each message fails, and the error.
     pub(crate) spool_fails: Option<(usize, SpoolFailed)>,
-    /// If true, a spool failure is reported only at `SpoolFinish`, as with a slow disk.
+    /// If true, a spool failure is reported only at `Finish`, as with a slow disk.
     pub(crate) fails_at_finish: bool,
     late: Vec<(Ticket, BackendReply)>,
     spool_steps: usize,
@@ -177,7 +177,8 @@ impl World {
                 }
                 Some(Output::Request(
                     ticket,
-                    request @ (BackendRequest::FindRecipient { .. } | BackendRequest::Deliver { .. }),
+                    request @ (BackendRequest::Delivery(DeliveryRequest::FindRecipient { .. })
+                    | BackendRequest::Delivery(DeliveryRequest::Deliver { .. })),
                 )) if self.holds => {
                     self.held.push((ticket, request));
                 }
@@ -199,34 +200,38 @@ impl World {
 
     fn answer(&mut self, ticket: Ticket, request: BackendRequest) -> Option<BackendReply> {
         match request {
-            BackendRequest::BeginTransaction => {
+            BackendRequest::Delivery(DeliveryRequest::BeginTransaction) => {
                 self.found.clear();
                 None
             }
-            BackendRequest::FindRecipient { address } => Some(BackendReply::Recipient(self.find(address))),
-            BackendRequest::Deliver { recipient, append, envelope } => {
+            BackendRequest::Delivery(DeliveryRequest::FindRecipient { address }) => {
+                Some(BackendReply::Delivery(DeliveryReply::Recipient(self.find(address))))
+            }
+            BackendRequest::Delivery(DeliveryRequest::Deliver { recipient, append, envelope }) => {
                 self.envelopes.push((envelope.sender.to_string(), envelope.recipient.to_string()));
                 let delivered = self.deliver(recipient, append);
-                Some(BackendReply::Delivered(delivered.map(drop).map_err(|why| session::refused::lmtp(&why))))
+                Some(BackendReply::Delivery(DeliveryReply::Delivered(
+                    delivered.map(drop).map_err(|why| session::refused::lmtp(&why)),
+                )))
             }
-            BackendRequest::SpoolBegin => {
+            BackendRequest::Spool(SpoolRequest::Begin) => {
                 self.incoming = Some(self.spool.begin());
                 self.octets.clear();
                 self.spool_steps = 0;
                 self.inject_failure(ticket)
             }
-            BackendRequest::SpoolPrefix(fields) => {
+            BackendRequest::Spool(SpoolRequest::Prefix(fields)) => {
                 self.incoming.as_mut()?.prefix(&fields);
                 self.octets.extend_from_slice(&fields);
                 None
             }
-            BackendRequest::SpoolWrite(octets) => {
+            BackendRequest::Spool(SpoolRequest::Write(octets)) => {
                 // Like the real driver, discard writes after a failure.
                 self.incoming.as_mut()?.write(&octets).unwrap();
                 self.octets.extend_from_slice(&octets);
                 self.inject_failure(ticket)
             }
-            BackendRequest::SpoolFinish { .. } => {
+            BackendRequest::Spool(SpoolRequest::Finish { .. }) => {
                 let error = self.inject_failure(ticket);
                 for (ticket, answer) in std::mem::take(&mut self.late) {
                     self.session.handle(self.now, Input::Answered(ticket, answer));
@@ -241,7 +246,7 @@ impl World {
                 };
                 Some(BackendReply::Spooled(Ok(Arc::new(incoming.finish().unwrap()))))
             }
-            BackendRequest::SpoolAbandon => {
+            BackendRequest::Spool(SpoolRequest::Abandon) => {
                 self.abandoned += 1;
                 self.incoming = None;
                 None

@@ -12,8 +12,8 @@ use account::snapshot::scripts::Scripts;
 use model::{AccountId, Stamp};
 use session::managesieve::{ManageSieve, Options};
 use session::{
-    BackendReply, BackendRequest, CloseReason, Connection, Input, LoggedIn, LoginFailed, Output, RemoteLogin,
-    Session, Ticket,
+    AuthReply, AuthRequest, BackendReply, BackendRequest, CloseReason, Connection, Input, LoggedIn,
+    LoginFailed, Output, RemoteLogin, Session, Ticket,
 };
 
 pub(crate) struct World {
@@ -166,26 +166,37 @@ impl World {
 
     fn answer(&mut self, backend_request: BackendRequest) -> BackendReply {
         match backend_request {
-            BackendRequest::SaslStart { initial: Some(message), .. } => {
+            BackendRequest::Auth(AuthRequest::SaslStart { initial: Some(message), .. }) => {
                 self.login_reply(message == b"\0ada\0secret")
             }
-            BackendRequest::SaslStart { .. } => BackendReply::Sasl(Vec::new()),
-            BackendRequest::SaslResponse(response) if response == b"client first" => {
-                BackendReply::Sasl(b"server first".to_vec())
+            BackendRequest::Auth(AuthRequest::SaslStart { .. }) => {
+                BackendReply::Auth(AuthReply::Challenge(Vec::new()))
             }
-            BackendRequest::SaslResponse(response) if response == b"client final" => {
+            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client first" => {
+                BackendReply::Auth(AuthReply::Challenge(b"server first".to_vec()))
+            }
+            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client final" => {
                 match self.login_reply(true) {
-                    BackendReply::LoggedIn(logged_in) => {
-                        BackendReply::LoggedIn(LoggedIn { final_data: Some(b"v=x".to_vec()), ..logged_in })
+                    BackendReply::Auth(AuthReply::LoggedIn(logged_in)) => {
+                        BackendReply::Auth(AuthReply::LoggedIn(LoggedIn {
+                            final_data: Some(b"v=x".to_vec()),
+                            ..logged_in
+                        }))
                     }
                     other => other,
                 }
             }
-            BackendRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
-            BackendRequest::SaslCancel => BackendReply::LoginFailed(LoginFailed::Credentials),
-            BackendRequest::HandOver(hand_over) => {
+            BackendRequest::Auth(AuthRequest::SaslResponse(response)) => {
+                self.login_reply(response == b"\0ada\0secret")
+            }
+            BackendRequest::Auth(AuthRequest::SaslCancel) => {
+                BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))
+            }
+            BackendRequest::Auth(AuthRequest::HandOver(hand_over)) => {
                 self.requests.push(format!("hand over {hand_over:?}"));
-                BackendReply::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
+                BackendReply::Auth(AuthReply::Failed(LoginFailed::Unavailable(
+                    "no node has the account".to_owned(),
+                )))
             }
             BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
             BackendRequest::CheckScript(text) => BackendReply::Checked(session::managesieve::check(&text)),
@@ -195,12 +206,12 @@ impl World {
 
     fn login_reply(&self, known: bool) -> BackendReply {
         if !known {
-            BackendReply::LoginFailed(LoginFailed::Credentials)
+            BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))
         } else if self.is_remote {
             let user = "ada@example.org".to_owned();
-            BackendReply::Remote(RemoteLogin { user, final_data: Some(b"v=x".to_vec()) })
+            BackendReply::Auth(AuthReply::Remote(RemoteLogin { user, final_data: Some(b"v=x".to_vec()) }))
         } else {
-            BackendReply::LoggedIn(self.user())
+            BackendReply::Auth(AuthReply::LoggedIn(self.user()))
         }
     }
 

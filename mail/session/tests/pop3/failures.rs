@@ -1,7 +1,7 @@
 //! POP3 with missing messages, disk failures, disconnects and shutdown.
 
 use account::Refused;
-use session::{CloseReason, Input, ReadFailed, Session};
+use session::{BackendReply, CloseReason, Input, ReadFailed, Session};
 
 use crate::world::{World, check, message_of};
 
@@ -225,7 +225,7 @@ fn an_overlong_line_is_discarded_with_one_error() {
 #[test]
 fn an_unsolicited_backend_reply_is_ignored() {
     let mut world = World::rfc().logged_in();
-    world.handle(Input::Answered(session::Ticket(99), session::BackendReply::Locked(Ok(()))));
+    world.handle(Input::Answered(session::Ticket(99), BackendReply::Locked(Ok(()))));
     assert_eq!(world.command("NOOP"), "+OK\r\n");
     assert!(world.session.wants_input());
 }

@@ -1,6 +1,6 @@
 //! Handover of a POP3 login to the node that owns the account (L-CN1, L-CN2).
 
-use session::{BackendReply, BackendRequest, LockRefused, Session};
+use session::{AuthReply, AuthRequest, BackendReply, BackendRequest, LockRefused, Session};
 
 use crate::world::{World, check};
 
@@ -14,9 +14,14 @@ fn a_login_is_handed_over_unanswered_with_its_pipelined_input() {
     let (ticket, _) = world.held.remove(0);
     world.handle(session::Input::Answered(
         ticket,
-        BackendReply::Remote(session::RemoteLogin { user: "ada@example.org".into(), final_data: None }),
+        BackendReply::Auth(AuthReply::Remote(session::RemoteLogin {
+            user: "ada@example.org".into(),
+            final_data: None,
+        })),
     ));
-    let [(_, BackendRequest::HandOver(hand_over))] = &world.held[..] else { panic!("{:?}", world.held) };
+    let [(_, BackendRequest::Auth(AuthRequest::HandOver(hand_over)))] = &world.held[..] else {
+        panic!("{:?}", world.held)
+    };
     assert_eq!((hand_over.user.as_str(), &hand_over.unread[..]), ("ada@example.org", &b"STAT\r\nLI"[..]));
     assert_eq!(world.take_output(), "", "the owner answers");
     assert!(!world.session.wants_input(), "further input goes to the owner");

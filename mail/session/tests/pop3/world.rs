@@ -13,8 +13,8 @@ use model::{
 };
 use session::pop3::{Options, Pop3};
 use session::{
-    BackendReply, BackendRequest, CloseReason, Connection, Input, LockRefused, LoggedIn, LoginFailed,
-    OUTPUT_HIGH, Output, Read, ReadFailed, RemoteLogin, Session, Ticket,
+    AuthReply, AuthRequest, BackendReply, BackendRequest, CloseReason, Connection, Input, LockRefused,
+    LoggedIn, LoginFailed, OUTPUT_HIGH, Output, Read, ReadFailed, ReadReply, RemoteLogin, Session, Ticket,
 };
 
 pub(crate) const INBOX: MailboxId = MailboxId::from_bytes([7; 16]);
@@ -227,40 +227,50 @@ impl World {
 
     fn answer(&mut self, backend_request: BackendRequest) -> BackendReply {
         match backend_request {
-            BackendRequest::Login { user, password } => {
+            BackendRequest::Auth(AuthRequest::Login { user, password }) => {
                 let known =
                     user == b"ada" && password.0 == b"secret" || user == b"eve" && password.0 == b" a b ";
                 self.login_reply(known)
             }
-            BackendRequest::SaslStart { mechanism, initial } => {
+            BackendRequest::Auth(AuthRequest::SaslStart { mechanism, initial }) => {
                 self.requests.push(format!("{mechanism} {initial:?}"));
                 match (mechanism.as_str(), initial) {
                     ("PLAIN", Some(message)) => self.login_reply(message == b"\0ada\0secret"),
-                    (_, _) => BackendReply::Sasl(Vec::new()),
+                    (_, _) => BackendReply::Auth(AuthReply::Challenge(Vec::new())),
                 }
             }
-            BackendRequest::SaslResponse(response) if response == b"client first" => {
-                BackendReply::Sasl(b"server first".to_vec())
+            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client first" => {
+                BackendReply::Auth(AuthReply::Challenge(b"server first".to_vec()))
             }
-            BackendRequest::SaslResponse(response) if response == b"client final" => {
+            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client final" => {
                 match self.login_reply(true) {
-                    BackendReply::LoggedIn(logged_in) => {
-                        BackendReply::LoggedIn(LoggedIn { final_data: Some(b"v=yes".to_vec()), ..logged_in })
+                    BackendReply::Auth(AuthReply::LoggedIn(logged_in)) => {
+                        BackendReply::Auth(AuthReply::LoggedIn(LoggedIn {
+                            final_data: Some(b"v=yes".to_vec()),
+                            ..logged_in
+                        }))
                     }
-                    BackendReply::Remote(elsewhere) => {
-                        BackendReply::Remote(RemoteLogin { final_data: Some(b"v=yes".to_vec()), ..elsewhere })
+                    BackendReply::Auth(AuthReply::Remote(elsewhere)) => {
+                        BackendReply::Auth(AuthReply::Remote(RemoteLogin {
+                            final_data: Some(b"v=yes".to_vec()),
+                            ..elsewhere
+                        }))
                     }
                     other => other,
                 }
             }
-            BackendRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
-            BackendRequest::SaslCancel => {
-                self.requests.push("cancel".to_owned());
-                BackendReply::LoginFailed(LoginFailed::Credentials)
+            BackendRequest::Auth(AuthRequest::SaslResponse(response)) => {
+                self.login_reply(response == b"\0ada\0secret")
             }
-            BackendRequest::HandOver(hand_over) => {
+            BackendRequest::Auth(AuthRequest::SaslCancel) => {
+                self.requests.push("cancel".to_owned());
+                BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))
+            }
+            BackendRequest::Auth(AuthRequest::HandOver(hand_over)) => {
                 self.requests.push(format!("hand over {hand_over:?}"));
-                BackendReply::LoginFailed(LoginFailed::Unavailable("no node has the account".to_owned()))
+                BackendReply::Auth(AuthReply::Failed(LoginFailed::Unavailable(
+                    "no node has the account".to_owned(),
+                )))
             }
             BackendRequest::LockMaildrop => BackendReply::Locked(self.lock),
             BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
@@ -271,16 +281,17 @@ impl World {
 
     fn login_reply(&mut self, known: bool) -> BackendReply {
         match self.login.clone() {
-            None if known && self.is_remote => {
-                BackendReply::Remote(RemoteLogin { user: "ada@example.org".to_owned(), final_data: None })
-            }
-            Some(failed) => BackendReply::LoginFailed(failed),
-            None if !known => BackendReply::LoginFailed(LoginFailed::Credentials),
-            None => BackendReply::LoggedIn(LoggedIn {
+            None if known && self.is_remote => BackendReply::Auth(AuthReply::Remote(RemoteLogin {
+                user: "ada@example.org".to_owned(),
+                final_data: None,
+            })),
+            Some(failed) => BackendReply::Auth(AuthReply::Failed(failed)),
+            None if !known => BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials)),
+            None => BackendReply::Auth(AuthReply::LoggedIn(LoggedIn {
                 user: "ada@example.org".to_owned(),
                 snapshot: self.snapshot(),
                 final_data: None,
-            }),
+            })),
         }
     }
 
@@ -318,10 +329,10 @@ impl World {
         let octets = &self.messages[&uid];
         let (readable, end) = self.readable.get(&uid).cloned().unwrap_or((octets.len() as u64, Ok(())));
         if offset >= readable {
-            return BackendReply::Octets(end.map(|()| bytes::Bytes::new()));
+            return BackendReply::Read(ReadReply::Octets(end.map(|()| bytes::Bytes::new())));
         }
         let to = readable.min(offset + u64::from(length));
-        BackendReply::Octets(Ok(octets[offset as usize..to as usize].to_vec().into()))
+        BackendReply::Read(ReadReply::Octets(Ok(octets[offset as usize..to as usize].to_vec().into())))
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {

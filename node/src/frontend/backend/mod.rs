@@ -9,6 +9,7 @@ mod spool;
 mod virtual_mailboxes;
 
 use std::net::IpAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use account::api::{AccountResponse, Reply};
@@ -26,8 +27,9 @@ use model::{AccountId, EntryId, MailboxId, MailboxName};
 use rpc::relay::{Login, Pipe, RelayOpen};
 use session::export::SessionExport;
 use session::{
-    BackendReply, BackendRequest, Envelope, HandOver, LockRefused, LoggedIn, LoginFailed, PendingLogin,
-    ReadFailed, RecipientId, RecipientRefused, RemoteLogin, Ticket,
+    AuthReply, AuthRequest, BackendReply, BackendRequest, DeliveryReply, DeliveryRequest, Envelope, HandOver,
+    LockRefused, LoggedIn, LoginFailed, PendingLogin, ReadFailed, ReadReply, RecipientId, RecipientRefused,
+    RemoteLogin, SharedRequest, Ticket,
 };
 use store::body::Body;
 use store::spool::Incoming;
@@ -141,6 +143,13 @@ pub enum BackendOutcome {
 pub enum LocatedAccount {
     Local(Arc<Account>, String),
     Remote(String),
+}
+
+/// A session that was opened at its account's owner.
+pub enum OpenedAtOwner {
+    /// This node is the owner. Holds the account and the user name.
+    Local(Arc<Account>, String),
+    Proxied(Box<ProxyUpstream>),
 }
 
 /// The result of one asynchronous step of a backend request.
@@ -269,109 +278,101 @@ impl Backend {
             self.release_share();
         }
         match backend_request {
-            BackendRequest::SaslStart { mechanism, initial } => {
-                Some(self.sasl_start(ticket, mechanism, initial))
-            }
-            BackendRequest::SaslResponse(response) => self.sasl_response(ticket, response),
-            BackendRequest::SetClientAddress(remote) => {
-                self.facts.forwarder = Some(self.facts.sender());
-                self.facts.remote = remote;
-                None
-            }
-            BackendRequest::SaslCancel => {
-                self.exchange = None;
-                Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)))
-            }
-            BackendRequest::Login { user, password } => Some(self.login(ticket, user, password.0)),
-            BackendRequest::HandOver(hand_over) => Some(self.hand_over(ticket, hand_over)),
+            BackendRequest::Auth(request) => self.submit_auth(ticket, request),
             BackendRequest::Account(request) => Some(self.request(ticket, request)),
             BackendRequest::Read(read) => Some(self.read(ticket, read)),
+            BackendRequest::Spool(request) => self.submit_spool(ticket, request).await,
+            BackendRequest::Shared(request) => self.submit_shared(ticket, request).await,
+            BackendRequest::Delivery(request) => self.submit_delivery(ticket, request),
             BackendRequest::CheckScript(text) => Some(Box::pin(async move {
                 // CPU-bound, with no volume I/O.
                 let checked = tokio::task::spawn_blocking(move || session::managesieve::check(&text)).await;
                 let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
                 (ticket, BackendStep::Answer(BackendReply::Checked(checked)))
             })),
-            BackendRequest::Visit(visit) => self.handle_shared(ticket, visit, false).await,
-            BackendRequest::Watch(visit) => self.handle_shared(ticket, visit, true).await,
-            BackendRequest::Announce { mailbox, to, on } => {
+            BackendRequest::LockMaildrop => Some(self.lock_maildrop(ticket)),
+        }
+    }
+
+    async fn submit_shared(&mut self, ticket: Ticket, request: SharedRequest) -> Option<BackendFuture> {
+        match request {
+            SharedRequest::Visit(visit) => self.handle_shared(ticket, visit, false).await,
+            SharedRequest::Watch(visit) => self.handle_shared(ticket, visit, true).await,
+            SharedRequest::Announce { mailbox, to, on } => {
                 // A guest may administer a mailbox, but cannot announce it on the owner's behalf.
                 if let (Some(joined), None) = (&self.joined, &self.guest) {
                     self.services.announce_share(joined.user.clone(), mailbox, to, on);
                 }
                 None
             }
-            BackendRequest::LockMaildrop => Some(self.lock_maildrop(ticket)),
-            BackendRequest::BeginTransaction => {
-                self.recipients.clear();
-                None
-            }
-            BackendRequest::FindRecipient { address } => Some(self.find_recipient(ticket, address)),
-            BackendRequest::Deliver { recipient, append, envelope } => {
-                Some(self.deliver(ticket, recipient, append, envelope))
-            }
-            BackendRequest::SpoolBegin => {
-                self.incoming = Some(self.services.spool.begin());
-                None
-            }
-            BackendRequest::SpoolPrefix(fields) => self.spool_prefix(&fields),
-            BackendRequest::SpoolWrite(octets) => self.spool_write(ticket, octets).await,
-            BackendRequest::SpoolFinish { earlier } => Some(self.spool_finish(ticket, earlier)),
-            BackendRequest::SpoolAbandon => {
-                self.incoming = None;
-                None
-            }
         }
     }
 
-    /// Processes a completed step. Returns the outcome, or `Err` with the next step to await.
+    /// Processes a completed step. Breaks with the outcome, or continues with the next step to await.
     pub fn complete(
         &mut self,
         ticket: Ticket,
         settled: BackendStep,
-    ) -> Result<BackendOutcome, BackendFuture> {
-        if let BackendStep::Proxied(handed_over) = settled {
-            return Ok(BackendOutcome::Proxied(handed_over));
-        }
-        self.answer(ticket, settled).map(BackendOutcome::Answer)
-    }
-
-    fn answer(&mut self, ticket: Ticket, settled: BackendStep) -> Result<BackendReply, BackendFuture> {
-        match settled {
+    ) -> ControlFlow<BackendOutcome, BackendFuture> {
+        let answer = match settled {
             BackendStep::Answer(BackendReply::Account(Ok(response))) => {
-                Ok(BackendReply::Account(Ok(AccountResponse {
-                    snapshot: self.with_virtual(response.snapshot),
-                    ..response
-                })))
+                let snapshot = self.with_virtual(response.snapshot);
+                BackendReply::Account(Ok(AccountResponse { snapshot, ..response }))
             }
-            BackendStep::Answer(answer) => Ok(answer),
-            BackendStep::MaildropReleased => Ok(BackendReply::Locked(
-                self.take_maildrop(MaildropClaimant::New).then_some(()).ok_or(LockRefused::InUse),
-            )),
-            BackendStep::Sasl(None) => Ok(BackendReply::LoginFailed(LoginFailed::MechanismUnavailable)),
-            BackendStep::Sasl(Some(state)) => {
-                let (exchange, progress) = *state;
-                match progress {
-                    SaslProgress::Challenge(challenge) => {
-                        self.exchange = Some(Box::new(exchange));
-                        Ok(BackendReply::Sasl(challenge))
-                    }
-                    SaslProgress::Finished(checked) => self.finish_login(ticket, checked),
+            BackendStep::Answer(answer) => answer,
+            BackendStep::MaildropReleased => {
+                let is_locked = self.take_maildrop(MaildropClaimant::New);
+                BackendReply::Locked(if is_locked { Ok(()) } else { Err(LockRefused::InUse) })
+            }
+            BackendStep::Sasl(None) => {
+                BackendReply::Auth(AuthReply::Failed(LoginFailed::MechanismUnavailable))
+            }
+            BackendStep::Sasl(Some(state)) => match *state {
+                (exchange, SaslProgress::Challenge(challenge)) => {
+                    self.exchange = Some(Box::new(exchange));
+                    BackendReply::Auth(AuthReply::Challenge(challenge))
                 }
-            }
-            BackendStep::Login(checked) => self.finish_login(ticket, checked),
-            BackendStep::Opened(opened) => Ok(self.logged_in(opened)),
-            BackendStep::Proxied(_) => {
-                Ok(BackendReply::LoginFailed(LoginFailed::Unavailable("carried".into())))
-            }
+                (_, SaslProgress::Finished(checked)) => {
+                    return ControlFlow::Continue(self.finish_login(ticket, checked));
+                }
+            },
+            BackendStep::Login(checked) => return ControlFlow::Continue(self.finish_login(ticket, checked)),
+            BackendStep::Opened(opened) => BackendReply::Auth(self.logged_in(opened)),
+            BackendStep::Proxied(upstream) => return ControlFlow::Break(BackendOutcome::Proxied(upstream)),
             BackendStep::Octets(octets, body) => {
                 self.open_body = body;
-                Ok(BackendReply::Octets(octets))
+                BackendReply::Read(ReadReply::Octets(octets))
             }
-            BackendStep::Recipient(found) => Ok(BackendReply::Recipient(found.map(|record| {
+            BackendStep::Recipient(Ok(record)) => {
+                let id = RecipientId(u32::try_from(self.recipients.len()).unwrap_or(u32::MAX));
                 self.recipients.push(record);
-                RecipientId(u32::try_from(self.recipients.len() - 1).unwrap_or(u32::MAX))
-            }))),
+                BackendReply::Delivery(DeliveryReply::Recipient(Ok(id)))
+            }
+            BackendStep::Recipient(Err(refused)) => {
+                BackendReply::Delivery(DeliveryReply::Recipient(Err(refused)))
+            }
+        };
+
+        ControlFlow::Break(BackendOutcome::Answer(answer))
+    }
+
+    fn submit_auth(&mut self, ticket: Ticket, request: AuthRequest) -> Option<BackendFuture> {
+        match request {
+            AuthRequest::SaslStart { mechanism, initial } => {
+                Some(self.sasl_start(ticket, mechanism, initial))
+            }
+            AuthRequest::SaslResponse(response) => self.sasl_response(ticket, response),
+            AuthRequest::SetClientAddress(remote) => {
+                self.facts.forwarder = Some(self.facts.sender());
+                self.facts.remote = remote;
+                None
+            }
+            AuthRequest::SaslCancel => {
+                self.exchange = None;
+                Some(ready(ticket, BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))))
+            }
+            AuthRequest::Login { user, password } => Some(self.login(ticket, user, password.0)),
+            AuthRequest::HandOver(hand_over) => Some(self.hand_over(ticket, hand_over)),
         }
     }
 
@@ -386,7 +387,7 @@ impl Backend {
 
     fn sasl_response(&mut self, ticket: Ticket, response: Vec<u8>) -> Option<BackendFuture> {
         let Some(mut exchange) = self.exchange.take().map(|exchange| *exchange) else {
-            return Some(ready(ticket, BackendReply::LoginFailed(LoginFailed::Credentials)));
+            return Some(ready(ticket, BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))));
         };
         let auth = Arc::clone(&self.services.auth);
         Some(Box::pin(async move {
@@ -406,7 +407,7 @@ impl Backend {
     }
 
     /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
-    fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> Result<BackendReply, BackendFuture> {
+    fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> BackendFuture {
         let (services, LoginContext { service, remote, .. }) = (Arc::clone(&self.services), self.facts);
         let result = match checked.outcome {
             LoginOutcome::Ok(_) => "ok",
@@ -416,7 +417,7 @@ impl Backend {
             LoginOutcome::PlaintextForbidden => "plaintext",
         };
         services.metrics.logins.get_or_create(&ByResult { protocol: self.facts.service, result }).inc();
-        Err(Box::pin(async move {
+        Box::pin(async move {
             // Even a sleep of zero waits for the next tick of the timer.
             if !checked.delay.is_zero() {
                 tokio::time::sleep(checked.delay).await;
@@ -439,7 +440,7 @@ impl Backend {
                 LoginOutcome::PlaintextForbidden => Err(LoginFailed::PlaintextForbidden),
             };
             (ticket, BackendStep::Opened(opened))
-        }))
+        })
     }
 
     /// Opens the session at the account's owner, which may be this node by now.
@@ -456,22 +457,31 @@ impl Backend {
             PendingLogin::Visitor(_) => return ready(ticket, not_logged_in()),
         };
         let open = self.open_request(user, login, unread);
-        Box::pin(async move { (ticket, services.open_at_owner(open).await) })
+        Box::pin(async move {
+            let step = match services.open_at_owner(open).await {
+                Ok(OpenedAtOwner::Local(account, user)) => {
+                    BackendStep::Opened(Ok(LocatedAccount::Local(account, user)))
+                }
+                Ok(OpenedAtOwner::Proxied(upstream)) => BackendStep::Proxied(upstream),
+                Err(failed) => BackendStep::Opened(Err(failed)),
+            };
+            (ticket, step)
+        })
     }
 
-    fn logged_in(&mut self, opened: Result<LocatedAccount, LoginFailed>) -> BackendReply {
+    fn logged_in(&mut self, opened: Result<LocatedAccount, LoginFailed>) -> AuthReply {
         let (account, user) = match opened {
             Ok(LocatedAccount::Local(account, user)) => (account, user),
             Ok(LocatedAccount::Remote(user)) => {
-                return BackendReply::Remote(RemoteLogin { user, final_data: None });
+                return AuthReply::Remote(RemoteLogin { user, final_data: None });
             }
-            Err(failed) => return BackendReply::LoginFailed(failed),
+            Err(failed) => return AuthReply::Failed(failed),
         };
         let Some(snapshot) = account.snapshot() else {
-            return BackendReply::LoginFailed(LoginFailed::Unavailable("the account was closed".into()));
+            return AuthReply::Failed(LoginFailed::Unavailable("the account was closed".into()));
         };
         self.joined = Some(SessionAccount::new(account, user.clone()));
-        BackendReply::LoggedIn(LoggedIn { user, snapshot: self.with_virtual(snapshot), final_data: None })
+        AuthReply::LoggedIn(LoggedIn { user, snapshot: self.with_virtual(snapshot), final_data: None })
     }
 
     fn request(&mut self, ticket: Ticket, request: Request) -> BackendFuture {
@@ -513,6 +523,19 @@ impl Backend {
         })
     }
 
+    fn submit_delivery(&mut self, ticket: Ticket, request: DeliveryRequest) -> Option<BackendFuture> {
+        match request {
+            DeliveryRequest::BeginTransaction => {
+                self.recipients.clear();
+                None
+            }
+            DeliveryRequest::FindRecipient { address } => Some(self.find_recipient(ticket, address)),
+            DeliveryRequest::Deliver { recipient, append, envelope } => {
+                Some(self.deliver(ticket, recipient, append, envelope))
+            }
+        }
+    }
+
     fn find_recipient(&self, ticket: Ticket, address: String) -> BackendFuture {
         let services = Arc::clone(&self.services);
         Box::pin(
@@ -530,7 +553,10 @@ impl Backend {
         let services = Arc::clone(&self.services);
         let Some(record) = self.recipients.get(recipient.0 as usize).cloned() else {
             let why = account::Refused::Unavailable("no such recipient in this session".into());
-            return ready(ticket, BackendReply::Delivered(Err(session::refused::lmtp(&why))));
+            return ready(
+                ticket,
+                BackendReply::Delivery(DeliveryReply::Delivered(Err(session::refused::lmtp(&why)))),
+            );
         };
         services.record_login(&record, "lmtp");
         let account = account_id(&record.account);
@@ -540,7 +566,7 @@ impl Backend {
             let session = self.session.clone();
             return Box::pin(async move {
                 let delivered = Deliverer::new(&services).deliver(&session, record, append, envelope).await;
-                (ticket, BackendStep::Answer(BackendReply::Delivered(delivered)))
+                (ticket, BackendStep::Answer(BackendReply::Delivery(DeliveryReply::Delivered(delivered))))
             });
         }
         self.deliver_elsewhere(ticket, record, append, envelope)
@@ -556,7 +582,7 @@ impl Backend {
         envelope: Envelope,
     ) -> BackendFuture {
         let Some(body) = append.messages.first().map(|message| Arc::clone(&message.body)) else {
-            return ready(ticket, BackendReply::Delivered(Ok(())));
+            return ready(ticket, BackendReply::Delivery(DeliveryReply::Delivered(Ok(()))));
         };
         let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
         let joined = match &self.gathering {
@@ -575,7 +601,8 @@ impl Backend {
             }
             // The channel closes only if the transfer was dropped, so the outcome is unknown.
             let lost = || Err(session::refused::lmtp(&account::Refused::Unknown));
-            (ticket, BackendStep::Answer(BackendReply::Delivered(answered.await.unwrap_or_else(|_| lost()))))
+            let delivered = answered.await.unwrap_or_else(|_| lost());
+            (ticket, BackendStep::Answer(BackendReply::Delivery(DeliveryReply::Delivered(delivered))))
         })
     }
 }
@@ -617,8 +644,8 @@ impl Services {
     }
 
     /// Opens a session at the account's current owner, after any handover has finished.
-    pub async fn open_at_owner(&self, open: RelayOpen) -> BackendStep {
-        let unavailable = |why: String| BackendStep::Opened(Err(LoginFailed::Unavailable(why)));
+    pub async fn open_at_owner(&self, open: RelayOpen) -> Result<OpenedAtOwner, LoginFailed> {
+        let unavailable = |why: String| Err(LoginFailed::Unavailable(why));
         let record = match self.auth.lookup(&open.user).await {
             Ok(Some(record)) => record,
             Ok(None) => return unavailable("the user no longer exists".into()),
@@ -628,21 +655,17 @@ impl Services {
         let until = time::now() + OWNER_WAIT;
         loop {
             self.departures.wait_for_handover(account.bucket()).await;
-            match self.router.proxy(account, &open).await {
-                Ok(Proxied::To(node, pipe)) => {
+            match self.router.proxy(account, &open).await.map_err(login_error)? {
+                Proxied::To(node, pipe) => {
                     let user = open.user.clone();
-                    return BackendStep::Proxied(Box::new(ProxyUpstream { account, user, node, pipe }));
+                    return Ok(OpenedAtOwner::Proxied(Box::new(ProxyUpstream { account, user, node, pipe })));
                 }
-                Ok(Proxied::Local) => match self.open_for(&record, &open.login).await {
+                Proxied::Local => match self.open_for(&record, &open.login).await {
+                    Ok((account, user)) => return Ok(OpenedAtOwner::Local(account, user)),
                     // A handover has just started, so retry.
                     Err(_) if self.is_moving_or_remote(account) && time::now() < until => {}
-                    opened => {
-                        return BackendStep::Opened(
-                            opened.map(|(account, user)| LocatedAccount::Local(account, user)),
-                        );
-                    }
+                    Err(failed) => return Err(failed),
                 },
-                Err(failed) => return BackendStep::Opened(Err(login_error(failed))),
             }
         }
     }

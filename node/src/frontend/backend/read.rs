@@ -9,7 +9,7 @@ use account::reader::query::Query;
 use account::reader::{ReadError, Reader};
 use bytes::Bytes;
 use model::MailboxId;
-use session::{BackendReply, Read, ReadFailed, Ticket};
+use session::{BackendReply, Read, ReadFailed, ReadReply, Ticket};
 use store::body::Body;
 use store::volume_io::NotRun;
 
@@ -35,7 +35,7 @@ fn cost_of(read: &Read) -> ReadCost {
         {
             (true, size(messages).min(SEARCH_BYTES_MAX), size(messages))
         }
-        Read::Search { messages, .. } | Read::Place { messages, .. } => {
+        Read::Search { messages, .. } | Read::SortValues { messages, .. } => {
             (true, messages.len() as u64 * FIELDS_BYTES, 0)
         }
         Read::Sort { values, .. } => (true, size_of_val(&values[..]) as u64, 0),
@@ -68,6 +68,8 @@ impl Backend {
             self.virtual_account().into_iter().fold(reader, |reader, account| account.virtual_reader(reader));
         let threads = Arc::clone(&self.services.threads);
         let share = self.share.clone();
+        let answer = move |reply| (ticket, BackendStep::Answer(BackendReply::Read(reply)));
+
         match read {
             Read::Narrow { view, query } => {
                 let account = self.joined.as_ref().map(|joined| Arc::clone(&joined.account));
@@ -75,7 +77,7 @@ impl Backend {
                     let original = Arc::clone(&query);
                     let narrowed =
                         threads.run_search(move || account?.narrow(&view, &query)).await.ok().flatten();
-                    (ticket, BackendStep::Answer(BackendReply::Narrowed(narrowed.map_or(original, Arc::new))))
+                    answer(ReadReply::Narrowed(narrowed.map_or(original, Arc::new)))
                 })
             }
             Read::Layout { mailbox, message, parts, span } => Box::pin(async move {
@@ -84,50 +86,36 @@ impl Backend {
                         reader.decoded_layout(mailbox, &message, &parts, span).map(Arc::new).map_err(failed)
                     })
                     .await;
-                (ticket, BackendStep::Answer(BackendReply::Layout(layout.map_err(not_read).flatten())))
+                answer(ReadReply::Layout(layout.map_err(not_read).flatten()))
             }),
             Read::Describe { mailbox, messages, fields } => Box::pin(async move {
                 let describe = move |now, messages: &[_]| reader.fetch_fields(now, mailbox, messages, fields);
-                (
-                    ticket,
-                    BackendStep::Answer(BackendReply::Described(
-                        read_each(&threads, false, messages, describe).await,
-                    )),
-                )
+                answer(ReadReply::Described(read_each(&threads, false, messages, describe).await))
             }),
             Read::Search { mailbox, messages, query } => Box::pin(async move {
                 let most = share.map_or(1, |share| share.search_threads());
                 let search =
                     move |now, messages: &[_]| reader.search_within(most, now, mailbox, messages, &query);
-                (
-                    ticket,
-                    BackendStep::Answer(BackendReply::Found(
-                        read_each(&threads, true, messages, search).await,
-                    )),
-                )
+                answer(ReadReply::Found(read_each(&threads, true, messages, search).await))
             }),
-            Read::Place { mailbox, messages, sort_spec } => Box::pin(async move {
+            Read::SortValues { mailbox, messages, sort_spec } => Box::pin(async move {
                 if let Some(known) = reader.cached_sort_values(&messages, &sort_spec) {
-                    let placed = known.into_iter().map(Ok).collect();
-                    return (ticket, BackendStep::Answer(BackendReply::Placed(placed)));
+                    let values = known.into_iter().map(Ok).collect();
+                    return answer(ReadReply::SortValues(values));
                 }
-                let place = move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
-                (
-                    ticket,
-                    BackendStep::Answer(BackendReply::Placed(
-                        read_each(&threads, true, messages, place).await,
-                    )),
-                )
+                let values =
+                    move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
+                answer(ReadReply::SortValues(read_each(&threads, true, messages, values).await))
             }),
             Read::Sort { values, sort_spec } => Box::pin(async move {
                 // CPU-bound, with no volume I/O.
                 let arranged = tokio::task::spawn_blocking(move || sort_spec.sort(values)).await;
                 let arranged = arranged.map_err(|error| ReadFailed::Failed(error.to_string()));
-                (ticket, BackendStep::Answer(BackendReply::Sorted(arranged)))
+                answer(ReadReply::Sorted(arranged))
             }),
             Read::Whole { mailbox, messages } => Box::pin(async move {
                 let whole = threads.run(move || reader.read_concatenated(mailbox, &messages)).await;
-                (ticket, BackendStep::Answer(BackendReply::Octets(whole.map(Bytes::from).map_err(not_read))))
+                answer(ReadReply::Octets(whole.map(Bytes::from).map_err(not_read)))
             }),
             Read::Octets { mailbox, message, offset, length } => {
                 let body =
@@ -198,15 +186,15 @@ fn failed(error: ReadError) -> ReadFailed {
 
 fn read_without_account(read: &Read) -> BackendReply {
     let failed = ReadFailed::Failed("the account is being opened again".into());
-    match read {
-        Read::Describe { messages, .. } => BackendReply::Described(vec![Err(failed); messages.len()]),
-        Read::Search { messages, .. } => BackendReply::Found(vec![Err(failed); messages.len()]),
-        Read::Place { messages, .. } => BackendReply::Placed(vec![Err(failed); messages.len()]),
-        Read::Narrow { query, .. } => BackendReply::Narrowed(Arc::clone(query)),
-        Read::Layout { .. } => BackendReply::Layout(Err(failed)),
-        Read::Sort { .. } => BackendReply::Sorted(Err(failed)),
-        Read::Octets { .. } | Read::Whole { .. } => BackendReply::Octets(Err(failed)),
-    }
+    BackendReply::Read(match read {
+        Read::Describe { messages, .. } => ReadReply::Described(vec![Err(failed); messages.len()]),
+        Read::Search { messages, .. } => ReadReply::Found(vec![Err(failed); messages.len()]),
+        Read::SortValues { messages, .. } => ReadReply::SortValues(vec![Err(failed); messages.len()]),
+        Read::Narrow { query, .. } => ReadReply::Narrowed(Arc::clone(query)),
+        Read::Layout { .. } => ReadReply::Layout(Err(failed)),
+        Read::Sort { .. } => ReadReply::Sorted(Err(failed)),
+        Read::Octets { .. } | Read::Whole { .. } => ReadReply::Octets(Err(failed)),
+    })
 }
 
 fn not_read(why: NotRun) -> ReadFailed {

@@ -7,19 +7,29 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use session::{BackendReply, SpoolFailed, Ticket};
+use session::{BackendReply, SpoolFailed, SpoolRequest, Ticket};
 use store::spool::Spooled;
 
 use super::{Backend, BackendFuture, BackendStep, ready};
 use crate::services::Services;
 
 impl Backend {
-    pub(super) fn spool_prefix(&mut self, fields: &[u8]) -> Option<BackendFuture> {
-        self.incoming.as_mut()?.prefix(fields);
+    pub(super) async fn submit_spool(
+        &mut self,
+        ticket: Ticket,
+        request: SpoolRequest,
+    ) -> Option<BackendFuture> {
+        match request {
+            SpoolRequest::Begin => self.incoming = Some(self.services.spool.begin()),
+            SpoolRequest::Prefix(fields) => self.incoming.as_mut()?.prefix(&fields),
+            SpoolRequest::Write(octets) => return self.spool_write(ticket, octets).await,
+            SpoolRequest::Finish { earlier } => return Some(self.spool_finish(ticket, earlier)),
+            SpoolRequest::Abandon => self.incoming = None,
+        }
         None
     }
 
-    pub(super) async fn spool_write(&mut self, ticket: Ticket, octets: Bytes) -> Option<BackendFuture> {
+    async fn spool_write(&mut self, ticket: Ticket, octets: Bytes) -> Option<BackendFuture> {
         let mut incoming = self.incoming.take()?;
         let written = if !incoming.would_block(octets.len()) {
             incoming.write(&octets).map_err(|error| self.services.spool_failed(&error)).map(|()| incoming)
@@ -39,7 +49,7 @@ impl Backend {
 
     /// Completes the incoming message. Also moves the complete messages in `earlier` from memory to the
     /// volume.
-    pub(super) fn spool_finish(&mut self, ticket: Ticket, earlier: Vec<Arc<Spooled>>) -> BackendFuture {
+    fn spool_finish(&mut self, ticket: Ticket, earlier: Vec<Arc<Spooled>>) -> BackendFuture {
         let Some(incoming) = self.incoming.take() else {
             let failed = SpoolFailed::Failed("no message is being spooled".into());
             return ready(ticket, BackendReply::Spooled(Err(failed)));

@@ -31,7 +31,7 @@ use super::list::PendingList;
 use super::search::modseq_in;
 use super::updates::UpdateMode;
 use super::{CloseReason, CommandState, Imap, StartResult, Step, TaggedReply, dispatch, no, ok};
-use crate::{BackendRequest, SharedSession, SharedSessionError};
+use crate::{BackendRequest, SharedRequest, SharedSession, SharedSessionError};
 use relay::{ResponseRelay, Tagged};
 
 /// Total time that a LIST waits for other accounts.
@@ -316,21 +316,28 @@ impl Imap {
         if user.shared_selection.as_ref().is_some_and(|selection| selection.host == *host) {
             return;
         }
-        self.out.request(BackendRequest::Visit(host.begin_for(user)));
+        self.out.request(BackendRequest::Shared(SharedRequest::Visit(host.begin_for(user))));
     }
 
     pub(super) fn send_shared(&mut self, host: &SharedAccount, octets: Bytes) {
-        self.out.request(BackendRequest::Visit(SharedSession::Send { user: Arc::clone(&host.user), octets }));
+        self.out.request(BackendRequest::Shared(SharedRequest::Visit(SharedSession::Send {
+            user: Arc::clone(&host.user),
+            octets,
+        })));
     }
 
     pub(super) fn read_shared(&mut self, host: &SharedAccount) {
-        self.request(BackendRequest::Visit(SharedSession::Listen { user: Arc::clone(&host.user) }));
+        self.request(BackendRequest::Shared(SharedRequest::Visit(SharedSession::Listen {
+            user: Arc::clone(&host.user),
+        })));
     }
 
     /// Closes the shared-mailbox session, unless it has a mailbox selected.
     pub(super) fn release_shared(&mut self, host: &SharedAccount) {
         if self.shared_selection().is_none_or(|selection| selection.host != *host) {
-            self.out.request(BackendRequest::Visit(SharedSession::End { user: Arc::clone(&host.user) }));
+            self.out.request(BackendRequest::Shared(SharedRequest::Visit(SharedSession::End {
+                user: Arc::clone(&host.user),
+            })));
         }
     }
 

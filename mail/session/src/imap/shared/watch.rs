@@ -20,7 +20,7 @@ use super::{ForwardKind, HOSTS_MAX, SharedAccount};
 use crate::imap::boundary::Boundary;
 use crate::imap::filter::NameFilter;
 use crate::imap::{Imap, StartResult, Step};
-use crate::{BackendReply, BackendRequest, SharedSession, SharedSessionError, Ticket};
+use crate::{BackendReply, BackendRequest, SharedRequest, SharedSession, SharedSessionError, Ticket};
 
 /// Delay before a watcher that has ended is replaced.
 const RETRY: Duration = Duration::from_secs(2);
@@ -56,7 +56,9 @@ impl Imap {
 
     fn stop_watchers(&mut self) {
         for host in self.watchers().map(std::mem::take).unwrap_or_default().open.into_keys() {
-            self.out.request(BackendRequest::Watch(SharedSession::End { user: host.user }));
+            self.out.request(BackendRequest::Shared(SharedRequest::Watch(SharedSession::End {
+                user: host.user,
+            })));
         }
     }
 
@@ -102,11 +104,12 @@ impl Imap {
             &mut command,
         );
         for host in hosts.into_iter().take(HOSTS_MAX.saturating_sub(notify.watchers.open.len())) {
-            self.out.request(BackendRequest::Watch(host.begin_for(self.user.as_ref()?)));
-            self.out.request(BackendRequest::Watch(SharedSession::Send {
+            self.out
+                .request(BackendRequest::Shared(SharedRequest::Watch(host.begin_for(self.user.as_ref()?))));
+            self.out.request(BackendRequest::Shared(SharedRequest::Watch(SharedSession::Send {
                 user: Arc::clone(&host.user),
                 octets: command.clone().freeze(),
-            }));
+            })));
             self.watchers()?.open.insert(host, Watcher::default());
         }
         Some(())
@@ -153,10 +156,10 @@ impl Imap {
                     self.out.append(&mut response);
                 }
             }
-            watcher.ticket = Some(
-                self.out
-                    .request(BackendRequest::Watch(SharedSession::Listen { user: Arc::clone(&host.user) })),
-            );
+            watcher.ticket =
+                Some(self.out.request(BackendRequest::Shared(SharedRequest::Watch(SharedSession::Listen {
+                    user: Arc::clone(&host.user),
+                }))));
         }
     }
 

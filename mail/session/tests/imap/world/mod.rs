@@ -22,12 +22,13 @@ use model::{
 use nfs_compat::DiskFs;
 use session::imap::{Imap, Options};
 use session::{
-    BackendReply, BackendRequest, CloseReason, Connection, Description, HandOver, Input, LoggedIn,
-    LoginFailed, Output, Read, ReadFailed, RemoteLogin, Session, Ticket, Timeouts,
+    BackendReply, BackendRequest, CloseReason, Connection, Description, HandOver, Input, LoggedIn, Output,
+    Read, ReadFailed, Session, SharedRequest, SpoolRequest, Ticket, Timeouts,
 };
 use store::spool::{Incoming, Spool, Spooled};
 
 mod access;
+mod auth;
 mod mailbox;
 mod read;
 mod shared;
@@ -326,33 +327,8 @@ impl World {
     ) -> Option<BackendReply> {
         self.requests.push(name_of(&backend_request));
         let answer = match backend_request {
-            BackendRequest::Watch(_) => panic!("watchers are tested on real nodes"),
-            BackendRequest::SetClientAddress(_) => return None,
-            BackendRequest::Login { user, password } => login(&user, &password.0, self.snapshot()),
-            BackendRequest::SaslStart { initial: Some(initial), .. } => sasl_plain(&initial, self.snapshot()),
-            BackendRequest::SaslStart { mechanism, initial: None } if mechanism == "PLAIN" => {
-                BackendReply::Sasl(Vec::new())
-            }
-            BackendRequest::SaslStart { initial: None, .. } => BackendReply::Sasl(b"challenge".to_vec()),
-            BackendRequest::SaslResponse(response) if response == b"scram" => {
-                BackendReply::LoggedIn(LoggedIn {
-                    user: "ada@example.org".to_owned(),
-                    snapshot: self.snapshot(),
-                    final_data: Some(b"v=final".to_vec()),
-                })
-            }
-            BackendRequest::SaslResponse(response) if response == b"scram elsewhere" => {
-                BackendReply::Remote(RemoteLogin {
-                    user: "moved@example.org".to_owned(),
-                    final_data: Some(b"v=final".to_vec()),
-                })
-            }
-            BackendRequest::SaslResponse(response) => sasl_plain(&response, self.snapshot()),
-            BackendRequest::HandOver(hand_over) => {
-                self.handed_over.push((ticket, hand_over));
-                return None;
-            }
-            BackendRequest::SaslCancel => return None,
+            BackendRequest::Shared(SharedRequest::Watch(_)) => panic!("watchers are tested on real nodes"),
+            BackendRequest::Auth(request) => BackendReply::Auth(self.authenticate(ticket, request)?),
             BackendRequest::Account(request) => {
                 let result = self.request(request);
                 let snapshot = self.snapshot();
@@ -363,19 +339,21 @@ impl World {
                 if !matches!(read, Read::Narrow { .. }) {
                     self.now += self.read_duration;
                 }
-                self.read(read)
+                BackendReply::Read(self.read(read))
             }
-            BackendRequest::Visit(visit) => return self.shared_request(client, ticket, visit),
-            BackendRequest::Announce { mailbox, to, on } => {
+            BackendRequest::Shared(SharedRequest::Visit(visit)) => {
+                return self.shared_request(client, ticket, visit);
+            }
+            BackendRequest::Shared(SharedRequest::Announce { mailbox, to, on }) => {
                 self.others.announced.push((mailbox.to_string(), to, on));
                 return None;
             }
-            BackendRequest::SpoolBegin => {
+            BackendRequest::Spool(SpoolRequest::Begin) => {
                 let incoming = self.spool.begin();
                 self.clients[client].incoming.insert(ticket, incoming);
                 return None;
             }
-            BackendRequest::SpoolWrite(bytes) => {
+            BackendRequest::Spool(SpoolRequest::Write(bytes)) => {
                 if self.spool_full && self.clients[client].failed.insert(ticket) {
                     self.clients[client].incoming.remove(&ticket);
                     return Some(BackendReply::Spooled(Err(session::SpoolFailed::NoSpace)));
@@ -385,7 +363,7 @@ impl World {
                 }
                 return None;
             }
-            BackendRequest::SpoolFinish { earlier } => {
+            BackendRequest::Spool(SpoolRequest::Finish { earlier }) => {
                 let spooled = Arc::new(self.clients[client].incoming.remove(&ticket)?.complete().unwrap());
                 self.spooled.push(Arc::downgrade(&spooled));
                 let octets = self.spooled.iter().filter_map(|body| body.upgrade()?.octets());
@@ -393,16 +371,14 @@ impl World {
                 earlier.iter().for_each(|body| _ = body.durable_path().unwrap());
                 BackendReply::Spooled(Ok(spooled))
             }
-            BackendRequest::SpoolAbandon => {
+            BackendRequest::Spool(SpoolRequest::Abandon) => {
                 self.clients[client].incoming.remove(&ticket);
                 return None;
             }
             BackendRequest::LockMaildrop
             | BackendRequest::CheckScript(_)
-            | BackendRequest::BeginTransaction
-            | BackendRequest::SpoolPrefix(_)
-            | BackendRequest::FindRecipient { .. }
-            | BackendRequest::Deliver { .. } => {
+            | BackendRequest::Delivery(_)
+            | BackendRequest::Spool(SpoolRequest::Prefix(_)) => {
                 panic!("IMAP never asks this")
             }
         };
@@ -719,25 +695,6 @@ fn name_of(request: &BackendRequest) -> &'static str {
         BackendRequest::Read(Read::Search { .. }) => "search",
         _ => "other",
     }
-}
-
-fn login(user: &[u8], password: &[u8], snapshot: Arc<Snapshot>) -> BackendReply {
-    if (user, password) == (b"ada", b"secret") {
-        BackendReply::LoggedIn(LoggedIn { user: "ada@example.org".to_owned(), snapshot, final_data: None })
-    } else if user == b"moved" {
-        BackendReply::Remote(RemoteLogin { user: "moved@example.org".to_owned(), final_data: None })
-    } else if user == b"busy" {
-        BackendReply::LoginFailed(LoginFailed::TooManySessions)
-    } else if user == b"lost" {
-        BackendReply::LoginFailed(LoginFailed::Unavailable("passdb".to_owned()))
-    } else {
-        BackendReply::LoginFailed(LoginFailed::Credentials)
-    }
-}
-
-fn sasl_plain(message: &[u8], snapshot: Arc<Snapshot>) -> BackendReply {
-    let mut parts = message.split(|byte| *byte == 0).skip(1);
-    login(parts.next().unwrap_or_default(), parts.next().unwrap_or_default(), snapshot)
 }
 
 fn evaluate(query: &Query, view: &MessageView, wire: &[u8]) -> bool {

@@ -1,9 +1,11 @@
 //! Serves reads from the fake account.
 
+use session::ReadReply;
+
 use super::*;
 
 impl World {
-    pub(super) fn read(&self, read: Read) -> BackendReply {
+    pub(super) fn read(&self, read: Read) -> ReadReply {
         match read {
             Read::Describe { messages, fields, .. } => {
                 let describe = |view: &MessageView| {
@@ -15,7 +17,7 @@ impl World {
                     let fields = if self.headers_uncached { without_header } else { fields };
                     Ok(Description::new(wire, wire.len() as u64, fields, 0))
                 };
-                BackendReply::Described(messages.iter().map(describe).collect())
+                ReadReply::Described(messages.iter().map(describe).collect())
             }
             Read::Octets { message, offset, length, .. } => {
                 let octets = self.body(&message).map(|body| {
@@ -23,17 +25,17 @@ impl World {
                     let end = (start + length as usize).min(body.len());
                     Bytes::copy_from_slice(&body[start..end])
                 });
-                BackendReply::Octets(octets)
+                ReadReply::Octets(octets)
             }
             Read::Whole { messages, .. } => {
                 let bodies = messages.iter().map_while(|view| self.body(view).ok());
-                BackendReply::Octets(Ok(bodies.collect::<Vec<_>>().concat().into()))
+                ReadReply::Octets(Ok(bodies.collect::<Vec<_>>().concat().into()))
             }
             Read::Search { messages, query, .. } => {
                 let search = |view: &MessageView| Ok(evaluate(&query, view, self.body(view)?));
-                BackendReply::Found(messages.iter().map(search).collect())
+                ReadReply::Found(messages.iter().map(search).collect())
             }
-            Read::Place { messages, sort_spec, .. } => {
+            Read::SortValues { messages, sort_spec, .. } => {
                 let place = |view: &MessageView| {
                     let wire = self.body(view)?;
                     let message = message::parse(wire, &message::Limits::default());
@@ -42,14 +44,14 @@ impl World {
                     let references = references.map_or_else(Vec::new, |field| field.unfolded(usize::MAX));
                     Ok(sort_spec.sort_values(view, Some(&message.envelope), &references))
                 };
-                BackendReply::Placed(messages.iter().map(place).collect())
+                ReadReply::SortValues(messages.iter().map(place).collect())
             }
-            Read::Narrow { query, .. } => BackendReply::Narrowed(query),
-            Read::Layout { message, parts, span, .. } => BackendReply::Layout(
+            Read::Narrow { query, .. } => ReadReply::Narrowed(query),
+            Read::Layout { message, parts, span, .. } => ReadReply::Layout(
                 self.body(&message)
                     .map(|wire| Arc::new(message::binary::DecodedLayout::of(&parts, span, &mut &wire[..]))),
             ),
-            Read::Sort { values, sort_spec } => BackendReply::Sorted(Ok(sort_spec.sort(values))),
+            Read::Sort { values, sort_spec } => ReadReply::Sorted(Ok(sort_spec.sort(values))),
         }
     }
 }

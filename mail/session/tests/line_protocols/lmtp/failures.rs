@@ -3,7 +3,7 @@
 use account::Refused;
 use session::{BackendReply, CloseReason, Input, Session, SpoolFailed, Ticket};
 
-use crate::world::{World, codes, options};
+use super::backend::{World, codes, options};
 
 const MESSAGE: &str = "MAIL FROM:<a@b>\r\nRCPT TO:<ada>\r\nRCPT TO:<eve>\r\n";
 
@@ -14,14 +14,14 @@ fn a_spool_failure_at_any_step_fails_every_recipient() {
         for step in 0..4 {
             for (failed, code) in [(SpoolFailed::NoSpace, 452), (SpoolFailed::Failed("EIO".into()), 451)] {
                 let mut world = World::new();
-                world.fails_at_finish = late && step < 3;
-                world.spool_fails = Some((step, failed));
+                world.backend.fails_at_finish = late && step < 3;
+                world.backend.spool_fails = Some((step, failed));
                 assert_eq!(world.codes(&format!("{MESSAGE}DATA\r\none\r\n")), [250, 250, 250, 354]);
                 let said = world.codes("two\r\n.\r\nNOOP\r\n");
                 assert_eq!(said, [code, code, 250], "step {step}, late {late}");
-                assert!(world.delivered.is_empty());
+                assert!(world.backend.delivered.is_empty());
                 // The next message is unaffected.
-                world.spool_fails = None;
+                world.backend.spool_fails = None;
                 assert_eq!(
                     world.codes(&format!("{MESSAGE}DATA\r\nx\r\n.\r\n")),
                     [250, 250, 250, 354, 250, 250]
@@ -42,16 +42,16 @@ fn a_late_spool_failure_does_not_affect_the_next_message() {
         world.handle(Input::Answered(Ticket(ticket), answer));
     }
     assert_eq!(world.codes("BDAT 0 LAST\r\n"), [250, 250]);
-    assert_eq!(world.delivered[0].1, b"xyz");
+    assert_eq!(world.backend.delivered[0].1, b"xyz");
 }
 
 #[test]
 fn chunks_after_a_spool_failure_are_refused() {
     let mut world = World::new();
-    world.spool_fails = Some((1, SpoolFailed::NoSpace));
+    world.backend.spool_fails = Some((1, SpoolFailed::NoSpace));
     world.codes(&format!("{MESSAGE}BDAT 6\r\nabc"));
     assert_eq!(world.codes("defBDAT 3\r\nghiBDAT 0 LAST\r\nNOOP\r\n"), [452, 452, 452, 452, 250]);
-    assert!(world.delivered.is_empty());
+    assert!(world.backend.delivered.is_empty());
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn refusals_are_temporary_where_trying_again_can_help() {
     ];
     for (reason, code) in reasons {
         let mut world = World::new();
-        world.refuses.insert("ada", reason);
+        world.backend.refuses.insert("ada", reason);
         assert_eq!(world.codes(&format!("{MESSAGE}DATA\r\nx\r\n.\r\n"))[4..], [code, 250], "{}", reason());
     }
 }
@@ -81,7 +81,7 @@ fn a_truncated_message_is_not_delivered() {
         world.feed(format!("{MESSAGE}{text}").as_bytes());
         world.handle(Input::Received(&[]));
         assert_eq!(world.closed, Some(CloseReason::ClientHungUp));
-        assert_eq!((world.delivered.len(), world.abandoned), (0, 1), "{text:?}");
+        assert_eq!((world.backend.delivered.len(), world.backend.abandoned), (0, 1), "{text:?}");
     }
 }
 
@@ -97,13 +97,13 @@ fn shutdown_completes_the_current_command_and_starts_no_other() {
     world.handle(Input::Stopping);
     assert_eq!(world.closed, None);
     assert_eq!(world.codes("x\r\n.\r\n"), [250, 250, 421]);
-    assert_eq!(world.delivered.len(), 2);
+    assert_eq!(world.backend.delivered.len(), 2);
 
     let mut world = World::new();
     world.holds = true;
     world.feed(b"MAIL FROM:<a@b>\r\nRCPT TO:<ada>\r\n");
     world.handle(Input::Stopping);
-    world.reply_to_held(false);
+    world.reply_to_held();
     assert_eq!(codes(&world.take_output()), [250, 250, 421]);
 
     let mut world = World::new();
@@ -112,7 +112,7 @@ fn shutdown_completes_the_current_command_and_starts_no_other() {
     world.feed(b"DATA\r\nx\r\n.\r\n");
     world.handle(Input::Stopping);
     assert_eq!(world.closed, None);
-    world.reply_to_held(false);
+    world.reply_to_held();
     assert_eq!(codes(&world.take_output()), [354, 250, 250, 421]);
 }
 
@@ -122,7 +122,7 @@ fn a_kicked_session_replies_421_and_discards_the_message() {
     world.codes(&format!("{MESSAGE}DATA\r\nhalf"));
     world.handle(Input::Kicked("operator"));
     assert_eq!(codes(&world.take_output()), [421]);
-    assert_eq!((world.closed.clone(), world.abandoned), (Some(CloseReason::Kicked("operator")), 1));
+    assert_eq!((world.closed.clone(), world.backend.abandoned), (Some(CloseReason::Kicked("operator")), 1));
     // Backend replies and input after the close are ignored.
     world.handle(Input::Answered(Ticket(3), BackendReply::Spooled(Err(SpoolFailed::NoSpace))));
     world.handle(Input::Received(b"NOOP\r\n"));
@@ -147,7 +147,7 @@ fn the_idle_timeout_excludes_time_waiting_for_the_backend() {
     world.feed(b"DATA\r\nx\r\n.\r\n");
     world.later(10_000);
     assert_eq!(world.closed, None);
-    world.reply_to_held(false);
+    world.reply_to_held();
     world.later(299);
     assert_eq!(world.closed, None);
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use session::lmtp::{Options, TraceFields};
 use session::{CloseReason, Input, Session};
 
-use crate::world::{World, codes, options};
+use super::backend::{World, codes, options};
 
 const MAIL: &str = "MAIL FROM:<sender@example.net>\r\n";
 
@@ -28,17 +28,17 @@ fn lmtp_answers_once_per_accepted_recipient() {
         world.take_output(),
         "250 2.0.0 <ada> Saved\r\n250 2.0.0 <grace> Saved\r\n250 2.0.0 <ada> Saved\r\n"
     );
-    let users: Vec<_> = world.delivered.iter().map(|(user, _)| user.as_str()).collect();
+    let users: Vec<_> = world.backend.delivered.iter().map(|(user, _)| user.as_str()).collect();
     assert_eq!(users, ["ada", "grace", "ada"]);
-    assert!(world.delivered.iter().all(|(_, octets)| octets == b"A: b\r\n\r\n.x\r\n"));
+    assert!(world.backend.delivered.iter().all(|(_, octets)| octets == b"A: b\r\n\r\n.x\r\n"));
     let envelope = |to: &str| ("sender@example.net".to_owned(), to.to_owned());
-    assert_eq!(world.envelopes, ["ada", "grace", "ada"].map(envelope));
+    assert_eq!(world.backend.envelopes, ["ada", "grace", "ada"].map(envelope));
 }
 
 #[test]
 fn replies_follow_recipient_order_not_completion_order() {
     let mut world = World::new();
-    world.refuses.insert("grace", || account::Refused::OverQuota {
+    world.backend.refuses.insert("grace", || account::Refused::OverQuota {
         what: "bytes",
         used: 1,
         limit: 1,
@@ -49,7 +49,8 @@ fn replies_follow_recipient_order_not_completion_order() {
     world.holds = true;
     world.feed(b"DATA\r\nx\r\n.\r\nNOOP\r\n");
     assert_eq!((world.held.len(), world.session.deadline(), world.session.wants_input()), (3, None, false));
-    world.reply_to_held(true);
+    world.held.reverse();
+    world.reply_to_held();
     let output = world.take_output();
     assert_eq!(codes(&output), [354, 250, 552, 250, 250]);
     assert!(
@@ -66,7 +67,7 @@ fn nothing_is_acknowledged_before_the_account_has_answered() {
     world.holds = true;
     world.feed(b"DATA\r\nx\r\n.\r\n");
     assert_eq!(codes(&world.take_output()), [354]);
-    world.reply_to_held(false);
+    world.reply_to_held();
     assert_eq!(codes(&world.take_output()), [250]);
 }
 
@@ -80,8 +81,8 @@ fn a_whole_session_may_come_in_one_packet() {
     );
     assert_eq!(world.codes(&text), [250, 250, 250, 354, 250, 250, 250, 250, 354, 250, 250, 221]);
     assert_eq!(world.closed, Some(CloseReason::LoggedOut));
-    assert_eq!(world.delivered.len(), 3);
-    assert_eq!(world.delivered[2], ("grace".to_owned(), b"second\r\n".to_vec()));
+    assert_eq!(world.backend.delivered.len(), 3);
+    assert_eq!(world.backend.delivered[2], ("grace".to_owned(), b"second\r\n".to_vec()));
 }
 
 #[test]
@@ -121,8 +122,8 @@ fn chunks_make_a_message() {
     let text = format!("{}{chunks}NOOP\r\n", envelope(&["ada", "eve"]));
     assert_eq!(world.codes(&text), [250, 250, 250, 250, 250, 250, 250, 250]);
     // A chunk may end anywhere, even within CRLF, and BDAT has no dot-stuffing.
-    assert!(world.delivered.iter().all(|(_, octets)| octets == b"A: b\r\n\r\n.\r\nx"));
-    assert_eq!(world.delivered.len(), 2);
+    assert!(world.backend.delivered.iter().all(|(_, octets)| octets == b"A: b\r\n\r\n.\r\nx"));
+    assert_eq!(world.backend.delivered.len(), 2);
 }
 
 /// A chunk must be consumed even if its BDAT fails (RFC 3030 §2).
@@ -136,9 +137,9 @@ fn chunks_without_recipients_are_swallowed() {
         world.codes(&format!("{}BDAT 1\r\nxRCPT TO:<eve>\r\nDATA\r\n", envelope(&["ada"]))),
         [250, 250, 250, 503, 503]
     );
-    assert!(world.delivered.is_empty());
+    assert!(world.backend.delivered.is_empty());
     assert_eq!(world.codes("BDAT 1 LAST\r\ny"), [250]);
-    assert_eq!(world.delivered, [("ada".to_owned(), b"xy".to_vec())]);
+    assert_eq!(world.backend.delivered, [("ada".to_owned(), b"xy".to_vec())]);
 }
 
 #[test]
@@ -167,7 +168,7 @@ fn messages_over_the_limit_are_refused_for_each_recipient() {
     let chunks =
         format!("{}BDAT 1001\r\n{}BDAT 1 LAST\r\nxNOOP\r\n", envelope(&["ada", "eve"]), "x".repeat(1001));
     assert_eq!(world.codes(&chunks), [250, 250, 250, 552, 552, 552, 250]);
-    assert_eq!((world.delivered.len(), world.abandoned), (1, 2));
+    assert_eq!((world.backend.delivered.len(), world.backend.abandoned), (1, 2));
     assert_eq!(
         world.codes("MAIL FROM:<a@b> BODY=BINARYMIME\r\nMAIL FROM:<> BODY=8BITMIME SMTPUTF8\r\n"),
         [555, 250]
@@ -185,7 +186,7 @@ fn a_hundred_thousand_recipients_are_bounded() {
     assert_eq!(said.iter().filter(|code| **code == 250).count(), 101);
     assert_eq!(said.iter().filter(|code| **code == 452).count(), 99_900);
     assert_eq!(world.codes("DATA\r\nx\r\n.\r\n").len(), 101);
-    assert_eq!(world.delivered.len(), 100);
+    assert_eq!(world.backend.delivered.len(), 100);
 }
 
 #[test]
@@ -224,7 +225,8 @@ fn concurrent_deliveries_are_limited() {
     let mut limit = 0;
     while !world.held.is_empty() {
         limit = limit.max(world.held.len());
-        world.reply_to_held(true);
+        world.held.reverse();
+        world.reply_to_held();
     }
     assert_eq!((limit, codes(&world.take_output()).len()), (32, 101));
 }
@@ -238,7 +240,7 @@ fn a_retried_delivery_has_the_same_key() {
         world.feed(format!("{}DATA\r\n{message}.\r\n", envelope(&["Ada@Example.org", "eve"])).as_bytes());
     }
     world.feed(format!("{}DATA\r\nno trace\r\n.\r\n", envelope(&["eve"])).as_bytes());
-    let [one, two, again_one, again_two, none] = world.keys[..] else { panic!() };
+    let [one, two, again_one, again_two, none] = world.backend.keys[..] else { panic!() };
     assert!(one.is_some() && two.is_some() && one != two);
     assert_eq!((one, two, none), (again_one, again_two, None));
 }
@@ -261,7 +263,7 @@ fn only_the_line_with_the_dot_ends_a_message() {
     let mut world = World::new();
     let smuggled = "a\n.\nMAIL FROM:<evil@x>\r\nb\n.\r\nc\r.\r\nd\r\n";
     assert_eq!(world.codes(&format!("{}DATA\r\n{smuggled}.\r\n", envelope(&["ada"]))), [250, 250, 354, 250]);
-    assert_eq!(world.delivered[0].1, smuggled.as_bytes());
+    assert_eq!(world.backend.delivered[0].1, smuggled.as_bytes());
 }
 
 const PIECES: [&str; 20] = [
@@ -302,7 +304,7 @@ fn outcome(text: &[u8], cuts: &[usize]) -> Outcome {
     if world.closed.is_none() {
         world.handle(Input::Received(&[]));
     }
-    (world.take_output(), world.closed, world.delivered)
+    (world.take_output(), world.closed, world.backend.delivered)
 }
 
 proptest! {
@@ -347,5 +349,5 @@ fn trace_fields_come_in_order_and_do_not_count_against_the_size_limit() {
          Received: from unknown ([127.0.0.1])\r\n\tby mx.example.org with LMTP\r\n\
          \tfor <\"ada+a:b\"@example.org>; 14 Nov 2023 22:13:25 +0000\r\n{text}"
     );
-    assert_eq!(String::from_utf8_lossy(&world.delivered[0].1), expected);
+    assert_eq!(String::from_utf8_lossy(&world.backend.delivered[0].1), expected);
 }

@@ -1,50 +1,35 @@
-//! Test driver for ManageSieve, with one client and in-memory scripts.
+//! The fake backend for ManageSieve, with in-memory scripts.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use account::Snapshot;
 use account::api::scripts::{EditScript, ScriptRefused};
 use account::api::{AccountResponse, Change, Refused, Reply, Request};
 use account::owner::ops::scripts::ShownScript;
 use account::snapshot::scripts::Scripts;
-use model::{AccountId, Stamp};
+use model::Stamp;
 use session::managesieve::{ManageSieve, Options};
 use session::{
-    AuthReply, AuthRequest, BackendReply, BackendRequest, CloseReason, Connection, Input, LoggedIn,
-    LoginFailed, Output, RemoteLogin, Session, Ticket,
+    AuthReply, AuthRequest, BackendReply, BackendRequest, Connection, Input, LoggedIn, LoginFailed,
+    RemoteLogin, Session, Ticket,
 };
 
-pub(crate) struct World {
-    pub(crate) session: ManageSieve,
-    pub(crate) now: Instant,
-    received: Vec<u8>,
-    pub(crate) closed: Option<CloseReason>,
+use crate::driver::{self, Backend, Driver, empty_snapshot};
+
+pub(crate) type World = Driver<ManageSieve, ScriptStore>;
+
+#[derive(Default)]
+pub(crate) struct ScriptStore {
     pub(crate) scripts: Scripts,
     pub(crate) refuse: Option<Refused>,
     /// If true, another node owns the account.
     pub(crate) is_remote: bool,
     pub(crate) requests: Vec<String>,
-    /// If true, backend requests are saved in `held` for the test to reply to.
-    pub(crate) holds: bool,
-    pub(crate) held: Vec<(Ticket, BackendRequest)>,
 }
 
 pub(crate) fn connection() -> Connection {
-    Connection {
-        remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
-        tls: false,
-        tls_available: true,
-        plaintext_without_tls: false,
-        may_forward: false,
-        may_compress: false,
-        may_unauthenticate: false,
-        hidden_capabilities: Default::default(),
-        mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
-        mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
-        host: "mx.example.org".into(),
-    }
+    Connection { plaintext_without_tls: false, ..driver::connection() }
 }
 
 fn options() -> Options {
@@ -56,29 +41,10 @@ fn options() -> Options {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the test clock needs an initial Instant")]
-fn start() -> Instant {
-    Instant::now()
-}
-
 impl World {
     /// A new session whose greeting has been sent.
     pub(crate) fn new(connection: Connection) -> Self {
-        let now = start();
-        let mut world = Self {
-            session: ManageSieve::new(now, connection, options()),
-            now,
-            received: Vec::new(),
-            closed: None,
-            scripts: Scripts::default(),
-            refuse: None,
-            is_remote: false,
-            requests: Vec::new(),
-            holds: false,
-            held: Vec::new(),
-        };
-        world.pump();
-        world
+        Self::start(|now| ManageSieve::new(now, connection, options()))
     }
 
     pub(crate) fn logged_in() -> Self {
@@ -94,7 +60,8 @@ impl World {
     pub(crate) fn relocate(&mut self) -> bool {
         self.handle(Input::HandoverStarted);
         let Some(export) = self.session.export(self.now) else { return false };
-        self.session = ManageSieve::resumed(self.now, connection(), options(), self.user(), &export).unwrap();
+        self.session =
+            ManageSieve::resumed(self.now, connection(), options(), self.backend.user(), &export).unwrap();
         // A resumed session processes its buffered input on the first event.
         self.handle(Input::HandoverCancelled);
         true
@@ -102,116 +69,68 @@ impl World {
 
     /// Replaces the session with the one that the owner creates after a handover.
     pub(crate) fn admit(&mut self, final_data: Option<Vec<u8>>) {
-        let logged_in = LoggedIn { final_data, ..self.user() };
+        let logged_in = LoggedIn { final_data, ..self.backend.user() };
         self.session = ManageSieve::handed_over(self.now, connection(), options(), logged_in);
         self.pump();
-    }
-
-    fn user(&self) -> LoggedIn {
-        LoggedIn { user: "ada@example.org".to_owned(), snapshot: self.snapshot(), final_data: None }
-    }
-
-    pub(crate) fn feed(&mut self, bytes: &[u8]) {
-        assert!(self.session.wants_input(), "the session takes no input now");
-        self.handle(Input::Received(bytes));
-    }
-
-    pub(crate) fn handle(&mut self, input: Input<'_>) {
-        self.session.handle(self.now, input);
-        self.pump();
-    }
-
-    pub(crate) fn later(&mut self, seconds: u64) {
-        self.now += Duration::from_secs(seconds);
-        if self.session.deadline().is_some_and(|deadline| deadline <= self.now) {
-            self.handle(Input::Expired);
-        }
-    }
-
-    /// Returns the output since the last call.
-    pub(crate) fn take_output(&mut self) -> String {
-        String::from_utf8(std::mem::take(&mut self.received)).unwrap()
-    }
-
-    /// Sends a command and returns the response.
-    pub(crate) fn command(&mut self, command: &str) -> String {
-        self.feed(format!("{command}\r\n").as_bytes());
-        self.take_output()
     }
 
     pub(crate) fn put_script(&mut self, name: &str, text: &str) -> String {
         self.command(&format!("PUTSCRIPT \"{name}\" {{{}+}}\r\n{text}", text.len()))
     }
+}
 
-    fn pump(&mut self) {
-        loop {
-            match self.session.poll() {
-                Some(Output::Switch(..)) => panic!("only IMAP switches"),
-                Some(_) if self.closed.is_some() => panic!("output after close"),
-                Some(Output::Send(bytes)) => self.received.extend_from_slice(&bytes),
-                Some(Output::Request(ticket, request)) if self.holds => self.held.push((ticket, request)),
-                Some(Output::Request(ticket, request)) => {
-                    let answer = self.answer(request);
-                    self.session.handle(self.now, Input::Answered(ticket, answer));
-                }
-                Some(Output::StartTls) => self.session.handle(self.now, Input::TlsStarted),
-                Some(Output::Close(closing)) => self.closed = Some(closing),
-                None => {
-                    self.session.handle(self.now, Input::Drained);
-                    return;
-                }
-            }
-        }
+impl Backend for ScriptStore {
+    fn serve(&mut self, ticket: Ticket, request: BackendRequest) -> Vec<(Ticket, BackendReply)> {
+        let reply = match request {
+            BackendRequest::Auth(request) => BackendReply::Auth(self.authenticate(request)),
+            BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
+            BackendRequest::CheckScript(text) => BackendReply::Checked(session::managesieve::check(&text)),
+            other => panic!("ManageSieve does not ask {other:?}"),
+        };
+        vec![(ticket, reply)]
+    }
+}
+
+impl ScriptStore {
+    pub(crate) fn user(&self) -> LoggedIn {
+        LoggedIn { user: "ada@example.org".to_owned(), snapshot: self.snapshot(), final_data: None }
     }
 
-    fn answer(&mut self, backend_request: BackendRequest) -> BackendReply {
-        match backend_request {
-            BackendRequest::Auth(AuthRequest::SaslStart { initial: Some(message), .. }) => {
+    fn authenticate(&mut self, request: AuthRequest) -> AuthReply {
+        match request {
+            AuthRequest::SaslStart { initial: Some(message), .. } => {
                 self.login_reply(message == b"\0ada\0secret")
             }
-            BackendRequest::Auth(AuthRequest::SaslStart { .. }) => {
-                BackendReply::Auth(AuthReply::Challenge(Vec::new()))
+            AuthRequest::SaslStart { .. } => AuthReply::Challenge(Vec::new()),
+            AuthRequest::SaslResponse(response) if response == b"client first" => {
+                AuthReply::Challenge(b"server first".to_vec())
             }
-            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client first" => {
-                BackendReply::Auth(AuthReply::Challenge(b"server first".to_vec()))
-            }
-            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client final" => {
+            AuthRequest::SaslResponse(response) if response == b"client final" => {
                 match self.login_reply(true) {
-                    BackendReply::Auth(AuthReply::LoggedIn(logged_in)) => {
-                        BackendReply::Auth(AuthReply::LoggedIn(LoggedIn {
-                            final_data: Some(b"v=x".to_vec()),
-                            ..logged_in
-                        }))
+                    AuthReply::LoggedIn(logged_in) => {
+                        AuthReply::LoggedIn(LoggedIn { final_data: Some(b"v=x".to_vec()), ..logged_in })
                     }
                     other => other,
                 }
             }
-            BackendRequest::Auth(AuthRequest::SaslResponse(response)) => {
-                self.login_reply(response == b"\0ada\0secret")
-            }
-            BackendRequest::Auth(AuthRequest::SaslCancel) => {
-                BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))
-            }
-            BackendRequest::Auth(AuthRequest::HandOver(hand_over)) => {
+            AuthRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
+            AuthRequest::SaslCancel => AuthReply::Failed(LoginFailed::Credentials),
+            AuthRequest::HandOver(hand_over) => {
                 self.requests.push(format!("hand over {hand_over:?}"));
-                BackendReply::Auth(AuthReply::Failed(LoginFailed::Unavailable(
-                    "no node has the account".to_owned(),
-                )))
+                AuthReply::Failed(LoginFailed::Unavailable("no node has the account".to_owned()))
             }
-            BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
-            BackendRequest::CheckScript(text) => BackendReply::Checked(session::managesieve::check(&text)),
             other => panic!("ManageSieve does not ask {other:?}"),
         }
     }
 
-    fn login_reply(&self, known: bool) -> BackendReply {
+    fn login_reply(&self, known: bool) -> AuthReply {
         if !known {
-            BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))
+            AuthReply::Failed(LoginFailed::Credentials)
         } else if self.is_remote {
             let user = "ada@example.org".to_owned();
-            BackendReply::Auth(AuthReply::Remote(RemoteLogin { user, final_data: Some(b"v=x".to_vec()) }))
+            AuthReply::Remote(RemoteLogin { user, final_data: Some(b"v=x".to_vec()) })
         } else {
-            BackendReply::Auth(AuthReply::LoggedIn(self.user()))
+            AuthReply::LoggedIn(self.user())
         }
     }
 
@@ -257,23 +176,6 @@ impl World {
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::new(Snapshot {
-            account: AccountId::from_bytes([1; 16]),
-            epoch: model::Epoch::new(1, 1),
-            lsn: 1,
-            mailboxes: Default::default(),
-            subscriptions: Arc::default(),
-            access: Arc::default(),
-            metadata: Arc::default(),
-            scripts: Arc::new(self.scripts.clone()),
-            pending_uids: 0,
-            pending_uid_usage: Default::default(),
-            missing_usage: Default::default(),
-            shown: None,
-            last_own: None,
-            used_bytes: 0,
-            quota: Arc::default(),
-            messages: 0,
-        })
+        Arc::new(Snapshot { scripts: Arc::new(self.scripts.clone()), ..empty_snapshot() })
     }
 }

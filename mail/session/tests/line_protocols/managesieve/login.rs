@@ -2,7 +2,7 @@
 
 use session::{CloseReason, Connection, Input};
 
-use crate::world::{World, connection};
+use super::backend::{World, connection};
 
 #[test]
 fn the_greeting_lists_the_capabilities() {
@@ -80,14 +80,15 @@ fn an_unauthenticated_client_is_refused_and_times_out() {
 fn a_login_is_answered_by_the_node_that_has_the_account() {
     let mut world = World::new(connection());
     world.take_output();
-    world.is_remote = true;
+    world.backend.is_remote = true;
     world.command("AUTHENTICATE \"SCRAM-SHA-256\"");
     world.command("\"Y2xpZW50IGZpcnN0\"");
     world.command("\"Y2xpZW50IGZpbmFs\"\r\nLISTSCRIPTS");
     assert!(
-        world.requests[0].contains("ManageSieve") && world.requests[0].contains("LISTSCRIPTS"),
+        world.backend.requests[0].contains("ManageSieve")
+            && world.backend.requests[0].contains("LISTSCRIPTS"),
         "{:?}",
-        world.requests
+        world.backend.requests
     );
     world.admit(Some(b"v=x".to_vec()));
     assert_eq!(world.take_output(), "OK (SASL \"dj14\") \"Logged in\"\r\n");

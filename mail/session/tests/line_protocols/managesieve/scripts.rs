@@ -4,7 +4,7 @@ use account::Refused;
 use account::api::scripts::SCRIPT_BYTES_MAX;
 use session::{BackendReply, BackendRequest, CloseReason, Input};
 
-use crate::world::World;
+use super::backend::World;
 
 #[test]
 fn scripts_are_stored_listed_read_and_deleted() {
@@ -30,7 +30,7 @@ fn an_invalid_script_is_refused_with_a_line_number() {
     let mut world = World::logged_in();
     let output = world.put_script("a", "keep;\r\nfrobnicate;\r\n");
     assert!(output.starts_with("NO ") && output.contains("line 2: "), "{output}");
-    assert_eq!(world.scripts.all, []);
+    assert_eq!(world.backend.scripts.all, []);
     let output = world.command("CHECKSCRIPT {11+}\r\nfrobnicate;");
     assert!(output.starts_with("NO ") && output.contains("line 1: "), "{output}");
     assert_eq!(world.command("CHECKSCRIPT {5+}\r\nkeep;"), "OK \"Script has no mistake\"\r\n");
@@ -40,9 +40,9 @@ fn an_invalid_script_is_refused_with_a_line_number() {
 fn an_invalid_stored_script_cannot_be_activated() {
     let mut world = World::logged_in();
     world.put_script("a", "keep;");
-    world.scripts.all[0].text = b"frobnicate;".as_slice().into();
+    world.backend.scripts.all[0].text = b"frobnicate;".as_slice().into();
     assert!(world.command("SETACTIVE \"a\"").contains("line 1: "));
-    assert!(!world.scripts.all[0].active);
+    assert!(!world.backend.scripts.all[0].active);
 }
 
 #[test]
@@ -67,19 +67,19 @@ fn scripts_are_read_only_without_quorum() {
     let mut world = World::logged_in();
     world.put_script("a", "keep;");
     world.handle(Input::Frozen);
-    world.refuse = Some(Refused::NoMajority);
+    world.backend.refuse = Some(Refused::NoMajority);
     assert_eq!(
         world.put_script("a", "stop;"),
         "NO (TRYLATER) \"Read-only for now, nothing was done, try again\"\r\n"
     );
-    world.refuse = Some(Refused::NoMajority);
+    world.backend.refuse = Some(Refused::NoMajority);
     assert_eq!(world.command("LISTSCRIPTS"), "\"a\"\r\nOK \"Listscripts completed, read-only for now\"\r\n");
 }
 
 #[test]
 fn an_unknown_outcome_gets_neither_ok_nor_no() {
     let mut world = World::logged_in();
-    world.refuse = Some(Refused::Unknown);
+    world.backend.refuse = Some(Refused::Unknown);
     assert_eq!(world.put_script("a", "keep;"), "");
     assert_eq!(world.closed, Some(CloseReason::UnknownFate));
     let mut world = World::logged_in();

@@ -1,30 +1,27 @@
-//! Test driver for POP3, with one client and an in-memory maildrop.
+//! The fake backend for POP3, with an in-memory maildrop.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use account::api::{AccountResponse, Change, Expunge, Refused, Reply, Request, Scan};
 use account::snapshot::MailboxEntry;
 use account::{MailboxView, MessageView, Snapshot};
-use model::{
-    AccountId, ContentId, EntryId, MailboxId, MailboxName, MessageId, ModSeq, SystemFlags, Uid, UidValidity,
-};
+use model::{ContentId, EntryId, MailboxId, MailboxName, MessageId, ModSeq, SystemFlags, Uid, UidValidity};
 use session::pop3::{Options, Pop3};
 use session::{
-    AuthReply, AuthRequest, BackendReply, BackendRequest, CloseReason, Connection, Input, LockRefused,
-    LoggedIn, LoginFailed, OUTPUT_HIGH, Output, Read, ReadFailed, ReadReply, RemoteLogin, Session, Ticket,
+    AuthReply, AuthRequest, BackendReply, BackendRequest, Connection, Input, LockRefused, LoggedIn,
+    LoginFailed, Read, ReadFailed, ReadReply, RemoteLogin, Session, Ticket,
 };
+
+use crate::driver::{Backend, Driver, connection, empty_snapshot};
 
 pub(crate) const INBOX: MailboxId = MailboxId::from_bytes([7; 16]);
 
-pub(crate) struct World {
-    pub(crate) session: Pop3,
-    pub(crate) now: Instant,
-    /// Output that the test has not consumed yet.
-    pub(crate) received: Vec<u8>,
-    pub(crate) closed: Option<CloseReason>,
+pub(crate) type World = Driver<Pop3, Maildrop>;
+
+#[derive(Default)]
+pub(crate) struct Maildrop {
     /// Log of SASL and handover requests.
     pub(crate) requests: Vec<String>,
     pub(crate) messages: BTreeMap<u32, Vec<u8>>,
@@ -32,9 +29,9 @@ pub(crate) struct World {
     pub(crate) unseen: BTreeMap<u32, Vec<u8>>,
     pub(crate) uidls: BTreeMap<u32, &'static str>,
     pub(crate) removed: Vec<u32>,
-    /// The number of times the account's bucket was granted to a node, which determines the epoch.
+    /// The number of times the account's bucket was granted again, which determines the epoch.
     pub(crate) grants: u32,
-    pub(crate) lock: Result<(), LockRefused>,
+    pub(crate) lock: Option<LockRefused>,
     pub(crate) login: Option<LoginFailed>,
     /// If true, another node owns the account.
     pub(crate) is_remote: bool,
@@ -44,29 +41,6 @@ pub(crate) struct World {
     pub(crate) readable: BTreeMap<u32, (u64, Result<(), ReadFailed>)>,
     /// By UID, a size to report instead of the real one.
     pub(crate) sizes: BTreeMap<u32, u64>,
-    /// If true, backend requests are saved in `held` for the test to reply to.
-    pub(crate) holds: bool,
-    pub(crate) held: Vec<(Ticket, BackendRequest)>,
-    /// If true, the client reads its output only when the test drains it.
-    pub(crate) stalls: bool,
-    in_flight: usize,
-    pub(crate) max_in_flight: usize,
-}
-
-pub(crate) fn connection() -> Connection {
-    Connection {
-        remote: IpAddr::V4(Ipv4Addr::LOCALHOST),
-        tls: false,
-        tls_available: true,
-        plaintext_without_tls: true,
-        may_forward: false,
-        may_compress: false,
-        may_unauthenticate: false,
-        hidden_capabilities: Default::default(),
-        mechanisms_plain: ["SCRAM-SHA-256".to_owned()].into(),
-        mechanisms_tls: ["SCRAM-SHA-256".to_owned(), "PLAIN".to_owned()].into(),
-        host: "mx.example.org".into(),
-    }
 }
 
 pub(crate) fn options() -> Options {
@@ -81,54 +55,23 @@ pub(crate) fn options() -> Options {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the test clock needs an initial Instant")]
-fn start() -> Instant {
-    Instant::now()
-}
-
 impl World {
     pub(crate) fn with(connection: Connection, options: Options) -> Self {
-        let now = start();
-        let mut world = Self {
-            session: Pop3::new(now, connection, options),
-            now,
-            received: Vec::new(),
-            closed: None,
-            requests: Vec::new(),
-            messages: BTreeMap::new(),
-            unseen: BTreeMap::new(),
-            uidls: BTreeMap::new(),
-            removed: Vec::new(),
-            grants: 1,
-            lock: Ok(()),
-            login: None,
-            is_remote: false,
-            observe: None,
-            expunge: None,
-            readable: BTreeMap::new(),
-            sizes: BTreeMap::new(),
-            holds: false,
-            held: Vec::new(),
-            stalls: false,
-            in_flight: 0,
-            max_in_flight: 0,
-        };
-        world.pump();
+        let mut world = Self::start(|now| Pop3::new(now, connection, options));
         assert_eq!(world.take_output(), "+OK mx.example.org POP3 Roost ready\r\n");
         world
     }
 
     /// Replaces the session with the one that the owner creates after a handover.
     pub(crate) fn admit(&mut self) {
-        let logged_in =
-            LoggedIn { user: "ada@example.org".to_owned(), snapshot: self.snapshot(), final_data: None };
+        let logged_in = self.backend.user();
         self.session = Pop3::handed_over(self.now, connection(), options(), logged_in);
         self.pump();
     }
 
     /// Exports and resumes the session. Returns `false` if it is not at a command boundary.
     pub(crate) fn relocate(&mut self) -> bool {
-        let snapshot = self.snapshot();
+        let snapshot = self.backend.snapshot();
         self.handle(Input::HandoverStarted);
         self.handle(Input::Changed(Arc::clone(&snapshot)));
         let Some(export) = self.session.export(self.now) else { return false };
@@ -146,8 +89,8 @@ impl World {
     /// The maildrop of RFC 1939's examples: 120 and 200 octets.
     pub(crate) fn rfc() -> Self {
         let mut world = Self::new();
-        world.messages.insert(3, message_of(120));
-        world.messages.insert(5, message_of(200));
+        world.backend.messages.insert(3, message_of(120));
+        world.backend.messages.insert(5, message_of(200));
         world
     }
 
@@ -157,141 +100,75 @@ impl World {
         assert!(output.starts_with("+OK") && output.contains("Maildrop has"), "{output}");
         self
     }
+}
 
-    pub(crate) fn feed(&mut self, bytes: &[u8]) {
-        assert!(self.session.wants_input() || self.closed.is_some(), "the session takes no input now");
-        self.handle(Input::Received(bytes));
+impl Backend for Maildrop {
+    fn serve(&mut self, ticket: Ticket, request: BackendRequest) -> Vec<(Ticket, BackendReply)> {
+        let reply = match request {
+            BackendRequest::Auth(request) => BackendReply::Auth(self.authenticate(request)),
+            BackendRequest::LockMaildrop => BackendReply::Locked(self.lock.map_or(Ok(()), Err)),
+            BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
+            BackendRequest::Read(read) => self.read(read),
+            other => panic!("POP3 does not ask {other:?}"),
+        };
+        vec![(ticket, reply)]
+    }
+}
+
+impl Maildrop {
+    pub(crate) fn user(&self) -> LoggedIn {
+        LoggedIn { user: "ada@example.org".to_owned(), snapshot: self.snapshot(), final_data: None }
     }
 
-    pub(crate) fn handle(&mut self, input: Input<'_>) {
-        self.session.handle(self.now, input);
-        self.pump();
-    }
-
-    pub(crate) fn later(&mut self, seconds: u64) {
-        self.now += Duration::from_secs(seconds);
-        if self.session.deadline().is_some_and(|deadline| deadline <= self.now) {
-            self.handle(Input::Expired);
-        }
-    }
-
-    /// Returns the output since the last call.
-    pub(crate) fn take_output(&mut self) -> String {
-        String::from_utf8(std::mem::take(&mut self.received)).unwrap()
-    }
-
-    /// Sends a line and returns the response.
-    pub(crate) fn command(&mut self, line: &str) -> String {
-        self.feed(format!("{line}\r\n").as_bytes());
-        self.take_output()
-    }
-
-    pub(crate) fn drains(&mut self) {
-        self.in_flight = 0;
-        self.handle(Input::Drained);
-    }
-
-    pub(crate) fn reply_to_held(&mut self) {
-        for (ticket, request) in std::mem::take(&mut self.held) {
-            let answer = self.answer(request);
-            self.handle(Input::Answered(ticket, answer));
-        }
-    }
-
-    fn pump(&mut self) {
-        loop {
-            match self.session.poll() {
-                Some(Output::Switch(..)) => panic!("only IMAP switches"),
-                Some(_) if self.closed.is_some() => panic!("output after close"),
-                Some(Output::Send(bytes)) => {
-                    self.in_flight += bytes.len();
-                    self.max_in_flight = self.max_in_flight.max(self.in_flight);
-                    assert!(self.in_flight <= OUTPUT_HIGH, "too much output under way");
-                    self.received.extend_from_slice(&bytes);
-                }
-                Some(Output::Request(ticket, request)) if self.holds => self.held.push((ticket, request)),
-                Some(Output::Request(ticket, request)) => {
-                    let answer = self.answer(request);
-                    self.session.handle(self.now, Input::Answered(ticket, answer));
-                }
-                Some(Output::StartTls) => self.session.handle(self.now, Input::TlsStarted),
-                Some(Output::Close(closing)) => self.closed = Some(closing),
-                None if self.in_flight > 0 && !self.stalls => {
-                    self.in_flight = 0;
-                    self.session.handle(self.now, Input::Drained);
-                }
-                None => return,
-            }
-        }
-    }
-
-    fn answer(&mut self, backend_request: BackendRequest) -> BackendReply {
-        match backend_request {
-            BackendRequest::Auth(AuthRequest::Login { user, password }) => {
+    fn authenticate(&mut self, request: AuthRequest) -> AuthReply {
+        match request {
+            AuthRequest::Login { user, password } => {
                 let known =
                     user == b"ada" && password.0 == b"secret" || user == b"eve" && password.0 == b" a b ";
                 self.login_reply(known)
             }
-            BackendRequest::Auth(AuthRequest::SaslStart { mechanism, initial }) => {
+            AuthRequest::SaslStart { mechanism, initial } => {
                 self.requests.push(format!("{mechanism} {initial:?}"));
                 match (mechanism.as_str(), initial) {
                     ("PLAIN", Some(message)) => self.login_reply(message == b"\0ada\0secret"),
-                    (_, _) => BackendReply::Auth(AuthReply::Challenge(Vec::new())),
+                    (_, _) => AuthReply::Challenge(Vec::new()),
                 }
             }
-            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client first" => {
-                BackendReply::Auth(AuthReply::Challenge(b"server first".to_vec()))
+            AuthRequest::SaslResponse(response) if response == b"client first" => {
+                AuthReply::Challenge(b"server first".to_vec())
             }
-            BackendRequest::Auth(AuthRequest::SaslResponse(response)) if response == b"client final" => {
+            AuthRequest::SaslResponse(response) if response == b"client final" => {
                 match self.login_reply(true) {
-                    BackendReply::Auth(AuthReply::LoggedIn(logged_in)) => {
-                        BackendReply::Auth(AuthReply::LoggedIn(LoggedIn {
-                            final_data: Some(b"v=yes".to_vec()),
-                            ..logged_in
-                        }))
+                    AuthReply::LoggedIn(logged_in) => {
+                        AuthReply::LoggedIn(LoggedIn { final_data: Some(b"v=yes".to_vec()), ..logged_in })
                     }
-                    BackendReply::Auth(AuthReply::Remote(elsewhere)) => {
-                        BackendReply::Auth(AuthReply::Remote(RemoteLogin {
-                            final_data: Some(b"v=yes".to_vec()),
-                            ..elsewhere
-                        }))
+                    AuthReply::Remote(elsewhere) => {
+                        AuthReply::Remote(RemoteLogin { final_data: Some(b"v=yes".to_vec()), ..elsewhere })
                     }
                     other => other,
                 }
             }
-            BackendRequest::Auth(AuthRequest::SaslResponse(response)) => {
-                self.login_reply(response == b"\0ada\0secret")
-            }
-            BackendRequest::Auth(AuthRequest::SaslCancel) => {
+            AuthRequest::SaslResponse(response) => self.login_reply(response == b"\0ada\0secret"),
+            AuthRequest::SaslCancel => {
                 self.requests.push("cancel".to_owned());
-                BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))
+                AuthReply::Failed(LoginFailed::Credentials)
             }
-            BackendRequest::Auth(AuthRequest::HandOver(hand_over)) => {
+            AuthRequest::HandOver(hand_over) => {
                 self.requests.push(format!("hand over {hand_over:?}"));
-                BackendReply::Auth(AuthReply::Failed(LoginFailed::Unavailable(
-                    "no node has the account".to_owned(),
-                )))
+                AuthReply::Failed(LoginFailed::Unavailable("no node has the account".to_owned()))
             }
-            BackendRequest::LockMaildrop => BackendReply::Locked(self.lock),
-            BackendRequest::Account(request) => BackendReply::Account(self.request(request)),
-            BackendRequest::Read(read) => self.read(read),
-            other => panic!("POP3 does not ask {other:?}"),
+            AuthRequest::SetClientAddress(_) => panic!("the client is not a trusted proxy"),
         }
     }
 
-    fn login_reply(&mut self, known: bool) -> BackendReply {
+    fn login_reply(&mut self, known: bool) -> AuthReply {
         match self.login.clone() {
-            None if known && self.is_remote => BackendReply::Auth(AuthReply::Remote(RemoteLogin {
-                user: "ada@example.org".to_owned(),
-                final_data: None,
-            })),
-            Some(failed) => BackendReply::Auth(AuthReply::Failed(failed)),
-            None if !known => BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials)),
-            None => BackendReply::Auth(AuthReply::LoggedIn(LoggedIn {
-                user: "ada@example.org".to_owned(),
-                snapshot: self.snapshot(),
-                final_data: None,
-            })),
+            None if known && self.is_remote => {
+                AuthReply::Remote(RemoteLogin { user: "ada@example.org".to_owned(), final_data: None })
+            }
+            Some(failed) => AuthReply::Failed(failed),
+            None if !known => AuthReply::Failed(LoginFailed::Credentials),
+            None => AuthReply::LoggedIn(self.user()),
         }
     }
 
@@ -355,22 +232,10 @@ impl World {
         let view = MailboxView::from_messages(INBOX, validity, messages.collect());
         let entry = MailboxEntry { view: Some(Arc::new(view)), special_use: None };
         Arc::new(Snapshot {
-            account: AccountId::from_bytes([1; 16]),
-            epoch: model::Epoch::new(1, self.grants),
-            lsn: 1,
+            epoch: model::Epoch::new(1, 1 + self.grants),
             mailboxes: [(MailboxName::inbox(), entry)].into_iter().collect(),
-            subscriptions: Arc::default(),
-            access: Arc::default(),
-            metadata: Arc::default(),
-            scripts: Arc::default(),
-            pending_uids: 0,
-            pending_uid_usage: Default::default(),
-            missing_usage: Default::default(),
-            shown: None,
-            last_own: None,
-            used_bytes: 0,
-            quota: Arc::default(),
             messages: self.messages.len() as u64,
+            ..empty_snapshot()
         })
     }
 }

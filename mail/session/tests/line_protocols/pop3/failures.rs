@@ -3,7 +3,7 @@
 use account::Refused;
 use session::{BackendReply, CloseReason, Input, ReadFailed, Session};
 
-use crate::world::{World, check, message_of};
+use super::backend::{World, check, message_of};
 
 /// RFC 1939 §6: "If a session terminates for some reason other than a client-issued QUIT command, the POP3 session does
 /// NOT enter the UPDATE state".
@@ -13,11 +13,11 @@ fn hangup_without_quit_keeps_every_message() {
     world.command("DELE 1");
     world.handle(Input::Received(&[]));
     assert_eq!(world.closed, Some(CloseReason::ClientHungUp));
-    assert_eq!(world.removed, [0; 0]);
+    assert_eq!(world.backend.removed, [0; 0]);
     let mut world = World::rfc().logged_in();
     world.feed(b"DELE 1\r\nQUI");
     world.handle(Input::Received(&[]));
-    assert_eq!(world.removed, [0; 0]);
+    assert_eq!(world.backend.removed, [0; 0]);
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn a_timeout_keeps_every_message() {
         (world.closed.clone(), world.take_output().as_str()),
         (Some(CloseReason::TimedOut("inactivity")), "")
     );
-    assert_eq!(world.removed, [0; 0]);
+    assert_eq!(world.backend.removed, [0; 0]);
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn quit_deletes_messages_even_if_the_client_hangs_up() {
     world.handle(Input::Received(&[]));
     assert_eq!(world.closed, None);
     world.reply_to_held();
-    assert_eq!(world.removed, [3]);
+    assert_eq!(world.backend.removed, [3]);
     assert_eq!(world.closed, Some(CloseReason::LoggedOut));
 }
 
@@ -59,12 +59,12 @@ fn messages_that_cannot_be_removed_are_reported() {
         (Refused::MailboxGone, "SYS/PERM"),
     ] {
         let mut world = World::rfc().logged_in();
-        world.expunge = Some(refused);
+        world.backend.expunge = Some(refused);
         world.command("DELE 1");
         let output = world.command("QUIT");
         assert!(output.starts_with(&format!("-ERR [{code}] ")), "{output}");
         assert!(matches!(world.closed, Some(CloseReason::Failed(_))));
-        assert_eq!(world.removed, [0; 0]);
+        assert_eq!(world.backend.removed, [0; 0]);
     }
 }
 
@@ -72,7 +72,7 @@ fn messages_that_cannot_be_removed_are_reported() {
 #[test]
 fn a_deletion_with_unknown_outcome_gets_neither_ok_nor_err() {
     let mut world = World::rfc().logged_in();
-    world.expunge = Some(Refused::Unknown);
+    world.backend.expunge = Some(Refused::Unknown);
     world.command("DELE 1");
     assert_eq!(world.command("QUIT"), "");
     assert_eq!(world.closed, Some(CloseReason::UnknownFate));
@@ -87,7 +87,7 @@ fn a_deletion_with_unknown_outcome_gets_neither_ok_nor_err() {
 #[test]
 fn a_message_that_vanished_breaks_nothing_else() {
     let mut world = World::rfc().logged_in();
-    world.readable.insert(3, (0, Err(ReadFailed::Gone)));
+    world.backend.readable.insert(3, (0, Err(ReadFailed::Gone)));
     check(
         &mut world,
         "
@@ -114,7 +114,7 @@ fn a_message_that_vanished_breaks_nothing_else() {
 fn an_unreadable_message_is_a_temporary_error() {
     for end in [Err(ReadFailed::Failed("EIO".into())), Ok(())] {
         let mut world = World::rfc().logged_in();
-        world.readable.insert(3, (0, end));
+        world.backend.readable.insert(3, (0, end));
         assert_eq!(world.command("RETR 1"), "-ERR [SYS/TEMP] Message cannot be read now\r\n");
         assert_eq!(world.command("NOOP"), "+OK\r\n");
     }
@@ -126,8 +126,8 @@ fn a_truncated_message_never_gets_the_terminating_dot() {
     for end in [Ok(()), Err(ReadFailed::Gone), Err(ReadFailed::Failed("EIO".into()))] {
         for (size, readable) in [(300_000, 70_000), (120, 119), (65_536, 65_535)] {
             let mut world = World::new();
-            world.messages.insert(1, message_of(size));
-            world.readable.insert(1, (readable, end.clone()));
+            world.backend.messages.insert(1, message_of(size));
+            world.backend.readable.insert(1, (readable, end.clone()));
             let mut world = world.logged_in();
             let output = world.command("RETR 1");
             assert!(output.starts_with("+OK "), "{output}");
@@ -142,8 +142,8 @@ fn a_message_longer_than_announced_is_sent_to_its_end() {
     for (size, announced) in [(120, 100), (300_000, 65_536), (200_000, 1), (65_537, 65_536)] {
         let mut world = World::new();
         let mail = message_of(size);
-        world.messages.insert(1, mail.clone());
-        world.sizes.insert(1, announced);
+        world.backend.messages.insert(1, mail.clone());
+        world.backend.sizes.insert(1, announced);
         let output = world.logged_in().command("RETR 1");
         let expected = format!("+OK {announced} octets\r\n{}.\r\n", String::from_utf8(mail).unwrap());
         assert!(output == expected, "{size} {announced}");
@@ -157,13 +157,13 @@ fn a_stopping_server_says_so_between_commands() {
     world.handle(Input::Stopping);
     assert_eq!(world.take_output(), "-ERR [SYS/TEMP] Server is stopping, try again\r\n");
     assert_eq!(world.closed, Some(CloseReason::Stopping));
-    assert_eq!(world.removed, [0; 0]);
+    assert_eq!(world.backend.removed, [0; 0]);
 }
 
 #[test]
 fn a_stopping_server_ends_the_running_command_first() {
     let mut world = World::new();
-    world.messages.insert(1, message_of(1_000_000));
+    world.backend.messages.insert(1, message_of(1_000_000));
     let mut world = world.logged_in();
     world.stalls = true;
     world.feed(b"RETR 1\r\nSTAT\r\n");
@@ -184,7 +184,7 @@ fn a_stopping_server_ends_the_running_command_first() {
 #[test]
 fn a_kick_mid_message_sends_no_more_output() {
     let mut world = World::new();
-    world.messages.insert(1, message_of(1_000_000));
+    world.backend.messages.insert(1, message_of(1_000_000));
     let mut world = world.logged_in();
     world.stalls = true;
     world.command("RETR 1");

@@ -2,12 +2,12 @@
 
 use session::{AuthReply, AuthRequest, BackendReply, BackendRequest, LockRefused, Session};
 
-use crate::world::{World, check};
+use super::backend::{World, check};
 
 #[test]
 fn a_login_is_handed_over_unanswered_with_its_pipelined_input() {
     let mut world = World::rfc();
-    world.is_remote = true;
+    world.backend.is_remote = true;
     world.command("USER ada");
     world.holds = true;
     world.feed(b"PASS secret\r\nSTAT\r\nLI");
@@ -30,7 +30,7 @@ fn a_login_is_handed_over_unanswered_with_its_pipelined_input() {
 #[test]
 fn a_failed_handover_is_a_temporary_error() {
     let mut world = World::rfc();
-    world.is_remote = true;
+    world.backend.is_remote = true;
     check(
         &mut world,
         "
@@ -67,7 +67,7 @@ fn the_owner_opens_the_maildrop_and_answers_the_login() {
 #[test]
 fn the_owner_enforces_the_maildrop_lock() {
     let mut world = World::rfc();
-    world.lock = Err(LockRefused::InUse);
+    world.backend.lock = Some(LockRefused::InUse);
     world.admit();
     assert_eq!(world.take_output(), "-ERR [IN-USE] Another POP3 session has this maildrop\r\n");
     assert!(world.closed.is_some());

@@ -3,7 +3,8 @@
 use account::Refused;
 use session::{CloseReason, Input, LockRefused, LoginFailed, Session};
 
-use crate::world::{World, check, connection, message_of, options};
+use super::backend::{World, check, message_of, options};
+use crate::driver::connection;
 
 #[test]
 fn user_and_pass_open_the_maildrop() {
@@ -54,11 +55,11 @@ fn a_failed_login_does_not_reveal_whether_the_user_exists() {
 fn server_side_login_failures_are_temporary() {
     for failed in [LoginFailed::Unavailable("down".into()), LoginFailed::TooManySessions] {
         let mut world = World::rfc();
-        world.login = Some(failed);
+        world.backend.login = Some(failed);
         world.command("USER ada");
         assert!(world.command("PASS secret").starts_with("-ERR [SYS/TEMP] "));
         assert_eq!(world.closed, None);
-        world.login = None;
+        world.backend.login = None;
         world.command("USER ada");
         assert!(world.command("PASS secret").starts_with("+OK"));
     }
@@ -213,7 +214,7 @@ fn plain_comes_with_or_without_initial_response() {
 fn an_empty_initial_response_is_not_a_missing_one() {
     let mut world = World::rfc();
     world.command("AUTH SCRAM-SHA-256 =");
-    assert_eq!(world.requests, ["SCRAM-SHA-256 Some([])"]);
+    assert_eq!(world.backend.requests, ["SCRAM-SHA-256 Some([])"]);
 }
 
 #[test]
@@ -244,13 +245,13 @@ fn sasl_can_be_cancelled_and_tried_again() {
         S: +OK Maildrop ...
         ",
     );
-    assert_eq!(world.requests.iter().filter(|asked| *asked == "cancel").count(), 3);
+    assert_eq!(world.backend.requests.iter().filter(|asked| *asked == "cancel").count(), 3);
 }
 
 #[test]
 fn only_one_session_has_the_maildrop() {
     let mut world = World::rfc();
-    world.lock = Err(LockRefused::InUse);
+    world.backend.lock = Some(LockRefused::InUse);
     check(
         &mut world,
         "
@@ -262,14 +263,14 @@ fn only_one_session_has_the_maildrop() {
     );
     assert!(world.closed.is_some());
     let mut shared = World::with(connection(), session::pop3::Options { lock: false, ..options() });
-    shared.lock = Err(LockRefused::InUse);
+    shared.backend.lock = Some(LockRefused::InUse);
     shared.logged_in();
 }
 
 #[test]
 fn external_deliveries_are_found_at_login() {
     let mut world = World::rfc();
-    world.unseen.insert(9, message_of(80));
+    world.backend.unseen.insert(9, message_of(80));
     let mut world = world.logged_in();
     assert_eq!(world.command("STAT"), "+OK 3 400\r\n");
 }
@@ -277,12 +278,12 @@ fn external_deliveries_are_found_at_login() {
 #[test]
 fn login_fails_if_the_inbox_scan_fails() {
     let mut world = World::rfc();
-    world.observe = Some(Refused::NotOwner);
+    world.backend.observe = Some(Refused::NotOwner);
     world.command("USER ada");
     assert!(world.command("PASS secret").starts_with("-ERR [SYS/TEMP] "));
     assert!(matches!(world.closed, Some(CloseReason::Failed(_))));
     let mut world = World::rfc();
-    world.observe = Some(Refused::Unknown);
+    world.backend.observe = Some(Refused::Unknown);
     world.command("USER ada");
     assert_eq!(world.command("PASS secret"), "");
     assert!(world.closed.is_some());

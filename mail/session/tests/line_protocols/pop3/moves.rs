@@ -4,10 +4,11 @@ use session::export::SessionExport;
 use session::pop3::Pop3;
 use session::{Input, LoggedIn, Session};
 
-use crate::world::{World, check, connection, message_of, options};
+use super::backend::{World, check, message_of, options};
+use crate::driver::connection;
 
 fn export(world: &mut World) -> Option<SessionExport> {
-    let snapshot = world.snapshot();
+    let snapshot = world.backend.snapshot();
     world.handle(Input::HandoverStarted);
     world.handle(Input::Changed(snapshot));
     world.session.export(world.now)
@@ -15,7 +16,7 @@ fn export(world: &mut World) -> Option<SessionExport> {
 
 fn can_resume(world: &World, export: &SessionExport) -> bool {
     let logged_in =
-        LoggedIn { user: "ada@example.org".to_owned(), snapshot: world.snapshot(), final_data: None };
+        LoggedIn { user: "ada@example.org".to_owned(), snapshot: world.backend.snapshot(), final_data: None };
     Pop3::resumed(world.now, connection(), options(), logged_in, export).is_ok()
 }
 
@@ -43,13 +44,13 @@ fn deletion_marks_survive_a_move() {
     );
     assert!(world.relocate());
     world.command("QUIT");
-    assert_eq!(world.removed, [3]);
+    assert_eq!(world.backend.removed, [3]);
 }
 
 #[test]
 fn a_move_does_not_add_new_mail_to_the_maildrop() {
     let mut world = World::rfc().logged_in();
-    world.messages.insert(9, message_of(80));
+    world.backend.messages.insert(9, message_of(80));
     assert!(world.relocate());
     check(
         &mut world,
@@ -63,7 +64,7 @@ fn a_move_does_not_add_new_mail_to_the_maildrop() {
 #[test]
 fn a_message_expunged_before_a_move_keeps_its_number_and_size() {
     let mut world = World::rfc().logged_in();
-    world.messages.remove(&3);
+    world.backend.messages.remove(&3);
     assert!(world.relocate());
     check(
         &mut world,
@@ -113,7 +114,7 @@ fn a_truncated_export_or_a_changed_maildrop_is_refused() {
             let _ = SessionExport::read(bytes.into()).map(|exported| can_resume(&world, &exported));
         }
     }
-    world.messages.remove(&5);
+    world.backend.messages.remove(&5);
     assert!(!can_resume(&world, &exported));
 }
 
@@ -122,8 +123,8 @@ fn a_truncated_export_or_a_changed_maildrop_is_refused() {
 fn a_session_cannot_resume_after_an_intermediate_owner() {
     let mut world = World::rfc().logged_in();
     let exported = export(&mut world).unwrap();
-    world.grants += 1;
+    world.backend.grants += 1;
     assert!(can_resume(&world, &exported));
-    world.grants += 1;
+    world.backend.grants += 1;
     assert!(!can_resume(&world, &exported));
 }

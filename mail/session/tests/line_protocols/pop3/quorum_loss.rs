@@ -4,7 +4,7 @@
 use session::pop3::FROZEN;
 use session::{Input, Session};
 
-use crate::world::{World, check};
+use super::backend::{World, check};
 
 #[test]
 fn the_maildrop_is_read_only_without_quorum() {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use session::{CloseReason, Input, OUTPUT_HIGH, Session};
 
-use crate::world::{World, check, connection, message_of, options};
+use super::backend::{World, check, message_of, options};
+use crate::driver::connection;
 
 /// RFC 1939 §5 and §6.
 #[test]
@@ -57,7 +58,7 @@ fn the_examples_of_the_rfc_hold() {
         ",
     );
     assert_eq!(world.closed, Some(CloseReason::LoggedOut));
-    assert_eq!(world.removed, [5]);
+    assert_eq!(world.backend.removed, [5]);
 }
 
 #[test]
@@ -66,7 +67,7 @@ fn quit_after_rset_deletes_nothing() {
     world.command("DELE 1");
     world.command("RSET");
     assert_eq!(world.command("QUIT"), "+OK Bye\r\n");
-    assert_eq!(world.removed, [0; 0]);
+    assert_eq!(world.backend.removed, [0; 0]);
 }
 
 #[test]
@@ -75,19 +76,19 @@ fn ok_to_quit_waits_until_the_messages_are_gone() {
     world.command("DELE 1");
     world.holds = true;
     assert_eq!(world.command("QUIT"), "");
-    assert_eq!((world.removed.len(), world.closed.clone(), world.held.len()), (0, None, 1));
+    assert_eq!((world.backend.removed.len(), world.closed.clone(), world.held.len()), (0, None, 1));
     assert_eq!(world.session.deadline(), None);
     world.reply_to_held();
     assert_eq!(world.take_output(), "+OK Bye, messages deleted\r\n");
-    assert_eq!(world.removed, [3]);
+    assert_eq!(world.backend.removed, [3]);
 }
 
 #[test]
 fn retr_sends_messages_dot_stuffed() {
     let mut world = World::new();
-    world.messages.insert(1, b"A: b\r\n\r\n.\r\n..x\r\nlast\r\n".to_vec());
-    world.messages.insert(2, b"A: b\r\n\r\nno line end".to_vec());
-    world.messages.insert(3, Vec::new());
+    world.backend.messages.insert(1, b"A: b\r\n\r\n.\r\n..x\r\nlast\r\n".to_vec());
+    world.backend.messages.insert(2, b"A: b\r\n\r\nno line end".to_vec());
+    world.backend.messages.insert(3, Vec::new());
     check(
         &mut world.logged_in(),
         "
@@ -119,7 +120,7 @@ fn retr_sends_messages_dot_stuffed() {
 #[test]
 fn top_sends_the_header_and_the_requested_lines() {
     let mut world = World::new();
-    world.messages.insert(1, b"A: b\r\n\r\n1\r\n.2\r\n3\r\n".to_vec());
+    world.backend.messages.insert(1, b"A: b\r\n\r\n1\r\n.2\r\n3\r\n".to_vec());
     check(
         &mut world.logged_in(),
         "
@@ -154,7 +155,7 @@ fn top_sends_the_header_and_the_requested_lines() {
 #[test]
 fn unique_ids_are_the_stored_ones_or_made_by_the_format() {
     let mut world = World::rfc();
-    world.uidls.insert(5, "old.uidl-7");
+    world.backend.uidls.insert(5, "old.uidl-7");
     check(
         &mut world.logged_in(),
         "
@@ -177,7 +178,7 @@ fn unique_ids_are_the_stored_ones_or_made_by_the_format() {
     );
     let courier = session::pop3::Options { uidl_format: "UID%u-%v".to_owned(), ..options() };
     let mut world = World::with(connection(), courier);
-    world.messages.insert(3, message_of(50));
+    world.backend.messages.insert(3, message_of(50));
     assert_eq!(world.logged_in().command("UIDL 1"), "+OK 1 UID3-1795319790\r\n");
 }
 
@@ -185,9 +186,9 @@ fn unique_ids_are_the_stored_ones_or_made_by_the_format() {
 fn message_numbers_are_stable_when_the_mailbox_changes() {
     let mut world = World::rfc().logged_in();
     let mut other = World::rfc();
-    other.messages.remove(&3);
-    other.messages.insert(8, message_of(99));
-    world.handle(Input::Changed(other.snapshot()));
+    other.backend.messages.remove(&3);
+    other.backend.messages.insert(8, message_of(99));
+    world.handle(Input::Changed(other.backend.snapshot()));
     assert_eq!(world.command("LIST"), "+OK 2 messages (320 octets)\r\n1 120\r\n2 200\r\n.\r\n");
     assert_eq!(world.command("LIST 3"), "-ERR No such message\r\n");
 }
@@ -208,7 +209,7 @@ fn a_large_message_respects_backpressure() {
     while mail.len() < 3_000_000 {
         mail.extend_from_slice(b".\r\n");
     }
-    world.messages.insert(1, mail.clone());
+    world.backend.messages.insert(1, mail.clone());
     let mut world = world.logged_in();
     world.stalls = true;
     world.feed(b"RETR 1\r\nSTAT\r\n");
@@ -231,7 +232,7 @@ fn a_large_message_respects_backpressure() {
 #[test]
 fn a_long_listing_respects_backpressure() {
     let mut world = World::new();
-    world.messages = (1..=50_000).map(|uid| (uid, b"\r\n".to_vec())).collect();
+    world.backend.messages = (1..=50_000).map(|uid| (uid, b"\r\n".to_vec())).collect();
     let mut world = world.logged_in();
     world.stalls = true;
     world.feed(b"UIDL\r\nLIST\r\nSTAT\r\n");
@@ -265,7 +266,7 @@ fn pipelined_commands_use_bounded_memory() {
 #[test]
 fn a_deletion_of_many_messages_is_one_request() {
     let mut world = World::new();
-    world.messages = (1..=3000).map(|uid| (uid, b"\r\n".to_vec())).collect();
+    world.backend.messages = (1..=3000).map(|uid| (uid, b"\r\n".to_vec())).collect();
     let mut world = world.logged_in();
     for number in 1..=3000 {
         if number % 3 != 0 {
@@ -274,7 +275,7 @@ fn a_deletion_of_many_messages_is_one_request() {
     }
     assert_eq!(world.command("STAT"), "+OK 1000 2000\r\n");
     world.command("QUIT");
-    assert_eq!(world.removed, (1..=3000).filter(|uid| uid % 3 != 0).collect::<Vec<_>>());
+    assert_eq!(world.backend.removed, (1..=3000).filter(|uid| uid % 3 != 0).collect::<Vec<_>>());
 }
 
 const LINES: [&str; 22] = [
@@ -315,7 +316,7 @@ fn outcome(text: &[u8], cuts: &[usize]) -> (String, Option<CloseReason>, Vec<u32
     if world.closed.is_none() {
         world.handle(Input::Received(&[]));
     }
-    (world.take_output(), world.closed, world.removed)
+    (world.take_output(), world.closed, world.backend.removed)
 }
 
 proptest! {
@@ -351,7 +352,7 @@ proptest! {
 #[test]
 fn the_session_does_not_retain_new_snapshots() {
     let mut world = World::rfc().logged_in();
-    let snapshot = world.snapshot();
+    let snapshot = world.backend.snapshot();
     world.handle(Input::Changed(Arc::clone(&snapshot)));
     assert_eq!(Arc::strong_count(&snapshot), 1);
 }

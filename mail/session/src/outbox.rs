@@ -77,6 +77,7 @@ impl Outbox {
             if space == 0 {
                 return None;
             }
+
             let now = bytes.split_to(bytes.len().min(space));
             if bytes.is_empty() {
                 self.queue.pop_front();
@@ -85,6 +86,7 @@ impl Outbox {
             self.in_flight += now.len();
             return Some(Output::Send(now));
         }
+
         self.queue.pop_front()
     }
 }

@@ -88,7 +88,7 @@ pub(super) enum SessionExit {
 enum Event {
     /// The number of bytes read, and the time.
     Read(io::Result<(usize, Instant)>),
-    Settled(session::Ticket, Box<crate::frontend::backend::BackendStep>),
+    Settled(session::Ticket, Box<BackendStep>),
     Changed,
     Deadline,
     Stopping,
@@ -139,6 +139,7 @@ impl ClientConnection {
         self.backend.may_unauthenticate = self.resuming.connection.may_unauthenticate;
         self.backend.hidden_capabilities = self.resuming.connection.hidden_capabilities;
         let taking_part = self.backend.joined.is_some();
+
         loop {
             if let Some(exit) = Box::pin(self.drain_output(&mut working, last_input)).await {
                 return exit;
@@ -147,12 +148,14 @@ impl ClientConnection {
             if working.is_empty() {
                 self.backend.release_share();
             }
+
             if changes.is_none() {
                 changes = self.backend.joined.as_ref().map(|joined| joined.account.watch());
                 if changes.is_some() && !taking_part {
                     self.bind_account();
                 }
             }
+
             if working.is_empty() && self.is_ready_for_handover() {
                 match Box::pin(self.await_handover()).await {
                     Some(left) => return left,
@@ -160,6 +163,7 @@ impl ClientConnection {
                     None => continue,
                 }
             }
+
             match self.event(&mut working, changes.as_mut(), told_stopping).await {
                 Event::Read(Ok((count, at))) => {
                     last_input = at;
@@ -179,7 +183,9 @@ impl ClientConnection {
                 Event::Changed => {
                     let snapshot = changes.as_mut().and_then(|changes| changes.borrow_and_update().clone());
                     if let Some(snapshot) = snapshot {
-                        self.backend.joined.iter_mut().for_each(|joined| joined.update_snapshot(&snapshot));
+                        if let Some(joined) = &mut self.backend.joined {
+                            joined.update_snapshot(&snapshot);
+                        }
                         Box::pin(self.backend.refresh_virtual()).await;
                         self.session.handle(time::now(), Input::Changed(self.backend.with_virtual(snapshot)));
                     }
@@ -274,6 +280,7 @@ impl ClientConnection {
             // If the proxying node is gone, the next read detects it.
             pipe.wait_paused().await;
         }
+
         let stays = handover.wait_for_outcome().await == HandoverOutcome::Cancelled;
         if stays {
             if let Stream::Proxied(pipe) = &self.stream {
@@ -282,10 +289,12 @@ impl ClientConnection {
             self.session.handle(time::now(), Input::HandoverCancelled);
             return None;
         }
+
         self.push_snapshot();
         if self.end_read_only().await.is_err() {
             return Some(SessionExit::Closed(CloseReason::ClientHungUp));
         }
+
         let user = self.session.activity().user;
         let export = self.session.export(time::now());
         if let (Some(user), Some(export)) = (user, export) {
@@ -303,6 +312,7 @@ impl ClientConnection {
                 self.kick_moved();
                 return None;
             }
+
             self.backend.detach();
             let unread = pipe.take_unread();
             pipe.send_moved(MovedSession {
@@ -312,10 +322,12 @@ impl ClientConnection {
             });
             return Some(SessionExit::Closed(CloseReason::Moved));
         }
+
         let login = Login::Resumed { export: export.bytes().clone() };
         let open = self.backend.open_request(user, login, Bytes::new());
         // Release the maildrop lock first, because the session may resume in the same local account.
         self.backend.detach();
+
         match self.resuming.services.open_at_owner(open).await {
             Ok(OpenedAtOwner::Proxied(upstream)) => return Some(SessionExit::Proxied(upstream)),
             Ok(OpenedAtOwner::Local(account, user)) => match self.resuming.resume(account, user, &export) {
@@ -336,6 +348,7 @@ impl ClientConnection {
                 );
             }
         }
+
         self.kick_moved();
         None
     }
@@ -369,9 +382,11 @@ impl ClientConnection {
         );
         self.registration.mark_proxied(upstream.user.clone(), upstream.node);
         self.registration.bind(upstream.account, OwnerNode::Node(upstream.node));
+
         let by = ByDirection { protocol: self.protocol, direction: "to" };
         self.metrics.forwarded_sessions.get_or_create(&by).inc();
         self.metrics.forwarded_sessions_total.get_or_create(&by).inc();
+
         // Release the local account's maildrop lock and session count.
         self.backend.detach();
         let carried = proxy::ProxySession {
@@ -385,6 +400,7 @@ impl ClientConnection {
         };
         let carried = carried.run().await;
         self.metrics.forwarded_sessions.get_or_create(&by).dec();
+
         match carried {
             ProxyOutcome::Closed(closing) => Some(closing),
             ProxyOutcome::Unauthenticated { reply, unread } => {
@@ -410,10 +426,13 @@ impl ClientConnection {
     fn report(&mut self, last_input: Instant) {
         let doing = self.session.activity();
         if doing != self.published {
-            self.backend.joined.iter_mut().for_each(|joined| joined.set_selected(doing.mailbox.as_deref()));
+            if let Some(joined) = &mut self.backend.joined {
+                joined.set_selected(doing.mailbox.as_deref());
+            }
             self.registration.update(doing.clone(), self.backend.is_tls());
             self.published = doing;
         }
+
         while let Some(finished) = self.session.take_finished() {
             let by = ByName { protocol: self.protocol, name: finished.command, result: finished.result };
             self.metrics.commands.get_or_create(&by).inc();
@@ -426,6 +445,7 @@ impl ClientConnection {
     async fn output(&mut self, working: &mut FuturesUnordered<BackendFuture>) -> OutputRound {
         let mut pending: Vec<Bytes> = Vec::new();
         let mut wrote = false;
+
         loop {
             match self.session.poll() {
                 Some(Output::Send(bytes)) => {
@@ -453,6 +473,7 @@ impl ClientConnection {
                     ) {
                         self.backend.note_selection(|| self.session.activity().mailbox);
                     }
+
                     if let Some(work) = Box::pin(self.backend.submit(ticket, request)).await {
                         working.push(work);
                     }
@@ -493,6 +514,7 @@ impl ClientConnection {
             _ => pending.concat().into(),
         };
         pending.clear();
+
         let by = ByProtocol { protocol: self.protocol };
         self.metrics.sent_bytes.get_or_create(&by).inc_by(joined.len() as u64);
         while joined.has_remaining() {
@@ -504,6 +526,7 @@ impl ClientConnection {
                 Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
             }
         }
+
         match tokio::time::timeout(self.output_stall, self.stream.flush()).await {
             Ok(flushed) => flushed,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
@@ -528,9 +551,10 @@ impl ClientConnection {
         let deadline = self.session.deadline();
         let reads = self.session.wants_input();
         let leaving =
-            self.handover.as_ref().filter(|_| working.is_empty()).map(HandoverNotice::clients_until);
+            if working.is_empty() { self.handover.as_ref().map(HandoverNotice::clients_until) } else { None };
         let session = &mut self.session;
         let stream = &mut self.stream;
+
         tokio::select! {
             biased;
             // A lease change takes priority over client input and over notice that the account has moved.

@@ -64,6 +64,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Deflate<S> {
         let this = self.get_mut();
         // A little input can inflate to megabytes, which must not starve the thread's other sessions.
         ready!(tokio::task::coop::poll_proceed(cx)).made_progress();
+
         while let Some(inflater) = &mut this.inflater {
             let before = (inflater.total_in(), inflater.total_out());
             let status =
@@ -72,12 +73,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Deflate<S> {
             let produced = (inflater.total_out() - before.1) as usize;
             this.input.advance(taken);
             buffer.advance(produced);
+
             if status == Status::StreamEnd {
                 this.inflater = None;
             }
             if produced > 0 || buffer.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }
+
             if this.input.is_empty() {
                 this.input = Bytes::new();
                 let mut bytes = [0; READ_BYTES];
@@ -91,6 +94,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Deflate<S> {
                 return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
             }
         }
+
         if this.input.is_empty() {
             return Pin::new(&mut this.inner).poll_read(cx, buffer);
         }

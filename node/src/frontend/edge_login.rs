@@ -43,6 +43,7 @@ impl Frontend {
         {
             return Ok(());
         }
+
         let registration = listeners.sessions.register(listeners.run, service, remote, tls);
         let span = tracing::info_span!("session", id = registration.id(), protocol = service);
         let mut backend = Backend::new(
@@ -50,6 +51,7 @@ impl Frontend {
             LoginContext { service, remote, peer, forwarder, tls },
             registration.id(),
         );
+
         let connection = Connection {
             may_unauthenticate: false,
             hidden_capabilities: listeners.hidden_capabilities.with(&hidden_capabilities),
@@ -58,12 +60,14 @@ impl Frontend {
             ..connection(listeners, remote, tls)
         };
         backend.hidden_capabilities = connection.hidden_capabilities;
+
         let login = Box::pin(self.log_in(&mut stream, &mut backend, service, &connection, credentials));
         let (session, upstream) =
             match tokio::time::timeout(listeners.login_timeout, login).instrument(span.clone()).await?? {
                 Ok(opened) => send(&mut stream, &LoginReply::Opened).await.map(|()| opened)?,
                 Err(failed) => return send(&mut stream, &LoginReply::Failed(failed)).await,
             };
+
         listeners.open.fetch_add(1, Ordering::AcqRel);
         let conversation = Box::new(self.connect(
             stream,
@@ -96,6 +100,7 @@ impl Frontend {
                 }
             })
             .await?;
+
         while let BackendOutcome::Answer(BackendReply::Auth(AuthReply::Challenge(challenge))) = outcome {
             send(stream, &LoginReply::Challenge(challenge)).await?;
             let EdgeRequest::SaslResponse(response) = receive(stream).await? else {
@@ -103,6 +108,7 @@ impl Frontend {
             };
             outcome = backend.finish(AuthRequest::SaslResponse(response)).await?;
         }
+
         let BackendOutcome::Answer(
             BackendReply::Auth(AuthReply::LoggedIn(LoggedIn { user, .. }))
             | BackendReply::Auth(AuthReply::Remote(RemoteLogin { user, .. })),
@@ -112,6 +118,7 @@ impl Frontend {
         };
         let user = user.clone();
         send(stream, &LoginReply::Accepted { user: user.clone() }).await?;
+
         let EdgeRequest::Open { tag } = receive(stream).await? else { return Err(out_of_order()) };
         let login = match service {
             "imap" => PendingLogin::Imap {
@@ -120,6 +127,7 @@ impl Frontend {
             "pop3" => PendingLogin::Pop3,
             _ => PendingLogin::ManageSieve { final_data: None },
         };
+
         if backend.joined.is_none() {
             outcome = backend
                 .finish(AuthRequest::HandOver(HandOver {
@@ -129,6 +137,7 @@ impl Frontend {
                 }))
                 .await?;
         }
+
         Ok(match outcome {
             // This session is only a placeholder: it is replaced if the account moves here.
             BackendOutcome::Proxied(upstream) => {

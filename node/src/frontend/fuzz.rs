@@ -21,6 +21,7 @@ pub fn connection(data: &[u8]) {
         );
     };
     assert!(read.now_or_never().is_some(), "a parser waits after the end of its input");
+
     drop(session::export::SessionExport::read(Bytes::copy_from_slice(data)).map(|export| export.protocol()));
     drop((
         wire::decode_record(data),

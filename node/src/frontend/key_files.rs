@@ -83,6 +83,7 @@ impl KeyFiles {
                     continue;
                 }
             };
+
             if is_changed {
                 stale.push(StaleFile::Changed(path.clone()));
             }

@@ -193,6 +193,7 @@ pub async fn serve(
             accepted = bound.accept() => accepted,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
+
         match accepted {
             Ok((stream, remote)) => {
                 let client = LoginContext::direct(protocol.name, remote, protocol.implicit_tls);
@@ -223,6 +224,7 @@ pub async fn serve_mtas<F>(
             accepted = bound.accept() => accepted,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
+
         match accepted {
             Ok((stream, _)) => {
                 let conversation = converse(stream);
@@ -282,6 +284,7 @@ fn admit_connection(
     let remote = client.remote;
     let front = handler.listeners();
     let label = ByProtocol { protocol: protocol.name };
+
     // An MTA never logs in and opens many connections. It gets extra capacity, so that clients cannot lock it
     // out.
     let is_mta = protocol.name == "lmtp";
@@ -294,16 +297,19 @@ fn admit_connection(
     } else {
         None
     };
+
     if let Some(why) = refusal {
         front.open.fetch_sub(1, Ordering::AcqRel);
         front.metrics.connections_refused.get_or_create(&label).inc();
         tracing::warn!(protocol = protocol.name, %remote, "{why}");
         return refuse(&stream, protocol, why);
     }
+
     front.metrics.connections_total.get_or_create(&label).inc();
     front.metrics.connections.get_or_create(&label).inc();
     // Register now, so that the per-address limit also covers the TLS handshake.
     let registration = front.sessions.register(front.run, protocol.name, remote, client.tls);
+
     let protocol = protocol.clone();
     let handler = Arc::clone(handler);
     tokio::spawn(async move {
@@ -346,7 +352,8 @@ async fn serve_connection(
     let remote = client.remote;
     let front = handler.listeners();
     if protocol.implicit_tls {
-        let (Some(acceptor), mut stopping) = (&front.acceptor, front.stopping.clone()) else { return };
+        let Some(acceptor) = &front.acceptor else { return };
+        let mut stopping = front.stopping.clone();
         let encrypted = tokio::select! {
             encrypted = Box::pin(stream.encrypt(acceptor, HANDSHAKE.min(front.login_timeout))) => encrypted,
             _ = stopping.wait_for(|stopping| *stopping) => return,
@@ -356,6 +363,7 @@ async fn serve_connection(
             return;
         }
     }
+
     let span = tracing::info_span!("session", id = registration.id(), protocol = protocol.name);
     let closing = handler.serve(stream, client, registration, protocol).instrument(span.clone()).await;
     span.in_scope(|| log_end(&closing, remote));

@@ -132,7 +132,7 @@ fn imap_options(config: &Config, standby: &Arc<Standby>) -> ImapOptions {
         line_bytes_max: bytes(config.limits.imap_line),
         literal_bytes_max: bytes(config.limits.imap_literal),
         login_failures_max: config.limits.login_attempts,
-        site: SiteId::new(config.replication.slot).filter(|_| !config.replication.site.0.is_empty()),
+        site: if config.replication.site.0.is_empty() { None } else { SiteId::new(config.replication.slot) },
         names: names(config),
         sharing: sharing(&config.acl),
         reads_only: false,
@@ -155,7 +155,10 @@ pub fn names(config: &Config) -> MailboxNaming {
 }
 
 pub fn sharing(acl: &config::Acl) -> Option<Arc<Sharing>> {
-    let prefix = MailboxName::new(&acl.prefix).ok().filter(|_| acl.enabled)?;
+    if !acl.enabled {
+        return None;
+    }
+    let prefix = MailboxName::new(&acl.prefix).ok()?;
     Some(Arc::new(Sharing { prefix, public: acl.public.clone() }))
 }
 

@@ -75,6 +75,28 @@ enum RelayEnd {
     Owner(PipeStatus),
 }
 
+/// Why the session ends at `at`, unless its owner ends or moves it first.
+#[derive(Clone, Copy)]
+enum PendingEnd {
+    Moved { at: Instant },
+    Kicked { at: Instant, why: &'static str },
+}
+
+impl PendingEnd {
+    fn at(self) -> Instant {
+        match self {
+            Self::Moved { at } | Self::Kicked { at, .. } => at,
+        }
+    }
+
+    fn why(self) -> &'static str {
+        match self {
+            Self::Moved { .. } => MOVED,
+            Self::Kicked { why, .. } => why,
+        }
+    }
+}
+
 enum Event {
     Ended(RelayEnd),
     Stopping,
@@ -125,8 +147,9 @@ impl ProxySession<'_> {
         let mut flows = ProxyFlows::default();
         let mut told_stopping = false;
         let mut end = self.moved_meanwhile();
+
         loop {
-            match self.event(&mut flows, told_stopping, end.map(|(at, _)| at)).await {
+            match self.event(&mut flows, told_stopping, end.map(PendingEnd::at)).await {
                 Event::Ended(RelayEnd::Client) => return ProxyOutcome::Closed(CloseReason::ClientHungUp),
                 Event::Ended(RelayEnd::Owner(PipeStatus::Moved(moved))) if moved.unauthenticate => {
                     return ProxyOutcome::Unauthenticated {
@@ -152,17 +175,19 @@ impl ProxySession<'_> {
                     SessionSignal::None | SessionSignal::Handover(_) => {}
                     SessionSignal::Kicked(why) => {
                         self.upstream.pipe.request_end(RelayEndRequest::Kicked);
-                        end = Some((time::now() + END_GRACE, why));
+                        end = Some(PendingEnd::Kicked { at: time::now() + END_GRACE, why });
                     }
                     SessionSignal::Moved => {
-                        end.get_or_insert((time::now() + MOVE_GRACE, MOVED));
+                        end.get_or_insert(PendingEnd::Moved { at: time::now() + MOVE_GRACE });
                     }
                 },
-                Event::GraceOver if end.is_some_and(|(_, why)| why == MOVED) && self.upstream_is_owner() => {
+                Event::GraceOver
+                    if matches!(end, Some(PendingEnd::Moved { .. })) && self.upstream_is_owner() =>
+                {
                     end = None
                 }
                 Event::GraceOver => {
-                    let why = end.map_or(MOVED, |(_, why)| why);
+                    let why = end.map_or(MOVED, PendingEnd::why);
                     self.goodbye(flows.is_between_responses(), why).await;
                     return ProxyOutcome::Closed(CloseReason::Kicked(why));
                 }
@@ -196,10 +221,10 @@ impl ProxySession<'_> {
 
     /// Returns a deadline if the account has already moved again. The ownership watcher sees this session
     /// only once it is bound to the account, so it misses a move just after the owner accepted the session.
-    fn moved_meanwhile(&self) -> Option<(Instant, &'static str)> {
+    fn moved_meanwhile(&self) -> Option<PendingEnd> {
         let ProxyUpstream { account, node, .. } = self.upstream;
         let moved = self.resuming.services.router.has_moved(account, OwnerNode::Node(node));
-        moved.then(|| (time::now() + MOVE_GRACE, MOVED))
+        moved.then(|| PendingEnd::Moved { at: time::now() + MOVE_GRACE })
     }
 
     /// Whether the upstream node owns the account after all: the account moved back, or the local map was
@@ -221,6 +246,7 @@ impl ProxySession<'_> {
                 .start_deflate([&mut unread, &mut flows.up.pending].map(std::mem::take).concat().into());
             flows.up.ended = false;
         }
+
         let started = time::now();
         let Connection { remote, tls, may_compress, may_unauthenticate, .. } = self.resuming.connection;
         let open = RelayOpen {
@@ -236,6 +262,7 @@ impl ProxySession<'_> {
             hidden_capabilities: self.resuming.connection.hidden_capabilities.names(),
             known: 0,
         };
+
         let why = match self.resuming.services.open_at_owner(open).await {
             Ok(OpenedAtOwner::Proxied(upstream)) => {
                 let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -245,6 +272,7 @@ impl ProxySession<'_> {
                     ms,
                     "session resumed at the new owner"
                 );
+
                 self.upstream = *upstream;
                 self.registration.mark_proxied(self.upstream.user.clone(), self.upstream.node);
                 self.registration.bind(self.upstream.account, OwnerNode::Node(self.upstream.node));
@@ -265,6 +293,7 @@ impl ProxySession<'_> {
             }
             Err(failed) => format!("{failed:?}"),
         };
+
         tracing::warn!(
             user = self.upstream.user,
             why,
@@ -277,13 +306,13 @@ impl ProxySession<'_> {
     async fn owner_ended(
         &mut self,
         outcome: PipeStatus,
-        end: Option<(Instant, &'static str)>,
+        end: Option<PendingEnd>,
         flows: &ProxyFlows,
     ) -> CloseReason {
         match outcome {
             PipeStatus::Ended | PipeStatus::Open | PipeStatus::Moved(_) => {
                 let _ = tokio::time::timeout(self.output_stall, self.stream.shutdown()).await;
-                end.map_or(CloseReason::LoggedOut, |(_, why)| CloseReason::Kicked(why))
+                end.map_or(CloseReason::LoggedOut, |end| CloseReason::Kicked(end.why()))
             }
             PipeStatus::Broken(why) => {
                 self.goodbye(flows.is_between_responses(), "The node with this account is lost").await;
@@ -332,11 +361,13 @@ fn poll_relay(
             Poll::Pending => {}
         }
     }
+
     let mut moved = false;
     let passed = down.poll(cx, pipe, stream, |bytes| {
         moved = true;
         boundary.feed(bytes);
     });
+
     // Any progress, however slow, resets the stall timer.
     if moved || down.pending.is_empty() {
         *stalled = None;
@@ -344,6 +375,7 @@ fn poll_relay(
     if !down.pending.is_empty() {
         stalled.get_or_insert_with(time::now);
     }
+
     match passed {
         Poll::Ready(Ok(()) | Err(BrokenSide::Source)) => Poll::Ready(RelayEnd::Owner(pipe.status())),
         Poll::Ready(Err(BrokenSide::Sink)) => Poll::Ready(RelayEnd::Client),
@@ -371,12 +403,14 @@ impl ProxyFlow {
                 }
             }
             self.pending = Bytes::new();
+
             if ready!(Pin::new(&mut *sink).poll_flush(cx)).is_err() {
                 return Poll::Ready(Err(BrokenSide::Sink));
             }
             if self.ended {
                 return Poll::Ready(Ok(()));
             }
+
             match ready!(read(cx, source)) {
                 Ok(bytes) if bytes.is_empty() => self.ended = true,
                 Ok(bytes) => self.pending = bytes,

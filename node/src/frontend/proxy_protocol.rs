@@ -25,6 +25,7 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Pr
     // Every version 1 header is longer than this signature.
     let mut bytes = vec![0; V2_SIGNATURE.len()];
     stream.read_exact(&mut bytes).await?;
+
     let header = if bytes == V2_SIGNATURE {
         let [command, family, high, low] = stream.read_u32().await?.to_be_bytes();
         bytes.resize(u16::from_be_bytes([high, low]).into(), 0);
@@ -59,6 +60,7 @@ fn parse_v2(command: u8, family: u8, body: &[u8]) -> Option<ProxyHeader> {
         (0x21, 0x21) => (IpAddr::from(*body.first_chunk::<16>()?), body.get(36..)?),
         _ => return None,
     };
+
     let mut tls = false;
     while let [kind, high, low, rest @ ..] = tlvs {
         let (value, rest) = rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())?;

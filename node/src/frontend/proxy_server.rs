@@ -104,6 +104,7 @@ impl ProxyServer {
         let services = &self.front.services;
         let (protocol, beginning) = session_start(&open.login)?;
         let record = self.lookup_user(&open.user).await.map_err(Declined::Unavailable)?;
+
         // Check ownership before shutdown. A stopping node that has handed the account over knows the new
         // owner, and the front end may not.
         if let Some(version) = self.not_owner(&record, open.known).await {
@@ -112,6 +113,7 @@ impl ProxyServer {
         if *self.closing.borrow() {
             return Err(Declined::Unavailable("this node is stopping".into()));
         }
+
         let id = account_id(&record.account);
         let (account, user) =
             services.open_for(&record, &open.login).await.map_err(|failed| match failed {
@@ -125,6 +127,7 @@ impl ProxyServer {
                 | LoginFailed::MechanismUnavailable
                 | LoginFailed::PlaintextForbidden) => Declined::Unavailable(format!("{other:?}")),
             })?;
+
         let admitted = self.build_session(&open, account, user, beginning)?;
         let admitted = Admitted { edge: edge.node, open, protocol, admitted };
         Ok(Box::new(move |pipe| {
@@ -153,8 +156,10 @@ impl ProxyServer {
                     continue;
                 }
             };
+
             let admitted = Admitted { edge: self.node, open, protocol, admitted };
-            let (this, (_, wishes)) = (Arc::clone(&self), watch::channel(None));
+            let this = Arc::clone(&self);
+            let (_, wishes) = watch::channel(None);
             tokio::spawn(async move { this.serve(admitted, Stream::InProcess(stream), wishes).await });
         }
     }
@@ -185,12 +190,10 @@ impl ProxyServer {
                     connection,
                     id: String::new(),
                 };
-                let resumed = resuming.resume(account, user, &export);
-                return resumed
-                    .inspect_err(|why| {
-                        tracing::warn!(why = why.to_string(), "cannot resume a session on this node")
-                    })
-                    .map_err(|why| Declined::Unavailable(why.to_string()));
+                return resuming.resume(account, user, &export).map_err(|why| {
+                    tracing::warn!(why = why.to_string(), "cannot resume a session on this node");
+                    Declined::Unavailable(why.to_string())
+                });
             }
         };
         let guest = match &login {
@@ -251,6 +254,7 @@ impl ProxyServer {
             front.services.sessions.register_via(front.listeners.run, protocol, remote, tls, Some(via));
         let span =
             tracing::info_span!("session", id = registration.id(), protocol, edge, at_edge = open.session);
+
         let (stop, stopping) = watch::channel(false);
         let ender = registration.signal_sender();
         let conversation = Box::new(ClientConnection {
@@ -258,6 +262,7 @@ impl ProxyServer {
             edge_moves: open.moves,
             ..front.connect(stream, protocol, admitted, registration, connection(front, &open))
         });
+
         async {
             tokio::select! {
                 closing = conversation.run(None) => log_end(&closing, remote),
@@ -273,6 +278,7 @@ impl ProxyServer {
         if self.front.services.registry.is_stopping() {
             return Err("this node is stopping".into());
         }
+
         let mut recipients = Vec::new();
         for recipient in envelope.recipients {
             let found = self.find(&recipient, envelope.known).await;
@@ -282,10 +288,12 @@ impl ProxyServer {
         if recipients.iter().all(|(_, found)| found.is_err()) {
             return Ok(recipients.into_iter().filter_map(|(_, found)| found.err()).collect());
         }
+
         let spooled = Arc::new(self.message(edge, &envelope.message)?);
         tracing::debug!(%edge, session = envelope.session, recipients = recipients.len(), octets = spooled.size, "message received from another node");
         let sender: Option<Arc<str>> = envelope.sender.map(Into::into);
         let message_id: Arc<str> = envelope.message_id.into();
+
         let stored = stream::iter(recipients).map(|(recipient, found)| {
             let spooled = Arc::clone(&spooled);
             let message_id = Arc::clone(&message_id);
@@ -320,6 +328,7 @@ impl ProxyServer {
         if size.saturating_sub(*prefix_size) > self.message_bytes_max {
             return Err("the message is larger than limits.message_size of the node that owns the account: set the same limits on all nodes".into());
         }
+
         let spool = &self.front.services.spool;
         let content = ContentId::from_bytes(*content);
         let mut spooled = match inline {
@@ -329,6 +338,7 @@ impl ProxyServer {
                 .filter(|message| (message.size, message.content) == (*size, content))
                 .ok_or("an inline message is too long, or does not match its checksum")?,
         };
+
         spooled.prefix_size = *prefix_size;
         spooled.received = ContentId::from_bytes(*received);
         Ok(spooled)
@@ -352,6 +362,7 @@ impl ProxyServer {
             delivery: recipient.delivery.map(DeliveryKey),
             ignores_quota: recipient.ignores_quota,
         };
+
         match Deliverer::new(&self.front.services).store(record, append, envelope.as_ref()).await {
             Ok(()) => Outcome::Stored,
             Err(DeliveryError::Reply(reply)) => refused_outcome(&reply),
@@ -399,6 +410,7 @@ fn session_start(login: &Login) -> Result<(&'static str, SessionStart), Declined
             return Ok((protocol, SessionStart::Resumed(export)));
         }
     };
+
     Ok((login_protocol(&login), SessionStart::Login(login)))
 }
 
@@ -473,6 +485,7 @@ async fn forward_signals(
             stop.send_replace(true);
         }
     };
+
     tokio::join!(edge, node);
     std::future::pending::<()>().await;
 }

@@ -61,10 +61,12 @@ async fn serve_connection(stream: Stream, sasl: &Arc<SaslService>, number: u64) 
     let (read, mut write) = tokio::io::split(stream);
     let mut read = BufReader::new(read);
     write.write_all(greeting(sasl, number).as_bytes()).await?;
+
     let mut working: FuturesUnordered<BoxFuture<'static, ExchangeStep>> = FuturesUnordered::new();
     let mut waiting: VecDeque<(u32, SaslExchange)> = VecDeque::new();
     let mut line = Vec::new();
     let mut minor = 0;
+
     loop {
         tokio::select! {
             Some((id, told)) = working.next(), if !working.is_empty() => {
@@ -86,6 +88,7 @@ async fn serve_connection(stream: Stream, sasl: &Arc<SaslService>, number: u64) 
                 if !ended? {
                     return Ok(());
                 }
+
                 let whole = std::mem::take(&mut line);
                 let request = Request::parse(whole.strip_suffix(b"\r").unwrap_or(&whole), minor).map_err(std::io::Error::other)?;
                 match request {

@@ -69,6 +69,7 @@ impl Backend {
                     modes: modes.0,
                     subscribed: subscribed.into_iter().map(|name| name.as_str().to_owned()).collect(),
                 };
+
                 let open = self.open_request(user.to_string(), Login::Visitor(visitor), Bytes::new());
                 let open = RelayOpen { moves: false, ..open };
                 let visiting = SharedSessionLink::begin(Arc::clone(&self.services), self.acting(), open);
@@ -137,6 +138,7 @@ async fn relay_bytes(
         let _ = write.shutdown().await;
         tokio::time::sleep(FINISH_TIMEOUT).await;
     };
+
     tokio::select! {
         () = read_output(read, hear) => {}
         () = tells => {}
@@ -157,6 +159,7 @@ async fn read_output(mut read: ReadHalf<Stream>, hear: &mpsc::Sender<Result<Byte
             }
             Err(error) => error.to_string(),
         };
+
         let _ = hear.send(Err(SharedSessionError::Broken(why))).await;
         return;
     }
@@ -206,6 +209,7 @@ impl Services {
         };
         let root = name(format!("{prefix}/{to}"))?;
         let seen = name(format!("{prefix}/{owner}/{mailbox}"))?;
+
         let visitor = SharedLogin { root: root.as_str().to_owned(), ..SharedLogin::default() };
         let open = RelayOpen {
             user: to.to_owned(),
@@ -221,11 +225,13 @@ impl Services {
             known: 0,
         };
         let mut stream = self.open_shared_session(ActingUser::Owner(owner.to_owned()), open).await?;
+
         let seen = WireMailbox::new(encode_name(seen.as_str(), self.names));
         let body = if on { Body::Subscribe(seen) } else { Body::Unsubscribe(seen) };
         let tag = Tag::new(b"share").ok_or_else(|| SharedSessionError::NotStarted("no tag".into()))?;
         let mut command = BytesMut::new();
         encode_command(&Command { tag, body }, &mut command);
+
         let mut output = String::new();
         let conversation = async {
             stream.write_all(&command).await?;
@@ -261,11 +267,13 @@ impl Services {
             ActingUser::Guest(who) => who,
             ActingUser::Owner(user) => self.acl_identity(user).await.map_err(unavailable)?,
         };
+
         open.user = record.user.as_str().to_owned();
         if let Login::Visitor(visitor) = &mut open.login {
             visitor.user = who.user;
             visitor.groups = who.groups;
         }
+
         match self.open_at_owner(open.clone()).await {
             Ok(OpenedAtOwner::Proxied(upstream)) => Ok(Stream::Proxied(Box::new(upstream.pipe))),
             Ok(OpenedAtOwner::Local(account, user)) => {

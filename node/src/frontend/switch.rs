@@ -30,6 +30,7 @@ impl ClientConnection {
         if !is_for_edge && let Err(error) = self.write(&mut reply).await {
             return Some(SessionExit::Closed(super::connection::broken(&error)));
         }
+
         if let Stream::Proxied(pipe) = &mut self.stream {
             let export = self
                 .session
@@ -37,12 +38,14 @@ impl ClientConnection {
                 .map_or_else(|| reply.concat().into(), |export| export.bytes().clone());
             pipe.pause();
             pipe.wait_paused().await;
+
             // The session that replaces this one must not exceed the user's limit.
             self.registration.unbind();
             let unread = [unread, pipe.take_unread()].concat().into();
             pipe.send_moved(MovedSession { export, unread, compress, unauthenticate: !compress });
             return Some(SessionExit::Closed(CloseReason::Moved));
         }
+
         if compress {
             self.stream.start_deflate(unread);
             return None;

@@ -43,6 +43,7 @@ pub fn acceptor(
     let resolver = Arc::new(Resolver::new(options, fs, keys)?);
     let versions: &[&rustls::SupportedProtocolVersion] =
         if options.tls_1_2 { &[&version::TLS13, &version::TLS12] } else { &[&version::TLS13] };
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)?
@@ -165,7 +166,9 @@ impl WatchedCertificate {
                     Err(error) => {
                         let problem = format!("{error:#}");
                         if current.last_error.as_ref() != Some(&problem) {
-                            tracing::error!("the certificate stays as it was: {problem}");
+                            tracing::error!(
+                                "cannot reload the certificate; the previous one stays in use: {problem}"
+                            );
                         }
                         current.last_error = Some(problem);
                     }

@@ -39,13 +39,16 @@ pub(crate) fn write(out: &mut Writer, held: &MailboxView, latest: Option<&Mailbo
     out.number(held.highest_modseq.0);
     write_uids(out, held);
     write_flags(out, held);
+
     let gone = |message: &MessageView| latest.is_none_or(|latest| latest.rank_of(message.uid).is_err());
     let is_latest = latest.is_some_and(|latest| std::ptr::eq(latest, held));
     // If the mailbox is gone, the session will end without needing any of its messages.
     let gone: Vec<MessageView> =
         if is_latest || latest.is_none() { Vec::new() } else { held.iter().filter(gone).collect() };
     out.count(gone.len());
-    gone.iter().for_each(|message| write_message(out, message));
+    for message in &gone {
+        write_message(out, message);
+    }
 }
 
 /// Writes the UIDs as ranges.
@@ -105,23 +108,31 @@ fn write_flags(out: &mut Writer, held: &MailboxView) {
             // Index 0 means no keywords.
             last = (keywords, set.map_or(0, |set| 1 + *sets.entry(set).or_insert(next)));
         }
+
         let flags = message.flags.bits();
         match runs.last_mut() {
             Some((count, with, set)) if (*with, *set) == (flags, last.1) => *count += 1,
             Some(_) | None => runs.push((1, flags, last.1)),
         }
     }
+
     let mut words: Vec<(Keyword, usize)> = words.into_iter().collect();
     words.sort_by_key(|(_, number)| *number);
     out.count(words.len());
-    words.into_iter().for_each(|(word, _)| out.text(word.as_str()));
+    for (word, _) in words {
+        out.text(word.as_str());
+    }
+
     let mut sets: Vec<(Vec<usize>, usize)> = sets.into_iter().collect();
     sets.sort_by_key(|(_, number)| *number);
     out.count(sets.len());
     for (set, _) in sets {
         out.count(set.len());
-        set.into_iter().for_each(|word| out.count(word));
+        for word in set {
+            out.count(word);
+        }
     }
+
     out.count(runs.len());
     for (count, flags, set) in runs {
         out.number(count);
@@ -133,9 +144,13 @@ fn write_flags(out: &mut Writer, held: &MailboxView) {
 fn write_message(out: &mut Writer, message: &MessageView) {
     out.number(message.uid.get());
     out.byte(message.flags.bits());
+
     let keywords = message.keywords.as_deref().unwrap_or_default();
     out.count(keywords.len());
-    keywords.iter().for_each(|keyword| out.text(keyword.as_str()));
+    for keyword in keywords {
+        out.text(keyword.as_str());
+    }
+
     out.number(message.modseq.0);
     out.signed(message.internal_date);
     out.signed(message.save_date);
@@ -153,6 +168,7 @@ fn read_message(from: &mut Reader<'_>) -> Result<MessageView, ResumeError> {
     let flags = SystemFlags::from_bits(from.byte()?);
     let keywords = from.list(read_keyword)?;
     let keywords = (!keywords.is_empty()).then(|| keywords.into());
+
     let modseq = ModSeq(from.number()?);
     let internal_date = from.signed()?;
     let save_date = from.signed()?;
@@ -163,6 +179,7 @@ fn read_message(from: &mut Reader<'_>) -> Result<MessageView, ResumeError> {
     let content = ContentId::from_bytes(from.array()?);
     let base = from.text()?.into();
     let uidl = Some(from.text()?).filter(|uidl| !uidl.is_empty()).map(Arc::from);
+
     Ok(MessageView {
         uid,
         flags,
@@ -207,6 +224,7 @@ fn decode(from: &mut Reader<'_>) -> Result<DecodedView, ResumeError> {
     let uid_next = read_uid(from)?;
     let highest_modseq = ModSeq(from.number()?);
     let uids = read_runs(from)?;
+
     let words = from.list(read_keyword)?;
     let mut sets: Vec<Keywords> = vec![None];
     sets.extend(from.list(|from| {
@@ -216,12 +234,14 @@ fn decode(from: &mut Reader<'_>) -> Result<DecodedView, ResumeError> {
         });
         Ok(Some(set?.into()))
     })?);
+
     let flags = from.list(|from| {
         let count = from.number()?;
         let flags = from.byte()?;
         let set = usize::try_from(from.number()?).ok().filter(|set| *set < sets.len());
         Ok((count, flags, set.ok_or(ResumeError::Corrupt("keyword set index out of range"))?))
     })?;
+
     let gone = from.list(read_message)?;
     let gone = gone.into_iter().map(|message| (message.uid, message)).collect();
     Ok(DecodedView { id, uid_validity, uid_next, highest_modseq, uids, sets, flags, gone })
@@ -250,12 +270,14 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
     if is_as_far && told.gone.is_empty() && [uids, flagged] == [u64::from(latest.len()); 2] {
         return Ok(MailboxExport { view: Arc::clone(latest), unknown: 0 });
     }
+
     let mut present = latest.iter().peekable();
     let mut flags = std::mem::take(&mut told.flags).into_iter().peekable();
     let mut messages = Vec::new();
     let mut same = true;
     let mut gone = 0;
     let mut unknown = 0;
+
     for (first, last) in std::mem::take(&mut told.uids) {
         for number in first..=last {
             let uid = Uid::new(number).ok_or(ResumeError::Corrupt("invalid UID"))?;
@@ -264,6 +286,7 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
                 flags: SystemFlags::from_bits(bits),
                 keywords: told.sets.get(set).cloned().flatten(),
             };
+
             match seek_uid(&mut present, uid) {
                 Some(message) if message.modseq <= told.highest_modseq => messages.push(message),
                 Some(message) => {
@@ -272,10 +295,11 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
                 }
                 None => {
                     same = false;
-                    gone = gone + 1;
+                    gone += 1;
                     if gone > EXPUNGED_MAX {
                         return Err(ResumeError::Changed("too many unreported expunges"));
                     }
+
                     let before = told.gone.remove(&uid);
                     unknown += usize::from(before.is_none());
                     messages.push(before.unwrap_or_else(|| known.placeholder(uid, told.highest_modseq)));
@@ -283,6 +307,7 @@ fn rebuild_view(mut told: DecodedView, latest: &Arc<MailboxView>) -> Result<Mail
             }
         }
     }
+
     if flags.next().is_some() {
         return Err(ResumeError::Corrupt("more flag entries than messages"));
     }

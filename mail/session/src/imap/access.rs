@@ -73,6 +73,7 @@ impl Imap {
             AclQueryKind::List => {
                 let mailbox = self.permitted(&name, Right::Administer.into())?;
                 let entries = self.entries(mailbox);
+
                 let last = entries.len().saturating_sub(1);
                 let names = self.options.names;
                 self.out.lines(
@@ -130,6 +131,7 @@ impl Imap {
         if identifier.subject == AclSubject::Owner {
             return Err(no(Code::Cannot, "The owner of a mailbox always has all rights in it"));
         }
+
         let grants = vec![Grant { identifier: identifier.to_string(), change, rights }];
         let request = Request::Change(Change::Grant { mailbox: mailbox.clone(), grants });
         self.request_account(request, OnReply::Granted { mailbox, identifier, done })

@@ -139,6 +139,7 @@ impl Imap {
             Ok(None) => {}
             Err(ending) => return self.refuse_message(&tag, ending),
         }
+
         let (AppendCommand { mailbox, message }, replaced) = if let Body::Append(append) = body {
             (append, None)
         } else if let Body::Replace(ReplaceCommand { uid, set, append }) = body {
@@ -148,6 +149,7 @@ impl Imap {
         };
         self.bad_commands = 0;
         self.tally.begin(name);
+
         let target = self.may_append(&mailbox).and_then(|mailbox| {
             let replaced = replaced.map(|(by_uid, set)| self.replaceable(by_uid, &set)).transpose()?;
             Ok(Target { mailbox, replaced })
@@ -164,9 +166,11 @@ impl Imap {
         if selected.read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
+
         let from = (&*selected.held).into();
         let chosen = selected.ranks(set, by_uid)?;
         let named = uids(&chosen, &selected.held).first().copied();
+
         let latest = self.latest();
         let is_there = |uid: &Uid| latest.as_ref().is_some_and(|view| view.rank_of(*uid).is_ok());
         match named.filter(is_there) {
@@ -280,6 +284,7 @@ impl Imap {
         if append.encoded > self.options.append_bytes_max {
             return self.abandon_append(&tag, &append, self.too_big());
         }
+
         self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Write(octets)));
         self.suspend(tag, name, CommandState::Append(append));
     }
@@ -310,6 +315,7 @@ impl Imap {
             self.suspend(tag, name, CommandState::Append(append));
             return true;
         }
+
         append.url = None;
         match self.framer.next_frame() {
             None if self.hung_up => {
@@ -360,6 +366,7 @@ impl Imap {
                 }
             }
         }
+
         let earlier = append.whole.take_spill();
         self.out.request_on(append.spool, BackendRequest::Spool(SpoolRequest::Finish { earlier }));
         self.waiting = Some(append.spool);
@@ -384,6 +391,7 @@ impl Imap {
         if let Some(next) = next {
             return self.append_message(tag, name, to, whole, next);
         }
+
         let Target { mailbox, replaced } = to;
         let messages = whole.messages;
         let append = api::Append { mailbox, create: false, messages, delivery: None, ignores_quota: false };

@@ -39,11 +39,13 @@ impl Boundary {
                 taken += count;
                 continue;
             }
+
             let end = memchr(b'\n', rest);
             let line = rest.get(..end.map_or(rest.len(), |end| end + 1)).unwrap_or_default();
             self.update_tail(line);
             self.within = true;
             taken += line.len();
+
             if end.is_some() {
                 self.literal = literal_len(&self.tail).unwrap_or(0);
                 self.within = literal_len(&self.tail).is_some();

@@ -67,9 +67,11 @@ impl Imap {
             )?,
             None => self.latest()?,
         };
-        let message = view
-            .by_uid(url.uid)
-            .filter(|_| url.uid_validity.is_none_or(|wanted| wanted == view.uid_validity))?;
+        if url.uid_validity.is_some_and(|wanted| wanted != view.uid_validity) {
+            return None;
+        }
+
+        let message = view.by_uid(url.uid)?;
         Some(UrlPart { text: text.to_vec(), url, mailbox: view.id, message, rest: None })
     }
 

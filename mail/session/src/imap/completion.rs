@@ -13,6 +13,7 @@ impl Imap {
             return self.fail("backend reply without a running command".to_owned());
         };
         let RunningCommand { tag, name, what } = *running;
+
         match (what, answer) {
             (CommandState::Login, BackendReply::Auth(answer)) => self.login_answered(tag, name, answer),
             (CommandState::HandOver, BackendReply::Auth(AuthReply::LoggedIn(logged_in))) => {
@@ -75,6 +76,7 @@ impl Imap {
             Err(refused) => return self.account_refused(&tag, then, &refused),
         };
         self.save_translation(then.foreign_modseq(), &reply);
+
         match then {
             OnReply::SendUpdates => self.finish(&tag, ok(format!("{name} completed")), UpdateMode::Any),
             OnReply::Translated { reported: _, body } => self.run_translated(tag, name, *body),
@@ -105,6 +107,7 @@ impl Imap {
         if let OnReply::Moved { uid, code } = &then {
             return self.move_expunge_failed(tag, *uid, code.as_ref(), refused);
         }
+
         let is_frozen = matches!(refused, Refused::NoMajority);
         let (is_target, moment) = match then {
             // The scan for new mailboxes failed, but the known ones can still be listed.
@@ -137,6 +140,7 @@ impl Imap {
             | OnReply::Granted { .. }
             | OnReply::Close => (false, UpdateMode::Any),
         };
+
         match refused::imap(refused, is_target) {
             Some(words) => {
                 self.finish(tag, TaggedReply::new(Status::No, words.code, words.text), moment);

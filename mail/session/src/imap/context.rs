@@ -101,7 +101,11 @@ pub(super) fn pin_messages(key: &mut SearchKey, criteria: &Criteria<'_>) {
 
 impl Imap {
     pub(super) fn add_context(&mut self, tag: &Tag, search: &Search) {
-        let Some(selected) = self.selected().filter(|_| search.unreadable.is_none()) else { return };
+        if search.unreadable.is_some() {
+            return;
+        }
+        let Some(selected) = self.selected() else { return };
+
         if search.command.key.depends_on_time() {
             return self.refuse_update(tag, "A search by age gets no updates");
         }
@@ -113,6 +117,7 @@ impl Imap {
                 &format!("At most {CONTEXTS_MAX} searches get updates, each with its own tag"),
             );
         }
+
         selected.contexts.push(SearchContext {
             tag: tag.clone(),
             command: search.command.clone(),
@@ -147,6 +152,7 @@ impl Imap {
         let sort_spec = context.sort_spec.clone();
         let mut changed = std::mem::take(&mut context.changed);
         changed.sort_unstable();
+
         Some(self.new_search(command, sort_spec, None).map(|mut search| {
             search.restrict(&changed);
             search.purpose = SearchPurpose::Update { context: index, changed };

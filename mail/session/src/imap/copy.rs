@@ -31,10 +31,12 @@ impl Imap {
         let from = (&*held).into();
         let chosen = selected.ranks(set, uid)?;
         let uids = uids(&chosen, &held);
+
         let to = self.name(mailbox)?;
         if moves && read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
+
         // A message with an unreported expunge would be silently missing from the copy, so fail the command
         // (RFC 2180 §4.4).
         let latest = self.latest();
@@ -45,6 +47,7 @@ impl Imap {
         if uids.is_empty() {
             return Ok(Step::Done(ok(if moves { "No messages to move" } else { "No messages to copy" })));
         }
+
         if let Some(host) = self.host_for_copies(&to) {
             let messages = uids.iter().filter_map(|uid| held.by_uid(*uid)).collect();
             return self.transfer(host, mailbox, (from, messages), (uid, moves));

@@ -39,6 +39,7 @@ impl Criteria<'_> {
     /// recursion depth (`SEARCH_DEPTH_MAX`).
     pub fn query(&self, key: &SearchKey) -> Result<Query, CriteriaError> {
         let all = |keys: &[SearchKey]| keys.iter().map(|key| self.query(key)).collect::<Result<Vec<_>, _>>();
+
         let query = match key {
             SearchKey::And(keys) => Query::And(all(keys)?),
             SearchKey::Or(keys) => Query::Or(all(keys)?),

@@ -11,6 +11,7 @@ impl Imap {
         if self.user.is_none() {
             return self.dispatch_before_login(body);
         }
+
         match body {
             Body::StartTls | Body::Authenticate(_) | Body::Login(_) => {
                 Err(client_bug("You are logged in already"))
@@ -121,6 +122,7 @@ impl Imap {
         if self.selected().is_none() {
             return Err(client_bug("Select a mailbox first"));
         }
+
         match body {
             Body::Unselect => self.unselect(),
             Body::Close => self.close(),

@@ -32,12 +32,14 @@ impl Imap {
             // ENABLE before SELECT (RFC 5161 §3.1).
             return Err(super::client_bug("Enable extensions before you select a mailbox"));
         }
+
         let Some(user) = &mut self.user else { return Err(super::client_bug("Log in first")) };
         // A client may remember a capability from before it was hidden.
         let hidden = self.connection.hidden_capabilities;
         let wants = |name: &str| {
             !hidden.contains(name) && names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name))
         };
+
         let mut enabled = Vec::new();
         let condstore = wants("CONDSTORE");
         let qresync = wants("QRESYNC");
@@ -48,6 +50,7 @@ impl Imap {
             enabled.push("QRESYNC");
             user.qresync = true;
         }
+
         let mut modes = user.modes;
         for (mode, name) in Modes::NAMES {
             if wants(name) && !modes.has(mode) {
@@ -56,6 +59,7 @@ impl Imap {
             }
         }
         self.set_modes(modes);
+
         self.encoder().enabled(&enabled);
         if condstore || qresync {
             self.enable_condstore();
@@ -81,11 +85,15 @@ impl Imap {
     }
 
     pub(super) fn set_modes(&mut self, modes: Modes) {
-        self.user.iter_mut().for_each(|user| user.modes = modes);
+        if let Some(user) = &mut self.user {
+            user.modes = modes;
+        }
         if modes.has(Modes::REV2) || modes.has(Modes::UTF8) {
             self.options.names.encoding = NameEncoding::Utf8;
         }
-        if let Some(selected) = self.selected().filter(|_| modes.has(Modes::REV2)) {
+        if modes.has(Modes::REV2)
+            && let Some(selected) = self.selected()
+        {
             selected.recent = Recent::default();
         }
     }

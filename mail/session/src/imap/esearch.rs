@@ -24,22 +24,28 @@ impl Imap {
     pub(super) fn send_esearch(&mut self, tag: &Tag, search: &Search, mailbox: Option<MailboxName>) {
         let found = &search.found;
         let returns = search.command.returns.unwrap_or_default();
-        let min = found.first().copied().filter(|_| returns.min);
-        let max = found.last().copied().filter(|_| returns.max);
+        let min = if returns.min { found.first().copied() } else { None };
+        let max = if returns.max { found.last().copied() } else { None };
         let page = returns.partial.and_then(|range| found.get(range.within(found.len()))).unwrap_or_default();
+
         // If only some of the matches are returned, SAVE and MODSEQ cover only those.
         let some = [min.as_slice(), max.as_slice(), page].concat();
         let is_subset =
             !returns.all && !returns.count && (returns.min || returns.max || returns.partial.is_some());
         let covered = if is_subset { &some } else { found };
-        if let Some(selected) = self.selected().filter(|_| returns.save) {
-            selected.saved = uid_ranges(covered.iter().copied().filter(|_| search.unreadable.is_none()));
+        if returns.save
+            && let Some(selected) = self.selected()
+        {
+            selected.saved =
+                if search.unreadable.is_none() { uid_ranges(covered.iter().copied()) } else { Vec::new() };
         }
+
         if returns == (SearchReturn { save: true, ..SearchReturn::default() })
             || (mailbox.is_some() && found.is_empty())
         {
             return;
         }
+
         let numbers = |uids: &[Uid]| numbers(uids, search.command.uid, &search.held);
         let result = SearchResult {
             min: numbers(min.as_slice()).pop(),

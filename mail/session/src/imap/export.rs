@@ -56,15 +56,20 @@ impl Imap {
 
     /// Serializes the session if it is at a command boundary.
     pub(super) fn encode_export(&self, now: Instant) -> Option<SessionExport> {
-        let user = self.user.as_ref().filter(|_| self.is_at_boundary() && self.visitor.is_none())?;
+        if !self.is_at_boundary() || self.visitor.is_some() {
+            return None;
+        }
+        let user = self.user.as_ref()?;
         // A session that has a shared mailbox selected cannot be moved.
         if user.shared_selection.is_some() {
             return None;
         }
+
         let running = self.running.as_deref();
         let idle = running.and_then(|running| {
             if let CommandState::Idle(idle) = &running.what { Some((&running.tag, idle)) } else { None }
         });
+
         let mut out = Writer::begin(Protocol::Imap);
         let selected = user.selected.as_deref();
         let flag = |on: bool, flag: u8| if on { flag } else { 0 };
@@ -84,6 +89,7 @@ impl Imap {
                     VIRTUAL,
                 ),
         );
+
         out.text(&user.name);
         out.number(self.bad_commands);
         out.number(millis(now.saturating_duration_since(self.last_activity)));
@@ -91,12 +97,14 @@ impl Imap {
             out.text(tag.as_str());
             out.number(millis(idle.keepalive_at.saturating_duration_since(now)));
         }
+
         if let Some(selected) = selected {
             out.text(selected.name.as_str());
             let latest = selected.find(&user.snapshot).map(|(_, view)| &**view);
             mailbox::write(&mut out, &selected.held, latest);
             selected.write(&mut out);
         }
+
         out.bytes(self.framer.buffered());
         if user.uses_extensions() {
             user.write_extensions(&mut out)?;
@@ -159,6 +167,7 @@ impl Selected {
         let runs: Vec<(u32, u32)> =
             self.recent.runs().map(|(first, last)| (first.get(), last.get())).collect();
         mailbox::write_runs(out, &runs);
+
         // The held view already covers flags reported up to its highest mod-sequence.
         let told: Vec<(Uid, ModSeq)> = self.reported_since(self.held.highest_modseq).collect();
         out.count(told.len());
@@ -166,8 +175,11 @@ impl Selected {
             out.number(uid.get());
             out.number(modseq.0);
         }
+
         out.count(self.keywords().count());
-        self.keywords().for_each(|keyword| out.text(keyword.as_str()));
+        for keyword in self.keywords() {
+            out.text(keyword.as_str());
+        }
     }
 
     fn read(from: &mut Reader<'_>, user: &User, read_only: bool, idling: bool) -> Result<Self, ResumeError> {
@@ -180,10 +192,12 @@ impl Selected {
         if picture.unknown > 0 && !idling {
             return Err(ResumeError::Changed("messages were expunged during the move"));
         }
+
         let recent = Recent::from_runs(mailbox::read_runs(from)?);
         let recent = recent.ok_or(ResumeError::Corrupt("too many ranges of recent messages"))?;
         let told = from.list(|from| Ok((mailbox::read_uid(from)?, ModSeq(from.number()?))))?;
         let keywords = from.list(mailbox::read_keyword)?;
+
         if !read_only {
             // This session already claimed the `\Recent` messages on the previous node.
             picture.view.claim_recent();

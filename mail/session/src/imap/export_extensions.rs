@@ -37,6 +37,7 @@ impl User {
     pub(super) fn write_extensions(&self, out: &mut Writer) -> Option<()> {
         out.number(self.modes.0);
         out.byte(self.is_compressed.into());
+
         out.byte(self.notify.is_some().into());
         if let Some(notify) = &self.notify {
             write_command(
@@ -46,21 +47,26 @@ impl User {
             );
             write_known(out, &notify.known);
         }
+
         if let Some(selected) = &self.selected {
             out.count(selected.saved.len());
-            selected
-                .saved
-                .iter()
-                .flat_map(|(first, last)| [first, last])
-                .for_each(|uid| out.number(uid.get()));
+            for (first, last) in &selected.saved {
+                out.number(first.get());
+                out.number(last.get());
+            }
+
             out.count(selected.contexts.len());
-            selected.contexts.iter().try_for_each(|context| write_context(out, context))?;
+            for context in &selected.contexts {
+                write_context(out, context)?;
+            }
         }
         Some(())
     }
 
     pub(super) fn read_extensions(&mut self, from: &mut Reader<'_>) -> Result<(), ResumeError> {
-        (self.modes, self.is_compressed) = (Modes(from.number_32()?), from.byte()? != 0);
+        self.modes = Modes(from.number_32()?);
+        self.is_compressed = from.byte()? != 0;
+
         if from.byte()? != 0 {
             let Body::Notify(Some(set)) = read_command(from)?.body else { return Err(INVALID) };
             self.notify = Some(Notify::new(set.groups, Arc::new(read_known(from, &self.snapshot)?)));
@@ -93,8 +99,11 @@ fn write_known(out: &mut Writer, known: &Snapshot) {
         out.number(view.uid_next.get());
         out.number(view.highest_modseq.0);
     }
+
     out.count(known.subscriptions.len());
-    known.subscriptions.iter().for_each(|name| out.text(name.as_str()));
+    for name in known.subscriptions.iter() {
+        out.text(name.as_str());
+    }
 }
 
 fn read_known(from: &mut Reader<'_>, latest: &Snapshot) -> Result<Snapshot, ResumeError> {
@@ -104,9 +113,11 @@ fn read_known(from: &mut Reader<'_>, latest: &Snapshot) -> Result<Snapshot, Resu
         let id = MailboxId::from_bytes(from.array()?);
         let mut view =
             MailboxView::from_messages(id, UidValidity::new(from.number_32()?).ok_or(INVALID)?, Vec::new());
-        (view.uid_next, view.highest_modseq) = (read_uid(from)?, ModSeq(from.number()?));
+        view.uid_next = read_uid(from)?;
+        view.highest_modseq = ModSeq(from.number()?);
         Ok((name, MailboxEntry { view: Some(Arc::new(view)), special_use: None }))
     })?;
+
     Ok(Snapshot {
         mailboxes: mailboxes.into_iter().collect(),
         subscriptions: Arc::new(from.list(name)?.into_iter().collect()),
@@ -116,14 +127,18 @@ fn read_known(from: &mut Reader<'_>, latest: &Snapshot) -> Result<Snapshot, Resu
 
 fn write_context(out: &mut Writer, context: &SearchContext) -> Option<()> {
     write_command(out, context.tag.clone(), Body::Search(context.command.clone()));
+
     let keys = if let Some(SortSpec::Sorted(keys)) = context.sort_spec.as_deref() { &keys[..] } else { &[] };
     out.count(keys.len());
     for key in keys {
         out.text(SortBy::ALL.into_iter().find(|by| sort_field(*by) == key.by)?.as_str());
         out.byte(key.reverse.into());
     }
+
     out.count(context.matches.len());
-    context.matches.iter().for_each(|uid| out.number(uid.get()));
+    for uid in &context.matches {
+        out.number(uid.get());
+    }
     Some(())
 }
 

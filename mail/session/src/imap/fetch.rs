@@ -103,6 +103,7 @@ impl Fetch {
         let held = Arc::clone(&self.held);
         let is_latest = Arc::ptr_eq(latest, &held);
         let mut space = BATCH_BYTES;
+
         while self.batch.len() < BATCH && space > 0 {
             let Some(range) = self.todo.front_mut() else { return };
             for known in held.iter_from(range.start).take((range.end - range.start) as usize) {
@@ -112,6 +113,7 @@ impl Fetch {
                 let is_gone = !is_latest && current.is_none();
                 let held_modseq = known.modseq;
                 let view = current.unwrap_or(known);
+
                 if self.changed_since.is_some_and(|since| is_gone || view.modseq <= since) {
                     continue;
                 }
@@ -119,6 +121,7 @@ impl Fetch {
                     self.some_gone |= !self.uid;
                     continue;
                 }
+
                 space = space.saturating_sub(view.wire_size.min(MESSAGE_BYTES));
                 self.batch.push_back(Message {
                     rank,
@@ -132,6 +135,7 @@ impl Fetch {
                     break;
                 }
             }
+
             if range.start >= range.end {
                 self.todo.pop_front();
             }
@@ -187,20 +191,26 @@ impl Imap {
         let FetchCommand { uid, set, items, changed_since, vanished, partial } = fetch;
         let Some(selected) = self.selected() else { return Err(super::client_bug("Select a mailbox first")) };
         let held = Arc::clone(&selected.held);
-        let todo = partial.into_iter().fold(selected.ranks(&set, uid)?, page);
+        let mut todo = selected.ranks(&set, uid)?;
+        if let Some(partial) = partial {
+            todo = page(todo, partial);
+        }
+
         if vanished && !self.user.as_ref().is_some_and(|user| user.qresync) {
             return Err(bad("QRESYNC is not enabled"));
         }
         if changed_since.is_some() || items.contains(&FetchItem::ModSeq) {
             self.enable_condstore();
         }
+
         let changed_since = changed_since.map(|since| self.client_modseq(since));
-        if let Some(since) = changed_since.filter(|_| vanished) {
+        if vanished && let Some(since) = changed_since {
             // `*` is the last message that the client knows, which may be one that vanished.
             let runs: Vec<_> = set.resolve(u32::MAX).iter().map(|run| (*run.start(), *run.end())).collect();
             let gone = super::select::vanished_among(&held, since, &runs);
             self.send_vanished(gone, true);
         }
+
         self.fetch_ranks(uid, todo, items, changed_since)
     }
 
@@ -218,6 +228,7 @@ impl Imap {
         let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
         let may_set_seen = !read_only && self.rights_in(held.id).contains(Right::Seen);
         let sets_seen = may_set_seen && items.iter().any(FetchItem::sets_seen);
+
         Ok(Step::Running(CommandState::Fetch(Box::new(Fetch {
             uid,
             plan: FetchPlan::new(
@@ -247,6 +258,7 @@ impl Imap {
                 self.suspend(tag, name, CommandState::Fetch(fetch));
                 return false;
             }
+
             if let Some(line) = fetch.line.take() {
                 self.write_line(&mut fetch, *line);
             } else if fetch.plan.sends_whole()
@@ -271,6 +283,7 @@ impl Imap {
                 self.next_batch(&mut fetch);
             }
         }
+
         self.suspend(tag, name, CommandState::Fetch(fetch));
         true
     }
@@ -284,12 +297,15 @@ impl Imap {
         else {
             return todo.clear();
         };
-        let (tells_flags, tells_state) = (plan.sends_flags(false), plan.sends_state());
+        let tells_flags = plan.sends_flags(false);
+        let tells_state = plan.sends_state();
+
         for known in held.flags_from(range.start).take((range.end - range.start) as usize) {
             let rank = range.start;
             range.start += 1;
             let current = latest.as_ref().map(|latest| latest.flags_of(known.uid));
             let marks = current.as_ref().and_then(Option::as_ref).unwrap_or(&known);
+
             if changed_since.is_some_and(|since| current == Some(None) || marks.modseq <= since) {
                 continue;
             }
@@ -297,6 +313,7 @@ impl Imap {
                 *some_left_out = true;
                 continue;
             }
+
             items.write(buffer, rank, marks, selected.recent.contains(marks.uid), plan.uid_only);
             if tells_flags && marks.modseq != known.modseq {
                 selected.mark_reported(marks.uid, marks.modseq);
@@ -307,6 +324,7 @@ impl Imap {
                 break;
             }
         }
+
         todo.pop_front_if(|range| range.start >= range.end);
         self.out.append(buffer);
     }
@@ -314,8 +332,11 @@ impl Imap {
     /// Sends FLAGS for new keywords before a FETCH response uses them (RFC 3501 §7.2.6). Call this whenever
     /// flags are taken from the latest view.
     fn announce_keywords(&mut self, fetch: &Fetch) {
-        let latest = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held));
-        let Some(latest) = latest.filter(|_| fetch.plan.sends_flags(fetch.sets_seen)) else { return };
+        if !fetch.plan.sends_flags(fetch.sets_seen) {
+            return;
+        }
+
+        let Some(latest) = self.latest().filter(|latest| !Arc::ptr_eq(latest, &fetch.held)) else { return };
         if self.selected().is_some_and(|selected| selected.learn_keywords(latest.keywords.iter())) {
             self.send_flags();
         }
@@ -326,10 +347,12 @@ impl Imap {
         self.announce_keywords(fetch);
         let Some(selected) = self.selected() else { return fetch.todo.clear() };
         fetch.fill(&latest, selected);
+
         let unseen = if fetch.sets_seen { fetch.unseen(&latest) } else { Vec::new() };
         if unseen.is_empty() {
             return self.describe_batch(fetch);
         }
+
         fetch.wait = FetchWait::Seen;
         self.request(BackendRequest::Account(Request::Change(Change::EditFlags(EditFlags {
             mailbox: (&*fetch.held).into(),
@@ -360,6 +383,7 @@ impl Imap {
             line.push_octets(&octets);
             need = line.advance(&fetch.plan);
         }
+
         match need {
             FetchNeed::Layout(parts, span) => {
                 let message = line.message().view.clone();
@@ -390,6 +414,7 @@ impl Imap {
                 if line.is_begun() {
                     self.out.append(line.text());
                 }
+
                 fetch.wait = FetchWait::Octets;
                 let message = line.message().view.clone();
                 let length = u32::try_from(length).map_or(CHUNK, |length| length.min(CHUNK));
@@ -409,8 +434,11 @@ impl Imap {
         let message = line.message();
         let uid = message.view.uid;
         let modseq = message.view.modseq;
-        let is_news = message.held_modseq != modseq;
-        let Some(selected) = self.selected().filter(|_| is_news) else { return };
+        if message.held_modseq == modseq {
+            return;
+        }
+
+        let Some(selected) = self.selected() else { return };
         if fetch.plan.sends_flags(message.seen_now) {
             selected.mark_reported(uid, modseq);
         } else if fetch.plan.sends_state() {
@@ -445,6 +473,7 @@ impl Imap {
                 if answers.len() != batch.len() {
                     return self.fail("wrong number of message descriptions in backend reply".to_owned());
                 }
+
                 for (mut message, answer) in batch.into_iter().zip(answers) {
                     match answer {
                         Ok(description) => {
@@ -474,6 +503,7 @@ impl Imap {
             }
             _ => return self.fail("unexpected backend reply to FETCH".to_owned()),
         }
+
         self.suspend(tag, name, CommandState::Fetch(fetch));
     }
 
@@ -499,6 +529,7 @@ impl Imap {
         let Some(mut line) = fetch.line.take() else {
             return self.fail("message data arrived without a pending FETCH response".to_owned());
         };
+
         let why = match result {
             Ok(octets) if !octets.is_empty() => {
                 line.push_octets(&octets);
@@ -511,6 +542,7 @@ impl Imap {
             Ok(_) => ReadFailed::Failed("the message is shorter than its recorded size".to_owned()),
             Err(why) => why,
         };
+
         if line.is_begun() {
             // The literal's size is already sent. Disconnect, or the client would take later output for
             // message data.

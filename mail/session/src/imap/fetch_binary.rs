@@ -27,7 +27,10 @@ impl BinaryRead {
 
     /// The range of the message to read next, or `None` at the end.
     pub(super) fn next_read(&self) -> Option<Span> {
-        let piece = self.layout.piece_at(self.wanted.offset).filter(|_| self.wanted.len > 0)?;
+        if self.wanted.len == 0 {
+            return None;
+        }
+        let piece = self.layout.piece_at(self.wanted.offset)?;
         Some(piece.encoded.after(self.encoded.len()))
     }
 
@@ -41,6 +44,7 @@ impl BinaryRead {
         else {
             return Vec::new();
         };
+
         let mut decoded = piece.decode(&std::mem::take(&mut self.encoded));
         // The literal keeps its announced length even if another program has changed the file.
         decoded.resize(piece.decoded.len as usize, 0);

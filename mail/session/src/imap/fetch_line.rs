@@ -67,6 +67,7 @@ impl FetchPlan {
         if changed_since && !items.contains(&FetchItem::ModSeq) {
             items.push(FetchItem::ModSeq);
         }
+
         let marks = MarksPlan::new(&items, condstore);
         let item = |requested: FetchItem| Item {
             octets: requested.octets(),
@@ -248,11 +249,13 @@ impl FetchLine {
         {
             return need;
         }
+
         loop {
             match self.decoding.as_ref().and_then(BinaryRead::next_read) {
                 Some(span) => return FetchNeed::Octets { offset: span.offset, length: span.len },
                 None => self.decoding = None,
             }
+
             let done = self.reading.take_if(|reading| reading.left == 0);
             if let Some((place, header)) = done.and_then(|reading| reading.picking)
                 && let Some(item) = shape.items.get(place)
@@ -262,6 +265,7 @@ impl FetchLine {
             if let Some(reading) = &self.reading {
                 return FetchNeed::Octets { offset: reading.next, length: reading.left };
             }
+
             let place = self.next;
             let Some(item) = shape.items.get(place) else {
                 self.end(shape);
@@ -301,6 +305,7 @@ impl FetchLine {
         let out = &mut self.text;
         let view = &self.message.view;
         let description = self.message.description.as_ref();
+
         match &item.requested {
             FetchItem::Uid => writer.uid(out, view.uid),
             FetchItem::Flags => {
@@ -370,11 +375,13 @@ impl FetchLine {
         if item.is_size() {
             return writer.binary_size(&mut self.text, &item.requested, span.len);
         }
+
         if layout.as_ref().is_some_and(|layout| layout.has_nul) {
             writer.binary_begin(&mut self.text, &item.requested, span.len);
         } else {
             writer.octets_begin(&mut self.text, &item.requested, span.len);
         }
+
         match layout {
             Some(layout) => self.decoding = Some(BinaryRead::new(layout, span)),
             None => self.reading = Some(SectionRead { next: span.offset, left: span.len, picking: None }),

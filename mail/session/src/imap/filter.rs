@@ -53,17 +53,18 @@ impl<'a> NameFilter<'a> {
         if imap.visitor.is_some() {
             return BTreeSet::new();
         }
+
         let mut hosts: BTreeSet<_> = self.names.iter().filter_map(|name| imap.host_of(name)).collect();
         if *self.filter == MailboxFilter::Subscribed
             || self.names.iter().any(|name| imap.is_shared_prefix(name))
         {
             hosts.extend(imap.hosts());
         }
-        hosts.extend(
-            imap.shared_selection()
-                .filter(|_| self.filter.is_selected())
-                .map(|selection| selection.host.clone()),
-        );
+        if self.filter.is_selected()
+            && let Some(selection) = imap.shared_selection()
+        {
+            hosts.insert(selection.host.clone());
+        }
         hosts
     }
 }

@@ -17,7 +17,10 @@ impl Imap {
     pub(super) fn idle(&mut self) -> StartResult {
         self.encoder().continuation("idling");
         self.framer.expect_line();
-        self.selected().into_iter().for_each(|selected| selected.layout = None);
+        if let Some(selected) = self.selected() {
+            selected.layout = None;
+        }
+
         // Send the updates that were deferred until now.
         self.sync(UpdateMode::Any);
         Ok(Step::Running(CommandState::Idle(Idle { keepalive_at: self.now + KEEPALIVE })))
@@ -40,6 +43,7 @@ impl Imap {
             self.suspend(tag, name, CommandState::Idle(idle));
             return false;
         }
+
         let frame = self.framer.next_frame();
         match frame {
             None if self.stopping => self.close_for_shutdown(),
@@ -74,7 +78,11 @@ impl Imap {
         if self.waiting.is_some() {
             return self.list_deadline();
         }
-        let silent = self.watcher_retry_at().into_iter().fold(self.timeout_at(), Instant::min);
+
+        let mut silent = self.timeout_at();
+        if let Some(retry_at) = self.watcher_retry_at() {
+            silent = silent.min(retry_at);
+        }
         match self.running.as_ref().map(|running| &running.what) {
             Some(CommandState::Idle(idle)) => Some(silent.min(idle.keepalive_at)),
             _ => Some(silent),
@@ -99,6 +107,7 @@ impl Imap {
             }
             return;
         }
+
         if self.now >= self.timeout_at() {
             let why = if self.user.is_some() { "idle for too long" } else { "no login" };
             if self.is_mid_response() || self.out.is_blocked() {
@@ -108,6 +117,7 @@ impl Imap {
             }
             return self.bye(None, "Disconnected for inactivity", CloseReason::TimedOut(why));
         }
+
         self.update_watchers();
         let now = self.now;
         let due = match self.running.as_mut().map(|running| &mut running.what) {
@@ -141,6 +151,7 @@ impl Imap {
             self.out.discard();
             return self.end(CloseReason::Kicked("the site became read-only mid-response"));
         }
+
         let mut mark = bytes::BytesMut::new();
         codec::imap::Encoder::new(&mut mark, self.options.names).untagged(
             Status::Ok,

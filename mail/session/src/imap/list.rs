@@ -38,6 +38,7 @@ impl Imap {
             return Err(no(Code::Limit, format!("At most {PATTERNS_MAX} patterns")));
         }
         let patterns = list.patterns.iter().map(|pattern| Pattern::new(&reference, pattern, names)).collect();
+
         // "An empty ("" string) mailbox name argument is a special request to return the hierarchy delimiter and the
         // root name of the name given in the reference" (RFC 3501 §6.3.8).
         if !list.extended && list.patterns.iter().all(|pattern| pattern.as_bytes().is_empty()) {
@@ -45,6 +46,7 @@ impl Imap {
             self.encoder().list_root(root);
             return Ok(Step::Done(ok("List completed")));
         }
+
         if self.user.is_none() {
             return Err(super::client_bug("Log in first"));
         }
@@ -52,6 +54,7 @@ impl Imap {
         if items.as_ref().is_some_and(|items| items.contains(&StatusItem::HighestModSeq)) {
             self.enable_condstore();
         }
+
         let selection = list.selection;
         let returns = list.returns.clone();
         let listing = PendingList {
@@ -61,6 +64,7 @@ impl Imap {
             extended: list.extended || self.has_mode(super::Modes::REV2),
             command: list.clone(),
         };
+
         // Other programs can create mailboxes and deliver to unselected ones. Scan messages only if STATUS
         // counts are requested.
         let request = if listing.returns.status.is_some() {
@@ -79,15 +83,18 @@ impl Imap {
             None if self.host_of(name).is_some() => MissingView::OtherAccount,
             None => MissingView::Nothing,
         };
+
         let mut rows = rows(&user.snapshot, &listing, self.options.names, unseen);
         if returns.my_rights {
-            rows.iter_mut()
-                .for_each(|row| row.rights = row.view.as_ref().map(|view| self.rights_in(view.id)));
+            for row in &mut rows {
+                row.rights = row.view.as_ref().map(|view| self.rights_in(view.id));
+            }
         }
         // A guest's snapshot includes readable mailboxes, but listing them requires the lookup right.
         rows.retain(|row| {
             row.view.as_ref().is_none_or(|view| self.rights_in(view.id).contains(Right::Lookup))
         });
+
         let items = returns.status.clone();
         let entries = returns.metadata.clone();
         let snapshot = Arc::clone(&user.snapshot);
@@ -107,6 +114,7 @@ impl Imap {
                 write_listed(&mut encoder, &snapshot, &row.entry.name, entries);
             }
         });
+
         let mut hosts = if listing.includes_shared() { self.hosts() } else { Vec::new() };
         if !hosts.is_empty() {
             self.list_prefix(&listing);
@@ -120,6 +128,7 @@ impl Imap {
         let Some(prefix) = self.options.sharing.as_ref().map(|sharing| sharing.prefix.clone()) else {
             return;
         };
+
         if listing.matches(&prefix) {
             let mut attributes = vec![ListAttribute::NoSelect, ListAttribute::HasChildren];
             if listing.extended {
@@ -146,6 +155,7 @@ impl Imap {
             let root = levels.iter().position(|level| roots.contains(level)).filter(|at| *at > 0);
             known.extend(levels.into_iter().take(root.map_or(0, |at| at + 1)));
         }
+
         let parents = ancestors(known.iter());
         let entry = |name: &MailboxName| {
             let mut attributes = Vec::new();
@@ -157,6 +167,7 @@ impl Imap {
             }
             ListEntry { attributes, name: name.clone(), child_subscribed: false, old_name: None }
         };
+
         let entries: Vec<_> = known.iter().filter(|name| listing.matches(name)).map(entry).collect();
         let names = self.options.names;
         self.out.lines(entries, move |out, entry: ListEntry| Encoder::new(out, names).list(&entry));
@@ -167,12 +178,16 @@ impl Imap {
         let reference = decode_lenient(names, |names| reference.text(names));
         let pattern = Pattern::new(&reference, pattern, names);
         let Some(user) = &self.user else { return Err(super::client_bug("Log in first")) };
+
         let mut rows = subscribed_rows(user, &pattern);
-        for (name, attributes) in rows.iter_mut().filter(|_| self.options.workarounds.lsub_flags) {
-            if self.id_of(name).is_none() && self.host_of(name).is_none() {
-                *attributes = vec![ListAttribute::NoSelect];
+        if self.options.workarounds.lsub_flags {
+            for (name, attributes) in &mut rows {
+                if self.id_of(name).is_none() && self.host_of(name).is_none() {
+                    *attributes = vec![ListAttribute::NoSelect];
+                }
             }
         }
+
         self.out.lines(rows, move |out, (name, attributes): (MailboxName, Vec<ListAttribute>)| {
             Encoder::new(out, names).lsub(&attributes, &name);
         });
@@ -256,12 +271,13 @@ fn rows(
     unseen: impl Fn(&MailboxName) -> MissingView,
 ) -> Vec<Row> {
     let PendingList { selection, returns, extended, .. } = listing;
-    let recursive = || snapshot.subscriptions.iter().filter(|_| selection.recursive_match);
-    let above_subscribed = ancestors(recursive());
+    let recursive = if selection.recursive_match { &*snapshot.subscriptions } else { &BTreeSet::new() };
+    let above_subscribed = ancestors(recursive.iter());
     // An unsubscribed name is listed only if it has a subscribed descendant that is not listed (RFC 5258
     // §3.5).
-    let above_unlisted = ancestors(recursive().filter(|name| !listing.matches(name)));
+    let above_unlisted = ancestors(recursive.iter().filter(|name| !listing.matches(name)));
     let tell_subscribed = returns.subscribed || selection.subscribed;
+
     let mut rows = Vec::new();
     for (name, entry) in candidates(snapshot, listing) {
         let subscribed = snapshot.is_subscribed(&name);
@@ -272,6 +288,7 @@ fn rows(
         {
             continue;
         }
+
         let view = entry.and_then(|entry| entry.view.clone());
         let mut attributes = Vec::new();
         let unseen = if view.is_none() { unseen(&name) } else { MissingView::OtherAccount };
@@ -282,6 +299,7 @@ fn rows(
             }
             attributes.push(ListAttribute::NoSelect);
         }
+
         let is_above_all = names.below_inbox && name.is_inbox() && snapshot.mailboxes.len() > 1;
         let has_children = is_above_all || snapshot.mailboxes.has_children(&name);
         attributes.push(if has_children { ListAttribute::HasChildren } else { ListAttribute::HasNoChildren });
@@ -292,6 +310,7 @@ fn rows(
             attributes.push(ListAttribute::Subscribed);
         }
         attributes.extend(special_use.map(ListAttribute::SpecialUse));
+
         let entry = ListEntry { attributes, name, child_subscribed, old_name: None };
         rows.push(Row { entry, view, rights: None });
     }
@@ -320,6 +339,7 @@ fn candidates<'a>(
     } else {
         names.extend(snapshot.mailboxes.keys().filter(|name| listing.matches(name)).cloned());
     }
+
     names
         .into_iter()
         .map(|name| {
@@ -357,6 +377,7 @@ fn subscribed_rows(user: &User, pattern: &Pattern) -> Vec<(MailboxName, Vec<List
             names.insert(MailboxName::inbox());
         }
     }
+
     let matching = names.into_iter().filter(|name| pattern.matches(name.as_str()));
     matching
         .map(|name| {
@@ -403,6 +424,7 @@ impl Pattern {
                 (Some(_) | None, item) => items.push(item),
             }
         }
+
         let letters = items.iter().filter(|item| matches!(item, Item::Byte(_))).count();
         let has_percent = text.contains('%');
         let matches_nothing = letters > names.with_prefix("").len() + NAME_BYTES_MAX;
@@ -417,7 +439,7 @@ impl Pattern {
         };
         let text: String = self.items.iter().map(letter).collect::<Option<_>>()?;
         let is_below_inbox = self.names.below_inbox || text.to_ascii_uppercase().starts_with("INBOX/");
-        MailboxName::new(&text).ok().filter(|_| !is_below_inbox)
+        if is_below_inbox { None } else { MailboxName::new(&text).ok() }
     }
 
     fn matches(&self, name: &str) -> bool {
@@ -430,10 +452,12 @@ impl Pattern {
         if self.matches_nothing {
             return false;
         }
+
         let name = self.names.with_prefix(name);
         // Equivalent Unicode spellings match, as they do in every other command.
         let name = composed(&name);
         let name = name.as_bytes();
+
         // Fast rejection: most names differ from the literal prefix of the pattern.
         let mut beginning = self.items.iter().zip(name).take_while(|(item, _)| matches!(item, Item::Byte(_)));
         if beginning
@@ -441,6 +465,7 @@ impl Pattern {
         {
             return false;
         }
+
         let inbox = name == b"INBOX" || name.starts_with(b"INBOX/");
         let mut reached = vec![false; name.len() + 1];
         reached[0] = true;
@@ -463,6 +488,7 @@ impl Pattern {
                 before = next[at];
                 any |= before;
             }
+
             if !any || (is_start && before) {
                 return any;
             }

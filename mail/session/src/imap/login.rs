@@ -41,15 +41,21 @@ impl Imap {
     fn supported_capabilities(&self) -> Vec<String> {
         let mut names = vec!["IMAP4rev1".to_owned()];
         names.extend(capability::ALWAYS.iter().map(|name| (*name).to_owned()));
+
         if self.user.is_some() {
             names.extend(capability::AFTER_LOGIN.iter().map(|name| (*name).to_owned()));
-            names.extend(self.connection.may_compress.then(|| "COMPRESS=DEFLATE".to_owned()));
-            names.extend(self.connection.may_unauthenticate.then(|| "UNAUTHENTICATE".to_owned()));
+            if self.connection.may_compress {
+                names.push("COMPRESS=DEFLATE".to_owned());
+            }
+            if self.connection.may_unauthenticate {
+                names.push("UNAUTHENTICATE".to_owned());
+            }
             // The same limit applies to all mailboxes (RFC 7889 §2).
             names.push(format!("APPENDLIMIT={}", self.options.append_bytes_max));
             names.extend(self.options.sieve_url.iter().map(|url| format!("IMAPSIEVE={url}")));
             return names;
         }
+
         if self.may_start_tls() {
             names.push("STARTTLS".to_owned());
         }
@@ -96,8 +102,9 @@ impl Imap {
     }
 
     pub(super) fn compress(&mut self) -> StartResult {
-        let Some(user) = self.user.as_mut().filter(|_| self.connection.may_compress) else {
-            return Err(bad("Compression is not available"));
+        let user = match &mut self.user {
+            Some(user) if self.connection.may_compress => user,
+            Some(_) | None => return Err(bad("Compression is not available")),
         };
         if user.is_compressed {
             return Err(no(Code::CompressionActive, "Compression is active already"));
@@ -106,6 +113,7 @@ impl Imap {
         if user.shared_selection.is_some() {
             return Err(no(Code::Cannot, "Start compression before you select a shared mailbox"));
         }
+
         user.is_compressed = true;
         Ok(Step::Done(TaggedReply {
             after: AfterReply::Switch(Switch::Compress),
@@ -213,6 +221,7 @@ impl Imap {
             }
             return false;
         };
+
         let Frame::Line(Ok(line)) = frame else {
             return self.cancel_sasl(&tag, "Line is too long");
         };
@@ -222,6 +231,7 @@ impl Imap {
         let Ok(response) = STANDARD.decode(&line) else {
             return self.cancel_sasl(&tag, "Response is not base64");
         };
+
         match sasl {
             Sasl::Final(AuthSuccess::Local(logged_in)) if response.is_empty() => {
                 self.logged_in(&tag, logged_in)

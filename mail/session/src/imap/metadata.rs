@@ -41,6 +41,7 @@ impl Imap {
         let Some(user) = &self.user else { return };
         let MetadataQuery { name, get } = wanted;
         let mut found = find_entries(&user.snapshot, name.as_ref(), &get.entries, get.depth);
+
         let mut longest = 0;
         if let Some(max_size) = get.max_size {
             found.retain(|(_, value)| {
@@ -50,6 +51,7 @@ impl Imap {
                 !is_long
             });
         }
+
         let name = name.clone();
         let last = found.len().saturating_sub(1);
         let values = found.into_iter().enumerate().collect();
@@ -60,6 +62,7 @@ impl Imap {
             let value = MetadataValue { entry, value, is_first: index == 0, is_last: index == last };
             Encoder::new(out, names).metadata(name.as_ref(), value);
         });
+
         // "the server MUST include a tagged OK response [...] with METADATA LONGENTRIES" (RFC 5464 §4.2.1).
         let code = (longest > 0).then_some(Code::MetadataLongEntries(longest));
         self.finish(tag, ok("Getmetadata completed").with(code), UpdateMode::Any);
@@ -114,6 +117,7 @@ fn find_entries(
         Depth::One => 1,
         Depth::Infinity => usize::MAX,
     };
+
     let mut found = BTreeSet::new();
     for entry in entries {
         let entry = entry.to_ascii_lowercase();
@@ -160,6 +164,7 @@ fn annotation(
         });
         return Ok(Annotation::SpecialUse(purpose.transpose()?));
     }
+
     let key = MetadataKey::new(&entry).map_err(|error| match error {
         KeyError::Reserved => no(Code::NoPerm, error.to_string()),
         KeyError::Nowhere | KeyError::BadCharacter | KeyError::TooLong => bad(error.to_string()),

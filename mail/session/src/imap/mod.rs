@@ -357,6 +357,7 @@ impl Imap {
         let mut imap = Self::without_greeting(connection, options, now, now_unix_s);
         imap.framer.set_limits(limits);
         imap.visitor = Some(visitor.who.user.clone());
+
         let LoggedIn { user: name, snapshot, final_data: _ } = logged_in;
         let mut user = User::new(name, Arc::clone(&snapshot));
         user.condstore = visitor.condstore;
@@ -364,6 +365,7 @@ impl Imap {
         let modes = visitor.modes;
         user.guest = Guest::new(visitor).map(Box::new);
         user.set_snapshot(&snapshot);
+
         imap.user = Some(Box::new(user));
         imap.set_modes(modes);
         imap
@@ -425,6 +427,7 @@ impl Imap {
         if (self.running.is_none() || self.is_idling()) && self.follow_up_step() {
             return true;
         }
+
         let Some(running) = self.running.take() else { return self.next_command() };
         let RunningCommand { tag, name, what } = *running;
         match what {
@@ -475,6 +478,7 @@ impl Imap {
         if !self.out.has_capacity(COMMAND_RESERVE) {
             return false;
         }
+
         match self.framer.next_frame() {
             Some(frame) => self.frame(frame),
             None => {
@@ -515,12 +519,14 @@ impl Imap {
         let name = dispatch::name_of(&body);
         let moment = dispatch::sync_mode_of(&body);
         self.tally.begin(name);
+
         let started = match self.check_uid_only(&body).and_then(|()| self.route(&body)) {
             Ok(Some(host)) => self.forward(&tag, host, body),
             Ok(None) => self.dispatch(body),
             Err(ending) => Err(ending),
         };
         self.proceed(tag, name, started, moment);
+
         // Any command that parses resets the count, whatever its result.
         self.bad_commands = 0;
         if self.user.is_none() && !self.ended {
@@ -642,6 +648,7 @@ impl Session for Imap {
             }
             return;
         }
+
         match input {
             Input::Received([]) => self.hung_up = true,
             Input::Received(bytes) => {
@@ -674,6 +681,7 @@ impl Session for Imap {
             Input::Thawed => self.untagged(Status::Ok, None, THAWED),
             Input::Kicked(reason) => self.kicked(reason),
         }
+
         self.pump();
     }
 

@@ -63,6 +63,7 @@ impl Imap {
         if self.visitor.is_none() && multi.command.returns.is_some_and(|returns| returns.update) {
             self.refuse_update(tag, "Use SEARCH for updates");
         }
+
         let Some(user) = &self.user else { return };
         for source in &multi.sources {
             let filter = NameFilter::new(self, source);
@@ -74,10 +75,13 @@ impl Imap {
                         && self.rights_in(view.id).contains(Right::Lookup))
             });
             multi.mailboxes.extend(chosen.map(|(name, _)| name.clone()));
-            multi.mailboxes.extend(
-                user.selected.as_ref().filter(|_| source.is_selected()).map(|selected| selected.name.clone()),
-            );
+            if source.is_selected()
+                && let Some(selected) = &user.selected
+            {
+                multi.mailboxes.insert(selected.name.clone());
+            }
         }
+
         self.search_next_mailbox(tag, multi);
     }
 
@@ -90,8 +94,9 @@ impl Imap {
     ) {
         self.send_esearch(tag, &search, Some(name));
         multi.unreadable = multi.unreadable.take().or(search.unreadable);
-        multi.progress = Some(search.progress.next_phase())
-            .filter(|_| multi.progress.is_some() || !search.held.is_empty());
+        if multi.progress.is_some() || !search.held.is_empty() {
+            multi.progress = Some(search.progress.next_phase());
+        }
         self.search_next_mailbox(tag, multi);
     }
 
@@ -106,6 +111,7 @@ impl Imap {
             if view.kind == MailboxKind::Unloaded {
                 return Err(super::mailbox::not_loaded());
             }
+
             let is_selected = self.selected().is_some_and(|selected| selected.held.id == view.id);
             // The client must know of the messages that the result names.
             if is_selected
@@ -118,11 +124,13 @@ impl Imap {
             {
                 self.sync(UpdateMode::ByUid);
             }
+
             let mut search = self.new_search(multi.command.clone(), None, (!is_selected).then_some(view))?;
             search.progress = multi.progress.unwrap_or(search.progress);
             search.purpose = SearchPurpose::Multi(name, multi);
             return Ok(Step::Running(CommandState::Search(search)));
         }
+
         let Some(host) = multi.hosts.pop_first() else {
             return match multi.unreadable {
                 Some(code) => Err(some_unreadable(code)),

@@ -65,10 +65,9 @@ impl Imap {
         if set.groups.len() > GROUPS_MAX {
             return Err(no(Code::Limit, format!("At most {GROUPS_MAX} event groups")));
         }
-        let mailbox = self
-            .selected()
-            .map(|selected| selected.held.id)
-            .filter(|_| set.groups.iter().all(|group| group.filter.is_selected()));
+
+        let is_only_selected = set.groups.iter().all(|group| group.filter.is_selected());
+        let mailbox = if is_only_selected { self.selected().map(|selected| selected.held.id) } else { None };
         self.request_account(Scan::Messages { mailbox }, OnReply::Notify(set))
     }
 
@@ -78,14 +77,12 @@ impl Imap {
         let notify = user.notify.insert(Notify::new(set.groups, Arc::clone(&user.snapshot)));
         // A forwarding session polls with this command while its client runs none.
         let mode = if self.visitor.is_some() { notify.update_mode() } else { UpdateMode::Any };
+
         if set.status {
             self.write_events(|events| {
-                events
-                    .user
-                    .snapshot
-                    .mailboxes
-                    .views()
-                    .for_each(|(name, view)| events.status(name, view, Event::MessageNew))
+                for (name, view) in events.user.snapshot.mailboxes.views() {
+                    events.status(name, view, Event::MessageNew);
+                }
             });
         }
         self.finish(tag, ok("Notifications are on"), mode);
@@ -99,13 +96,12 @@ impl Imap {
     }
 
     pub(super) fn push_between_commands(&mut self) {
-        let Some(notify) =
-            self.user.as_ref().and_then(|user| user.notify.as_ref()).filter(|_| self.may_push())
-        else {
-            return;
-        };
-        self.sync(notify.update_mode());
-        self.push_events();
+        if let Some(notify) = self.user.as_ref().and_then(|user| user.notify.as_ref())
+            && self.may_push()
+        {
+            self.sync(notify.update_mode());
+            self.push_events();
+        }
     }
 
     /// Reports the changes outside the selected mailbox. The output must be between responses.
@@ -165,11 +161,10 @@ impl EventWriter<'_> {
 
     fn changes_since(&mut self, known: &Snapshot) {
         let snapshot = &self.user.snapshot;
-        snapshot
-            .mailboxes
-            .changes_since(&known.mailboxes)
-            .into_iter()
-            .for_each(|change| self.mailbox_changed(&change, known));
+        for change in snapshot.mailboxes.changes_since(&known.mailboxes) {
+            self.mailbox_changed(&change, known);
+        }
+
         if !Arc::ptr_eq(&known.subscriptions, &snapshot.subscriptions) {
             // An unsubscribed name no longer matches SUBSCRIBED.
             let wants_all = self.groups.iter().any(|(_, group)| {
@@ -186,6 +181,7 @@ impl EventWriter<'_> {
                 }
             }
         }
+
         if !Arc::ptr_eq(&known.metadata, &snapshot.metadata) {
             if self.groups.iter().any(|(_, group)| group.events.contains(&Event::ServerMetadataChange)) {
                 self.metadata(known, None, None);
@@ -211,6 +207,7 @@ impl EventWriter<'_> {
             self.encoder
                 .list(&ListEntry { old_name: new.and(old).cloned(), ..entry_of(&self.user.snapshot, name) });
         }
+
         let Some((name, view)) = change.new else { return };
         let state = |view: &MailboxView| (view.uid_validity, view.uid_next, view.highest_modseq);
         match change.old {
@@ -235,11 +232,12 @@ impl EventWriter<'_> {
         {
             return;
         }
+
         let mut items =
             vec![StatusItem::Messages, StatusItem::UidNext, StatusItem::UidValidity, StatusItem::Unseen];
-        items.extend(
-            (self.user.condstore || self.wants(name, Event::FlagChange)).then_some(StatusItem::HighestModSeq),
-        );
+        if self.user.condstore || self.wants(name, Event::FlagChange) {
+            items.push(StatusItem::HighestModSeq);
+        }
         self.encoder.status(name, &status_values(view, &items, &self.imap.options));
     }
 
@@ -252,6 +250,9 @@ impl EventWriter<'_> {
             .map(|(key, _)| key)
             .filter(|key| old.get(id, key) != new.get(id, key))
             .collect();
-        keys.into_iter().for_each(|key| self.encoder.metadata_changed(name, key.as_str()));
+
+        for key in keys {
+            self.encoder.metadata_changed(name, key.as_str());
+        }
     }
 }

@@ -172,6 +172,7 @@ impl OutputQueue {
         if let Some((ticket, request)) = self.requests.pop_front() {
             return Some(Output::Request(ticket, request));
         }
+
         loop {
             let space = OUTPUT_HIGH.saturating_sub(self.in_flight);
             match self.pieces.pop_front()? {
@@ -183,6 +184,7 @@ impl OutputQueue {
                         self.pieces.push_front(Piece::Lazy(lazy));
                         return None;
                     }
+
                     let mut text = BytesMut::new();
                     if lazy(&mut text) {
                         self.pieces.push_front(Piece::Lazy(lazy));

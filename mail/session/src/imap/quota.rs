@@ -53,6 +53,7 @@ impl Imap {
                 ok("Getquotaroot completed")
             }
         };
+
         for root in roots {
             self.encoder().quota(root, &resources);
         }

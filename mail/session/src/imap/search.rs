@@ -90,6 +90,7 @@ impl Search {
         let is_held = Arc::ptr_eq(&self.latest, &self.held);
         let mut messages = Vec::new();
         let mut octets = 0;
+
         while let Some(range) = self.todo.front_mut() {
             for message in self.latest.iter_from(range.start).take(range.len()) {
                 range.start += 1;
@@ -130,9 +131,13 @@ impl Imap {
     ) -> StartResult {
         let saves = command.returns.is_some_and(|returns| returns.save);
         let search = self.new_search(command, sort_spec.map(Arc::new), None);
+
         // A failed search leaves an empty result (RFC 5182 §2.1).
-        if saves && search.is_err() {
-            self.selected().into_iter().for_each(|selected| selected.saved.clear());
+        if saves
+            && search.is_err()
+            && let Some(selected) = self.selected()
+        {
+            selected.saved.clear();
         }
         Ok(Step::Running(CommandState::Search(search?)))
     }
@@ -152,6 +157,7 @@ impl Imap {
             }
             command.key.edit_leaves(&|key| convert_to_utf8(key, charset.as_bytes()));
         }
+
         let latest = other.clone().or_else(|| self.latest());
         let now_unix_s = self.unix_s();
         let site = self.options.site;
@@ -163,6 +169,7 @@ impl Imap {
             }
             (None, None) => return Err(super::client_bug("Select a mailbox first")),
         };
+
         let criteria = Criteria { view: &held, recent, saved, now_unix_s, site, translated };
         let query = Arc::new(criteria.query(&command.key).map_err(|CriteriaError::Charset| bad_charset())?);
         if command.returns.is_some_and(|returns| returns.update) {
@@ -171,6 +178,7 @@ impl Imap {
         if modseq_in(&command.key).is_some() {
             self.enable_condstore();
         }
+
         let latest = latest.unwrap_or_else(|| Arc::clone(&held));
         let mut search = Box::new(Search {
             command,
@@ -198,6 +206,7 @@ impl Imap {
             self.suspend(tag, name, CommandState::Search(search));
             return false;
         }
+
         let query = Arc::clone(&search.query);
         let read = if std::mem::take(&mut search.needs_narrowing) {
             Read::Narrow { view: Arc::clone(&search.latest), query }
@@ -211,6 +220,7 @@ impl Imap {
             self.send_progress(&tag, &mut search.progress, done as usize, search.latest.len() as usize);
             Read::Search { mailbox: search.held.id, messages, query }
         };
+
         self.request(BackendRequest::Read(read));
         self.suspend(tag, name, CommandState::Search(search));
         true
@@ -227,6 +237,7 @@ impl Imap {
         if asked.len() != found.len() {
             return self.fail("wrong number of search results in backend reply".to_owned());
         }
+
         for (uid, found) in asked.into_iter().zip(found) {
             match found {
                 Ok(true) => search.found.push(uid),
@@ -240,6 +251,7 @@ impl Imap {
                 }
             }
         }
+
         self.suspend(tag, name, CommandState::Search(search));
     }
 
@@ -275,6 +287,7 @@ impl Imap {
                 }
             }
         }
+
         self.finish(
             tag,
             search_reply(if is_sort { "Sort" } else { "Search" }, search.unreadable),
@@ -285,6 +298,7 @@ impl Imap {
     /// Writes a response such as `* SEARCH 2 3 5` lazily, because only the mailbox's size bounds its length.
     pub(super) fn send_matches(&mut self, word: &str, numbers: Vec<u32>, modseq: Option<ModSeq>) {
         put(self.out.text(), format_args!("* {word}"));
+
         let mut numbers = numbers.into_iter();
         self.out.lazy(Box::new(move |out| {
             while out.len() < STEP {

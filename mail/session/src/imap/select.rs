@@ -54,11 +54,13 @@ impl Imap {
                     UpdateMode::Nothing,
                 );
             }
+
             // Another program has just renamed or recreated the mailbox.
             let again = PendingSelect { scanned_all: true, ..selecting };
             self.request(crate::BackendRequest::Account(Request::Scan(Scan::Messages { mailbox: None })));
             return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         };
+
         if view.kind == MailboxKind::Unloaded {
             return self.finish(&tag, super::mailbox::not_loaded(), UpdateMode::Nothing);
         }
@@ -68,6 +70,7 @@ impl Imap {
             let again = PendingSelect { remote_modseq: Some(told), ..selecting };
             return self.suspend(tag, name, super::CommandState::Account(OnReply::Select(again)));
         }
+
         let PendingSelect { name: mailbox, parameters, read_only, .. } = selecting;
         let read_only = read_only || !self.may_change(view.id);
         let Some(user) = &mut self.user else { return };
@@ -78,6 +81,7 @@ impl Imap {
             read_only,
             !user.modes.has(Modes::REV2),
         )));
+
         if user.modes.has(Modes::REV2) {
             let entry = super::list::entry_of(&user.snapshot, &mailbox);
             self.encoder().list(&entry);
@@ -86,6 +90,7 @@ impl Imap {
         if let Some(known) = parameters.qresync.filter(|known| known.uid_validity == view.uid_validity) {
             self.resynchronise(&view, &known);
         }
+
         let (code, text) = if read_only {
             (Code::ReadOnly, "Examine completed")
         } else {
@@ -108,12 +113,14 @@ impl Imap {
         if !self.has_mode(Modes::REV2) {
             self.encoder().recent(recent);
         }
+
         if !self.has_mode(Modes::REV2)
             && !self.has_mode(Modes::UID_ONLY)
             && let Some(first) = view.first_unseen().map(|rank| rank + 1)
         {
             self.untagged(Status::Ok, Some(&Code::Unseen(first)), "First unseen");
         }
+
         self.untagged(Status::Ok, Some(&Code::UidValidity(view.uid_validity)), "UIDs valid");
         self.untagged(Status::Ok, Some(&Code::UidNext(view.uid_next)), "Predicted next UID");
         self.untagged(Status::Ok, Some(&Code::HighestModSeq(view.highest_modseq)), "Highest");
@@ -133,6 +140,7 @@ impl Imap {
             Some(set) => set.resolve(last).into_iter().map(|range| (*range.start(), *range.end())).collect(),
             None => vec![(1, last)],
         };
+
         let vanished = match (since.vanished(view), since) {
             (Some(uids), _) => absent_among(view, uids, &runs),
             // Sequence match data from another site does not apply here.
@@ -146,6 +154,7 @@ impl Imap {
             }
         };
         self.send_vanished(vanished, true);
+
         let in_runs = |uid: Uid| {
             let at = runs.partition_point(|(_, end)| *end < uid.get());
             runs.get(at).is_some_and(|(start, _)| *start <= uid.get())
@@ -191,8 +200,10 @@ impl Imap {
     /// HIGHESTMODSEQ for the tagged OK of a command that expunged messages: "the server MUST send the updated
     /// per-mailbox mod-sequence" (RFC 7162 §3.2.7).
     pub(super) fn highest_modseq(&self) -> Option<Code> {
-        let condstore = self.user.as_ref().is_some_and(|user| user.condstore);
-        self.latest().filter(|_| condstore).map(|view| Code::HighestModSeq(view.highest_modseq))
+        if !self.user.as_ref()?.condstore {
+            return None;
+        }
+        self.latest().map(|view| Code::HighestModSeq(view.highest_modseq))
     }
 }
 

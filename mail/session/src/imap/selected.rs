@@ -181,6 +181,7 @@ impl Recent {
         if first > last {
             return;
         }
+
         match self.0.last_mut() {
             Some((_, before)) if *before + 1 == first => *before = last,
             Some(_) | None => self.0.push((first, last)),
@@ -247,6 +248,7 @@ pub(super) fn existing_ranks(set: &SequenceSet, uid: bool, view: &MailboxView) -
         Some(before) if before.end == range.start => before.end = range.end,
         Some(_) | None => chosen.push(range),
     };
+
     if uid {
         let greatest = view.last_uid().map_or(0, Uid::get);
         for range in set.resolve(greatest) {
@@ -254,6 +256,7 @@ pub(super) fn existing_ranks(set: &SequenceSet, uid: bool, view: &MailboxView) -
         }
         return chosen;
     }
+
     for range in set.resolve(view.len()) {
         add((range.start() - 1).min(view.len())..(*range.end()).min(view.len()));
     }

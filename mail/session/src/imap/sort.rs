@@ -58,9 +58,11 @@ impl Imap {
         let latest = Arc::clone(&arrange.search.latest);
         let done = arrange.values.len();
         self.send_progress(&tag, &mut arrange.search.progress, done, done + arrange.found.len());
+
         let mut find = latest.finder();
         let view = |uid: Uid| find(uid).or_else(|| held.by_uid(uid));
         let messages: Vec<MessageView> = arrange.found.by_ref().filter_map(view).take(BATCH).collect();
+
         let sort_spec = Arc::clone(&arrange.sort_spec);
         self.request(BackendRequest::Read(if messages.is_empty() {
             Read::Sort { values: std::mem::take(&mut arrange.values), sort_spec }
@@ -112,11 +114,13 @@ impl Imap {
             }
             SortOutput::Threads(forest) => forest,
         };
+
         let uid = search.command.uid;
         let held = search.held;
         // The held view is fixed while a command runs, so every match has a sequence number.
         let number =
             move |found: Uid| if uid { found.get() } else { held.rank_of(found).map_or(0, |rank| rank + 1) };
+
         let begin: &[u8] = if forest.roots.is_empty() { b"* THREAD" } else { b"* THREAD " };
         self.out.text().extend_from_slice(begin);
         let mut writing = ThreadWriter::new(forest);
@@ -195,6 +199,7 @@ impl ThreadWriter {
         if let Some(uid) = node.uid {
             number(out, told(uid).into());
         }
+
         match children.as_slice() {
             [] => self.todo.push(ThreadToken::Close),
             [only] => self.todo.push(ThreadToken::On(*only)),

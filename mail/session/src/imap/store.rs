@@ -41,6 +41,7 @@ impl PendingStore {
                 flags_of(before).into_iter().filter(|flag| !self.flags.contains(flag)).collect::<Vec<_>>()
             }
         };
+
         let mut flags = flags_of(after);
         expected.sort_unstable();
         expected.dedup();
@@ -57,6 +58,7 @@ impl Imap {
         if selected.read_only {
             return Err(no(Code::ReadOnly, "Mailbox is read-only"));
         }
+
         let mailbox = (&*selected.held).into();
         let uids = uids(&chosen, &selected.held);
         // A value that equals a message's mod-sequence is local, whatever its site bits. Values adopted from
@@ -65,12 +67,14 @@ impl Imap {
             uids.iter().filter_map(|uid| selected.held.flags_of(*uid)).any(|marks| marks.modseq.0 == told)
         };
         let of_here = unchanged_since.filter(|told| has(*told)).map(ModSeq);
+
         if unchanged_since.is_some() {
             self.enable_condstore();
         }
         if uids.is_empty() {
             return Ok(Step::Done(ok("No messages to store")));
         }
+
         let edit = match action {
             StoreAction::Replace => FlagEdit::Replace,
             StoreAction::Add => FlagEdit::Add,
@@ -90,23 +94,9 @@ impl Imap {
     }
 
     pub(super) fn stored(&mut self, tag: &Tag, store: PendingStore, reply: &Reply) {
-        let modified: &[Uid] = match reply {
-            Reply::FlagsEdited { modified } => modified,
-            Reply::Appended { .. }
-            | Reply::Copied { .. }
-            | Reply::Expunged { .. }
-            | Reply::Created { .. }
-            | Reply::Synced(_)
-            | Reply::Imported(_)
-            | Reply::Explained(_)
-            | Reply::Restored(_)
-            | Reply::Purged(_)
-            | Reply::Converted(_)
-            | Reply::Translated { .. }
-            | Reply::HomesMoved { .. }
-            | Reply::Done => &[],
-        };
+        let modified: &[Uid] = if let Reply::FlagsEdited { modified } = reply { modified } else { &[] };
         let missing = self.send_stored(&store, modified);
+
         let Some(selected) = self.selected() else { return };
         let number = |uid: &Uid| {
             if store.uid { Some(uid.get()) } else { selected.held.rank_of(*uid).ok().map(|rank| rank + 1) }
@@ -114,6 +104,7 @@ impl Imap {
         let mut numbers: Vec<u32> = modified.iter().filter_map(number).collect();
         numbers.sort_unstable();
         let code = (!numbers.is_empty()).then_some(Code::Modified(numbers));
+
         // "If the client issues a STORE command for a mixture of expunged and non-expunged messages, [...] return
         // untagged FETCH responses for the non-expunged messages, and a tagged NO" (RFC 2180 §4.2.3). With .SILENT it is OK (§4.2.1).
         let ending = match (missing && !store.uid && !store.silent, code) {
@@ -137,6 +128,7 @@ impl Imap {
         let Some(selected) = user.selected.as_deref_mut() else { return false };
         let held = Arc::clone(&selected.held);
         let modified: HashSet<Uid> = modified.iter().copied().collect();
+
         let mut missing = false;
         let mut new_keyword = false;
         let mut stored = Vec::new();
@@ -148,6 +140,7 @@ impl Imap {
             if modified.contains(uid) {
                 continue;
             }
+
             new_keyword |= selected.learn_keywords(after.keywords.as_deref().unwrap_or_default());
             stored.push(*uid);
             let foreseen = || held.by_uid(*uid).is_some_and(|before| store.is_predictable(&before, &after));
@@ -157,6 +150,7 @@ impl Imap {
                 selected.mark_partly_reported(*uid, after.modseq);
             }
         }
+
         if new_keyword {
             self.send_flags();
         }

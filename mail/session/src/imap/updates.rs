@@ -58,6 +58,7 @@ impl Imap {
         if moment == UpdateMode::Nothing || Arc::ptr_eq(&latest, &selected.held) {
             return;
         }
+
         let mut changes = latest.changes_since(&selected.held);
         if moment == UpdateMode::NoExpunge && !changes.expunged.is_empty() {
             return;
@@ -68,11 +69,11 @@ impl Imap {
         if delays && changes.expunged.is_empty() && !changes.added.is_empty() {
             return;
         }
+
         let mut encoder = Encoder::new(self.out.text(), self.options.names);
-        selected
-            .contexts
-            .iter_mut()
-            .for_each(|context| context.apply(&changes, &selected.held, &mut encoder));
+        for context in &mut selected.contexts {
+            context.apply(&changes, &selected.held, &mut encoder);
+        }
         if let Some(group) = user.notify.as_ref().and_then(|notify| notify.selected_group()) {
             if !group.fetch.is_empty() {
                 selected.unfetched.extend(&changes.added);
@@ -81,6 +82,7 @@ impl Imap {
                 changes.changed.clear();
             }
         }
+
         let form = FetchForm {
             flags: true,
             uid: moment == UpdateMode::ByUid
@@ -97,19 +99,25 @@ impl Imap {
         let Changes { expunged, added, changed } = changes;
         let has_new_recent = !added.is_empty() && !self.has_mode(Modes::REV2);
         let Some(selected) = self.user.as_mut().and_then(|user| user.selected.as_deref_mut()) else { return };
+
         let recent_before = selected.recent.count(&selected.held);
         if has_new_recent {
             selected.recent.claim(latest, selected.read_only, selected.held.uid_next.get() - 1);
         }
         let recent = selected.recent.count(latest);
-        let new_flags = added.iter().chain(&changed).filter_map(|uid| latest.flags_of(*uid));
-        let new_keyword = new_flags.filter(|marks| selected.learn_keywords(marks.keywords())).count() > 0;
+
+        let mut new_keyword = false;
+        for marks in added.iter().chain(&changed).filter_map(|uid| latest.flags_of(*uid)) {
+            new_keyword |= selected.learn_keywords(marks.keywords());
+        }
         let told = |uid: &Uid| {
             latest.flags_of(*uid).is_none_or(|message| selected.was_reported(*uid, message.modseq))
         };
         let changed: Vec<Uid> = changed.into_iter().filter(|uid| !told(uid)).collect();
+
         let held = Arc::clone(&selected.held);
         selected.hold(Arc::clone(latest));
+
         if !expunged.is_empty() {
             self.send_expunged(held, expunged, vanished);
         }
@@ -149,6 +157,7 @@ impl Imap {
                 Some(_) | None => joined.push((first, last)),
             }
         }
+
         let mut joined = joined.into_iter();
         self.out.lazy(Box::new(move |out| {
             for (index, (first, last)) in joined.by_ref().take(VANISHED_RUNS_MAX).enumerate() {
@@ -162,6 +171,7 @@ impl Imap {
                     put(out, format_args!(":{last}"));
                 }
             }
+
             if !out.is_empty() {
                 out.extend_from_slice(b"\r\n");
             }
@@ -181,6 +191,7 @@ impl Imap {
         if changed.is_empty() {
             return;
         }
+
         let recent = selected.recent.clone();
         let uid_only = self.has_mode(Modes::UID_ONLY);
         let form = FetchForm { uid: form.uid && !uid_only, ..form };
@@ -225,6 +236,7 @@ impl Imap {
     pub(super) fn close_if_mailbox_gone(&mut self) -> bool {
         let Some(user) = &mut self.user else { return false };
         let Some(selected) = user.selected.as_deref_mut() else { return false };
+
         match selected.find(&user.snapshot) {
             Some((name, _)) => {
                 if *name != selected.name {
@@ -307,6 +319,7 @@ pub(super) fn absent(view: &MailboxView, runs: &[(u32, u32)], last: u32) -> Vec<
         let end = (*end).min(last);
         let Some(start) = Uid::new(next) else { continue };
         let rank = view.rank_of(start).unwrap_or_else(|rank| rank);
+
         for message in view.flags_from(rank).take_while(|message| message.uid.get() <= end) {
             if message.uid.get() > next {
                 absent.push((next, message.uid.get() - 1));

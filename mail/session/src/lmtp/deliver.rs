@@ -60,6 +60,7 @@ impl Lmtp {
         let count = transaction.recipients.len();
         let sender = transaction.mail.from.address().map(ToString::to_string).unwrap_or_default();
         tracing::debug!(from = sender, recipients = count, octets = transaction.size, "message received");
+
         let message_id = message::header::fields_named(&transaction.header, b"Message-ID").next();
         let message_id = message_id.map(|field| field.unfolded(MESSAGE_ID_BYTES_MAX)).unwrap_or_default();
         self.mode = Mode::Delivering(Box::new(Delivering {
@@ -80,6 +81,7 @@ impl Lmtp {
         let Mode::Delivering(mut delivering) = std::mem::replace(&mut self.mode, Mode::Commands) else {
             return;
         };
+
         while delivering.open.len() < DELIVERIES_AT_ONCE
             && let Some(request) = delivering.request(delivering.requested)
         {
@@ -87,12 +89,14 @@ impl Lmtp {
             delivering.open.push((ticket, delivering.requested));
             delivering.requested += 1;
         }
+
         while self.out.has_capacity(REPLY_RESERVE)
             && let Some(Some(reply)) = delivering.replies.get(delivering.replied)
         {
             reply.encode(&mut self.out.text);
             delivering.replied += 1;
         }
+
         if delivering.replied < delivering.recipients.len() {
             self.mode = Mode::Delivering(delivering);
         }
@@ -102,11 +106,9 @@ impl Lmtp {
         let Mode::Delivering(delivering) = &mut self.mode else { return };
         let Some(at) = delivering.open.iter().position(|(pending, _)| *pending == ticket) else { return };
         let (_, index) = delivering.open.swap_remove(at);
-        let (Some((address, _)), Some(reply)) =
-            (delivering.recipients.get(index), delivering.replies.get_mut(index))
-        else {
-            return;
-        };
+        let Some((address, _)) = delivering.recipients.get(index) else { return };
+        let Some(reply) = delivering.replies.get_mut(index) else { return };
+
         *reply = Some(match outcome {
             Ok(()) => Reply::new(250, Some("2.0.0"), format!("<{address}> Saved")),
             Err(said) => Reply::new(said.code, Some(said.enhanced), format!("<{address}> {}", said.text)),
@@ -120,6 +122,7 @@ impl Delivering {
         let (address, recipient) = self.recipients.get(index)?;
         let address = address.to_string();
         let key = self.queue_id.as_ref().map(|id| DeliveryKey::derive(id, &address.to_lowercase()));
+
         let message =
             api::NewMessage { body: Arc::clone(&self.body), flags: Vec::new(), internal_date: None };
         let append = api::Append {
@@ -129,6 +132,7 @@ impl Delivering {
             delivery: key,
             ignores_quota: false,
         };
+
         let envelope = Envelope {
             sender: Arc::clone(&self.sender),
             recipient: address.into(),

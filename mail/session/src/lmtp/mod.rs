@@ -201,6 +201,7 @@ impl Lmtp {
             self.connection.may_forward = true;
             return self.greet();
         }
+
         let parsed = match line {
             Line::Complete(line) => Command::parse(line),
             Line::TooLong => {
@@ -208,6 +209,7 @@ impl Lmtp {
                 return;
             }
         };
+
         match parsed {
             Ok(command) => {
                 self.errors = 0;
@@ -267,7 +269,9 @@ impl Lmtp {
         if self.connection.tls_available && !self.connection.tls {
             lines.push("STARTTLS".into());
         }
-        lines.extend(self.connection.may_forward.then(|| "XCLIENT ADDR".into()));
+        if self.connection.may_forward {
+            lines.push("XCLIENT ADDR".into());
+        }
         self.reply(&Reply::lhlo(lines));
     }
 
@@ -317,6 +321,7 @@ impl Lmtp {
             self.respond(503, "5.5.1", "MAIL first");
             return;
         };
+
         if transaction.is_spooling {
             self.respond(503, "5.5.1", "The message has begun");
         } else if transaction.recipients.len() >= self.options.recipients_max {
@@ -408,6 +413,7 @@ impl Lmtp {
                 *left -= take as u64;
                 let done = *left == 0;
                 let last = *last;
+
                 let chunk = bytes.split_to(take).freeze();
                 self.spool_octets(chunk);
                 if done {
@@ -430,6 +436,7 @@ impl Lmtp {
         else {
             return;
         };
+
         transaction.size += octets.len() as u64;
         if transaction.failed.is_some() || octets.is_empty() {
             return;
@@ -440,6 +447,7 @@ impl Lmtp {
             self.out.push(Output::Request(Ticket(0), BackendRequest::Spool(SpoolRequest::Abandon)));
             return;
         }
+
         let space = HEADER_BYTES_MAX.saturating_sub(transaction.header.len());
         transaction.header.extend(octets.iter().take(space));
         let ticket = transaction.spool;
@@ -486,6 +494,7 @@ impl Lmtp {
         if !finished && transaction.spool != ticket {
             return;
         }
+
         let body = match spooled {
             Ok(body) => Some(body),
             Err(failed) => {
@@ -497,6 +506,7 @@ impl Lmtp {
                 None
             }
         };
+
         if finished {
             match (transaction.failed.clone(), body) {
                 (Some(failed), _) => self.refuse_all(failed),
@@ -557,6 +567,7 @@ impl Session for Lmtp {
         if self.closed {
             return;
         }
+
         match input {
             // An incomplete message is never delivered.
             Input::Received([]) => {
@@ -596,6 +607,7 @@ impl Session for Lmtp {
             }
             Input::Changed(_) => {}
         }
+
         self.advance();
     }
 

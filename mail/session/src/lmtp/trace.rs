@@ -29,12 +29,15 @@ impl Lmtp {
         let Some(transaction) = &self.transaction else { return fields };
         let wanted = self.options.trace;
         let lone = if let [(address, _)] = transaction.recipients.as_slice() { Some(address) } else { None };
+
         if wanted.return_path {
             let mut sender = transaction.mail.from.to_string();
             sender.truncate(sender.floor_char_boundary(SENDER_BYTES_MAX));
             fields += &format!("Return-Path: <{sender}>\r\n");
         }
-        if let Some(address) = lone.filter(|_| wanted.delivered_to) {
+        if wanted.delivered_to
+            && let Some(address) = lone
+        {
             fields += &format!("Delivered-To: {address}\r\n");
         }
         if wanted.received {

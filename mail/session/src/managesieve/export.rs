@@ -20,7 +20,11 @@ impl ManageSieve {
 
     /// Serializes the session if it is at a command boundary.
     pub(super) fn encode_export(&self, now: Instant) -> Option<SessionExport> {
-        let user = self.user.as_ref().filter(|_| self.is_at_boundary())?;
+        if !self.is_at_boundary() {
+            return None;
+        }
+        let user = self.user.as_ref()?;
+
         let mut out = Writer::begin(Protocol::ManageSieve);
         out.byte(u8::from(self.hung_up));
         out.text(&user.name);
@@ -45,10 +49,12 @@ impl ManageSieve {
         if from.text()? != logged_in.user {
             return Err(ResumeError::Corrupt("wrong user"));
         }
+
         session.user = Some(User { name: logged_in.user, snapshot: logged_in.snapshot });
         session.errors = from.number_32()?;
         let silent = Duration::from_millis(from.number()?);
         session.last_activity = now.checked_sub(silent).unwrap_or(now);
+
         session.framer.set_limits(Limits::after_login(SCRIPT_BYTES_MAX));
         session.framer.push(from.bytes(UNREAD_BYTES_MAX)?);
         from.finish()?;

@@ -32,11 +32,13 @@ impl ManageSieve {
     pub(super) fn capabilities(&mut self) {
         let mechanisms = if self.user.is_none() { self.mechanisms().join(" ") } else { String::new() };
         let starttls = self.may_start_tls();
+
         let out = &mut self.out.text;
         capability("IMPLEMENTATION", Some(concat!("Roost ", env!("CARGO_PKG_VERSION"))), out);
         capability("SIEVE", Some(&sieve::EXTENSIONS.join(" ")), out);
         capability("NOTIFY", Some("mailto"), out);
         capability("SASL", Some(&mechanisms), out);
+
         if starttls {
             capability("STARTTLS", None, out);
         }
@@ -106,6 +108,7 @@ impl ManageSieve {
                 if is_for_later { PLAINTEXT_FORBIDDEN } else { "No such mechanism" },
             );
         }
+
         let initial = match initial.map(|initial| sasl::decode_response(initial.as_bytes())) {
             None => None,
             Some(Some(initial)) => Some(initial),

@@ -192,12 +192,14 @@ impl ManageSieve {
         if is_held_back && self.framer.is_between_commands() || !self.out.has_capacity(COMMAND_RESERVE) {
             return false;
         }
+
         let Some(frame) = self.framer.next_frame() else {
             if self.hung_up {
                 self.close(CloseReason::ClientHungUp);
             }
             return false;
         };
+
         self.last_activity = self.now;
         let is_response = matches!(self.state, State::Challenged);
         self.state = State::Commands;
@@ -225,6 +227,7 @@ impl ManageSieve {
             self.out.request(request);
             return self.ok("Updated");
         }
+
         match Command::parse(command) {
             Ok(command) => {
                 self.tally.begin(command.verb());
@@ -263,6 +266,7 @@ impl ManageSieve {
             // Ignore the reply to an abandoned request, such as a cancelled AUTHENTICATE.
             return;
         }
+
         self.last_activity = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
             (State::LoggingIn(_), BackendReply::Auth(answer)) => match answer {
@@ -305,6 +309,7 @@ impl Session for ManageSieve {
         if self.closed {
             return;
         }
+
         match input {
             Input::Received([]) => self.hung_up = true,
             Input::Received(bytes) => self.framer.push(bytes),
@@ -324,6 +329,7 @@ impl Session for ManageSieve {
             Input::Thawed => self.frozen = false,
             Input::Kicked(why) => self.bye(Some(&Code::TryLater), why, CloseReason::Kicked(why)),
         }
+
         self.advance();
     }
 

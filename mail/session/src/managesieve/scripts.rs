@@ -52,6 +52,7 @@ impl ManageSieve {
     /// Starts a command. An error holds the text for the NO response.
     fn begin(&mut self, command: Command) -> Result<(), String> {
         let name = |name: &str| ScriptName::new(name).map_err(|error| error.to_string());
+
         match command {
             Command::Capability => {
                 self.capabilities();
@@ -151,15 +152,15 @@ impl ManageSieve {
                 };
             }
         }
+
         let Some(user) = &self.user else { return };
         let scripts = Arc::clone(&user.snapshot.scripts);
         match then {
             OnScriptReply::RespondOk(text) => self.ok(text),
             OnScriptReply::List => {
-                scripts
-                    .all
-                    .iter()
-                    .for_each(|script| script_line(&script.name, script.active, &mut self.out.text));
+                for script in &scripts.all {
+                    script_line(&script.name, script.active, &mut self.out.text);
+                }
                 self.ok_marked("Listscripts completed");
             }
             OnScriptReply::Get(name) => match scripts.get(name.as_str()) {

@@ -29,20 +29,29 @@ impl Pop3 {
 
     /// Serializes the session if it is at a command boundary.
     pub(super) fn encode_export(&self, now: Instant) -> Option<SessionExport> {
-        let user = self.user.as_ref().filter(|_| self.is_at_boundary())?;
+        if !self.is_at_boundary() {
+            return None;
+        }
+        let user = self.user.as_ref()?;
+
         let mut out = Writer::begin(Protocol::Pop3);
         let view = self.maildrop.view();
-        let locked = self.latest.as_ref().filter(|_| self.options.lock).map(|snapshot| snapshot.epoch);
+        let locked =
+            if self.options.lock { self.latest.as_ref().map(|snapshot| snapshot.epoch) } else { None };
         out.byte(
             if self.hung_up { HUNG_UP } else { 0 }
                 | view.map_or(0, |_| MAILDROP)
                 | locked.map_or(0, |_| LOCKED),
         );
+
         out.text(user);
-        locked.into_iter().for_each(|epoch| out.number(epoch.get()));
+        if let Some(epoch) = locked {
+            out.number(epoch.get());
+        }
         out.number(self.errors);
         let silent = now.saturating_duration_since(self.last_activity).as_millis();
         out.number(u64::try_from(silent).unwrap_or(u64::MAX));
+
         if let Some(view) = view {
             let latest = self.latest.as_ref().and_then(|snapshot| snapshot.by_id(view.id));
             // The session cannot be resumed if its INBOX no longer exists.
@@ -50,6 +59,7 @@ impl Pop3 {
             mailbox::write(&mut out, view, Some(latest));
             mailbox::write_runs(&mut out, &self.maildrop.deleted_runs());
         }
+
         out.bytes(self.lines.unread());
         out.finish()
     }
@@ -64,6 +74,7 @@ impl Pop3 {
     ) -> Result<Self, ResumeError> {
         let mut from = export.reader(Protocol::Pop3)?;
         let mut session = Self::without_greeting(now, connection, options);
+
         let flags = from.byte()?;
         if flags & !(HUNG_UP | MAILDROP | LOCKED) != 0 {
             return Err(ResumeError::Corrupt("unknown session flags"));
@@ -74,10 +85,12 @@ impl Pop3 {
         if flags & LOCKED != 0 && logged_in.snapshot.epoch.get() > from.number()?.saturating_add(1) {
             return Err(ResumeError::Changed("the maildrop had another owner during the move"));
         }
+
         session.user = Some(logged_in.user);
         session.errors = from.number_32()?;
         let silent = Duration::from_millis(from.number()?);
         session.last_activity = now.checked_sub(silent).unwrap_or(now);
+
         if flags & MAILDROP != 0 {
             let inbox =
                 logged_in.snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
@@ -86,6 +99,7 @@ impl Pop3 {
             if Some(picture.view.id) != known || picture.unknown > 0 {
                 return Err(ResumeError::Changed("the maildrop has changed"));
             }
+
             let mut maildrop = Maildrop::new(Some(picture.view), &logged_in.snapshot.metadata.legacy);
             for (first, last) in mailbox::read_runs(&mut from)? {
                 for number in first..=last {
@@ -94,6 +108,7 @@ impl Pop3 {
             }
             session.maildrop = maildrop;
         }
+
         session.lines.feed(from.bytes(UNREAD_BYTES_MAX)?);
         session.hung_up = flags & HUNG_UP != 0;
         from.finish()?;

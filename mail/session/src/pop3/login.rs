@@ -41,6 +41,7 @@ impl Pop3 {
         for capability in CAPABILITIES {
             self.text_line(capability);
         }
+
         if self.plaintext_is_allowed() {
             self.text_line("USER");
         }
@@ -167,6 +168,7 @@ impl Pop3 {
         let Some(response) = sasl::decode_response(line) else {
             return self.cancel("Response is not base64.");
         };
+
         match last {
             Some(proven) if response.is_empty() => self.complete_login(*proven),
             Some(_) => self.cancel("Expected an empty response."),
@@ -271,6 +273,7 @@ impl Pop3 {
                 return self.close(CloseReason::Failed(format!("cannot open the maildrop: {refused}")));
             }
         };
+
         let inbox = snapshot.by_name(&MailboxName::inbox()).and_then(|entry| entry.view.clone());
         self.maildrop = Maildrop::new(inbox, &snapshot.metadata.legacy);
         self.errors = 0;

@@ -246,12 +246,14 @@ impl Pop3 {
         if !self.out.has_capacity(COMMAND_RESERVE) {
             return false;
         }
+
         let Some(line) = self.lines.next_line() else {
             if self.hung_up {
                 self.close(CloseReason::ClientHungUp);
             }
             return false;
         };
+
         self.last_activity = self.now;
         if let State::Challenged(last) = std::mem::replace(&mut self.state, State::Commands) {
             self.response(&line, last);
@@ -271,6 +273,7 @@ impl Pop3 {
             self.out.request(request);
             return self.ok("Updated");
         }
+
         let parsed = match line {
             Line::Complete(line) => Command::parse(line),
             Line::TooLong => return self.bad_command("Line too long."),
@@ -278,6 +281,7 @@ impl Pop3 {
         if let Ok(command) = &parsed {
             self.tally.begin(name_of(command));
         }
+
         match parsed {
             Ok(command) if self.user.is_none() => self.before_login(command),
             Ok(command) => self.after_login(command),
@@ -297,6 +301,7 @@ impl Pop3 {
     /// Runs a command in the TRANSACTION state (RFC 1939 §5).
     fn after_login(&mut self, command: Command) {
         self.errors = 0;
+
         match command {
             Command::Stat => {
                 let (count, octets) = self.maildrop.remaining();
@@ -330,10 +335,14 @@ impl Pop3 {
     /// Handles QUIT after login: expunges all marked messages in one request.
     fn update(&mut self) {
         let marked = self.maildrop.deleted();
-        let Some(mailbox) = self.maildrop.mailbox().filter(|_| !marked.is_empty()) else {
-            self.ok_marked("Bye".to_owned());
-            return self.close(CloseReason::LoggedOut);
+        let mailbox = match self.maildrop.mailbox() {
+            Some(mailbox) if !marked.is_empty() => mailbox,
+            Some(_) | None => {
+                self.ok_marked("Bye".to_owned());
+                return self.close(CloseReason::LoggedOut);
+            }
         };
+
         let which = api::Expunge::These(marked);
         let expunge = api::Request::Change(api::Change::Expunge { mailbox: mailbox.into(), which });
         let ticket = self.out.request(BackendRequest::Account(expunge));
@@ -348,6 +357,7 @@ impl Pop3 {
             }
             Err(refused) => refused,
         };
+
         match refused::pop3(&refused) {
             Some(words) => {
                 self.err(words.code, words.text);
@@ -371,6 +381,7 @@ impl Pop3 {
             // Ignore the reply to an abandoned request, such as a cancelled AUTH.
             return;
         }
+
         self.last_activity = self.now;
         match (std::mem::replace(&mut self.state, State::Commands), answer) {
             (State::LoggingIn(_), BackendReply::Auth(answer)) => match answer {
@@ -423,6 +434,7 @@ impl Session for Pop3 {
         if self.closed {
             return;
         }
+
         match input {
             Input::Received([]) => self.hung_up = true,
             Input::Received(bytes) => self.lines.feed(bytes),
@@ -443,11 +455,15 @@ impl Session for Pop3 {
             }
             Input::Stopping => self.stopping = true,
             Input::HandoverStarted => self.is_moving = true,
-            Input::HandoverCancelled => (self.is_moving, self.latest) = (false, None),
+            Input::HandoverCancelled => {
+                self.is_moving = false;
+                self.latest = None;
+            }
             Input::Frozen => self.freeze(),
             Input::Thawed => self.frozen = false,
             Input::Kicked(why) => self.goodbye("This session was ended", CloseReason::Kicked(why)),
         }
+
         self.advance();
     }
 

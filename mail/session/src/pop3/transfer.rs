@@ -114,6 +114,7 @@ impl Pop3 {
         let State::Listing(mut listing) = std::mem::replace(&mut self.state, State::Commands) else {
             return false;
         };
+
         let start = self.out.text.len();
         while listing.next <= self.maildrop.len() {
             if self.out.text.len() - start >= LISTING_STEP {
@@ -126,6 +127,7 @@ impl Pop3 {
             }
             listing.next += 1;
         }
+
         self.text_line(".");
         true
     }
@@ -153,6 +155,7 @@ impl Pop3 {
         if sending.pending_read.is_some() || !self.out.has_capacity(CHUNK_RESERVE) {
             return false;
         }
+
         let number = sending.number;
         let offset = sending.offset;
         let length = sending.read_len();
@@ -160,6 +163,7 @@ impl Pop3 {
             self.close(CloseReason::Failed(format!("message {number} is not in its maildrop")));
             return false;
         };
+
         let ticket =
             self.out.request(BackendRequest::Read(Read::Octets { mailbox, message, offset, length }));
         if let State::Sending(sending) = &mut self.state {
@@ -177,6 +181,7 @@ impl Pop3 {
             Ok(octets) => octets,
             Err(failed) => return self.unreadable(&sending, &failed),
         };
+
         let asked = sending.pending_read.take().map_or(0, |(_, length)| u64::from(length));
         let received = octets.len() as u64;
         sending.offset += received;
@@ -184,12 +189,14 @@ impl Pop3 {
             let failed = ReadFailed::Failed("the message is shorter than its recorded size".to_owned());
             return self.unreadable(&sending, &failed);
         }
+
         if !std::mem::replace(&mut sending.started, true) {
             match sending.top {
                 Some(_) => self.ok_marked(String::new()),
                 None => self.ok_marked(format!("{} octets", sending.size)),
             }
         }
+
         let part = match &mut sending.top {
             Some(top) => top.cut(&octets),
             None => &octets,
@@ -198,8 +205,11 @@ impl Pop3 {
         sending.stuffer.push(part, &mut self.out.text);
         sending.header.cut(part);
         if self.options.replaces_nuls {
-            self.out.text.iter_mut().skip(start).filter(|byte| **byte == 0).for_each(|byte| *byte = 0x80);
+            for byte in self.out.text.iter_mut().skip(start).filter(|byte| **byte == 0) {
+                *byte = 0x80;
+            }
         }
+
         let complete = received == 0 || sending.offset == sending.size && received < asked;
         if complete || sending.top.is_some_and(|top| top.is_done()) {
             while self.options.ends_headers && !sending.header.is_done() {

@@ -211,7 +211,9 @@ impl Backend {
 
     /// Releases the local account because the session is moving to the new owner.
     pub fn detach(&mut self) {
-        self.maildrop.take().into_iter().for_each(MaildropGuard::release_for_move);
+        if let Some(maildrop) = self.maildrop.take() {
+            maildrop.release_for_move();
+        }
         self.joined = None;
         self.open_body = None;
         self.share = None;
@@ -408,7 +410,8 @@ impl Backend {
 
     /// Applies the client address's penalty delay, then opens the account if authentication succeeded.
     fn finish_login(&self, ticket: Ticket, checked: LoginVerdict) -> BackendFuture {
-        let (services, LoginContext { service, remote, .. }) = (Arc::clone(&self.services), self.facts);
+        let services = Arc::clone(&self.services);
+        let LoginContext { service, remote, .. } = self.facts;
         let result = match checked.outcome {
             LoginOutcome::Ok(_) => "ok",
             LoginOutcome::BadCredentials => "credentials",
@@ -417,11 +420,13 @@ impl Backend {
             LoginOutcome::PlaintextForbidden => "plaintext",
         };
         services.metrics.logins.get_or_create(&ByResult { protocol: self.facts.service, result }).inc();
+
         Box::pin(async move {
             // Even a sleep of zero waits for the next tick of the timer.
             if !checked.delay.is_zero() {
                 tokio::time::sleep(checked.delay).await;
             }
+
             let opened = match checked.outcome {
                 LoginOutcome::Ok(record) => match services.standby.refusal(service) {
                     Some(why) => Err(LoginFailed::Unavailable(why.into())),
@@ -456,6 +461,7 @@ impl Backend {
             // A shared-mailbox session starts out authenticated and never takes this path.
             PendingLogin::Visitor(_) => return ready(ticket, not_logged_in()),
         };
+
         let open = self.open_request(user, login, unread);
         Box::pin(async move {
             let step = match services.open_at_owner(open).await {
@@ -490,10 +496,12 @@ impl Backend {
             self.cut = true;
             return ready(ticket, BackendReply::Account(reply_without_quorum(joined, &request)));
         }
+
         let account = Arc::clone(&joined.account);
         let services = self.is_owner_on_imap().then(|| Arc::clone(&self.services));
         self.services.shares.note_activity(account.id);
         let virtual_use = self.virtual_use_for(&request);
+
         Box::pin(async move {
             let send = |request| send_request(Arc::clone(&account), services.clone(), request);
             let response = match virtual_use {
@@ -559,6 +567,7 @@ impl Backend {
             );
         };
         services.record_login(&record, "lmtp");
+
         let account = account_id(&record.account);
         if services.router.owner(account) == OwnerNode::Local
             && !services.departures.is_leaving(account.bucket())
@@ -584,6 +593,7 @@ impl Backend {
         let Some(body) = append.messages.first().map(|message| Arc::clone(&message.body)) else {
             return ready(ticket, BackendReply::Delivery(DeliveryReply::Delivered(Ok(()))));
         };
+
         let (delivery, answered) = RecipientDelivery::new(record, append, envelope);
         let joined = match &self.gathering {
             Some(gathering) => gathering.join(&body, delivery),
@@ -593,6 +603,7 @@ impl Backend {
         if first.is_some() {
             self.gathering.clone_from(&first);
         }
+
         let services = Arc::clone(&self.services);
         let session = self.session.clone();
         Box::pin(async move {
@@ -651,6 +662,7 @@ impl Services {
             Ok(None) => return unavailable("the user no longer exists".into()),
             Err(error) => return unavailable(error.to_string()),
         };
+
         let account = account_id(&record.account);
         let until = time::now() + OWNER_WAIT;
         loop {

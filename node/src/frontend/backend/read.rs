@@ -57,15 +57,19 @@ impl Backend {
     }
 
     pub(crate) fn release_share(&self) {
-        self.share.iter().for_each(|share| share.release());
+        if let Some(share) = &self.share {
+            share.release();
+        }
     }
 
     fn prepare_read(&mut self, ticket: Ticket, read: Read) -> BackendFuture {
         let known = |joined: &SessionAccount| joined.account.reader().or_else(|| joined.known.reader.clone());
         let reader = self.joined.as_ref().and_then(known);
-        let Some(reader) = reader else { return ready(ticket, read_without_account(&read)) };
-        let reader =
-            self.virtual_account().into_iter().fold(reader, |reader, account| account.virtual_reader(reader));
+        let Some(mut reader) = reader else { return ready(ticket, read_without_account(&read)) };
+        if let Some(account) = self.virtual_account() {
+            reader = account.virtual_reader(reader);
+        }
+
         let threads = Arc::clone(&self.services.threads);
         let share = self.share.clone();
         let answer = move |reply| (ticket, BackendStep::Answer(BackendReply::Read(reply)));
@@ -103,6 +107,7 @@ impl Backend {
                     let values = known.into_iter().map(Ok).collect();
                     return answer(ReadReply::SortValues(values));
                 }
+
                 let values =
                     move |now, messages: &[_]| reader.sort_values(now, mailbox, messages, &sort_spec);
                 answer(ReadReply::SortValues(read_each(&threads, true, messages, values).await))
@@ -121,6 +126,7 @@ impl Backend {
                 let body =
                     self.open_body.take().filter(|(at, entry, _)| *at == mailbox && *entry == message.entry);
                 let body = body.map(|(_, _, body)| *body);
+
                 Box::pin(async move {
                     // The client may already have part of this message, so wait for the volume instead of
                     // failing.

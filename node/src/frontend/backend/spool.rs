@@ -57,6 +57,7 @@ impl Backend {
         if self.services.registry.is_full() {
             return ready(ticket, BackendReply::Spooled(Err(SpoolFailed::NoSpace)));
         }
+
         let services = Arc::clone(&self.services);
         // Several recipients share one file. Create it now, or their owners would all try to at once.
         let is_shared = self.recipients.len() > 1;
@@ -64,6 +65,7 @@ impl Backend {
             let whole = incoming.complete().map(Arc::new).map_err(|error| services.spool_failed(&error));
             return ready(ticket, BackendReply::Spooled(whole));
         }
+
         // A delivery is synced at its final location. APPEND syncs now, because it can carry more messages
         // than can be kept open.
         let is_delivery = !self.recipients.is_empty();
@@ -72,6 +74,7 @@ impl Backend {
             if is_delivery { body.spill_to_file() } else { body.durable_path().map(drop) }?;
             Ok(Arc::new(body))
         };
+
         Box::pin(async move {
             // If this is abandoned, the file is removed once the volume responds. It was never in a mailbox.
             let finished = services.on_volume(finish);

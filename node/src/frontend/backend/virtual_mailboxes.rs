@@ -55,7 +55,9 @@ impl Backend {
 
     /// Follows a change of the account.
     pub(crate) async fn refresh_virtual(&mut self) {
-        if let Some(account) = self.virtual_account().filter(|_| self.virtual_use.is_following).cloned() {
+        if self.virtual_use.is_following
+            && let Some(account) = self.virtual_account().cloned()
+        {
             refresh_loaded(&account).await;
         }
     }
@@ -98,12 +100,14 @@ impl VirtualUse {
             // A command about all mailboxes does not fail because of one.
             return if wanted.is_some() { refreshed.map(|()| response) } else { Ok(response) };
         }
+
         let snapshot = account.snapshot();
         for mailbox in &virtuals.all {
             if snapshot.as_ref().is_some_and(|snapshot| !mailbox.is_shadowed(snapshot)) {
                 request = mailbox.guard(request)?;
             }
         }
+
         let Some(mailbox) = virtuals.all.iter().find(|mailbox| mailbox.is_subject_of(&request)) else {
             let response = send(request).await;
             if self.is_following {
@@ -111,6 +115,7 @@ impl VirtualUse {
             }
             return response;
         };
+
         // The request may overtake the notice of another session's change.
         refresh_loaded(account).await;
         let response = mailbox.execute(request, send).await;

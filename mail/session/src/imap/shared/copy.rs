@@ -56,14 +56,17 @@ impl Imap {
         if moves && !removes.iter().all(|right| self.rights_in(from.mailbox).contains(*right)) {
             return Err(no(Code::NoPerm, "Permission denied"));
         }
+
         let uids = messages.iter().map(|message| message.uid).collect();
         let Some(first) = messages.pop_front() else { return Ok(Step::Done(ok("No messages to copy"))) };
         let Some(tag) = Tag::new(TAG) else { return Err(no(Code::Cannot, "No tag")) };
         let append = AppendCommand { mailbox: to.clone(), message: append_header(&first) };
+
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body: Body::Append(append) }, &mut command);
         self.open_shared(&host);
         self.send_shared(&host, command.freeze());
+
         Ok(Step::Running(CommandState::Transfer(Box::new(SharedCopy {
             host,
             from,
@@ -95,6 +98,7 @@ impl Imap {
             }
             self.send_shared(&transfer.host, between.freeze());
         }
+
         match &transfer.current {
             Some((message, at)) => {
                 let rest = u32::try_from(message.wire_size - at).unwrap_or(u32::MAX);
@@ -110,6 +114,7 @@ impl Imap {
             }
             None => self.read_shared(&transfer.host),
         }
+
         self.suspend(tag, name, CommandState::Transfer(transfer));
         true
     }
@@ -130,6 +135,7 @@ impl Imap {
         if octets.is_empty() || *at > message.wire_size {
             return self.abort_transfer(&tag, &transfer);
         }
+
         self.send_shared(&transfer.host, octets);
         self.suspend(tag, name, CommandState::Transfer(transfer));
     }
@@ -158,10 +164,12 @@ impl Imap {
             }
         };
         let Some(tagged) = tagged else { return self.suspend(tag, name, CommandState::Transfer(transfer)) };
+
         self.release_shared(&transfer.host);
         if !tagged.is_ok() {
             return self.finish(&tag, refusal(&tagged), UpdateMode::Any);
         }
+
         let code = copy_uid_from(&tagged, &transfer.uids);
         if !transfer.moves {
             return self.copied(&tag, transfer.uid, code);
@@ -182,11 +190,9 @@ impl Imap {
             // 4315 §3).
             let mailbox = self.id_of(to)?;
             let all = Rights::of(&[Right::Read, Right::Seen, Right::Write, Right::Trash]);
-            let user = self.user.as_ref()?;
-            user.guest
-                .as_ref()
-                .filter(|_| !all.without(self.rights_in(mailbox)).is_empty())
-                .map(|guest| guest.host())
+            let guest = self.user.as_ref()?.guest.as_ref()?;
+            let is_limited = !all.without(self.rights_in(mailbox)).is_empty();
+            is_limited.then(|| guest.host())
         })
     }
 }

@@ -79,11 +79,13 @@ impl Guest {
         let mut mailboxes: BTreeMap<MailboxName, MailboxEntry> = BTreeMap::new();
         let mut metadata = Vec::new();
         self.known.clear();
+
         for (name, entry) in &whole.mailboxes {
             let Some(view) = &entry.view else { continue };
             let rights = self.rights(whole, view.id);
             let listed = rights.contains(Right::Lookup);
             let readable = rights.contains(Right::Read);
+
             // A mailbox cannot be shared if its prefixed name is too long.
             let name = MailboxName::new(&format!("{}{SEPARATOR}{name}", self.root));
             let Ok(name) = name else { continue };
@@ -91,6 +93,7 @@ impl Guest {
             if !listed && !readable {
                 continue;
             }
+
             let parents = std::iter::successors(name.parent(), MailboxName::parent);
             for parent in parents.take_while(|parent| parent.is_below(&self.root) || *parent == self.root) {
                 mailboxes.entry(parent).or_insert(MailboxEntry { view: None, special_use: None });
@@ -100,10 +103,12 @@ impl Guest {
                 let shared = values.filter(|(key, _)| key.is_shared());
                 metadata.extend(shared.map(|(key, value)| (Some(view.id), key.clone(), Arc::clone(value))));
             }
+
             // Special use applies only to the mailbox's owner.
             let entry = MailboxEntry { view: readable.then(|| Arc::clone(view)), special_use: None };
             mailboxes.insert(name, entry);
         }
+
         self.announced = whole.subscriptions.iter().filter(|name| self.is_guest_mailbox(name)).count();
         Arc::new(Snapshot {
             account: whole.account,

@@ -204,6 +204,7 @@ impl Imap {
         if !name.is_below(&sharing.prefix) && user.guest.is_none() {
             return None;
         }
+
         let mut levels = std::iter::successors(Some(name.clone()), MailboxName::parent);
         let root = levels.find(|level| level.parent().as_ref() == Some(&sharing.prefix));
         match (root, &user.guest) {
@@ -223,9 +224,11 @@ impl Imap {
 
     /// Returns the account to forward the command to, or `None` if this session runs it.
     pub(super) fn route(&self, body: &Body) -> Result<Option<SharedAccount>, TaggedReply> {
-        let Some(user) = self.user.as_ref().filter(|_| self.visitor.is_none()) else {
+        let Some(user) = &self.user else { return Ok(None) };
+        if self.visitor.is_some() {
             return Ok(None);
-        };
+        }
+
         let host = |mailbox: &WireMailbox| {
             mailbox.name(self.options.names).ok().and_then(|name| self.host_of(&name))
         };
@@ -256,8 +259,11 @@ impl Imap {
         } else {
             ForwardKind::Change
         };
+
         // CONDSTORE stays enabled for the whole connection, in every account (RFC 7162 §3.1).
-        if let Some(user) = self.user.as_mut().filter(|_| enables_condstore(&body)) {
+        if let Some(user) = &mut self.user
+            && enables_condstore(&body)
+        {
             user.condstore = true;
         }
         Ok(Step::Running(self.forward_as(tag, host, body, kind)))
@@ -275,6 +281,7 @@ impl Imap {
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
         self.send_shared(&host, command.freeze());
         self.read_shared(&host);
+
         CommandState::Forwarded(Box::new(ForwardedCommand {
             host,
             relayed: ResponseRelay::new(tag),
@@ -367,6 +374,7 @@ impl Imap {
             }
             Some(_) | None => return,
         };
+
         match self.framer.next_frame() {
             None if self.stopping => self.close_for_shutdown(),
             None if self.hung_up => self.end(CloseReason::ClientHungUp),
@@ -422,6 +430,7 @@ impl Imap {
             | ForwardKind::Idle
             | ForwardKind::Append(_) => self.user.as_mut().and_then(|user| user.shared_selection.take()),
         };
+
         if let Some(user) = &mut self.user {
             user.shared_selection = selected;
         }
@@ -430,6 +439,7 @@ impl Imap {
         if self.interrupted.is_some() {
             return;
         }
+
         self.tally.end(tagged.result());
         self.sync(UpdateMode::Any);
         self.out.text().extend_from_slice(&tagged.line);
@@ -459,6 +469,7 @@ impl Imap {
             let text = "The selected mailbox is out of reach, please connect again";
             return self.bye(Some(&Code::Unavailable), text, CloseReason::Failed(format!("visit: {why}")));
         }
+
         self.release_shared(&host);
         let is_target = self.tally.command == "APPEND";
         match kind {
@@ -507,6 +518,7 @@ impl Imap {
     pub(super) fn forward_append(&mut self, tag: Tag, host: SharedAccount, mut body: Body) {
         self.framer.decide(AppendDecision::Accept);
         let name = dispatch::name_of(&body);
+
         let append = if let Body::Replace(replace) = &mut body {
             Some(&mut replace.append)
         } else if let Body::Append(append) = &mut body {
@@ -518,15 +530,19 @@ impl Imap {
         let in_list =
             append.as_ref().is_some_and(|append| append.message.part.position != PartPosition::Only);
         let brought = AppendTotals { messages: 1, octets };
-        let is_asked =
-            append.is_some_and(|append| !std::mem::replace(&mut append.message.literal.non_sync, true));
-        if is_asked {
+
+        if let Some(append) = append
+            && !append.message.literal.non_sync
+        {
+            append.message.literal.non_sync = true;
             self.encoder().continuation("OK");
         }
+
         self.open_shared(&host);
         let mut command = BytesMut::new();
         encode_command(&Command { tag: tag.clone(), body }, &mut command);
         self.send_shared(&host, command.freeze());
+
         let forwarded = ForwardedCommand {
             host,
             relayed: ResponseRelay::new(&tag),
@@ -567,10 +583,12 @@ impl Imap {
                     brought.messages += 1;
                     brought.octets = brought.octets.saturating_add(size);
                 }
+
                 self.framer.decide(AppendDecision::Accept);
                 if !std::mem::replace(&mut message.literal.non_sync, true) {
                     self.encoder().continuation("OK");
                 }
+
                 let mut between = BytesMut::new();
                 let position = message.part.position;
                 if std::mem::replace(&mut forwarded.in_list, position != PartPosition::Only)
@@ -620,10 +638,12 @@ impl Imap {
 
     /// The other accounts that LIST shows: those in the user's subscriptions, and the public ones.
     pub(super) fn hosts(&self) -> Vec<SharedAccount> {
-        let (Some(sharing), Some(user)) = (&self.options.sharing, &self.user) else { return Vec::new() };
+        let Some(sharing) = &self.options.sharing else { return Vec::new() };
+        let Some(user) = &self.user else { return Vec::new() };
         if self.visitor.is_some() {
             return Vec::new();
         }
+
         let told = user.snapshot.subscriptions.iter().filter_map(|name| self.host_of(name));
         let public = sharing.public.iter().filter(|host| **host != user.name);
         let public = public.filter_map(|host| {
@@ -639,7 +659,9 @@ impl Imap {
         mut hosts: Vec<SharedAccount>,
         listing: Box<PendingList>,
     ) {
-        if let Some(sharing) = self.options.sharing.as_ref().filter(|_| hosts.len() > HOSTS_MAX) {
+        if hosts.len() > HOSTS_MAX
+            && let Some(sharing) = &self.options.sharing
+        {
             // Query public accounts first, because they add nothing to the subscriptions.
             hosts.sort_by_key(|host| !sharing.public.iter().any(|public| *public == *host.user));
             self.list_known(&hosts.split_off(HOSTS_MAX), &listing);
@@ -665,10 +687,12 @@ impl Imap {
             return;
         };
         let ForwardedCommand { host, relayed, kind, .. } = *forwarded;
+
         if !relayed.is_between_responses() {
             self.out.discard();
             return self.end(CloseReason::Failed("shared LIST timed out mid-response".into()));
         }
+
         self.release_shared(&host);
         if let ForwardKind::List { mut rest, listing, .. } = kind {
             rest.push(host);

@@ -89,6 +89,7 @@ impl ResponseRelay {
                     wanted
                 }
             };
+
             octets = octets.get(count..)?;
         }
         None
@@ -111,6 +112,7 @@ impl ResponseRelay {
                 RelayPhase::Passing
             };
         }
+
         match self.at {
             RelayPhase::Passing => {
                 let head = std::mem::take(&mut self.head);

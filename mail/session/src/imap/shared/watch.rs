@@ -51,7 +51,9 @@ impl Imap {
 
     pub(in crate::imap) fn end_notify(&mut self) {
         self.stop_watchers();
-        self.user.iter_mut().for_each(|user| user.notify = None);
+        if let Some(user) = &mut self.user {
+            user.notify = None;
+        }
     }
 
     fn stop_watchers(&mut self) {
@@ -65,21 +67,25 @@ impl Imap {
     /// Starts and stops watchers as needed. None runs during a handover, which waits for pending reads.
     pub(in crate::imap) fn update_watchers(&mut self) -> Option<()> {
         let now = self.now;
-        let is_moving = self.is_moving;
         let subscriptions = Arc::clone(&self.user.as_ref()?.snapshot.subscriptions);
         let selection = self.shared_selection().map(|selection| selection.mailbox.clone());
+
         let watchers = self.watchers()?;
-        if is_moving
-            || !watchers
-                .started_for
-                .as_ref()
-                .is_some_and(|known| Arc::ptr_eq(&known.0, &subscriptions) && known.1 == selection)
-        {
+        let is_current = watchers
+            .started_for
+            .as_ref()
+            .is_some_and(|known| Arc::ptr_eq(&known.0, &subscriptions) && known.1 == selection);
+        if self.is_moving {
             self.stop_watchers();
-        } else {
-            watchers.retry_at.take_if(|at| *at <= now)?;
+            return None;
         }
-        self.watchers().filter(|_| !is_moving)?.started_for = Some((subscriptions, selection.clone()));
+        if is_current {
+            self.watchers()?.retry_at.take_if(|at| *at <= now)?;
+        } else {
+            self.stop_watchers();
+        }
+        self.watchers()?.started_for = Some((subscriptions, selection.clone()));
+
         let notify = self.user.as_ref()?.notify.as_ref()?;
         let hosts: BTreeSet<_> = notify
             .groups
@@ -87,6 +93,7 @@ impl Imap {
             .flat_map(|group| NameFilter::new(self, &group.filter).hosts())
             .filter(|host| !notify.watchers.open.contains_key(host))
             .collect();
+
         let mut groups = notify.groups.clone();
         if let Some((group, name)) = notify.selected_group().zip(selection) {
             groups.push(EventGroup {
@@ -95,6 +102,7 @@ impl Imap {
                 fetch: Vec::new(),
             });
         }
+
         let mut command = BytesMut::new();
         encode_command(
             &Command {
@@ -103,6 +111,7 @@ impl Imap {
             },
             &mut command,
         );
+
         for host in hosts.into_iter().take(HOSTS_MAX.saturating_sub(notify.watchers.open.len())) {
             self.out
                 .request(BackendRequest::Shared(SharedRequest::Watch(host.begin_for(self.user.as_ref()?))));
@@ -117,9 +126,9 @@ impl Imap {
 
     pub(in crate::imap) fn watcher_answered(&mut self, ticket: Ticket, answer: &BackendReply) {
         let now = self.now;
-        let (BackendReply::SharedOutput(received), Some(watchers)) = (answer, self.watchers()) else {
-            return;
-        };
+        let BackendReply::SharedOutput(received) = answer else { return };
+        let Some(watchers) = self.watchers() else { return };
+
         watchers.open.retain(|_, watcher| {
             if watcher.ticket.take_if(|own| *own == ticket).is_none() {
                 return true;
@@ -136,6 +145,7 @@ impl Imap {
     /// Relays the complete responses that the watchers have sent, and reads on.
     pub(in crate::imap) fn relay_watchers(&mut self) {
         self.update_watchers();
+
         let mut of_selected = BytesMut::new();
         if let Some(name) = self
             .shared_selection()
@@ -143,6 +153,7 @@ impl Imap {
         {
             Encoder::new(&mut of_selected, self.options.names).status(&name, &[]);
         }
+
         let Some(notify) = self.user.as_mut().and_then(|user| user.notify.as_deref_mut()) else { return };
         for (host, watcher) in notify.watchers.open.iter_mut().filter(|(_, watcher)| watcher.ticket.is_none())
         {
@@ -156,10 +167,9 @@ impl Imap {
                     self.out.append(&mut response);
                 }
             }
-            watcher.ticket =
-                Some(self.out.request(BackendRequest::Shared(SharedRequest::Watch(SharedSession::Listen {
-                    user: Arc::clone(&host.user),
-                }))));
+
+            let listen = SharedSession::Listen { user: Arc::clone(&host.user) };
+            watcher.ticket = Some(self.out.request(BackendRequest::Shared(SharedRequest::Watch(listen))));
         }
     }
 

@@ -44,3 +44,24 @@ fn every_message_decodes_to_itself() {
         }
     }
 }
+
+#[test]
+fn a_read_error_does_not_make_a_compressed_body_pass_for_a_plain_one() {
+    let message: Vec<u8> = StdRng::seed_from_u64(1).random_iter().take(300_000).collect();
+
+    for format in [CompressionFormat::Gzip, CompressionFormat::Zstd, CompressionFormat::Lz4] {
+        let encoding = Encoding { compression: Some(format), ..Encoding::default() };
+        let stored = encoding.encode(&message).unwrap();
+        let length = stored.len() as u64;
+        let path = std::path::Path::new("body");
+        let file = crate::read_only::ReadOnlyFile::new(path, length, move |buffer, offset| {
+            if offset > length / 2 {
+                return Err(nfs_compat::Error::new("read", path, std::io::Error::other("the disk fails")));
+            }
+            Ok(std::io::Read::read(&mut &stored[offset as usize..], buffer).unwrap())
+        });
+
+        let opened = DecodedBody::of_encoded(Arc::new(file), (0, length), None, &encoding);
+        assert!(opened.is_err(), "{format:?}");
+    }
+}

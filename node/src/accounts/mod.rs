@@ -1,4 +1,4 @@
-//! The registry of accounts that are open on this node. Each has one owner, which runs on one worker thread
+//! The accounts that are open on this node. Each has one owner, which runs on one worker thread
 //! at a time, and publishes snapshots for readers.
 //!
 //! Invariants:
@@ -25,7 +25,6 @@ pub mod registry;
 pub(crate) mod sieve_lock;
 pub mod witness;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -36,8 +35,7 @@ use account::api::fencing::{Fencing, Volume, Witness};
 use account::owner::admin::verify::BodyVerifier;
 use account::owner::ops::auto_create::ConfiguredMailbox;
 use account::reader::Reader;
-use account::{Change, Limits, Now, Owner, Refused, Request, Setup, Snapshot};
-use futures::StreamExt as _;
+use account::{Limits, Now, Owner, Refused, Request, Setup, Snapshot};
 use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
@@ -58,22 +56,19 @@ use crate::accounts::registry::takeovers::{TakeOver, TakeOvers};
 use crate::accounts::registry::usage::AccountActivity;
 use crate::accounts::sieve_lock::SieveLocks;
 use crate::budgets::descriptors::AccountSlots;
-use crate::cluster::departures::any_account;
 use crate::pool::{Job, Pool};
 use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use crate::volume::monitor::VolumeMonitor;
-use admission::{rollback_check, uid_wait};
+use admission::rollback_check;
 use homes::{caches, storage};
 use observers::{announce, attention, text_index, virtuals};
+pub use registry::Registry;
 use registry::timers::AccountTimers;
 
 /// Maximum requests per commit. They share one sync.
 const BATCH_MAX: usize = 256;
-
-/// Accounts that a stopping node closes at the same time.
-const CLOSING_MAX: usize = 64;
 
 type ReplySender = oneshot::Sender<Result<AccountResponse, Refused>>;
 
@@ -130,26 +125,6 @@ pub trait EpochSource: Send + Sync {
 
     /// Whether this node still holds `epoch`. Does not block.
     fn holds(&self, account: AccountId, epoch: Epoch) -> bool;
-}
-
-/// All open accounts.
-pub struct Registry {
-    shared: Arc<RegistryContext>,
-    pool: Arc<Pool>,
-    open: Mutex<Accounts>,
-    /// Held while an account is closed to be reopened under another name or home.
-    renaming: tokio::sync::Mutex<()>,
-    /// Held while an account is deleted or renamed.
-    pub changing: tokio::sync::Mutex<()>,
-    stopping: AtomicBool,
-}
-
-#[derive(Default)]
-struct Accounts {
-    /// An id starts with its bucket, so the accounts of a bucket are adjacent.
-    open: BTreeMap<AccountId, Arc<Account>>,
-    /// Buckets that are being handed over. No account is opened in them.
-    moving: BTreeSet<u16>,
 }
 
 /// One account, open or about to be.
@@ -216,112 +191,6 @@ struct Queue {
     closed: bool,
     /// True if the account was closed because it moved or was retired.
     left: bool,
-}
-
-impl Registry {
-    pub fn new(shared: RegistryContext, pool: Arc<Pool>) -> Arc<Self> {
-        let shared = Arc::new(shared);
-        let (open, renaming, changing, stopping) = Default::default();
-        Arc::new(Self { shared, pool, open, renaming, changing, stopping })
-    }
-
-    pub fn limits(&self) -> &Limits {
-        &self.shared.limits
-    }
-
-    pub fn storage(&self) -> &storage::SiteStorage {
-        &self.shared.storage
-    }
-
-    /// Whether [`Self::stop`] has been called.
-    pub fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Acquire)
-    }
-
-    /// Returns the account's entry, creating it if needed. Does not open the account.
-    pub fn get(
-        &self,
-        id: AccountId,
-        user: &str,
-        location: AccountLocation,
-    ) -> Result<Arc<Account>, AccountError> {
-        if self.is_stopping() {
-            return Err(AccountError::Stopping);
-        }
-        let mut accounts = self.open.lock();
-        if accounts.moving.contains(&id.bucket()) {
-            return Err(AccountError::Moving);
-        }
-        let entry = accounts.open.entry(id);
-        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, location))))
-    }
-
-    /// The recorded takeovers of this account by this node.
-    pub fn takeovers(&self, account: AccountId) -> Vec<TakeOver> {
-        self.shared.takeovers.of(account)
-    }
-
-    /// Buckets with an account that is open.
-    pub fn buckets(&self) -> BTreeSet<u16> {
-        let accounts = self.open.lock();
-        let open = accounts.open.values().filter(|account| account.snapshot.borrow().is_some());
-        open.map(|account| account.id.bucket()).collect()
-    }
-
-    /// All registered accounts, including those that are currently closed.
-    pub fn accounts(&self) -> Vec<Arc<Account>> {
-        self.open.lock().open.values().cloned().collect()
-    }
-
-    /// The number of open accounts.
-    pub fn open_count(&self) -> usize {
-        self.open.lock().open.values().filter(|account| account.snapshot.borrow().is_some()).count()
-    }
-
-    /// Schedules the background work that is due, which includes closing idle accounts.
-    pub fn tick(&self) {
-        if self.shared.monitor.is_suspended() {
-            return;
-        }
-        let now_us = time::unix_us();
-        for account in self.accounts() {
-            if account.is_due(now_us) {
-                account.schedule(|queue| queue.tick = true);
-            } else if account.is_dormant() {
-                self.forget(account);
-            }
-        }
-    }
-
-    /// Closes all accounts and refuses new ones. Closing makes all changes durable and writes them back for
-    /// other programs. Returns false without waiting if the volume is suspended.
-    pub async fn stop(&self) -> bool {
-        self.stopping.store(true, Ordering::Release);
-
-        // Close concurrently, so that the syncs overlap.
-        let close = futures::stream::iter(self.accounts()).for_each_concurrent(CLOSING_MAX, |account| async move {
-            let (sender, closed) = oneshot::channel();
-            account.schedule(|queue| {
-                queue.close = Some(sender);
-                queue.held = false;
-            });
-            if closed.await.is_err() {
-                tracing::warn!(user = %account.user, "account was not closed cleanly; its journal is complete");
-            }
-        });
-
-        tokio::select! {
-            () = close => true,
-            () = self.shared.monitor.wait_suspended() => false,
-        }
-    }
-}
-
-impl Accounts {
-    fn in_bucket(&self, bucket: u16) -> Vec<Arc<Account>> {
-        let from_first = self.open.range(any_account(bucket)..).map(|(_, account)| account);
-        from_first.take_while(|account| account.id.bucket() == bucket).cloned().collect()
-    }
 }
 
 impl Account {
@@ -402,68 +271,6 @@ impl Account {
 
     pub fn reader(&self) -> Option<Reader> {
         self.reader.lock().clone()
-    }
-
-    /// Sends a request to the owner. A successful reply means that the change is durable.
-    pub async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
-        let watch = &self.shared.monitor;
-        let looks = request.is_scan();
-        if request.is_user_change()
-            && let Some(why) = self.shared.standby.reason()
-        {
-            return Err(Refused::Unavailable(why.into()));
-        }
-        if watch.is_suspended() {
-            return self.reply_while_suspended(looks);
-        }
-        if let Some(answer) = self.wait_for_quorum(&request).await {
-            return answer;
-        }
-        self.wait_for_rollback_check(&request).await;
-        if let Some(response) = self.skip_rescan(&request) {
-            return Ok(response);
-        }
-        self.make_stable(&request).await;
-        // The volume may have been suspended during those waits.
-        if watch.is_suspended() {
-            return self.reply_while_suspended(looks);
-        }
-        let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
-        if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
-            return Err(Refused::Unavailable(why));
-        }
-        let waits = uid_wait::waits_for_uids(&request);
-        let (sender, answer) = oneshot::channel();
-        if !self.schedule(|queue| queue.waiting.push((request, sender))) {
-            let left = self.queue.lock().left;
-            return Err(if left {
-                Refused::NotOwner
-            } else {
-                Refused::Unavailable("this node is stopping".into())
-            });
-        }
-        tokio::select! {
-            biased;
-            // The channel closes only if the owner died with the request, so the outcome is unknown.
-            answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
-                Ok(response) if adds && !self.wait_for_peer_ack(&response).await => Err(Refused::Unknown),
-                Ok(response) if waits => Ok(self.wait_for_uids(response).await),
-                answer => {
-                    if matches!(answer, Err(Refused::NotStored(_) | Refused::NoSpace(_))) {
-                        watch.report_write_failure();
-                    }
-                    answer
-                }
-            },
-            () = watch.wait_suspended(), if looks => self.reply_while_suspended(looks),
-            () = watch.wait_abandoned() => Err(Refused::Unknown),
-        }
-    }
-
-    /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
-    /// only if the mode is `semi-require` and no peer acknowledged them in time.
-    async fn wait_for_peer_ack(&self, response: &AccountResponse) -> bool {
-        self.shared.replicator.wait_for_ack(self.id, &self.user, response).await
     }
 
     /// Compares the files with the journal and index. The caller reads the message bodies afterwards, so that
@@ -628,7 +435,8 @@ impl Account {
         self.times.used_us.store(time::unix_us(), Ordering::Relaxed);
         let (requests, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
 
-        let usage_before = self.usage_for_warnings().filter(|_| requests.iter().any(Request::is_user_change));
+        let has_user_change = requests.iter().any(Request::is_user_change);
+        let usage_before = if has_user_change { self.usage_for_warnings() } else { None };
         let answers = self.commit_announced(owner, requests);
         self.note_outcomes(owner, &answers);
         self.assign_fallback_uids(owner);

@@ -670,8 +670,13 @@ impl Filter {
 
 /// The default action: store in INBOX.
 fn implicit_keep() -> Store {
-    let (flags, keywords, header) = Default::default();
-    Store { mailbox: MailboxName::inbox(), create: true, flags, keywords, header }
+    Store {
+        mailbox: MailboxName::inbox(),
+        create: true,
+        flags: Default::default(),
+        keywords: Default::default(),
+        header: Default::default(),
+    }
 }
 
 fn keep(stores: &mut Vec<Store>) {

@@ -146,3 +146,12 @@ async fn write_superblock(fs: &dyn Fs, config: &Config, block: &Superblock) -> R
         tokio::time::sleep(SUPERBLOCK_RETRY_DELAY).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_simulator_and_the_configuration_have_the_same_default_lease() {
+        let configured = locking::LeaseLength::new(config::Cluster::default().lease);
+        assert_eq!(configured, Some(locking::LeaseLength::DEFAULT));
+    }
+}

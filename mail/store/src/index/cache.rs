@@ -161,7 +161,8 @@ impl Cache {
         let Some(mut inner) = self.lock_if_open() else { return };
         inner.unused = inner.unused.saturating_add(1);
         if inner.unused == UNUSED_MAX {
-            (inner.at, inner.ahead) = Default::default();
+            inner.at = Default::default();
+            inner.ahead = Default::default();
         }
     }
 

@@ -5,4 +5,78 @@ pub(super) mod rescans;
 pub mod rollback_check;
 mod spool_sync;
 pub mod suspended;
-pub(super) mod uid_wait;
+mod uid_wait;
+
+use account::api::AccountResponse;
+use account::{Change, Refused, Request};
+use tokio::sync::oneshot;
+
+use super::Account;
+
+impl Account {
+    /// Sends a request to the owner. A successful reply means that the change is durable.
+    pub async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
+        let monitor = &self.shared.monitor;
+        let is_scan = request.is_scan();
+        if request.is_user_change()
+            && let Some(why) = self.shared.standby.reason()
+        {
+            return Err(Refused::Unavailable(why.into()));
+        }
+        if monitor.is_suspended() {
+            return self.reply_while_suspended(is_scan);
+        }
+
+        if let Some(answer) = self.wait_for_quorum(&request).await {
+            return answer;
+        }
+        self.wait_for_rollback_check(&request).await;
+        if let Some(response) = self.skip_rescan(&request) {
+            return Ok(response);
+        }
+        self.make_stable(&request).await;
+
+        // The volume may have been suspended during those waits.
+        if monitor.is_suspended() {
+            return self.reply_while_suspended(is_scan);
+        }
+        let adds = request.added().is_some() || matches!(request, Request::Change(Change::Copy { .. }));
+        if adds && let Some(why) = self.shared.replicator.refusal(&self.user) {
+            return Err(Refused::Unavailable(why));
+        }
+
+        let waits = uid_wait::waits_for_uids(&request);
+        let (sender, answer) = oneshot::channel();
+        if !self.schedule(|queue| queue.waiting.push((request, sender))) {
+            let left = self.queue.lock().left;
+            return Err(if left {
+                Refused::NotOwner
+            } else {
+                Refused::Unavailable("this node is stopping".into())
+            });
+        }
+
+        tokio::select! {
+            biased;
+            // The channel closes only if the owner died with the request, so the outcome is unknown.
+            answer = answer => match answer.unwrap_or(Err(Refused::Unknown)) {
+                Ok(response) if adds && !self.wait_for_peer_ack(&response).await => Err(Refused::Unknown),
+                Ok(response) if waits => Ok(self.wait_for_uids(response).await),
+                answer => {
+                    if matches!(answer, Err(Refused::NotStored(_) | Refused::NoSpace(_))) {
+                        monitor.report_write_failure();
+                    }
+                    answer
+                }
+            },
+            () = monitor.wait_suspended(), if is_scan => self.reply_while_suspended(is_scan),
+            () = monitor.wait_abandoned() => Err(Refused::Unknown),
+        }
+    }
+
+    /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
+    /// only if the mode is `semi-require` and no peer acknowledged them in time.
+    async fn wait_for_peer_ack(&self, response: &AccountResponse) -> bool {
+        self.shared.replicator.wait_for_ack(self.id, &self.user, response).await
+    }
+}

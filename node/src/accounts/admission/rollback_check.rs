@@ -71,12 +71,11 @@ impl RollbackCheck {
             }
             true => (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::default()),
         };
-        let (confirmed_by, agreeing) = Default::default();
         Self {
             wait: watch::Sender::new(pending),
-            confirmed_by,
+            confirmed_by: Default::default(),
             known: Arc::new(known),
-            agreeing,
+            agreeing: Default::default(),
             has_arrived: AtomicBool::new(false),
         }
     }

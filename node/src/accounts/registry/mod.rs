@@ -6,3 +6,156 @@ mod move_out;
 pub mod takeovers;
 pub(super) mod timers;
 pub mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use account::Limits;
+use futures::StreamExt as _;
+use model::AccountId;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::error::AccountError;
+use super::homes::{AccountLocation, storage};
+use super::{Account, RegistryContext};
+use crate::cluster::departures::any_account;
+use crate::pool::Pool;
+use crate::time;
+use takeovers::TakeOver;
+
+/// Accounts that a stopping node closes at the same time.
+const CLOSING_MAX: usize = 64;
+
+/// All open accounts.
+pub struct Registry {
+    pub(super) shared: Arc<RegistryContext>,
+    pub(super) pool: Arc<Pool>,
+    open: Mutex<Accounts>,
+    /// Held while an account is closed to be reopened under another name or home.
+    renaming: tokio::sync::Mutex<()>,
+    /// Held while an account is deleted or renamed.
+    pub changing: tokio::sync::Mutex<()>,
+    stopping: AtomicBool,
+}
+
+#[derive(Default)]
+struct Accounts {
+    /// An id starts with its bucket, so the accounts of a bucket are adjacent.
+    open: BTreeMap<AccountId, Arc<Account>>,
+    /// Buckets that are being handed over. No account is opened in them.
+    moving: BTreeSet<u16>,
+}
+
+impl Registry {
+    pub fn new(shared: RegistryContext, pool: Arc<Pool>) -> Arc<Self> {
+        let shared = Arc::new(shared);
+        Arc::new(Self {
+            shared,
+            pool,
+            open: Mutex::default(),
+            renaming: tokio::sync::Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            stopping: AtomicBool::new(false),
+        })
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.shared.limits
+    }
+
+    pub fn storage(&self) -> &storage::SiteStorage {
+        &self.shared.storage
+    }
+
+    /// Whether [`Self::stop`] has been called.
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Returns the account's entry, creating it if needed. Does not open the account.
+    pub fn get(
+        &self,
+        id: AccountId,
+        user: &str,
+        location: AccountLocation,
+    ) -> Result<Arc<Account>, AccountError> {
+        if self.is_stopping() {
+            return Err(AccountError::Stopping);
+        }
+        let mut accounts = self.open.lock();
+        if accounts.moving.contains(&id.bucket()) {
+            return Err(AccountError::Moving);
+        }
+        let entry = accounts.open.entry(id);
+        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, location))))
+    }
+
+    /// The recorded takeovers of this account by this node.
+    pub fn takeovers(&self, account: AccountId) -> Vec<TakeOver> {
+        self.shared.takeovers.of(account)
+    }
+
+    /// Buckets with an account that is open.
+    pub fn buckets(&self) -> BTreeSet<u16> {
+        let accounts = self.open.lock();
+        let open = accounts.open.values().filter(|account| account.snapshot.borrow().is_some());
+        open.map(|account| account.id.bucket()).collect()
+    }
+
+    /// All registered accounts, including those that are currently closed.
+    pub fn accounts(&self) -> Vec<Arc<Account>> {
+        self.open.lock().open.values().cloned().collect()
+    }
+
+    /// The number of open accounts.
+    pub fn open_count(&self) -> usize {
+        self.open.lock().open.values().filter(|account| account.snapshot.borrow().is_some()).count()
+    }
+
+    /// Schedules the background work that is due, which includes closing idle accounts.
+    pub fn tick(&self) {
+        if self.shared.monitor.is_suspended() {
+            return;
+        }
+        let now_us = time::unix_us();
+        for account in self.accounts() {
+            if account.is_due(now_us) {
+                account.schedule(|queue| queue.tick = true);
+            } else if account.is_dormant() {
+                self.forget(account);
+            }
+        }
+    }
+
+    /// Closes all accounts and refuses new ones. Closing makes all changes durable and writes them back for
+    /// other programs. Returns false without waiting if the volume is suspended.
+    pub async fn stop(&self) -> bool {
+        self.stopping.store(true, Ordering::Release);
+
+        // Close concurrently, so that the syncs overlap.
+        let close = futures::stream::iter(self.accounts()).for_each_concurrent(CLOSING_MAX, |account| async move {
+            let (sender, closed) = oneshot::channel();
+            account.schedule(|queue| {
+                queue.close = Some(sender);
+                queue.held = false;
+            });
+            if closed.await.is_err() {
+                tracing::warn!(user = %account.user, "account was not closed cleanly; its journal is complete");
+            }
+        });
+
+        tokio::select! {
+            () = close => true,
+            () = self.shared.monitor.wait_suspended() => false,
+        }
+    }
+}
+
+impl Accounts {
+    fn in_bucket(&self, bucket: u16) -> Vec<Arc<Account>> {
+        let from_first = self.open.range(any_account(bucket)..).map(|(_, account)| account);
+        from_first.take_while(|account| account.id.bucket() == bucket).cloned().collect()
+    }
+}

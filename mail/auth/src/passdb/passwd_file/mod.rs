@@ -86,8 +86,14 @@ impl PasswdFile {
         storage: Arc<dyn AccountStorage>,
     ) -> Self {
         let default_realm = default_realm.map(str::to_owned);
-        let (loaded, reading) = Default::default();
-        let file = Self { options, default_realm, fs, storage, loaded, reading };
+        let file = Self {
+            options,
+            default_realm,
+            fs,
+            storage,
+            loaded: Default::default(),
+            reading: Default::default(),
+        };
         if let Err(error) = file.refresh() {
             tracing::warn!(%error, "no user of this passwd-file can log in");
         }

@@ -3,11 +3,12 @@
 //! Blocking code (account owners and stores) runs on the threads of [`pool`]. Each session is an async task
 //! that connects a state machine to a socket and a clock ([`frontend::connection`]).
 
-pub mod account_admin;
 pub mod accounts;
+pub mod admin;
 pub mod budgets;
 pub mod cli;
 pub mod cluster;
+pub mod context;
 pub mod deliverer;
 pub mod delivery;
 mod edge;

@@ -1,7 +1,8 @@
 //! The data shown by `roost replication status`.
 
 use model::VersionVector;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::replicator::Replicator;
 use super::send::stream::AccountLag;
@@ -9,7 +10,8 @@ use crate::{CatchUp, time};
 
 pub(crate) use crate::send::catch_up::CatchUpStatus;
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct SiteStatus {
     pub site: String,
     pub slot: u8,
@@ -31,7 +33,7 @@ pub struct SiteStatus {
 }
 
 /// An account's version at both sites. Each item is a replica's last operation, as `SLOT.INCARNATION:NUMBER`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SiteVersions {
     pub here: Vec<String>,
     /// Absent until the peer reports its version.
@@ -49,10 +51,10 @@ impl SiteVersions {
 }
 
 /// Totals for the accounts at one catch-up level.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LevelStatus {
-    /// One of [`LEVELS`].
-    pub level: &'static str,
+    /// `stream`, `incremental`, `compare` or `waiting`.
+    pub level: String,
     pub accounts: u64,
     /// Unacknowledged operations in the accounts whose version the peer has reported. Absent if there is no
     /// such account.
@@ -75,7 +77,7 @@ fn level_of(catch_up: Option<CatchUp>) -> &'static str {
 /// Totals the accounts by level, omitting empty levels.
 pub(crate) fn by_level(behind: &[AccountLag]) -> Vec<LevelStatus> {
     let sum = |level: &'static str| {
-        let mut sum = LevelStatus { level, accounts: 0, changes: None, lag_seconds: 0.0 };
+        let mut sum = LevelStatus { level: level.to_owned(), accounts: 0, changes: None, lag_seconds: 0.0 };
         for account in behind.iter().filter(|account| level_of(account.catch_up) == level) {
             sum.accounts += 1;
             sum.changes = sum.changes.into_iter().chain(account.changes).reduce(u64::saturating_add);
@@ -86,7 +88,7 @@ pub(crate) fn by_level(behind: &[AccountLag]) -> Vec<LevelStatus> {
     LEVELS.into_iter().map(sum).filter(|sum| sum.accounts > 0).collect()
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AccountStatus {
     pub user: String,
     pub lag_seconds: f64,
@@ -95,7 +97,7 @@ pub struct AccountStatus {
     pub changes: Option<u64>,
     /// The catch-up level: `stream`, `incremental` or `compare`. Absent if the stream is not connected.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub level: Option<&'static str>,
+    pub level: Option<String>,
     /// True if the account was refused repeatedly and needs an operator's attention.
     pub parked: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -130,7 +132,7 @@ impl Replicator {
                     user: user.clone(),
                     lag_seconds: seconds(behind.lag_ms),
                     changes: behind.changes,
-                    level: behind.catch_up.map(CatchUp::as_str),
+                    level: behind.catch_up.map(|level| level.as_str().to_owned()),
                     parked: behind.is_parked,
                     why: behind.error,
                 })

@@ -7,8 +7,8 @@
 const LAYERS: [(&str, &str); 2] = [
     (
         "node/src/",
-        "main lib cli process edge server frontend deliverer rebalance account_admin services delivery accounts \
-         cluster volume sandbox integrations budgets pool telemetry time seeded_bugs",
+        "main lib cli process edge server admin context frontend deliverer rebalance services delivery \
+         accounts cluster volume sandbox integrations budgets pool telemetry time seeded_bugs",
     ),
     ("mail/account/src/", "lib inspect owner virtual_mailbox handle reader api snapshot"),
 ];

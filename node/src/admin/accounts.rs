@@ -1,181 +1,220 @@
-//! `roost account list|delete|rename` manages whole accounts.
+//! Lists, deletes and renames whole accounts. A change applies at all sites.
 
 use std::sync::Arc;
 
 use auth::{UserName, UserRecord};
-use clap::Args;
 use model::user::account_id;
 use replication::host::Deletion;
 use rpc::replication::{AccountChange, Change};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
-use crate::account_admin::deletion;
-use crate::account_admin::rename::Rename;
+use super::account_changes::rename::Rename;
+use super::account_changes::{AccountAdminError, deletion};
+use super::users::{TargetUser, UserLookup};
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::accounts::homes::directory::REFRESH;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::Context;
-use crate::cli::select_users::find_even_if_removed;
-use crate::cli::table::table;
+use crate::context::NodeContext;
 use crate::time;
 
-#[derive(Debug, Args)]
-pub(crate) struct DeleteArgs {
-    #[arg(value_name = "USER")]
-    pub(super) user: String,
-    /// Confirm that the mail should be permanently deleted
-    #[arg(long, required = true)]
-    yes: bool,
+/// Lists accounts in the order of their users' names, without opening them.
+#[derive(Default, Serialize)]
+pub(crate) struct ListAccounts {
+    pub(crate) user: Option<String>,
+    pub(crate) after: Option<String>,
+    pub(crate) limit: Option<usize>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct RenameArgs {
-    #[arg(value_name = "USER")]
-    pub(super) user: String,
-    #[arg(value_name = "NEW_NAME")]
-    new_name: String,
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct AccountEntry {
+    pub(crate) user: String,
+    pub(crate) account: String,
+    pub(crate) home: Option<String>,
+    pub(crate) used: bool,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct ListArgs {
-    /// Show only this user
-    user: Option<String>,
-    /// Start after this name
-    #[arg(long, value_name = "USER")]
-    after: Option<String>,
-    /// Show at most this many accounts
-    #[arg(long, value_name = "N")]
-    limit: Option<usize>,
-}
+impl SiteOperation for ListAccounts {
+    type Reply = Vec<AccountEntry>;
+    const COMMAND: &str = "account list";
+    const OPERANDS: &[&str] = &["user"];
 
-pub(super) async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
-    let running = &context.running;
-    let services = &context.running.services;
-    let unavailable = |error: auth::Unavailable| Failure::try_again(error);
-    let mut rows = Vec::new();
-    let mut values = Vec::new();
-    let mut names: Vec<UserName> = match &args.user {
-        Some(user) => vec![crate::cli::select_users::find_user(context, user).await?.user],
-        None => {
-            services.auth.users().await.map_err(unavailable)?.into_iter().map(|listed| listed.user).collect()
-        }
-    };
-    names.retain(|name| Some(name.as_str()) > args.after.as_deref());
-    names.sort_by(|one, other| one.as_str().cmp(other.as_str()));
-    for name in names {
-        if Some(rows.len()) == args.limit {
-            break;
-        }
-        let Some(record) = services.auth.lookup(name.as_str()).await.map_err(unavailable)? else {
-            continue;
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let auth = &context.running.services.auth;
+        let mut names = match &self.user {
+            Some(user) => vec![context.find_user(user).await?.user],
+            None => {
+                let users = auth.users().await.map_err(AdminError::try_again)?;
+                users.into_iter().map(|listed| listed.user).collect()
+            }
         };
-        let user = record.user.as_str();
+        names.retain(|name| Some(name.as_str()) > self.after.as_deref());
+        names.sort_by(|one, other| one.as_str().cmp(other.as_str()));
+
+        let mut entries = Vec::new();
+        for name in names {
+            if Some(entries.len()) == self.limit {
+                break;
+            }
+            if let Some(record) = auth.lookup(name.as_str()).await.map_err(AdminError::try_again)? {
+                entries.push(AccountEntry::of(&context.running, &record));
+            }
+        }
+        Ok(entries)
+    }
+}
+
+impl AccountEntry {
+    fn of(running: &NodeContext, record: &UserRecord) -> Self {
         let id = account_id(&record.account);
         let (bucket, subkey) = crate::accounts::witness::key(id);
-        let used = running.locking.known_witness(bucket, &subkey).is_some();
-        let home = services.homes.home(&record).ok().map(|home| home.display().to_string());
-        values.push(json!({ "user": user, "account": id.to_string(), "home": home, "used": used }));
-        rows.push([
-            user.to_owned(),
-            id.to_string(),
-            if used { "yes" } else { "no" }.to_owned(),
-            home.unwrap_or_default(),
-        ]);
+        Self {
+            user: record.user.to_string(),
+            account: id.to_string(),
+            home: running.services.homes.home(record).ok().map(|home| home.display().to_string()),
+            used: running.locking.known_witness(bucket, &subkey).is_some(),
+        }
     }
-    context.respond(table(["USER", "ACCOUNT", "USED", "HOME"], &rows), json!(values)).await
 }
 
-pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<Exit, Failure> {
-    let running = Arc::clone(&context.running);
-    let record = find_owner(context, &args.user).await?;
-    let user = record.user.as_str().to_owned();
-    let id = account_id(&record.account);
-    let known_us = deletion::time_of(&running.services, id).await.map_err(Failure::try_again)?;
-    let at_us = time::unix_us().max(known_us + 1);
-    let notify = running.replicator.sharing(&user);
-    let change = account_change(&record, Change::Delete { at_us });
-    // The deletion must finish even if the operator interrupts the command.
-    let deleted = tokio::spawn(async move {
-        deletion::delete(&running.services, &record, Deletion { at_us, from: None, notify }).await?;
-        anyhow::Ok(running.replicator.send_deletion(&change).await)
-    });
-    let deleted = deleted.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
-    let unconfirmed = deleted.map_err(|why| {
-        let is_protected =
-            matches!(why.downcast_ref(), Some(crate::account_admin::AccountAdminError::Protected(_)));
-        Failure::new(if is_protected { Exit::NotPermitted } else { Exit::TryAgain }, format!("{user}: {why}"))
-    })?;
-    let mut text = format!("{user}: the account is deleted\n");
-    for (site, why) in &unconfirmed {
-        text.push_str(&format!("{user}: site {site} deletes it as soon as it can ({why})\n"));
-    }
-    let pending: Vec<_> = unconfirmed.iter().map(|(site, _)| site).collect();
-    context.respond(text, json!({ "user": user, "deleted": true, "pending_sites": pending })).await
+#[derive(Serialize)]
+pub(crate) struct DeleteAccount;
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccountDeleted {
+    pub(crate) user: String,
+    pub(crate) deleted: bool,
+    /// The sites that will delete the account as soon as they can.
+    pub(crate) pending_sites: Vec<String>,
+    /// Why each of those has not confirmed.
+    #[serde(skip)]
+    pub(crate) reasons: Vec<String>,
 }
 
-pub(super) async fn rename(context: &Context, args: &RenameArgs) -> Result<Exit, Failure> {
-    let running = Arc::clone(&context.running);
-    let old = find_owner(context, &args.user).await?;
-    let user = old.user.clone();
-    let to = running.services.auth.name(&args.new_name).filter(|to| *to != user);
-    let to = to.ok_or_else(|| Failure::usage(format!("{:?} is not a valid new user name", args.new_name)))?;
-    let domain = user.domain().map(|domain| format!("@{domain}")).unwrap_or_default();
-    let successor = UserName::parse(&format!("{}~{}{domain}", user.local(), time::unix_us()), None);
-    let successor = successor.map_err(|error| Failure::usage(error.to_string()))?;
-    // Repeating a finished rename must not give the new user the old name's empty account.
-    let renamed = auth::passdb::AccountStorage::renamed(&*running.services.directory, &user).is_some();
-    if renamed && old.account.local().contains('~') && !is_used(context, &old).await? {
-        return Err(Failure::new(Exit::NoUser, format!("{user} was renamed, and has had no account since")));
+impl AccountOperation for DeleteAccount {
+    type Reply = AccountDeleted;
+    const COMMAND: &str = "account delete --yes";
+    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        check_changeable(context, user).await?;
+        let running = Arc::clone(&context.running);
+        let record = user.record.clone();
+        let user = record.user.to_string();
+
+        let known_us = deletion::time_of(&running.services, account_id(&record.account)).await;
+        let at_us = time::unix_us().max(known_us.map_err(AdminError::try_again)? + 1);
+        let notify = running.replicator.sharing(&user);
+        let change = account_change(&record, Change::Delete { at_us });
+
+        // The deletion must finish even if the caller disconnects.
+        let deleted = tokio::spawn(async move {
+            deletion::delete(&running.services, &record, Deletion { at_us, from: None, notify }).await?;
+            Ok(running.replicator.send_deletion(&change).await)
+        });
+        let unconfirmed = deleted.await.map_err(AdminError::internal)?.map_err(|why| {
+            let is_protected = matches!(why, AccountAdminError::Protected(_));
+            let kind = if is_protected { ErrorKind::NotPermitted } else { ErrorKind::TryAgain };
+            AdminError::new(kind, format!("{user}: {why}"))
+        })?;
+
+        let (pending_sites, reasons) =
+            unconfirmed.into_iter().map(|(site, why)| (site, why.to_string())).unzip();
+        Ok(AccountDeleted { user, deleted: true, pending_sites, reasons })
     }
-    let change =
-        account_change(&old, Change::Rename { to: to.to_string(), successor: successor.to_string() });
-    let rename = Rename::check(&running.services, old, to.clone()).await;
-    let rename = rename.map_err(|why| Failure::new(Exit::CannotCreate, why.to_string()))?;
-    // This site goes last, so that the command can be repeated after any failure.
-    let renamed = tokio::spawn(async move {
-        running.replicator.send_rename(&change).await?;
-        anyhow::Ok(rename.apply(&running.services, successor).await?)
-    });
-    let renamed = renamed.await.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
-    renamed.map_err(|why| Failure::try_again(format!("{user}: {why}. Repeat the command")))?;
-    if context.running.balances {
-        // The other nodes read the new names within this time.
-        tokio::time::sleep(REFRESH + REFRESH / 2).await;
-    }
-    let text =
-        format!("the account of {user} now belongs to {to}; make sure that the user database has {to}\n");
-    context.respond(text, json!({ "user": user.as_str(), "new_name": to.as_str() })).await
 }
 
-/// Looks up the user whose account is to be changed. Refuses an alias, and a name that has neither a user nor
-/// an account.
-async fn find_owner(context: &Context, name: &str) -> Result<UserRecord, Failure> {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RenameAccount {
+    pub(crate) new_name: String,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccountRenamed {
+    pub(crate) user: String,
+    pub(crate) new_name: String,
+}
+
+impl AccountOperation for RenameAccount {
+    type Reply = AccountRenamed;
+    const COMMAND: &str = "account rename";
+    const OPERANDS: &[&str] = &["user", "new_name"];
+    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        check_changeable(context, user).await?;
+        let running = Arc::clone(&context.running);
+        let old = user.record.clone();
+        let user = old.user.clone();
+
+        let to = running.services.auth.name(&self.new_name).filter(|to| *to != user);
+        let to =
+            to.ok_or_else(|| AdminError::usage(format!("{:?} is not a valid new user name", self.new_name)))?;
+        let domain = user.domain().map(|domain| format!("@{domain}")).unwrap_or_default();
+        let successor = UserName::parse(&format!("{}~{}{domain}", user.local(), time::unix_us()), None);
+        let successor = successor.map_err(|error| AdminError::usage(error.to_string()))?;
+
+        // Repeating a finished rename must not give the new user the old name's empty account.
+        let renamed = auth::passdb::AccountStorage::renamed(&*running.services.directory, &user).is_some();
+        if renamed && old.account.local().contains('~') && !is_used(context, &old).await? {
+            return Err(AdminError::new(
+                ErrorKind::NoUser,
+                format!("{user} was renamed, and has had no account since"),
+            ));
+        }
+
+        let change =
+            account_change(&old, Change::Rename { to: to.to_string(), successor: successor.to_string() });
+        let rename = Rename::check(&running.services, old, to.clone()).await;
+        let rename = rename.map_err(|why| AdminError::new(ErrorKind::CannotCreate, why.to_string()))?;
+
+        // This site goes last, so that the command can be repeated after any failure.
+        let renamed = tokio::spawn(async move {
+            running.replicator.send_rename(&change).await?;
+            anyhow::Ok(rename.apply(&running.services, successor).await?)
+        });
+        let renamed = renamed.await.map_err(AdminError::internal)?;
+        renamed.map_err(|why| AdminError::try_again(format!("{user}: {why}. Repeat the command")))?;
+
+        if context.running.balances {
+            // The other nodes read the new names within this time.
+            tokio::time::sleep(REFRESH + REFRESH / 2).await;
+        }
+        Ok(AccountRenamed { user: user.to_string(), new_name: to.to_string() })
+    }
+}
+
+/// Refuses a standby, an alias, and a name that has neither a user nor an account.
+async fn check_changeable(
+    context: &AdminContext,
+    TargetUser { name, record }: &TargetUser,
+) -> Result<(), AdminError> {
     let services = &context.running.services;
     if let Some(why) = services.standby.reason() {
-        return Err(Failure::try_again(why));
+        return Err(AdminError::try_again(why));
     }
-    let record = find_even_if_removed(&context.running, name).await?;
+
     if services.auth.name(name).as_ref() != Some(&record.user) {
         let user = &record.user;
-        return Err(Failure::new(
-            Exit::Data,
+        return Err(AdminError::new(
+            ErrorKind::Data,
             format!("{name} is another name of {user}. To change that account, name {user}"),
         ));
     }
-    if !matches!(services.auth.lookup(name).await, Ok(Some(_))) && !is_used(context, &record).await? {
-        return Err(Failure::no_user(name));
+    if !matches!(services.auth.lookup(name).await, Ok(Some(_))) && !is_used(context, record).await? {
+        return Err(AdminError::no_user(name));
     }
-    Ok(record)
+    Ok(())
 }
 
 /// Whether the account has a witness or a home at this site.
-async fn is_used(context: &Context, record: &UserRecord) -> Result<bool, Failure> {
+async fn is_used(context: &AdminContext, record: &UserRecord) -> Result<bool, AdminError> {
     let services = &context.running.services;
     let fs = Arc::clone(&context.running.fs);
     let home = services.homes.home(record).ok();
     let has_home =
         services.threads.run_command(move || home.map_or(Ok(false), |home| fs.exists(&home))).await??;
     Ok(has_home
-        || services.registry.has_witness(account_id(&record.account)).await.map_err(Failure::try_again)?)
+        || services.registry.has_witness(account_id(&record.account)).await.map_err(AdminError::try_again)?)
 }
 
 fn account_change(record: &UserRecord, change: Change) -> AccountChange {

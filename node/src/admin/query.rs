@@ -14,7 +14,7 @@ use codec::imap::{Body, Frame, Framer, Limits, SearchKey};
 use model::{MailboxName, Uid, wildcard};
 use session::imap::criteria::Criteria;
 
-use super::exit::Failure;
+use super::AdminError;
 use crate::time::format;
 
 /// Maximum nesting of parentheses, NOT and OR.
@@ -36,15 +36,15 @@ pub(crate) enum ParsedQuery {
 
 impl ParsedQuery {
     /// Parses the arguments. At least one key is required, so selecting every message takes an explicit ALL.
-    pub(crate) fn parse(words: &[String], now_unix_s: i64) -> Result<Self, Failure> {
+    pub(crate) fn parse(words: &[String], now_unix_s: i64) -> Result<Self, AdminError> {
         if words.is_empty() {
-            return Err(Failure::usage("a QUERY is missing: write search keys, or ALL"));
+            return Err(AdminError::usage("a QUERY is missing: write search keys, or ALL"));
         }
         Parser::new(words, now_unix_s).all_keys()
     }
 
     /// Whether the query has an age, such as `30d`, so that its result depends on the clock.
-    pub(crate) fn has_age(words: &[String]) -> Result<bool, Failure> {
+    pub(crate) fn has_age(words: &[String]) -> Result<bool, AdminError> {
         let mut parser = Parser::new(words, crate::time::unix_s());
         parser.all_keys()?;
         Ok(parser.has_age)
@@ -56,7 +56,7 @@ impl ParsedQuery {
         name: &MailboxName,
         view: &MailboxView,
         now_unix_s: i64,
-    ) -> Result<Query, Failure> {
+    ) -> Result<Query, AdminError> {
         let recent = Uid::new(view.recent.load(std::sync::atomic::Ordering::Acquire).saturating_add(1));
         let last = Uid::new(u32::MAX);
         let recent = recent.zip(last).into_iter().collect();
@@ -64,7 +64,7 @@ impl ParsedQuery {
         self.compile(name, &criteria)
     }
 
-    fn compile(&self, name: &MailboxName, criteria: &Criteria<'_>) -> Result<Query, Failure> {
+    fn compile(&self, name: &MailboxName, criteria: &Criteria<'_>) -> Result<Query, AdminError> {
         let whether = |holds: bool| Ok(if holds { Query::All } else { Query::None });
         match self {
             Self::And(all) => {
@@ -74,7 +74,7 @@ impl ParsedQuery {
             Self::Not(one) => Ok(Query::Not(Box::new(one.compile(name, criteria)?))),
             Self::Mailbox(pattern) => whether(mailbox_matches(pattern, name)),
             Self::MailboxGuid(guid) => whether(criteria.view.id.to_string().eq_ignore_ascii_case(guid)),
-            Self::Key(key) => criteria.query(key).map_err(|error| Failure::usage(error.to_string())),
+            Self::Key(key) => criteria.query(key).map_err(|error| AdminError::usage(error.to_string())),
             Self::Query(query) => Ok(query.clone()),
         }
     }
@@ -108,7 +108,7 @@ impl Parser {
         Self { words: words.iter().cloned().map(QueryToken::Typed).collect(), now_unix_s, has_age: false }
     }
 
-    fn all_keys(&mut self) -> Result<ParsedQuery, Failure> {
+    fn all_keys(&mut self) -> Result<ParsedQuery, AdminError> {
         let mut keys = Vec::new();
         while self.split_next()? {
             keys.push(self.key(0)?);
@@ -117,7 +117,7 @@ impl Parser {
     }
 
     /// Splits the next argument into tokens. Returns `false` at the end of the input.
-    fn split_next(&mut self) -> Result<bool, Failure> {
+    fn split_next(&mut self) -> Result<bool, AdminError> {
         while let Some(QueryToken::Typed(word)) = self.words.front() {
             let pieces = tokenize(word)?;
             self.words.pop_front();
@@ -128,19 +128,20 @@ impl Parser {
         Ok(!self.words.is_empty())
     }
 
-    fn key(&mut self, depth: usize) -> Result<ParsedQuery, Failure> {
+    fn key(&mut self, depth: usize) -> Result<ParsedQuery, AdminError> {
         if depth >= DEPTH_MAX {
-            return Err(Failure::usage("the QUERY is nested too deeply"));
+            return Err(AdminError::usage("the QUERY is nested too deeply"));
         }
         if !self.split_next()? {
-            return Err(Failure::usage("the QUERY ends where a search key is expected"));
+            return Err(AdminError::usage("the QUERY ends where a search key is expected"));
         }
         let name = match self.words.pop_front() {
             Some(QueryToken::Open) => return self.list(depth),
-            Some(QueryToken::Close) => return Err(Failure::usage("the QUERY has an unmatched )")),
+            Some(QueryToken::Close) => return Err(AdminError::usage("the QUERY has an unmatched )")),
             Some(QueryToken::Piece(name) | QueryToken::Typed(name)) => name,
-            None => return Err(Failure::usage("the QUERY ends where a search key is expected")),
+            None => return Err(AdminError::usage("the QUERY ends where a search key is expected")),
         };
+
         let upper = name.to_ascii_uppercase();
         match upper.as_str() {
             "NOT" => Ok(ParsedQuery::Not(Box::new(self.key(depth + 1)?))),
@@ -163,11 +164,11 @@ impl Parser {
         }
     }
 
-    fn list(&mut self, depth: usize) -> Result<ParsedQuery, Failure> {
+    fn list(&mut self, depth: usize) -> Result<ParsedQuery, AdminError> {
         let mut keys = Vec::new();
         loop {
             if !self.split_next()? {
-                return Err(Failure::usage("the QUERY has an unmatched ("));
+                return Err(AdminError::usage("the QUERY has an unmatched ("));
             }
             if matches!(self.words.front(), Some(QueryToken::Close)) {
                 self.words.pop_front();
@@ -175,8 +176,9 @@ impl Parser {
             }
             keys.push(self.key(depth + 1)?);
         }
+
         if keys.is_empty() {
-            Err(Failure::usage("the QUERY has nothing between ( and )"))
+            Err(AdminError::usage("the QUERY has nothing between ( and )"))
         } else {
             Ok(all_of(keys))
         }
@@ -184,7 +186,7 @@ impl Parser {
 
     /// Parses a standard search key with the IMAP parser. Strings are passed as literals, so that they are
     /// searched for verbatim.
-    fn imap_key(&mut self, name: &str, upper: &str) -> Result<ParsedQuery, Failure> {
+    fn imap_key(&mut self, name: &str, upper: &str) -> Result<ParsedQuery, AdminError> {
         let mut line = name.as_bytes().to_vec();
         let texts = match upper {
             "BCC" | "BODY" | "CC" | "FROM" | "SUBJECT" | "TEXT" | "TO" => 1,
@@ -196,6 +198,7 @@ impl Parser {
             line.extend_from_slice(format!(" {{{}+}}\r\n", text.len()).as_bytes());
             line.extend_from_slice(text.as_bytes());
         }
+
         self.has_age |= matches!(upper, "OLDER" | "YOUNGER");
         match upper {
             "EMAILID" | "KEYWORD" | "LARGER" | "MODSEQ" | "OLDER" | "SMALLER" | "THREADID" | "UID"
@@ -209,22 +212,23 @@ impl Parser {
             }
             _ => {}
         }
+
         parse_search_key(&line)
             .map(|key| ParsedQuery::Key(Box::new(key)))
-            .map_err(|error| Failure::usage(format!("QUERY: {error}")))
+            .map_err(|error| AdminError::usage(format!("QUERY: {error}")))
     }
 
     /// Takes the next argument or token without splitting it.
-    fn argument(&mut self, key: &str) -> Result<String, Failure> {
+    fn argument(&mut self, key: &str) -> Result<String, AdminError> {
         match self.words.pop_front() {
             Some(QueryToken::Typed(text) | QueryToken::Piece(text)) => Ok(text),
             Some(QueryToken::Open | QueryToken::Close) | None => {
-                Err(Failure::usage(format!("{} needs an argument", key.to_ascii_uppercase())))
+                Err(AdminError::usage(format!("{} needs an argument", key.to_ascii_uppercase())))
             }
         }
     }
 
-    fn time_argument(&mut self, key: &str) -> Result<i64, Failure> {
+    fn time_argument(&mut self, key: &str) -> Result<i64, AdminError> {
         let typed = self.argument(key)?;
         let time = format::parse(&typed, self.now_unix_s).ok_or_else(|| invalid_date(key, &typed))?;
         // Unlike a date, an age means another time a second later.
@@ -233,9 +237,9 @@ impl Parser {
     }
 }
 
-fn invalid_date(key: &str, typed: &str) -> Failure {
+fn invalid_date(key: &str, typed: &str) -> AdminError {
     let key = key.to_ascii_uppercase();
-    Failure::usage(format!(
+    AdminError::usage(format!(
         "{key}: {typed:?} is not a date; use 2026-02-01, 1-Feb-2026 or, except with SENT..., an \
          age such as 30d"
     ))
@@ -255,7 +259,7 @@ fn all_of(mut keys: Vec<ParsedQuery>) -> ParsedQuery {
 }
 
 /// Splits an argument at spaces and parentheses. Text in double quotes is one token.
-fn tokenize(word: &str) -> Result<Vec<QueryToken>, Failure> {
+fn tokenize(word: &str) -> Result<Vec<QueryToken>, AdminError> {
     let mut pieces = Vec::new();
     let mut characters = word.chars().peekable();
     while let Some(character) = characters.next() {
@@ -270,7 +274,7 @@ fn tokenize(word: &str) -> Result<Vec<QueryToken>, Failure> {
                         Some('\\') => text.extend(characters.next()),
                         Some(character) => text.push(character),
                         None => {
-                            return Err(Failure::usage(format!("QUERY: unterminated quote in {word:?}")));
+                            return Err(AdminError::usage(format!("QUERY: unterminated quote in {word:?}")));
                         }
                     }
                 }
@@ -296,6 +300,7 @@ fn parse_search_key(key: &[u8]) -> Result<SearchKey, String> {
     framer.push(b"q SEARCH ");
     framer.push(key);
     framer.push(b"\r\n");
+
     match framer.next_frame() {
         Some(Frame::Command(Ok(command))) => {
             let Body::Search(search) = command.body else { return Err("not a search key".to_owned()) };
@@ -318,7 +323,7 @@ fn parse_search_key(key: &[u8]) -> Result<SearchKey, String> {
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<ParsedQuery, Failure> {
+    fn parse(words: &[&str]) -> Result<ParsedQuery, AdminError> {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         ParsedQuery::parse(&words, 1_000_000)
     }
@@ -374,7 +379,7 @@ mod tests {
             &[not.as_str()],
             &["text", "a\0b"],
         ] {
-            assert_eq!(parse(bad).unwrap_err().exit, super::super::exit::Exit::Usage, "{bad:?}");
+            assert_eq!(parse(bad).unwrap_err().kind, crate::admin::ErrorKind::Usage, "{bad:?}");
         }
     }
 }

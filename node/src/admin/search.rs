@@ -6,29 +6,17 @@ use account::api::admin::ExpungedMail;
 use account::handle::AccountHandle;
 use account::reader::Reader;
 use account::{MailboxView, MessageView};
-use clap::Args;
 use model::{MailboxName, Uid};
 
-use super::exit::{Exit, Failure};
-use super::output::Context;
 use super::query::ParsedQuery;
-use super::select_users::{SelectedAccount, UserSelector};
+use super::users::OpenAccount;
+use super::{AdminContext, AdminError, ErrorKind};
 use crate::time;
 
 /// Messages per search call.
 const BATCH: usize = 100;
 /// Messages per change request.
 pub(crate) const CHANGE_BATCH: usize = 1000;
-
-/// Arguments of commands that take only USER and QUERY.
-#[derive(Debug, Args)]
-pub(crate) struct UserAndQuery {
-    #[command(flatten)]
-    pub(crate) whom: UserSelector,
-    /// The user, then IMAP search keys and MAILBOX NAME, such as: mailbox INBOX from ada since 2026-01-01
-    #[arg(value_names = ["USER", "QUERY"], num_args = 1.., required = true)]
-    pub(crate) words: Vec<String>,
-}
 
 /// The matching messages of one mailbox.
 pub(crate) struct MailboxMatches {
@@ -47,21 +35,24 @@ impl MailboxMatches {
 /// The mailboxes to search: either the current views, or views of retained expunged messages.
 pub(crate) type SearchedMailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
 
-pub(crate) fn current_mailboxes(one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
+pub(crate) fn current_mailboxes(one: &OpenAccount) -> Result<SearchedMailboxes, AdminError> {
     let snapshot = one.snapshot()?;
     let all = snapshot.mailboxes.iter();
     Ok(all.filter_map(|(name, entry)| Some((name.clone(), Arc::clone(entry.view.as_ref()?)))).collect())
 }
 
 /// Returns the retained expunged messages, under their former mailbox names and UIDs.
-pub(crate) async fn expunged(context: &Context, one: &SelectedAccount) -> Result<SearchedMailboxes, Failure> {
+pub(crate) async fn expunged(
+    context: &AdminContext,
+    one: &OpenAccount,
+) -> Result<SearchedMailboxes, AdminError> {
     let ExpungedMail(mailboxes) = one.account.list_expunged().await?;
     if mailboxes.is_empty()
         && context.running.config.mail.hold_expunged.is_zero()
         && one.account.retention().is_zero()
     {
-        return Err(Failure::new(
-            Exit::NotFound,
+        return Err(AdminError::new(
+            ErrorKind::NotFound,
             "expunged messages are not kept here: mail.hold_expunged is \"0s\". If their files vanished here, try at another site",
         ));
     }
@@ -75,7 +66,7 @@ pub(crate) fn search(
     mailboxes: &SearchedMailboxes,
     reader: &Reader,
     typed: &ParsedQuery,
-) -> Result<Vec<MailboxMatches>, Failure> {
+) -> Result<Vec<MailboxMatches>, AdminError> {
     let mut all = Vec::new();
     for (name, view) in mailboxes {
         let query = typed.for_mailbox(name, view, time::unix_s())?;
@@ -86,7 +77,8 @@ pub(crate) fn search(
                 .and_then(|(_, entry)| entry.view.as_ref())
                 .is_some_and(|current| Arc::ptr_eq(current, view))
         });
-        let query = is_current.then(|| account.narrow(view, &query)).flatten().unwrap_or(query);
+        let query = if is_current { account.narrow(view, &query).unwrap_or(query) } else { query };
+
         let mut messages = Vec::new();
         let mut unsure: Vec<MessageView> = Vec::new();
         for message in view.iter() {
@@ -96,6 +88,7 @@ pub(crate) fn search(
                 None => unsure.push(message.clone()),
             }
         }
+
         for batch in unsure.chunks(BATCH) {
             let answers = reader.search(time::wall(), view.id, batch, &query);
             for (message, answer) in batch.iter().zip(answers) {
@@ -106,6 +99,7 @@ pub(crate) fn search(
                 }
             }
         }
+
         if !messages.is_empty() {
             messages.sort_by_key(|message| message.uid);
             all.push(MailboxMatches { name: name.clone(), view: Arc::clone(view), messages });
@@ -116,24 +110,24 @@ pub(crate) fn search(
 
 /// Searches the account's current mailboxes on an I/O thread.
 pub(crate) async fn search_account(
-    one: &SelectedAccount,
+    one: &OpenAccount,
     typed: &ParsedQuery,
-) -> Result<Vec<MailboxMatches>, Failure> {
+) -> Result<Vec<MailboxMatches>, AdminError> {
     search_in(one, current_mailboxes(one)?, typed).await
 }
 
 pub(crate) async fn search_in(
-    one: &SelectedAccount,
+    one: &OpenAccount,
     mailboxes: SearchedMailboxes,
     typed: &ParsedQuery,
-) -> Result<Vec<MailboxMatches>, Failure> {
+) -> Result<Vec<MailboxMatches>, AdminError> {
     let account = Arc::clone(&one.account);
     let reader = one.reader()?;
     let typed = typed.clone();
     one.services.threads.run_command(move || search(&account, &mailboxes, &reader, &typed)).await?
 }
 
-pub(crate) fn unreadable(name: &MailboxName, message: &MessageView, error: account::ReadError) -> Failure {
-    let failure = Failure::from(error);
-    Failure::new(failure.exit, format!("{name}, UID {}: {failure}", message.uid))
+pub(crate) fn unreadable(name: &MailboxName, message: &MessageView, error: account::ReadError) -> AdminError {
+    let failure = AdminError::from(error);
+    AdminError::new(failure.kind, format!("{name}, UID {}: {failure}", message.uid))
 }

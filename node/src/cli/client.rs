@@ -2,30 +2,22 @@
 //! prints the output.
 
 use std::ffi::OsString;
-use std::io::{ErrorKind, IsTerminal as _, Write};
+use std::io::{IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use rpc::admin::{AdminClient, CallError, ConnectError, Event};
 
-use super::commands::auth::{self, AuthCommand};
+use super::commands::auth::AuthCommand;
 use super::commands::sieve::SieveCommand;
-use super::exit::{Exit, Failure, eprint_line};
+use super::exit::{Exit, eprint_line};
 use super::progress::ProgressDisplay;
 use super::{Command, Globals, prompt};
+use crate::admin::login::TestLogin;
+use crate::admin::{AdminError, ErrorKind, wire};
 use crate::server::load_config;
 
 /// Runs the command on the node and prints its output.
-pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, Failure> {
-    run_to(command, globals, words, &mut std::io::stdout())
-}
-
-/// Like [`run`], with another destination for the standard output.
-pub(super) fn run_to(
-    command: &Command,
-    globals: &Globals,
-    words: Vec<OsString>,
-    stdout: &mut dyn Write,
-) -> Result<Exit, Failure> {
+pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Exit, AdminError> {
     let socket = socket(globals);
     if let Command::Adopt(args) = command
         && args.dry_run
@@ -33,30 +25,55 @@ pub(super) fn run_to(
     {
         return super::commands::adopt::dry_run_offline(args, globals);
     }
+
     let socket = socket?;
     let arguments = arguments(command, globals, words)?;
     let takes_input =
         matches!(command, Command::Save(_) | Command::Deliver(_) | Command::Sieve(SieveCommand::Put(_)));
-    if takes_input && std::io::stdin().is_terminal() {
+    let input = if takes_input { CommandInput::Stdin } else { CommandInput::Empty };
+    send(&socket, arguments, input, &mut std::io::stdout())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CommandInput {
+    Empty,
+    Stdin,
+}
+
+/// Sends arguments to the node. Its errors and progress go to standard error.
+pub(super) fn send(
+    socket: &Path,
+    arguments: Vec<String>,
+    input: CommandInput,
+    stdout: &mut dyn Write,
+) -> Result<Exit, AdminError> {
+    if input == CommandInput::Stdin && std::io::stdin().is_terminal() {
         eprint_line("roost: reading from the terminal; end it with Ctrl-D");
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome = runtime.block_on(call(&socket, arguments, takes_input, stdout));
+    let outcome = runtime.block_on(call(socket, arguments, input, stdout));
     // A pending read of standard input must not keep the process alive.
     runtime.shutdown_background();
     outcome
 }
 
 /// The arguments to send to the node, with any prompted password added and store paths made absolute.
-fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Vec<String>, Failure> {
+fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Result<Vec<String>, AdminError> {
     if let Command::Auth(AuthCommand::Test(args)) = command
         && args.password.is_none()
     {
         let password = prompt::password("Password: ")?;
-        return Ok(auth::test_arguments(&args.user, password, globals.json));
+        let arguments = wire::for_site(&TestLogin { user: args.user.clone(), password });
+        return Ok(if globals.json { arguments } else { wire::with_text_reply(arguments) });
     }
-    let with_json =
-        |words: Vec<String>| globals.json.then(|| "--json".to_owned()).into_iter().chain(words).collect();
+
+    let with_json = |mut words: Vec<String>| {
+        if globals.json {
+            words.insert(0, "--json".to_owned());
+        }
+        words
+    };
     if let Command::Adopt(args) = command {
         return args.to_arguments().map(with_json);
     }
@@ -66,24 +83,27 @@ fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Resu
     if let Command::Release(args) = command {
         return args.to_arguments().map(with_json);
     }
-    let word =
-        |word: OsString| word.into_string().map_err(|word| Failure::usage(format!("{word:?} is not UTF-8")));
+
+    let word = |word: OsString| {
+        word.into_string().map_err(|word| AdminError::usage(format!("{word:?} is not UTF-8")))
+    };
     let words = words.into_iter().skip(1).map(word).collect::<Result<Vec<_>, _>>()?;
     if let Command::Dsync(dsync) = command { dsync.with_password(words) } else { Ok(words) }
 }
 
-fn socket(globals: &Globals) -> Result<PathBuf, Failure> {
+pub(super) fn socket(globals: &Globals) -> Result<PathBuf, AdminError> {
     if let Some(socket) = &globals.socket {
         return Ok(socket.clone());
     }
     let file = globals.config_file();
     match load_config(&file) {
-        Ok(config) if config.is_edge() => {
-            Err(Failure::new(Exit::Config, "an edge takes no commands: name a full node with --config FILE"))
-        }
+        Ok(config) if config.is_edge() => Err(AdminError::new(
+            ErrorKind::Config,
+            "an edge takes no commands: name a full node with --config FILE",
+        )),
         Ok(config) => Ok(config.node.admin_socket),
-        Err(errors) => Err(Failure::new(
-            Exit::Config,
+        Err(errors) => Err(AdminError::new(
+            ErrorKind::Config,
             format!("{}\nname the node with --socket PATH or --config FILE", errors.join("\n")),
         )),
     }
@@ -92,20 +112,21 @@ fn socket(globals: &Globals) -> Result<PathBuf, Failure> {
 async fn call(
     socket: &Path,
     arguments: Vec<String>,
-    takes_input: bool,
+    input: CommandInput,
     stdout: &mut dyn Write,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, AdminError> {
     let mut client = AdminClient::connect(socket).await?;
-    let mut replies = if takes_input {
+    let mut replies = if input == CommandInput::Stdin {
         client.run(arguments, tokio::io::stdin()).await?
     } else {
         client.run(arguments, tokio::io::empty()).await?
     };
+
     let mut display = ProgressDisplay::default();
     loop {
         let event = tokio::select! {
             event = replies.next() => event?,
-            _ = tokio::signal::ctrl_c() => return Err(Failure::try_again("interrupted: the command may still have taken effect")),
+            _ = tokio::signal::ctrl_c() => return Err(AdminError::try_again("interrupted: the command may still have taken effect")),
         };
         match event {
             Some(Event::Stdout(bytes)) => {
@@ -113,7 +134,9 @@ async fn call(
 
                 match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
                     // The reader, such as `head`, closed the pipe. Exit silently, as on SIGPIPE.
-                    Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Exit::Disk),
+                    Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {
+                        return Ok(Exit::Error(ErrorKind::Disk));
+                    }
                     written => written?,
                 }
             }
@@ -131,24 +154,24 @@ async fn call(
     }
 }
 
-impl From<ConnectError> for Failure {
+impl From<ConnectError> for AdminError {
     fn from(error: ConnectError) -> Self {
-        let exit = match &error {
+        let kind = match &error {
             ConnectError::NoSocket(_) | ConnectError::NoServer(_) | ConnectError::Failed { .. } => {
-                Exit::TryAgain
+                ErrorKind::TryAgain
             }
-            ConnectError::NotPermitted(_) => Exit::NotPermitted,
+            ConnectError::NotPermitted(_) => ErrorKind::NotPermitted,
         };
-        Self::new(exit, error.to_string())
+        Self::new(kind, error.to_string())
     }
 }
 
-impl From<CallError> for Failure {
+impl From<CallError> for AdminError {
     fn from(error: CallError) -> Self {
-        let exit = match &error {
-            CallError::Version(_) | CallError::Lost => Exit::TryAgain,
-            CallError::Refused(_) => Exit::Software,
+        let kind = match &error {
+            CallError::Version(_) | CallError::Lost => ErrorKind::TryAgain,
+            CallError::Refused(_) => ErrorKind::Software,
         };
-        Self::new(exit, error.to_string())
+        Self::new(kind, error.to_string())
     }
 }

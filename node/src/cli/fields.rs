@@ -1,16 +1,15 @@
 //! Parses and evaluates the FIELDS of `roost fetch`. The names are the same as in doveadm.
 
 use account::snapshot::uidl::UidlFormat;
-use account::{CachedFields, Fields, Reader};
-use account::{MailboxView, MessageView};
+use account::{CachedFields, Fields, MailboxView, MessageView, Reader};
 use bytes::Bytes;
 use message::section::{self, SectionKind};
 use message::{Envelope, Limits};
 use model::MailboxName;
 use store::body::Body;
 
-use super::exit::Failure;
-use super::select_messages::unreadable;
+use crate::admin::AdminError;
+use crate::admin::search::unreadable;
 use crate::time;
 use crate::time::format;
 
@@ -60,17 +59,17 @@ const KNOWN: &str = "user mailbox mailbox-guid seq uid guid flags modseq hdr hdr
                      imap.envelope imap.body imap.bodystructure pop3.uidl storageid";
 
 /// Parses FIELDS, keeping each name's spelling for the output.
-pub(crate) fn parse(text: &str) -> Result<Vec<(String, Field)>, Failure> {
+pub(crate) fn parse(text: &str) -> Result<Vec<(String, Field)>, AdminError> {
     let mut fields: Vec<(String, Field)> = Vec::new();
     for name in text.split([' ', ',']).filter(|name| !name.is_empty()) {
         let Some(field) = field(name) else {
-            return Err(Failure::usage(format!("unknown field {name}; expected one of {KNOWN}")));
+            return Err(AdminError::usage(format!("unknown field {name}; expected one of {KNOWN}")));
         };
         if !fields.iter().any(|(_, known)| *known == field) {
             fields.push((name.to_owned(), field));
         }
     }
-    if fields.is_empty() { Err(Failure::usage(format!("specify FIELDS: {KNOWN}"))) } else { Ok(fields) }
+    if fields.is_empty() { Err(AdminError::usage(format!("specify FIELDS: {KNOWN}"))) } else { Ok(fields) }
 }
 
 fn field(name: &str) -> Option<Field> {
@@ -166,7 +165,7 @@ pub(crate) struct FetchSource<'a> {
 }
 
 impl FetchSource<'_> {
-    pub(crate) fn value(&mut self, field: &Field) -> Result<FetchFieldValue, Failure> {
+    pub(crate) fn value(&mut self, field: &Field) -> Result<FetchFieldValue, AdminError> {
         let message = self.message;
         Ok(match field {
             Field::User => FetchFieldValue::Text(self.user.to_owned()),
@@ -195,7 +194,7 @@ impl FetchSource<'_> {
         })
     }
 
-    fn describe(&self, fields: Fields) -> Result<CachedFields, Failure> {
+    fn describe(&self, fields: Fields) -> Result<CachedFields, AdminError> {
         let message = std::slice::from_ref(self.message);
         let described = self.reader.fetch_fields(time::wall(), self.view.id, message, fields).pop();
         described
@@ -205,7 +204,7 @@ impl FetchSource<'_> {
 
     /// Reads `length` bytes of the wire form, capped at `CHUNK`. The result is shorter only at the end of the
     /// message.
-    pub(crate) fn read(&mut self, offset: u64, length: u64) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn read(&mut self, offset: u64, length: u64) -> Result<Vec<u8>, AdminError> {
         if self.body.is_none() {
             let opened = self.reader.open(self.view.id, self.message);
             self.body = Some(opened.map_err(|error| unreadable(self.name, self.message, error))?);
@@ -215,7 +214,7 @@ impl FetchSource<'_> {
         body.read_wire(offset, length).map_err(|error| unreadable(self.name, self.message, error.into()))
     }
 
-    fn section(&mut self, path: &[u32], kind: SectionKind) -> Result<FetchFieldValue, Failure> {
+    fn section(&mut self, path: &[u32], kind: SectionKind) -> Result<FetchFieldValue, AdminError> {
         let parts = self.describe(Fields::PARTS)?.parts;
         let span = parts.and_then(|parts| section::span(&parts, path, kind));
         Ok(span.map_or(FetchFieldValue::Missing, |span| FetchFieldValue::Octets {
@@ -225,7 +224,7 @@ impl FetchSource<'_> {
     }
 
     /// Returns all header fields with this name, unfolded, one per line. MIME encoded words are not decoded.
-    fn header(&mut self, name: &str) -> Result<FetchFieldValue, Failure> {
+    fn header(&mut self, name: &str) -> Result<FetchFieldValue, AdminError> {
         /// Longer values are truncated.
         const VALUE_BYTES_MAX: usize = 64 << 10;
         let header = self.header_with(name)?;
@@ -239,7 +238,7 @@ impl FetchSource<'_> {
 
     /// Returns header text that includes all fields with this name: cached fields if available, otherwise the
     /// whole header.
-    fn header_with(&mut self, name: &str) -> Result<Bytes, Failure> {
+    fn header_with(&mut self, name: &str) -> Result<Bytes, AdminError> {
         let described = self.describe(Fields::named([name]))?;
         if let Some(header) = described.header(Fields::named([name])) {
             return Ok(header);
@@ -256,7 +255,7 @@ impl FetchSource<'_> {
         Ok(octets.into())
     }
 
-    fn sent(&mut self, written: FetchDateFormat) -> Result<FetchFieldValue, Failure> {
+    fn sent(&mut self, written: FetchDateFormat) -> Result<FetchFieldValue, AdminError> {
         let envelope = Envelope::from_fields(&self.header_with("date")?, &[b"date"], &Limits::default());
         let date = envelope.date.as_deref().and_then(message::date::parse);
         Ok(match (date, written) {
@@ -269,7 +268,7 @@ impl FetchSource<'_> {
     }
 
     /// Returns ENVELOPE, BODY or BODYSTRUCTURE as in a FETCH response, without the item name.
-    fn structure(&mut self, field: &Field) -> Result<FetchFieldValue, Failure> {
+    fn structure(&mut self, field: &Field) -> Result<FetchFieldValue, AdminError> {
         let text = if *field == Field::Envelope {
             self.describe(Fields::ENVELOPE)?.envelope().to_vec()
         } else if *field == Field::BodyShort {

@@ -1,8 +1,8 @@
 //! Merges the streamed JSON output of the steps of a multi-user command into one value.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::exit::Failure;
+use crate::admin::{AdminError, wire};
 
 /// Strips the outer brackets from each step's value and encloses all entries in one pair.
 pub(crate) struct JsonMerger {
@@ -33,6 +33,7 @@ impl JsonMerger {
             self.held.drain(..=at);
             self.opened = true;
         }
+
         let Some(last) = self.held.iter().rposition(|byte| !byte.is_ascii_whitespace()) else {
             return Vec::new();
         };
@@ -40,6 +41,7 @@ impl JsonMerger {
         if ready.iter().all(u8::is_ascii_whitespace) && !self.entered {
             return Vec::new();
         }
+
         let mut text = Vec::new();
         if !std::mem::replace(&mut self.entered, true) {
             text = self.next_separator().into_bytes();
@@ -55,21 +57,24 @@ impl JsonMerger {
         self.held.clear();
     }
 
-    /// Returns an error entry for a user whose step failed without output. Returns `None` if the merged value
-    /// is an array.
-    pub(crate) fn error_entry(&mut self, user: &str, failure: &Failure) -> Option<String> {
+    /// Returns the text that adds one entry, for a step that runs on this node.
+    pub(crate) fn entry(&mut self, entry: &str) -> String {
+        format!("{}\n{entry}", self.next_separator())
+    }
+
+    /// Returns the entry for a user whose step failed, or `None` if the merged value is an array.
+    pub(crate) fn error_entry(&mut self, user: &str, error: &AdminError) -> Option<String> {
         if self.open != '{' {
             return None;
         }
-        let value = json!({ "error": failure.message, "exit": failure.exit.code() });
-        Some(format!("{}\n  {}: {value}", self.next_separator(), json!(user)))
+        Some(self.entry(&object_entry(user, &wire::error_value(error))))
     }
 
     fn next_separator(&mut self) -> String {
         if std::mem::replace(&mut self.started, true) { ",".to_owned() } else { self.open.to_string() }
     }
 
-    pub(crate) fn end(mut self) -> String {
+    pub(crate) fn end(&mut self) -> String {
         if self.started {
             return format!("\n{}\n", self.close);
         }
@@ -77,12 +82,14 @@ impl JsonMerger {
     }
 }
 
+/// Formats an entry of a pretty-printed object.
+pub(crate) fn object_entry(key: &str, value: &Value) -> String {
+    format!("  {}: {value:#}", json!(key)).replace('\n', "\n  ")
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
-    use crate::cli::exit::Exit;
 
     fn joined(open: char, close: char, turns: &[&str], step: usize) -> Value {
         let mut pieces = JsonMerger::new(open, close);
@@ -113,12 +120,12 @@ mod tests {
     #[test]
     fn a_failed_step_becomes_an_error_entry() {
         let mut pieces = JsonMerger::new('{', '}');
-        let mut text = pieces.error_entry("ada", &Failure::new(Exit::TryAgain, "gone")).unwrap();
+        let mut text = pieces.error_entry("ada", &AdminError::try_again("gone")).unwrap();
         text.push_str(&String::from_utf8(pieces.push(b"{\"bob\": 1}\n")).unwrap());
         pieces.end_step();
         text.push_str(&pieces.end());
         let value: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(value, json!({"ada": {"error": "gone", "exit": 75}, "bob": 1}));
-        assert!(JsonMerger::new('[', ']').error_entry("ada", &Failure::usage("x")).is_none());
+        assert!(JsonMerger::new('[', ']').error_entry("ada", &AdminError::usage("x")).is_none());
     }
 }

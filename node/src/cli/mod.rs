@@ -24,10 +24,8 @@ pub(crate) mod per_user;
 mod preflight;
 mod progress;
 mod prompt;
-mod query;
 #[cfg(test)]
 mod reference;
-pub(crate) mod select_messages;
 pub(crate) mod select_users;
 mod table;
 pub(crate) mod target;
@@ -36,10 +34,11 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
+use clap::error::ErrorKind::{DisplayHelp, DisplayVersion};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use exit::Exit;
 
 pub(crate) use crate::time::format::rfc5322;
 pub(crate) use output::{Context, Output};
@@ -77,10 +76,10 @@ pub(crate) struct Globals {
 
 impl Cli {
     /// Parses arguments received from another process.
-    pub(crate) fn from_arguments(words: &[String]) -> Result<Self, Failure> {
+    pub(crate) fn from_arguments(words: &[String]) -> Result<Self, AdminError> {
         let words = std::iter::once("roost").chain(words.iter().map(String::as_str));
         // The sender has already parsed them, so this fails only if it runs a different version.
-        Self::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))
+        Self::try_parse_from(words).map_err(|error| AdminError::usage(error.to_string()))
     }
 }
 
@@ -206,28 +205,26 @@ pub fn main() -> ExitCode {
     if words.get(1).is_some_and(|word| word == pam::HELPER_ARGUMENT) {
         let arguments: Vec<String> =
             words[2..].iter().map(|word| word.to_string_lossy().into_owned()).collect();
-        return pam::run_helper(&arguments)
-            .map_or_else(|error| Failure::from(error).report(), |()| Exit::Ok)
-            .into();
+        return pam::run_helper(&arguments).map_or_else(exit::report, |()| Exit::Ok).into();
     }
     if words.get(1).is_some_and(|word| word == crate::integrations::programs::helper::ARGUMENT) {
-        return crate::integrations::programs::helper::main()
-            .map_or_else(|error| Failure::from(error).report(), |()| Exit::Ok)
-            .into();
+        return crate::integrations::programs::helper::main().map_or_else(exit::report, |()| Exit::Ok).into();
     }
+
     // A link with the name of one of Dovecot's programs stands in for that program.
     match words.first().and_then(|program| std::path::Path::new(program).file_name()?.to_str()) {
         Some("doveadm") => words.insert(1, "doveadm".into()),
         Some("dovecot-lda" | "deliver") => words.insert(1, "deliver".into()),
         Some(_) | None => {}
     }
+
     match Cli::try_parse_from(&words) {
         Ok(cli) => run(cli, words),
         Err(error) => {
-            let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+            let asked = matches!(error.kind(), DisplayHelp | DisplayVersion);
             // If the terminal is closed, there is nowhere to report that.
             let _ = error.print();
-            if asked { Exit::Ok.into() } else { Exit::Usage.into() }
+            if asked { Exit::Ok.into() } else { Exit::Error(ErrorKind::Usage).into() }
         }
     }
 }
@@ -262,7 +259,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         )),
         command @ Command::Deliver(_) => client::run(&command, &cli.globals, words)
             .map(commands::deliver::exit_for_mta)
-            .map_err(Failure::try_again),
+            .map_err(AdminError::try_again),
         command @ (Command::Config(commands::config::ConfigCommand::Reload)
         | Command::Auth(_)
         | Command::Password(_)
@@ -299,11 +296,11 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Cluster(_)
         | Command::Replication(_)) => client::run(&command, &cli.globals, words),
     };
-    outcome.unwrap_or_else(|failure| failure.report()).into()
+    outcome.unwrap_or_else(exit::report).into()
 }
 
 /// Runs a command inside the node.
-pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<Exit, Failure> {
+pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit, AdminError> {
     match command {
         Command::Config(commands::config::ConfigCommand::Reload) => commands::config::reload(context).await,
         Command::Auth(commands::auth::AuthCommand::Test(args)) => commands::auth::test(context, &args).await,
@@ -327,7 +324,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Altmove(args) => commands::altmove::run(context, &args).await,
         Command::Purge(args) => commands::purge::run(context, &args).await,
         Command::Convert(args) => commands::convert::run(context, &args).await,
-        Command::Hold(command) => commands::hold::run(context, &command).await,
+        Command::Hold(command) => commands::hold::run(context, command).await,
         Command::Export(args) => commands::export::run(context, &args).await,
         Command::Dump(args) => commands::dump::run(context, &args).await,
         Command::Dsync(command) => commands::dsync::run(context, &command).await,
@@ -335,7 +332,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Journal(commands::journal::JournalCommand::Show(args)) => {
             commands::journal::show(context, &args).await
         }
-        Command::Account(command) => commands::account::run(context, &command).await,
+        Command::Account(command) => commands::account::run(context, command).await,
         Command::Index(command) => commands::index::run(context, &command).await,
         Command::Check => commands::check::run(context).await,
         Command::Stats(_) => commands::stats::run(context).await,
@@ -343,30 +340,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         Command::Lock(commands::lock::LockCommand::Show(args)) => commands::lock::show(context, &args).await,
         Command::Uid(commands::uid::UidCommand::Show(args)) => commands::uid::show(context, &args).await,
         Command::Cluster(command) => commands::cluster::run(context, command).await,
-        Command::Replication(commands::replication::ReplicationCommand::Status(args)) => {
-            commands::replication::status(context, &args).await
-        }
-        Command::Replication(commands::replication::ReplicationCommand::Retry(args)) => {
-            commands::replication::retry(context, &args).await
-        }
-        Command::Replication(commands::replication::ReplicationCommand::Conflicts(args)) => {
-            commands::conflicts::run(context, &args).await
-        }
-        Command::Replication(commands::replication::ReplicationCommand::Home(args)) => {
-            commands::uid_home::run(context, &args).await
-        }
-        Command::Replication(commands::replication::ReplicationCommand::Pause(args)) => {
-            commands::replication::pause(context, &args, true).await
-        }
-        Command::Replication(commands::replication::ReplicationCommand::Promote(args)) => {
-            commands::replication::set_role(context, &args, true).await
-        }
-        Command::Replication(commands::replication::ReplicationCommand::Demote(args)) => {
-            commands::replication::set_role(context, &args, false).await
-        }
-        Command::Replication(commands::replication::ReplicationCommand::Resume(args)) => {
-            commands::replication::pause(context, &args, false).await
-        }
+        Command::Replication(command) => commands::replication::run(context, command).await,
         Command::Demo(_)
         | Command::Serve(_)
         | Command::Config(
@@ -378,7 +352,7 @@ pub(crate) async fn dispatch(context: &mut Context, command: Command) -> Result<
         | Command::Pw(_)
         | Command::Doveadm(_)
         | Command::Completions(_)
-        | Command::Man(_) => Err(Failure::usage("this command does not run inside a node")),
+        | Command::Man(_) => Err(AdminError::usage("this command does not run inside a node")),
     }
 }
 

@@ -4,13 +4,13 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use super::exit::Failure;
+use crate::admin::AdminError;
 
 /// Makes the path absolute and returns it as a command argument.
-pub(super) fn absolute_argument(path: &Path) -> Result<String, Failure> {
-    let whole =
-        std::path::absolute(path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
-    whole.into_os_string().into_string().map_err(|path| Failure::usage(format!("{path:?} is not UTF-8")))
+pub(super) fn absolute_argument(path: &Path) -> Result<String, AdminError> {
+    let whole = std::path::absolute(path)
+        .map_err(|error| AdminError::usage(format!("{}: {error}", path.display())))?;
+    whole.into_os_string().into_string().map_err(|path| AdminError::usage(format!("{path:?} is not UTF-8")))
 }
 
 /// Makes the path absolute and resolves `..` lexically, for comparisons.

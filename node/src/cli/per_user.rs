@@ -1,13 +1,162 @@
-//! Runs a command for each selected user in sequence, with progress updates. A failure for one user does not
-//! stop the others.
+//! The loop over a command's users. Each user's step runs on the owner of the account, and its output is printed
+//! at once.
+//!
+//! Invariants:
+//! - A failure for one user does not stop the others. The command exits with the first failure.
+//! - The JSON output of all steps is one value.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use auth::UserRecord;
+use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use serde_json::{Map, Value, json};
+use parking_lot::Mutex;
+use rpc::admin::{Call, Event, ForwardContext, Replies};
+use serde_json::{Value, json};
 
-use super::exit::{Exit, Failure};
-use super::output::Context;
+use super::exit::Exit;
+use super::forward::next_event;
+use super::json_merge::{JsonMerger, object_entry};
+use super::output::{Context, Output};
 use super::select_users::SelectedUsers;
+use crate::admin::routing::CommandPlacement;
+use crate::admin::users::OpenAccount;
+use crate::admin::{AccountOperation, AdminError, routing};
+
+/// How the output of the steps is combined.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OutputShape {
+    /// One step's output follows the other's.
+    Plain,
+    /// A JSON array.
+    List,
+    /// A JSON object with an entry for each user whose step succeeds.
+    Map,
+    /// A JSON object with each user's reply or error.
+    MapWithErrors,
+}
+
+/// The output that all steps of a command share.
+pub(crate) struct MergedOutput {
+    out: Output,
+    shape: OutputShape,
+    merger: Mutex<JsonMerger>,
+    has_printed: AtomicBool,
+}
+
+impl MergedOutput {
+    pub(crate) fn new(context: &Context, shape: OutputShape) -> Self {
+        let merger =
+            if shape == OutputShape::List { JsonMerger::new('[', ']') } else { JsonMerger::new('{', '}') };
+        let has_printed = context.forwarded().is_some_and(|forwarded| forwarded.continued);
+        Self { out: context.out.clone(), shape, merger: merger.into(), has_printed: has_printed.into() }
+    }
+
+    /// Whether any step has printed something, on any node.
+    pub(crate) fn has_printed(&self) -> bool {
+        self.has_printed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) async fn print(&self, text: impl Into<Bytes>) -> Result<(), AdminError> {
+        let text = text.into();
+        self.has_printed.fetch_or(!text.is_empty(), Ordering::Relaxed);
+        self.out.print(text).await
+    }
+
+    /// Prints an entry of the JSON array or object, on a new line.
+    pub(crate) async fn entry(&self, entry: &str) -> Result<(), AdminError> {
+        let text = self.merger.lock().entry(entry);
+        self.print(text).await
+    }
+
+    /// Passes on the output of a step that runs on `node`.
+    async fn relay(&self, context: &Context, node: u8, mut replies: Replies) -> Result<Exit, AdminError> {
+        loop {
+            match next_event(context, node, &mut replies).await? {
+                Event::Stdout(bytes) if self.shape == OutputShape::Plain => self.print(bytes).await?,
+                Event::Stdout(bytes) => {
+                    let entries = self.merger.lock().push(&bytes);
+                    self.print(entries).await?;
+                }
+                event @ Event::Stderr(_) => self.out.relay(event).await?,
+                // The loop over users reports its own progress.
+                Event::Progress(_) => {}
+                Event::Finished(code) => return Exit::from_code(code),
+            }
+        }
+    }
+}
+
+/// A command's work for one user.
+type Step<'s, 'f, T> = &'s (dyn Fn(UserRecord) -> BoxFuture<'f, Result<T, AdminError>> + Sync);
+
+/// Runs `step` for each user whose account is here, and forwards the command for the others. Reports progress if
+/// there is a `label`, or if other nodes take part.
+pub(crate) async fn for_each_user(
+    context: &Context,
+    chosen: SelectedUsers,
+    output: &MergedOutput,
+    label: Option<&str>,
+    step: Step<'_, '_, Exit>,
+) -> Result<Exit, AdminError> {
+    let SelectedUsers { users, many, .. } = chosen;
+    let total = users.len() as u64;
+    // Any other command has already been taken to its owner.
+    let forwards = many && context.forwarded().is_none();
+    let is_spread = forwards && !users.iter().all(|record| routing::is_local(&context.running, record));
+    let label = if is_spread { Some("all users") } else { label };
+
+    let mut exit = Exit::Ok;
+    for (done, record) in (1..).zip(users) {
+        let user = record.user.to_string();
+        let ended =
+            if forwards { step_at_owner(context, record, output, step).await } else { step(record).await };
+
+        match ended {
+            Ok(ended) => exit = exit.and(ended),
+            Err(error) if !many => return Err(error),
+            Err(error) => {
+                let error = error.for_user(&user);
+                context.warn(&error).await?;
+                if output.shape == OutputShape::MapWithErrors {
+                    let entry = output.merger.lock().error_entry(&user, &error);
+                    output.print(entry.unwrap_or_default()).await?;
+                }
+                exit = exit.and(Exit::Error(error.kind));
+            }
+        }
+
+        if many && let Some(label) = label {
+            context.progress(done, total, "accounts", label).await?;
+        }
+    }
+
+    if output.shape != OutputShape::Plain {
+        let end = output.merger.lock().end();
+        output.print(end).await?;
+    }
+    Ok(exit)
+}
+
+async fn step_at_owner(
+    context: &Context,
+    record: UserRecord,
+    output: &MergedOutput,
+    step: Step<'_, '_, Exit>,
+) -> Result<Exit, AdminError> {
+    let forwarded = ForwardContext { user: Some(record.user.to_string()), continued: output.has_printed() };
+    let call = Call { arguments: context.words.clone(), forwarded: Some(forwarded) };
+
+    match routing::begin(&context.running, &record, &call).await? {
+        CommandPlacement::Local => step(record).await,
+        CommandPlacement::At(node, started) => {
+            let ended = output.relay(context, node, started.run(None)).await;
+            output.merger.lock().end_step();
+            ended
+        }
+    }
+}
 
 /// A command's output and exit code for one user.
 pub(crate) struct UserOutcome {
@@ -16,45 +165,92 @@ pub(crate) struct UserOutcome {
     pub(crate) exit: Exit,
 }
 
-/// Calls `turn` for each user and prints the result. `turn` returns `None` to skip a user. `label` appears in
-/// progress updates.
-pub(crate) async fn for_each_user<'a>(
-    context: &'a Context,
+/// Prints one outcome for each user. `step` returns `None` to skip a user.
+pub(crate) async fn report_each_user(
+    context: &Context,
+    mut chosen: SelectedUsers,
+    label: Option<&str>,
+    step: Step<'_, '_, Option<UserOutcome>>,
+) -> Result<Exit, AdminError> {
+    let is_map = context.json && chosen.many;
+    if is_map {
+        // The keys are sorted and unique, even if the user database also lists aliases.
+        chosen.users.sort_by(|one, other| one.user.as_str().cmp(other.user.as_str()));
+        chosen.users.dedup_by(|one, other| one.user == other.user);
+    }
+    let output =
+        &MergedOutput::new(context, if is_map { OutputShape::MapWithErrors } else { OutputShape::Plain });
+
+    let print = |record: UserRecord| {
+        async move {
+            let user = record.user.to_string();
+            let Some(UserOutcome { text, value, exit }) = step(record).await? else {
+                return if is_map { Ok(Exit::Ok) } else { context.respond("", json!({})).await };
+            };
+
+            if is_map {
+                output.entry(&object_entry(&user, &value)).await?;
+            } else {
+                context.respond(text, value).await?;
+            }
+            Ok(exit)
+        }
+        .boxed()
+    };
+    for_each_user(context, chosen, output, label, &print).await
+}
+
+/// Runs an operation for each user, and prints its reply as JSON or as the lines of `text`.
+pub(crate) async fn run_for_each<O: AccountOperation>(
+    context: &Context,
     chosen: SelectedUsers,
-    label: &str,
-    turn: impl Fn(UserRecord) -> BoxFuture<'a, Result<Option<UserOutcome>, Failure>>,
-) -> Result<Exit, Failure> {
+    operation: &O,
+    text: impl Fn(&O::Reply) -> String + Sync,
+) -> Result<Exit, AdminError> {
+    print_lines(context, chosen, &|record| {
+        let text = &text;
+        async move {
+            let reply = operation.run(context, &record.into()).await?;
+            Ok(UserOutput { text: text(&reply), value: json!(reply) })
+        }
+        .boxed()
+    })
+    .await
+}
+
+/// Like [`run_for_each`], for a command that works on the open account itself.
+pub(crate) async fn for_each_account<'a>(
+    context: &Context,
+    chosen: SelectedUsers,
+    step: impl Fn(OpenAccount) -> BoxFuture<'a, Result<UserOutput, AdminError>> + Sync,
+) -> Result<Exit, AdminError> {
+    let step = &step;
+    print_lines(context, chosen, &|record| async move { step(context.open(&record).await?).await }.boxed())
+        .await
+}
+
+/// A command's output for one user.
+pub(crate) struct UserOutput {
+    /// If several users were selected, each line is printed after the user's name.
+    pub(crate) text: String,
+    pub(crate) value: Value,
+}
+
+/// Like [`run_for_each`], for a command that also shapes the JSON.
+pub(crate) async fn print_lines(
+    context: &Context,
+    chosen: SelectedUsers,
+    step: Step<'_, '_, UserOutput>,
+) -> Result<Exit, AdminError> {
     let many = chosen.many;
-    let total = chosen.users.len() as u64;
-    let mut values = Map::new();
-    let mut exit = Exit::Ok;
-    for (done, record) in chosen.users.into_iter().enumerate() {
-        let user = record.user.as_str().to_owned();
-        match turn(record).await {
-            Ok(None) => {}
-            Ok(Some(said)) => {
-                if !context.json {
-                    context.out.print(said.text).await?;
-                }
-                values.insert(user, said.value);
-                if said.exit != Exit::Ok {
-                    exit = said.exit;
-                }
-            }
-            Err(failure) if many => {
-                context.out.warn(&Failure::new(failure.exit, format!("{user}: {failure}"))).await?;
-                values.insert(user, json!({ "error": failure.message, "exit": failure.exit.code() }));
-                exit = failure.exit;
-            }
-            Err(failure) => return Err(failure),
+    let with_name = |record: UserRecord| {
+        async move {
+            let name = if many { format!("{} ", record.user) } else { String::new() };
+            let UserOutput { text, value } = step(record).await?;
+            let text = text.lines().map(|line| format!("{name}{line}\n")).collect();
+            Ok(Some(UserOutcome { text, value, exit: Exit::Ok }))
         }
-        if many {
-            context.out.progress(done as u64 + 1, total, "accounts", label).await?;
-        }
-    }
-    if context.json {
-        let only = if many { None } else { values.values().next().cloned() };
-        context.out.value(&only.unwrap_or(Value::Object(values))).await?;
-    }
-    Ok(exit)
+        .boxed()
+    };
+    report_each_user(context, chosen, None, &with_name).await
 }

@@ -75,7 +75,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", run_scripts::options(config).map(drop));
     report.record_error("", options::quotas(config).map(drop));
-    report.record_error("", crate::server::http::access::Tokens::load(config, &keys).map(drop));
+    report.record_error("", crate::server::http::access::load_tokens(config, &keys).map(drop));
     report.record_error("", search_options::search_engine(config, &keys, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", search_options::webhooks(config, &keys).map(drop));
     let encoding = storage_options::encoding(config, &keys);

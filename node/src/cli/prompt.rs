@@ -7,10 +7,11 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _};
 
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
-use super::exit::{Failure, eprint_line};
+use super::exit::eprint_line;
+use crate::admin::AdminError;
 
 /// Prompts on the terminal. Without a terminal, reads the first line of standard input.
-pub(crate) fn password(question: &str) -> Result<String, Failure> {
+pub(crate) fn password(question: &str) -> Result<String, AdminError> {
     let stdin = std::io::stdin();
     let hidden = if stdin.is_terminal() { Some(EchoGuard::begin()?) } else { None };
     if hidden.is_some() {
@@ -25,7 +26,7 @@ pub(crate) fn password(question: &str) -> Result<String, Failure> {
     }
     drop(hidden);
     if read? == 0 {
-        return Err(Failure::usage("no password was given"));
+        return Err(AdminError::usage("no password was given"));
     }
     let password = line.strip_suffix('\n').unwrap_or(&line);
     Ok(password.strip_suffix('\r').unwrap_or(password).to_owned())
@@ -37,9 +38,9 @@ struct EchoGuard {
 }
 
 impl EchoGuard {
-    fn begin() -> Result<Self, Failure> {
+    fn begin() -> Result<Self, AdminError> {
         let failed = |error: nix::Error| {
-            Failure::usage(format!("cannot disable terminal echo for the password: {error}"))
+            AdminError::usage(format!("cannot disable terminal echo for the password: {error}"))
         };
         let before = tcgetattr(std::io::stdin()).map_err(failed)?;
         let mut silent = before.clone();

@@ -20,6 +20,11 @@ pub(crate) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
     text
 }
 
+/// The cell for a value that may be missing.
+pub(crate) fn or_dash(value: &Option<impl ToString>) -> String {
+    value.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

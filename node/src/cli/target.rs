@@ -1,14 +1,12 @@
 //! Determines which accounts a command targets, so that it can be forwarded to their owners.
 
+use auth::UserRecord;
+
 use super::Command;
 use super::commands::cluster;
 use super::commands::replication::ReplicationCommand;
-use super::exit::Failure;
-use super::select_messages::UserAndQuery;
-use super::select_users::{
-    SelectedUsers, UserPosition, UserSelector, find_even_if_removed, find_user_in, resolve_users_in,
-};
-use crate::server::NodeContext;
+use super::select_users::{UserAndQuery, UserPosition, UserSelector, resolve_users};
+use crate::admin::{AdminContext, AdminError};
 
 /// The accounts that a command targets.
 pub(crate) enum CommandTarget<'a> {
@@ -22,57 +20,23 @@ pub(crate) enum CommandTarget<'a> {
         selector: &'a UserSelector,
         words: &'a [String],
         place: UserPosition,
-        shape: OutputShape,
     },
 }
 
-/// The output format of a command that runs for several users.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OutputShape {
-    /// A JSON object with one entry per user, even without `--json`.
-    Map,
-    /// A JSON object with one entry per user if `--json` is given, and text otherwise.
-    MapIfJson,
-    List,
-    ListIfJson,
-}
-
-impl OutputShape {
-    /// The brackets that enclose the merged JSON output, or `None` for text.
-    pub(crate) fn brackets(self, json: bool) -> Option<(char, char)> {
-        match self {
-            Self::Map => Some(('{', '}')),
-            Self::List => Some(('[', ']')),
-            Self::MapIfJson => json.then_some(('{', '}')),
-            Self::ListIfJson => json.then_some(('[', ']')),
-        }
-    }
-}
-
 impl<'a> CommandTarget<'a> {
-    pub(crate) fn query(which: &'a UserAndQuery, shape: OutputShape) -> Self {
-        CommandTarget::Chosen {
-            selector: &which.whom,
-            words: &which.words,
-            place: UserPosition::First,
-            shape,
-        }
+    pub(crate) fn query(which: &'a UserAndQuery) -> Self {
+        Self::Chosen { selector: &which.whom, words: &which.words, place: UserPosition::First }
     }
 
-    /// Looks up the targeted users. Returns `None` if the command targets no account.
-    pub(crate) async fn resolve(&self, running: &NodeContext) -> Result<Option<SelectedUsers>, Failure> {
+    /// Looks up the targeted user. Returns `None` if the command targets no account, or a pattern.
+    pub(crate) async fn single_user(&self, context: &AdminContext) -> Result<Option<UserRecord>, AdminError> {
         match self {
             Self::NoAccount => Ok(None),
-            Self::User(user) => {
-                let users = vec![find_user_in(running, user).await?];
-                Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
-            }
-            Self::FormerUser(user) => {
-                let users = vec![find_even_if_removed(running, user).await?];
-                Ok(Some(SelectedUsers { users, many: false, rest: Vec::new() }))
-            }
-            Self::Chosen { selector, words, place, .. } => {
-                resolve_users_in(running, selector, words, *place).await.map(Some)
+            Self::User(user) => context.find_user(user).await.map(Some),
+            Self::FormerUser(user) => context.find_even_if_removed(user).await.map(Some),
+            Self::Chosen { selector, .. } if selector.wildcard().is_some() => Ok(None),
+            Self::Chosen { selector, words, place } => {
+                Ok(resolve_users(context, selector, words, *place).await?.users.pop())
             }
         }
     }

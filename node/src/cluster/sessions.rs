@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use model::AccountId;
 use model::ownership::OwnerNode;
 use parking_lot::{Mutex, MutexGuard};
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use session::SessionActivity;
 use tokio::sync::watch;
 
@@ -28,7 +29,7 @@ pub enum SessionSignal {
 }
 
 /// The other end of a proxied session. Both nodes list the session.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyLink {
     /// The client is connected to `node`, under the id `session`.

@@ -3,7 +3,7 @@
 use locking::{NodeStatus, Role};
 use replication::receive::missing_bodies;
 
-use crate::server::NodeContext;
+use super::NodeContext;
 use crate::time;
 
 /// Why a load balancer should not send clients to this node.

@@ -8,50 +8,53 @@ use account::api::fencing::WatchedVolume;
 use locking::Role;
 use nfs_compat::{DiskFs, Fs};
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::NodeContext;
 use super::bucket_probe::{BucketProbe, BucketState};
-use super::http::access::Tokens;
-use super::verdict::{HealthFinding, HealthLevel, SiteHealth};
+use super::tokens::Tokens;
+use super::verdict::{HealthFinding, HealthLevel};
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::frontend::tls::Resolver;
 use crate::telemetry::metrics::ByResult;
 use crate::time;
 
-pub(super) const SAMPLE_S: u64 = 5;
-pub(super) const SAMPLES: usize = 120;
+pub(crate) const SAMPLE_S: u64 = 5;
+pub(crate) const SAMPLES: usize = 120;
 /// Replication is late when it is this far behind.
-pub(super) const LAG_S_MAX: f64 = 60.0;
+pub(crate) const LAG_S_MAX: f64 = 60.0;
 const ACCOUNTS_MAX: usize = 20;
 /// A silent edge is reported for this long.
 const REMEMBER_S: i64 = 900;
 /// Shorter than the time that another node waits for this report.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 const PROBE_POLL: Duration = Duration::from_millis(20);
-const SCRAPE_WAIT: Duration = Duration::from_millis(500);
+
+/// OpenAPI 3.0 cannot describe a tuple.
+type Pairs = Vec<[serde_json::Value; 2]>;
 
 pub struct Monitoring {
-    pub(super) tokens: Arc<Tokens>,
+    pub(crate) tokens: Arc<Tokens>,
     certificates: Arc<Resolver>,
     /// Each edge's last poll, and its time.
-    pub(super) edges: Mutex<BTreeMap<u8, (EdgeStatus, i64)>>,
+    pub(crate) edges: Mutex<BTreeMap<u8, (EdgeStatus, i64)>>,
     history: Mutex<VecDeque<HealthSample>>,
     /// Since when each node or site has been down, as far as this process knows.
     down_since: Mutex<BTreeMap<String, i64>>,
     bucket: BucketProbe,
     /// Held while a scrape updates the verdict.
-    refreshing: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) refreshing: Arc<tokio::sync::Mutex<()>>,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
 pub struct HealthSample {
     pub deliveries_per_minute: f64,
     pub lag_seconds: f64,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeReport {
     pub id: u8,
@@ -71,24 +74,27 @@ pub struct NodeReport {
     pub sessions: usize,
     pub is_full: bool,
     pub volumes: Vec<VolumeReport>,
+    #[schemars(with = "Pairs")]
     pub certificates: Vec<(String, i64)>,
     pub sites: Vec<LinkReport>,
     /// Each edge, and the seconds since its last poll.
+    #[schemars(with = "Pairs")]
     pub edges: Vec<(EdgeStatus, i64)>,
     /// Users whose accounts need attention, with the reasons.
+    #[schemars(with = "Pairs")]
     pub accounts: Vec<(String, String)>,
     /// The latest sample comes first.
     pub history: VecDeque<HealthSample>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct VolumeReport {
     pub name: String,
     pub available_bytes: u64,
     pub total_bytes: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct LinkReport {
     pub site: String,
     pub failure: Option<String>,
@@ -100,7 +106,7 @@ pub struct LinkReport {
 }
 
 impl Monitoring {
-    pub(super) fn new(tokens: Arc<Tokens>, certificates: Arc<Resolver>) -> Self {
+    pub(crate) fn new(tokens: Arc<Tokens>, certificates: Arc<Resolver>) -> Self {
         Self {
             tokens,
             certificates,
@@ -113,14 +119,14 @@ impl Monitoring {
     }
 
     /// Records whether a node or site is up. Returns since when it has been down.
-    pub(super) fn observe(&self, name: String, is_up: bool) -> Option<i64> {
+    pub(crate) fn observe(&self, name: String, is_up: bool) -> Option<i64> {
         let mut all = self.down_since.lock();
         if is_up { all.remove(&name).and(None) } else { Some(*all.entry(name).or_insert_with(time::unix_s)) }
     }
 }
 
 impl NodeContext {
-    pub(super) fn certificates(&self) -> Vec<(String, i64)> {
+    pub(crate) fn certificates(&self) -> Vec<(String, i64)> {
         let mut expiries = self.monitoring.certificates.expiries();
         if self.config.cluster.tls.certificate.is_some()
             && let Some(expiry) = self.node_tls.expiry()
@@ -130,7 +136,7 @@ impl NodeContext {
         expiries
     }
 
-    pub(super) fn volumes(&self) -> Vec<VolumeReport> {
+    pub(crate) fn volumes(&self) -> Vec<VolumeReport> {
         let both =
             [("mail", self.volume.space()), ("state", DiskFs::new().space(&self.config.node.state_dir).ok())];
         both.into_iter()
@@ -142,22 +148,6 @@ impl NodeContext {
                 })
             })
             .collect()
-    }
-
-    /// The verdict of `roost check`.
-    pub(super) async fn site_health(self: &Arc<Self>) -> serde_json::Result<SiteHealth> {
-        serde_json::from_value(self.runner.execute(self, &["check"]).await.value)
-    }
-
-    /// Updates the metric `roost_health`. A scrape does not wait for a silent node; the next one gets that result.
-    pub(super) async fn refresh_health_metric(self: &Arc<Self>) {
-        let Ok(guard) = Arc::clone(&self.monitoring.refreshing).try_lock_owned() else { return };
-        let node = Arc::clone(self);
-        let refresh = tokio::spawn(async move {
-            let _guard = guard;
-            node.site_health().await
-        });
-        let _ = tokio::time::timeout(SCRAPE_WAIT, refresh).await;
     }
 
     async fn user_database_failure(&self) -> Option<String> {
@@ -279,7 +269,7 @@ impl NodeContext {
 }
 
 /// Records the values for the dashboard's charts, and notes when a node or site goes down.
-pub(super) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
+pub(crate) async fn sample(node: Arc<NodeContext>, mut ended: watch::Receiver<bool>) {
     let mut before = 0;
     while tokio::time::timeout(Duration::from_secs(SAMPLE_S), ended.wait_for(|ended| *ended)).await.is_err() {
         let count = |result| {

@@ -5,20 +5,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::report::{LAG_S_MAX, LinkReport, NodeReport};
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::time::format;
 
-pub(super) const DAY_S: i64 = 86_400;
-pub(super) const CERTIFICATE_DAYS_MIN: i64 = 14;
-pub(super) const FREE_PERCENT_MIN: u64 = 5;
-pub(super) const SKEW_S_MAX: u64 = 60;
-pub(super) const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
-pub(super) const EDGE_SILENCE_S_MAX: i64 = 10;
+pub(crate) const DAY_S: i64 = 86_400;
+pub(crate) const CERTIFICATE_DAYS_MIN: i64 = 14;
+pub(crate) const FREE_PERCENT_MIN: u64 = 5;
+pub(crate) const SKEW_S_MAX: u64 = 60;
+pub(crate) const SET_CLOCKS: &str = "Synchronize the clocks, for example with chrony.";
+pub(crate) const EDGE_SILENCE_S_MAX: i64 = 10;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthLevel {
     Failing,
@@ -40,7 +41,7 @@ impl HealthLevel {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct HealthFinding {
     pub status: HealthLevel,
     pub reason: String,
@@ -48,12 +49,12 @@ pub struct HealthFinding {
 }
 
 impl HealthFinding {
-    pub(super) fn new(status: HealthLevel, reason: String, next_step: &str) -> Self {
+    pub(crate) fn new(status: HealthLevel, reason: String, next_step: &str) -> Self {
         Self { status, reason, next_step: next_step.to_owned() }
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct SiteHealth {
     /// The first problem, if there is one.
     #[serde(flatten)]
@@ -92,7 +93,7 @@ impl SiteHealth {
 }
 
 /// The worst report about each peer site.
-pub(super) fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
+pub(crate) fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
     let mut all: Vec<_> = nodes.iter().flat_map(|node| &node.sites).collect();
     all.sort_by_key(|link| {
         (link.failure.is_some(), link.lag_seconds > LAG_S_MAX, !link.has_sent_all, link.lag_seconds as u64)
@@ -101,14 +102,14 @@ pub(super) fn links(nodes: &[NodeReport]) -> impl Iterator<Item = &LinkReport> {
 }
 
 /// The latest poll of each edge.
-pub(super) fn edges(nodes: &[NodeReport]) -> impl Iterator<Item = &(EdgeStatus, i64)> {
+pub(crate) fn edges(nodes: &[NodeReport]) -> impl Iterator<Item = &(EdgeStatus, i64)> {
     let mut all: Vec<_> = nodes.iter().flat_map(|node| &node.edges).collect();
     all.sort_by_key(|(_, silence)| -silence);
     all.into_iter().map(|edge| (&edge.0.name, edge)).collect::<BTreeMap<_, _>>().into_values()
 }
 
 /// For each certificate name, the earliest expiry and the node or edge that has it.
-pub(super) fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> {
+pub(crate) fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> {
     let hosts = nodes
         .iter()
         .map(|node| (&node.name, &node.certificates))
@@ -120,7 +121,7 @@ pub(super) fn certificates(nodes: &[NodeReport]) -> BTreeMap<&str, (i64, &str)> 
     all.into_iter().collect()
 }
 
-pub(super) fn since(unix_s: i64) -> String {
+pub(crate) fn since(unix_s: i64) -> String {
     format!("since {} UTC", format::text(unix_s))
 }
 

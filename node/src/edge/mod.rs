@@ -77,7 +77,7 @@ pub(crate) async fn serve(
     });
     edge.follow_nodes(&config, &keys).map_err(Misconfigured::of)?;
 
-    let routes = http::access::guard(edge.routes(), Arc::new(http::access::Tokens::load(&config, &keys)?));
+    let routes = http::access::guard(edge.routes(), Arc::new(http::access::load_tokens(&config, &keys)?));
     for address in http::listen(sockets.http, &routes, config.api.tls.then_some(&acceptor), &stopping)? {
         tracing::info!(protocol = %"admin_http", %address, "listening");
     }

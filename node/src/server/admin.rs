@@ -11,21 +11,16 @@ use rpc::PeerIdentity;
 use rpc::admin::{AdminSocket, AdmittedCommand, Call, Declined, Events, ForwardHandler, Handler, Input};
 use tokio::sync::watch;
 
-use crate::server::NodeContext;
+use crate::admin::passwords::PasswordsForLogin;
+use crate::admin::users::UserLookup;
+use crate::admin::{AdminContext, AdminError};
+use crate::context::NodeContext;
 use crate::server::startup::Startup;
 
 /// How long a command waits for a node that is starting.
 const START_WAIT: Duration = Duration::from_secs(5);
 /// Only the socket's owner and root may connect.
 const SOCKET_MODE: u32 = 0o600;
-
-pub struct CommandOutput {
-    pub exit: u8,
-    /// Null if the command printed no JSON.
-    pub value: serde_json::Value,
-    /// The error or the warnings.
-    pub error: String,
-}
 
 /// Parses and runs admin commands.
 #[async_trait::async_trait]
@@ -38,15 +33,6 @@ pub trait CommandRunner: Sync {
         input: Input,
         events: Events,
     ) -> u8;
-
-    /// Runs a command for the node itself, on the owner of its account.
-    async fn execute(&self, node: &Arc<NodeContext>, words: &[&str]) -> CommandOutput;
-
-    /// Like [`Self::execute`], and fails unless the command succeeds.
-    async fn query(&self, node: &Arc<NodeContext>, words: &[&str]) -> Result<serde_json::Value, String> {
-        let CommandOutput { exit, value, error } = self.execute(node, words).await;
-        if exit == 0 { Ok(value) } else { Err(error) }
-    }
 
     /// Checks that this node can run a command that another node has forwarded.
     async fn admit(&self, node: &Arc<NodeContext>, call: &Call) -> Result<(), Declined>;
@@ -83,12 +69,11 @@ pub(super) fn connect_app_passwords(node: &Arc<NodeContext>) {
         let node = weak.upgrade();
         Box::pin(async move {
             let node = node.ok_or_else(|| Unavailable("this node is stopping".to_owned()))?;
-            let reply = node
-                .runner
-                .query(&node, &["password", "list", "--for-login", "--", user.as_str()])
-                .await
-                .map_err(Unavailable)?;
-            serde_json::from_value(reply).map_err(|error| Unavailable(error.to_string()))
+            let context = AdminContext::in_process(node);
+            let unavailable = |error: AdminError| Unavailable(error.message);
+
+            let user = context.target(user.as_str(), UserLookup::Current).await.map_err(unavailable)?;
+            context.at_owner(&user, &PasswordsForLogin).await.map_err(unavailable)
         })
     }));
 }

@@ -8,15 +8,12 @@
 //!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
 pub mod admin;
-mod bucket_probe;
 pub mod cluster_log;
 pub mod databases;
 pub mod edge_service;
-pub mod health;
 pub mod http;
 mod join_site;
 pub mod journal_scan;
-mod link_report;
 pub mod options;
 pub mod peer_listener;
 pub mod privileges;
@@ -24,7 +21,6 @@ mod quota_policy;
 pub mod rebuild_cluster;
 pub mod reload;
 mod replication_host;
-pub mod report;
 pub mod same_tree;
 pub mod search_options;
 pub mod share_volume;
@@ -32,7 +28,6 @@ pub(crate) mod shutdown;
 pub mod sockets;
 pub mod startup;
 pub mod storage_options;
-pub mod verdict;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -70,6 +65,8 @@ use crate::cluster::departures::Departures;
 use crate::cluster::ownership::BucketOwners;
 use crate::cluster::router::{self, OwnershipMap, Router, SingleNodeOwnership};
 use crate::cluster::sessions::SessionTable;
+pub use crate::context::NodeContext;
+use crate::context::report::{self, Monitoring};
 use crate::delivery::Filter;
 use crate::frontend::clients::Frontend;
 use crate::frontend::key_files::KeyFiles;
@@ -92,7 +89,6 @@ use crate::volume::nosync_fs::NoSyncFs;
 use crate::volume::{self, claim::HeldClaim};
 use admin::CommandRunner;
 use join_site::JoiningNode;
-use report::Monitoring;
 use same_tree::TreeCheck;
 
 /// Interval between checks for accounts with background work.
@@ -100,27 +96,6 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Time limit for a quota warning's program.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The shared state of a running node.
-pub struct NodeContext {
-    pub name: String,
-    pub config: Config,
-    pub config_file: PathBuf,
-    pub metrics: Arc<Metrics>,
-    pub services: Arc<Services>,
-    pub locking: Locking,
-    /// The TLS identity for connections between nodes.
-    pub node_tls: NodeTls,
-    pub keys: Arc<KeyFiles>,
-    pub runner: &'static dyn CommandRunner,
-    pub fs: Arc<dyn Fs>,
-    pub volume: Arc<VolumeMonitor>,
-    pub replicator: Arc<Replicator>,
-    /// True in a multi-node site whose ownership is managed by the coordination service.
-    pub balances: bool,
-    pub started_unix_s: i64,
-    pub monitoring: Monitoring,
-}
 
 /// The configuration names a user or a file that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -244,7 +219,7 @@ impl Node {
         let certificates = options::tls(&config, &options::node_name(&config));
         let (acceptor, certificates) =
             tls::acceptor(&certificates, Arc::clone(&fs), Arc::clone(&keys)).map_err(Misconfigured::of)?;
-        let tokens = Arc::new(http::access::Tokens::load(&config, &keys).map_err(Misconfigured::of)?);
+        let tokens = Arc::new(http::access::load_tokens(&config, &keys).map_err(Misconfigured::of)?);
         let startup::EarlyListeners { started, http_addresses, commands } = startup::listen(
             &config,
             admin.context("an edge cannot start as a full node")?,
@@ -275,7 +250,7 @@ impl Node {
             metrics,
             fs,
             (locking, node_tls, keys, replicator),
-            (router, balances, runner, Monitoring::new(tokens, certificates)),
+            (router, balances, Monitoring::new(tokens, certificates)),
             &pool,
         )?);
         crate::server::share_volume::prepare(&running).await?;
@@ -320,7 +295,7 @@ fn assemble(
     metrics: Arc<Metrics>,
     fs: Arc<dyn Fs>,
     (locking, node_tls, keys, replicator): (Locking, NodeTls, Arc<KeyFiles>, Arc<Replicator>),
-    (router, balances, runner, monitoring): (Router, bool, &'static dyn CommandRunner, Monitoring),
+    (router, balances, monitoring): (Router, bool, Monitoring),
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
     let watch = Arc::<VolumeMonitor>::default();
@@ -405,7 +380,6 @@ fn assemble(
         services: Arc::new(services),
         locking,
         node_tls,
-        runner,
         keys,
         fs,
         volume: watch,

@@ -12,7 +12,9 @@ use model::user::account_id;
 use session::RecipientRefused;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 
-use super::NodeContext;
+use crate::admin::AdminContext;
+use crate::admin::quota::{GetQuota, RecalcQuota};
+use crate::context::NodeContext;
 use crate::frontend::sasl_service::next_line;
 use crate::frontend::stream::Stream;
 
@@ -22,6 +24,7 @@ pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> 
     let mut recipient = String::new();
     let mut size = 0;
     let mut is_rcpt = true;
+
     while next_line(&mut stream, &mut line).await? {
         let text = String::from_utf8_lossy(&line);
         match text.trim_end().split_once('=') {
@@ -43,6 +46,7 @@ pub(super) async fn serve_connection(stream: Stream, node: Arc<NodeContext>) -> 
                     "DEFER_IF_PERMIT The mailbox cannot be checked now, try again"
                 });
                 stream.write_all(format!("action={action}\n\n").as_bytes()).await?;
+
                 recipient = String::new();
                 size = 0;
                 is_rcpt = true;
@@ -63,6 +67,7 @@ async fn decide<'a>(node: &'a Arc<NodeContext>, recipient: &str, size: u64) -> R
         }
         Err(RecipientRefused::Unavailable(why)) => return Err(why),
     };
+
     // The size is 0 if the client has not announced it.
     let more = QuotaAmount { bytes: size.max(1), messages: 1 };
     let fits = |quota: &Quota, used| quota.check(Some(&MailboxName::inbox()), used, more, true).is_ok();
@@ -72,14 +77,18 @@ async fn decide<'a>(node: &'a Arc<NodeContext>, recipient: &str, size: u64) -> R
         return Ok(&actions.policy_success);
     }
     let never_fits = quota.bytes.is_some_and(|limit| size > limit);
-    Ok(actions.policy_toolarge.as_ref().filter(|_| never_fits).unwrap_or(&actions.policy_overquota))
+    match &actions.policy_toolarge {
+        Some(action) if never_fits => Ok(action),
+        Some(_) | None => Ok(&actions.policy_overquota),
+    }
 }
 
 /// The usage after a scan, because another program may have removed files.
 async fn recount(node: &Arc<NodeContext>, record: &UserRecord) -> Result<QuotaAmount, String> {
-    node.runner.query(node, &["quota", "recalc", "--", record.user.as_str()]).await?;
-    let (_, used) = usage(node, record).await?;
-    Ok(used)
+    let context = AdminContext::in_process(Arc::clone(node));
+    let usage =
+        context.at_owner(&record.clone().into(), &RecalcQuota).await.map_err(|error| error.message)?;
+    Ok(usage.used())
 }
 
 async fn usage(node: &Arc<NodeContext>, record: &UserRecord) -> Result<(Arc<Quota>, QuotaAmount), String> {
@@ -88,10 +97,11 @@ async fn usage(node: &Arc<NodeContext>, record: &UserRecord) -> Result<(Arc<Quot
         let snapshot = account.snapshot().ok_or("the account was closed")?;
         return Ok((snapshot.quota.current(), snapshot.quota.current().used(&snapshot)));
     }
-    let reply = node.runner.query(node, &["quota", "get", "--", record.user.as_str()]).await?;
-    let numbers = |field| ["storage", "messages"].map(|resource| reply[resource][field].as_u64());
-    let [bytes, messages] = numbers("limit");
-    let quota = Quota { bytes, messages, grace_bytes: node.services.quotas.grace(bytes), ..Quota::default() };
-    let [bytes, messages] = numbers("used").map(Option::unwrap_or_default);
-    Ok((Arc::new(quota), QuotaAmount { bytes, messages }))
+
+    let context = AdminContext::in_process(Arc::clone(node));
+    let usage = context.at_owner(&record.clone().into(), &GetQuota).await.map_err(|error| error.message)?;
+    let bytes = usage.storage.limit;
+    let grace_bytes = node.services.quotas.grace(bytes);
+    let quota = Quota { bytes, messages: usage.messages.limit, grace_bytes, ..Quota::default() };
+    Ok((Arc::new(quota), usage.used()))
 }

@@ -13,9 +13,13 @@ use std::sync::Arc;
 
 use config::{Config, LogLevel};
 use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::Serialize;
 
+use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation};
+use crate::context::NodeContext;
 use crate::frontend::key_files::StaleFile;
-use crate::server::{NodeContext, load_config, peer_listener};
+use crate::server::{load_config, peer_listener};
 use crate::telemetry::logging;
 
 /// The keys that changed in a reload.
@@ -24,6 +28,35 @@ pub struct Reloaded {
     pub applied: Vec<String>,
     pub needs_restart: Vec<String>,
     pub stale_files: Vec<StaleFile>,
+}
+
+/// This operation is the server's own, because it replaces what the server has set up.
+#[derive(Serialize)]
+pub(crate) struct ReloadConfig;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ReloadReply {
+    pub(crate) applied: Vec<String>,
+    /// Keys, and files of secrets.
+    pub(crate) needs_restart: Vec<String>,
+    #[serde(skip)]
+    pub(crate) details: Reloaded,
+}
+
+impl SiteOperation for ReloadConfig {
+    type Reply = ReloadReply;
+    const COMMAND: &str = "config reload";
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let details = apply(&context.running).map_err(|errors| {
+            let message = format!("{}\nthe configuration stays as it was", errors.join("\n"));
+            AdminError::new(ErrorKind::Config, message)
+        })?;
+
+        let mut needs_restart = details.needs_restart.clone();
+        needs_restart.extend(details.stale_files.iter().map(|file| file.path().display().to_string()));
+        Ok(ReloadReply { applied: details.applied.clone(), needs_restart, details })
+    }
 }
 
 /// The current log level, if a reload has changed it.
@@ -55,7 +88,7 @@ pub fn apply(running: &NodeContext) -> Result<Reloaded, Vec<String>> {
     let renewed = peer_listener::renewed(&new, &*running.fs, &running.keys, &running.node_tls);
     let renewed = renewed.map_err(|error| vec![format!("{error:#}")])?;
     let tokens =
-        super::http::access::Tokens::load(&new, &running.keys).map_err(|error| vec![format!("{error:#}")])?;
+        super::http::access::load_tokens(&new, &running.keys).map_err(|error| vec![format!("{error:#}")])?;
 
     let mut reloaded = Reloaded { stale_files: running.keys.stale(&new), ..Reloaded::default() };
     if running.monitoring.tokens.replace(tokens) {

@@ -18,9 +18,11 @@ use store::volume_io::VolumeIo;
 use tokio::sync::watch;
 
 use super::{NodeContext, journal_scan};
-use crate::account_admin::deletion;
-use crate::account_admin::rename::Rename;
 use crate::accounts::{Account, witness};
+use crate::admin::account_changes::deletion;
+use crate::admin::account_changes::rename::Rename;
+use crate::admin::health::CheckSite;
+use crate::admin::{AdminContext, SiteOperation as _};
 use crate::cluster::router::AccountRoute;
 use crate::time;
 
@@ -64,7 +66,7 @@ impl Host for NodeContext {
     }
 
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool {
-        let Ok(health) = self.site_health().await else { return false };
+        let Ok(health) = CheckSite.run(&AdminContext::in_process(self)).await else { return false };
         // The accounts of a node that is down are unowned, which the others report, or have been taken over.
         let mut running = health.nodes.iter().filter(|node| node.down_since.is_none());
         running.all(|node| node.sites.iter().any(|link| link.site == site && link.has_sent_all))

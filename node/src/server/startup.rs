@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::admin::{self, CommandRunner};
+use crate::context::tokens::Tokens;
 use crate::server::{NodeContext, http};
 
 /// A handle to a node that may still be starting.
@@ -43,7 +44,7 @@ pub fn listen(
     config: &Config,
     admin: UnixListener,
     runner: &'static dyn CommandRunner,
-    (http, acceptor, tokens): (Vec<TcpListener>, &tokio_rustls::TlsAcceptor, &Arc<http::access::Tokens>),
+    (http, acceptor, tokens): (Vec<TcpListener>, &tokio_rustls::TlsAcceptor, &Arc<Tokens>),
     ended: &watch::Receiver<bool>,
 ) -> std::io::Result<EarlyListeners> {
     let (started, running) = watch::channel(None);

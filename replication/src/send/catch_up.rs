@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 use model::ownership::OwnerNode;
 use model::user::{UserName, account_id};
 use model::{AccountId, Epoch};
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
 use super::user_list::UserList;
@@ -48,7 +49,8 @@ const ROUND_AFTER_OUTAGE: Duration = Duration::from_secs(300);
 const USER_LIST_TTL: Duration = Duration::from_secs(10);
 
 /// The progress of a node's catch-up scan. The replication state of unchecked accounts is unknown.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct CatchUpStatus {
     /// True if the node has checked every account that it owns.
     pub all: bool,

@@ -36,7 +36,7 @@ use crate::time;
 const DELETED: &str = "the account was deleted";
 
 /// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
-pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, AccountAdminError> {
+pub(crate) async fn time_of(services: &Services, account: AccountId) -> Result<u64, AccountAdminError> {
     let fs = Arc::clone(&services.directory.fs);
     let path = services.directory.deleted().join(account.to_string());
     let note = on_volume(&services.threads, move || read_note(&*fs, &path)).await?;
@@ -44,7 +44,7 @@ pub async fn time_of(services: &Services, account: AccountId) -> Result<u64, Acc
 }
 
 /// Deletes an account that this node owns. Repeating a deletion does nothing.
-pub async fn delete(
+pub(crate) async fn delete(
     services: &Arc<Services>,
     record: &UserRecord,
     deletion: Deletion,
@@ -54,6 +54,7 @@ pub async fn delete(
     if time_of(services, account.id).await? >= deletion.at_us {
         return Ok(());
     }
+
     let late = if deletion.from.is_some() {
         late_mail(services, record, deletion.at_us).await?
     } else {
@@ -68,10 +69,12 @@ pub async fn delete(
     if late == LateMail::All {
         return on_volume(&services.threads, move || record_deletion(&*fs, notes, &of, &deletion, 0)).await;
     }
+
     check_unprotected(services, &account).await?;
     let alternative = services.directory.alternative.as_ref();
     let alternative = alternative.and_then(|root| services.homes.home_below(root, record).ok());
     services.sessions.kick(user, DELETED);
+
     let closed = Arc::clone(&account);
     let shared = Arc::clone(services);
     let work = services.threads.run_to_completion(move || {
@@ -81,9 +84,10 @@ pub async fn delete(
         let listed = bucket.as_ref().map(|bucket| bucket.list()).transpose()?;
         let objects: Vec<String> = listed.into_iter().flatten().map(|(name, _)| name).collect();
         let mboxes = mbox.map(|store| store.mailbox_paths(&*fs)).transpose()?.unwrap_or_default();
+
         let (aside, roots) = set_aside(&*fs, &closed, (alternative, mboxes), at_us)?;
         if let Some(bucket) = bucket {
-            if let Some(directory) = aside.directories.first().filter(|_| late == LateMail::Some) {
+if late == LateMail::Some && let Some(directory) = aside.directories.first() {
                 for name in &objects {
                     let stored = Body::new(bucket.open(name, false)?, true).read_all(usize::MAX)?;
                     nfs_compat::publish(&*fs, directory, name, &stored)?;
@@ -91,6 +95,7 @@ pub async fn delete(
             }
             bucket.delete(&objects)?;
         }
+
         record_deletion(&*fs, notes, &of, &deletion, uid_validity)?;
         shared.directory.deletions.fetch_add(1, Ordering::AcqRel);
         if late == LateMail::Some {
@@ -102,11 +107,13 @@ pub async fn delete(
             );
             return Ok(());
         }
+
         aside.remove(&*fs).map_err(|error| AccountAdminError::FilesRemain { error })?;
         // `remove_dir` leaves a directory that still holds other files.
-        roots.iter().for_each(|root| drop(fs.remove_dir(root)));
+for root in &roots { let _ = fs.remove_dir(root); }
         Ok::<(), AccountAdminError>(())
     });
+
     services.registry.retire(&account, work).await???;
     services.sessions.kick(user, DELETED);
     tracing::info!(target: AUDIT, user, account = %account.id, from, "account deleted");
@@ -141,6 +148,7 @@ fn set_aside(
     let home = account.home_for_removal()?;
     let roots = files::roots(&home, alternative);
     let paths = [files::of_account(fs, &roots)?, mboxes].concat();
+
     let label = format!("roost-deleted-{at_us}-{}", time::unix_us() % 1_000_000);
     let aside = SetAside::of(fs, &paths, &label)?;
     if let Err(why) = account.forget_witness(epoch) {
@@ -169,11 +177,13 @@ async fn late_mail(
     if !on_volume(&services.threads, move || fs.exists(&store::paths::Home::journal_in(&home))).await? {
         return Ok(LateMail::None);
     }
+
     // If the account cannot be opened, assume that it holds newer mail.
     let Some(snapshot) = services.open_replica(record).await.ok().and_then(|account| account.snapshot())
     else {
         return Ok(LateMail::Some);
     };
+
     let at_s = i64::try_from(at_us / 1_000_000).unwrap_or(i64::MAX);
     on_volume(&services.threads, move || Ok(lateness(&snapshot, at_s))).await
 }
@@ -220,7 +230,7 @@ fn write_unconfirmed(
 }
 
 /// Records that `site` still has to apply the deletion made at `at_us`.
-pub async fn queue_for_site(
+pub(crate) async fn queue_for_site(
     services: &Services,
     site: String,
     record: UserRecord,
@@ -232,12 +242,13 @@ pub async fn queue_for_site(
 }
 
 /// Lists the deletions that `site` has not confirmed, each with the path of its record.
-pub async fn list_unconfirmed(
+pub(crate) async fn list_unconfirmed(
     services: &Services,
     site: &str,
 ) -> Result<Vec<(PathBuf, AccountChange)>, AccountAdminError> {
     let fs = Arc::clone(&services.directory.fs);
     let notes = services.directory.deleted().join(format!("owed-{site}"));
+
     let read = move || {
         let mut owed = Vec::new();
         for note in list_notes(&*fs, &notes)? {
@@ -253,7 +264,7 @@ pub async fn list_unconfirmed(
 }
 
 /// Removes the record of a deletion that the peer site has confirmed.
-pub async fn mark_confirmed(services: &Services, note: PathBuf) -> Result<(), AccountAdminError> {
+pub(crate) async fn mark_confirmed(services: &Services, note: PathBuf) -> Result<(), AccountAdminError> {
     let fs = Arc::clone(&services.directory.fs);
     // Another node may also have notified the site and removed the record.
     on_volume(&services.threads, move || {

@@ -2,8 +2,8 @@
 //!
 //! The node that owns an account makes the change while the account is closed.
 
-pub mod deletion;
-pub mod rename;
+pub(crate) mod deletion;
+pub(crate) mod rename;
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::volume::io_pool::IoPool;
 
 /// Why an account was not deleted or renamed.
 #[derive(Debug, thiserror::Error)]
-pub enum AccountAdminError {
+pub(crate) enum AccountAdminError {
     #[error("the account cannot be deleted: {0}")]
     Protected(&'static str),
     #[error("the deletion record of {account} is corrupt")]

@@ -15,7 +15,7 @@ use super::{AccountAdminError, on_volume};
 use crate::services::Services;
 
 /// A rename that has been checked.
-pub struct Rename {
+pub(crate) struct Rename {
     old: UserRecord,
     to: UserName,
     /// The old and new path of the home, if it has to move.
@@ -24,7 +24,7 @@ pub struct Rename {
 
 impl Rename {
     /// Fails with the reason if user `to` cannot be given the account of `old`.
-    pub async fn check(
+    pub(crate) async fn check(
         services: &Services,
         old: UserRecord,
         to: UserName,
@@ -36,6 +36,7 @@ impl Rename {
         {
             return Err(AccountAdminError::NameInUse { to });
         }
+
         let home = |record: &UserRecord| services.homes.home(record).map_err(AccountAdminError::from);
         let from = home(&old)?;
         let into = home(&UserRecord { account: old.account.clone(), ..new })?;
@@ -44,6 +45,7 @@ impl Rename {
         let exist = on_volume(&services.threads, move || {
             paths.iter().map(|path| fs.exists(path)).collect::<Result<Vec<_>, _>>()
         });
+
         let homes = match exist.await?[..] {
             _ if from == into => None,
             [true, _, false] => Some((from, into)),
@@ -58,10 +60,15 @@ impl Rename {
     }
 
     /// Renames an account that this node owns. The old user name gets the account `successor`.
-    pub async fn apply(self, services: &Services, successor: UserName) -> Result<(), AccountAdminError> {
+    pub(crate) async fn apply(
+        self,
+        services: &Services,
+        successor: UserName,
+    ) -> Result<(), AccountAdminError> {
         let Self { old, to, homes } = self;
         let _one = services.registry.changing.lock().await;
         let account = services.unopened(&old).await?;
+
         let directory = Arc::clone(&services.directory);
         // After a crash between the two writes, the old name still maps to the account, so the command can be
         // repeated.
@@ -76,6 +83,7 @@ impl Rename {
             }
             directory.assign(&accounts)
         });
+
         let renamed = services.registry.retire(&account, work).await?;
         renamed??;
         services.sessions.kick(old.user.as_str(), crate::services::RENAMED);

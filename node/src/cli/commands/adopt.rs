@@ -15,13 +15,13 @@ use store::dovecot::{self, LegacyStore, Location, MaildirQuota, StoreKind};
 use store::location::ConfiguredLocation;
 use store::paths::Home;
 
-use super::dsync::{self, DsyncCommand};
+use super::dsync;
 use crate::accounts::homes::AccountLocation;
+use crate::admin::AdminError;
 use crate::cli::Globals;
-use crate::cli::exit::{Exit, Failure, print_line};
+use crate::cli::exit::{Exit, print_line};
 use crate::cli::output::Context;
 use crate::cli::paths::{absolute_argument, normalize};
-use crate::cli::select_users::{find_user, open};
 use crate::cli::table::table;
 use crate::time;
 
@@ -46,7 +46,7 @@ pub(crate) struct AdoptArgs {
 impl AdoptArgs {
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
-    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
         let mut words =
             vec!["adopt".to_owned(), format!("--user={}", self.user), absolute_argument(&self.path)?];
         words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
@@ -54,14 +54,14 @@ impl AdoptArgs {
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, AdminError> {
     let services = &context.running.services;
-    let record = find_user(context, &args.user).await?;
-    let place = services.homes.location(&record).map_err(|error| Failure::usage(error.to_string()))?;
+    let record = context.find_user(&args.user).await?;
+    let place = services.homes.location(&record).map_err(|error| AdminError::usage(error.to_string()))?;
     let configured =
         place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
     let home = place.home;
-    let configured = configured.map_err(|error| Failure::usage(error.to_string()))?;
+    let configured = configured.map_err(|error| AdminError::usage(error.to_string()))?;
     let fs = Arc::clone(&context.running.fs);
     let path = args.path.clone();
     let place = home.clone();
@@ -76,14 +76,14 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
             let message = format!(
                 "{from} is not in the account's home: move it to {to} and adopt it there, or name it in mail.location"
             );
-            return Err(Failure::usage(message));
+            return Err(AdminError::usage(message));
         }
         let total = store.mailboxes.iter().map(|mailbox| mailbox.messages.len() as u64).sum();
         open_with_progress(context, record.clone(), total).await?;
     }
     if !args.dry_run {
         // Rescan to resume an adoption that a read error interrupted, even if the account is already open.
-        open(context, record, false).await?.account.rescan().await?;
+        context.open(&record).await?.account.rescan().await?;
     }
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
     context.respond(text, value).await
@@ -91,7 +91,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Fai
 
 /// Performs a dry run without a server. The user database is not consulted: the store or its parent directory
 /// is assumed to be the home.
-pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exit, Failure> {
+pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let fs = DiskFs::new();
     let path = PathBuf::from(absolute_argument(&args.path)?);
     let home = if fs.exists(&Home::journal_in(&path)).unwrap_or(false) {
@@ -134,14 +134,14 @@ fn describe(
 }
 
 /// Opens the account, which adopts the store, and reports progress.
-async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -> Result<(), Failure> {
+async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -> Result<(), AdminError> {
     let account = context.running.services.unopened(&record).await;
     let user = record.user.as_str();
-    let account = account.map_err(|why| Failure::try_again(format!("{user}: {why}")))?;
-    let mut opening = pin!(open(context, record, false));
+    let account = account.map_err(|why| AdminError::try_again(format!("{user}: {why}")))?;
+    let mut opening = pin!(context.open(&record));
     loop {
         let opened = tokio::time::timeout(PROGRESS_EVERY, &mut opening).await.ok().transpose()?;
-        context.out.progress(account.messages.load(Ordering::Relaxed), total, "messages", "adopt").await?;
+        context.progress(account.messages.load(Ordering::Relaxed), total, "messages", "adopt").await?;
         if opened.is_some() {
             return Ok(());
         }
@@ -149,12 +149,12 @@ async fn open_with_progress(context: &Context, record: UserRecord, total: u64) -
 }
 
 /// Copies an mbox into the account, because mbox cannot be served in place.
-async fn mbox(context: &Context, args: &AdoptArgs, store: &LegacyStore) -> Result<Exit, Failure> {
+async fn mbox(context: &Context, args: &AdoptArgs, store: &LegacyStore) -> Result<Exit, AdminError> {
     if args.dry_run {
         let output = format!("This mbox would be copied into the account:\n{}", text(store));
         return context.respond(output, json("mbox", store, true, false)).await;
     }
-    dsync::run(context, &DsyncCommand::for_store(&args.user, &args.path)?).await
+    dsync::copy_store(context, &args.user, &args.path).await
 }
 
 /// The result of inspecting a store before adoption.
@@ -174,9 +174,9 @@ fn inspect_store(
     home: &Path,
     path: &Path,
     configured: Option<ConfiguredLocation>,
-) -> Result<InspectedStore, Failure> {
-    let failed = |error: nfs_compat::Error| Failure::try_again(error);
-    let nothing = || Failure::usage(format!("{} is not a Maildir, mdbox, sdbox or mbox", path.display()));
+) -> Result<InspectedStore, AdminError> {
+    let failed = |error: nfs_compat::Error| AdminError::try_again(error);
+    let nothing = || AdminError::usage(format!("{} is not a Maildir, mdbox, sdbox or mbox", path.display()));
     let is_file = match fs.metadata(path) {
         Err(error) if error.is_not_found() => return Err(nothing()),
         there => there.map_err(failed)?.kind == EntryKind::File,

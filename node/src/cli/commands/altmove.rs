@@ -11,11 +11,12 @@ use futures::FutureExt as _;
 use serde_json::json;
 use store::format::dbox::altmove::{AltMove, AltMoveDirection, AltMoveProgress, recognise_volume};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::per_user::{UserOutcome, for_each_user};
-use crate::cli::select_users::{UserPosition, UserSelector, open, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutcome, report_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time::{self, format};
 
 /// Number of files processed between progress updates.
@@ -45,20 +46,15 @@ pub(crate) struct AltmoveArgs {
 impl AltmoveArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        CommandTarget::Chosen {
-            selector: &self.whom,
-            words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &self.whom, words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     let before = args.before.as_ref().map(|typed| {
         format::parse(typed, time::unix_s()).ok_or_else(|| {
-            Failure::usage(format!(
+            AdminError::usage(format!(
                 "invalid time {typed}; use a date such as 2026-02-01 or an age such as 90d"
             ))
         })
@@ -69,7 +65,7 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
         async move {
             let user = record.user.as_str().to_owned();
             let moved = if context.running.config.mail.moves_to_objects() {
-                move_objects(context, record, before, many).await?
+                move_objects(context, record, before).await?
             } else {
                 let direction = move_direction(context, &record, before).await?;
                 move_files(context, record, direction, many).await?
@@ -79,8 +75,8 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
                 None if many => Ok(None),
                 None => {
                     let why = "only an mdbox or sdbox that Roost writes has an alternative storage";
-                    Err(Failure::new(
-                        Exit::Data,
+                    Err(AdminError::new(
+                        ErrorKind::Data,
                         format!("{user} gets new mail into a Maildir or bucket: {why}"),
                     ))
                 }
@@ -88,7 +84,7 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, F
         }
         .boxed()
     };
-    for_each_user(context, chosen, "altmove", turn).await
+    report_each_user(context, chosen, Some("altmove"), &turn).await
 }
 
 /// Moves go to the alternative storage if `before` is given, and back otherwise. Moving back needs no path,
@@ -97,16 +93,19 @@ async fn move_direction(
     context: &Context,
     record: &UserRecord,
     before: Option<i64>,
-) -> Result<AltMoveDirection, Failure> {
+) -> Result<AltMoveDirection, AdminError> {
     let Some(before_unix_s) = before else { return Ok(AltMoveDirection::Back) };
     let config = &context.running.config;
     let services = &context.running.services;
     // Stores record this path, so it must not depend on the working directory.
     let Some(Ok(alternative)) = config.mail.alternative_volume().map(std::path::absolute) else {
-        return Err(Failure::new(Exit::Config, "there is no alternative storage: set mail.alternative"));
+        return Err(AdminError::new(
+            ErrorKind::Config,
+            "there is no alternative storage: set mail.alternative",
+        ));
     };
     let home = services.homes.home_below(&alternative, record);
-    let home = home.map_err(|error| Failure::usage(error.to_string()))?;
+    let home = home.map_err(|error| AdminError::usage(error.to_string()))?;
     let fs = Arc::clone(&context.running.fs);
     let root = config.mail.root.clone();
     let site = config.cluster.site.clone();
@@ -121,9 +120,9 @@ async fn move_files(
     record: UserRecord,
     direction: AltMoveDirection,
     many: bool,
-) -> Result<Option<AltMoveProgress>, Failure> {
+) -> Result<Option<AltMoveProgress>, AdminError> {
     let threads = &context.running.services.threads;
-    let one = open(context, record, many).await?;
+    let one = context.open(&record).await?;
     // Marks the account as in use for the duration of the move.
     let _session = one.account.activity.join();
     // Take the snapshot before the reader, because the account may be reopened in between.
@@ -135,7 +134,7 @@ async fn move_files(
     while moving.remaining() > 0 {
         moving = threads.run_background(move || move_batch(moving)).await?.map_err(failed)?;
         if !many {
-            context.out.progress(total - moving.remaining(), total, "files", "altmove").await?;
+            context.progress(total - moving.remaining(), total, "files", "altmove").await?;
         }
     }
     Ok(Some(moving.moved().clone()))
@@ -146,9 +145,8 @@ async fn move_objects(
     context: &Context,
     record: UserRecord,
     before: Option<i64>,
-    many: bool,
-) -> Result<Option<AltMoveProgress>, Failure> {
-    let one = open(context, record, many).await?;
+) -> Result<Option<AltMoveProgress>, AdminError> {
+    let one = context.open(&record).await?;
     if !altmove::applies(&one.reader()?) {
         return Ok(None);
     }
@@ -169,8 +167,8 @@ fn move_batch(mut moving: AltMove) -> nfs_compat::Result<AltMove> {
     Ok(moving)
 }
 
-fn failed(error: nfs_compat::Error) -> Failure {
-    Failure::new(Exit::Disk, error.to_string())
+fn failed(error: nfs_compat::Error) -> AdminError {
+    AdminError::new(ErrorKind::Disk, error.to_string())
 }
 
 fn summarize(
@@ -186,6 +184,6 @@ fn summarize(
             "{user}: {file} stays, a message in it is damaged: see `roost verify {user}`\n"
         ));
     }
-    let exit = if damaged.is_empty() { Exit::Ok } else { Exit::Data };
+    let exit = if damaged.is_empty() { Exit::Ok } else { Exit::Error(ErrorKind::Data) };
     UserOutcome { text, value: json!({ "files": files, "bytes": bytes, "damaged": damaged }), exit }
 }

@@ -7,8 +7,9 @@ use config::Config;
 use config_import::Impact;
 use serde_json::{Value, json};
 
+use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
-use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
+use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::cli::output::Context;
 use crate::cli::preflight::{self, PreflightReport};
 use crate::server::{load_config, privileges, reload};
@@ -63,7 +64,7 @@ pub(crate) struct ShowArgs {
     defaults: bool,
 }
 
-pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure> {
+pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
     let PreflightReport { errors, warnings, users, locked_out, weak_hashes } = match load_config(&file) {
         Ok(_) if args.syntax_only => PreflightReport::default(),
@@ -83,18 +84,18 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, Failure>
             print_line(format_args!("{}: ok", file.display()));
         }
     }
-    Ok(if ok { Exit::Ok } else { Exit::Config })
+    Ok(if ok { Exit::Ok } else { Exit::Error(ErrorKind::Config) })
 }
 
-pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> {
+pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let json = globals.json;
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
     let config = if args.defaults { Ok(Config::default()) } else { load_config(&file) };
-    let config = config.map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
+    let config = config.map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
     let text = config::show(&config, args.defaults);
     if json {
         let table: Value = toml::from_str(&text).map_err(|error| {
-            Failure::new(Exit::Software, format!("cannot parse the generated TOML: {error}"))
+            AdminError::new(ErrorKind::Software, format!("cannot parse the generated TOML: {error}"))
         })?;
         print_line(format_args!("{table:#}"));
     } else {
@@ -103,9 +104,9 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, Failure> 
     Ok(Exit::Ok)
 }
 
-pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, Failure> {
+pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> {
     let imported = config_import::import(&args.file, args.state_dir.as_deref(), args.admin_socket.as_deref());
-    let mut imported = imported.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+    let mut imported = imported.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
     imported.try_connections(|user| match privileges::run_as(Some(user)) {
         Ok(Some(run_as)) => run_as.drop_privileges().map_err(std::io::Error::other),
         // `config check` reports a user that does not exist.
@@ -124,17 +125,17 @@ pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, Failure> {
     }
     findings.iter().filter(|finding| finding.impact != Impact::NotNeeded).for_each(eprint_line);
     Ok(if findings.iter().any(|finding| finding.impact == Impact::Unsupported) {
-        Exit::Refused
+        Exit::Error(ErrorKind::CheckFailed)
     } else {
         Exit::Ok
     })
 }
 
-pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {
-    let reloaded = reload::apply(&context.running);
-    let mut reloaded = reloaded.map_err(|errors| {
-        Failure::new(Exit::Config, format!("{}\nthe configuration stays as it was", errors.join("\n")))
-    })?;
+pub(crate) async fn reload(context: &Context) -> Result<Exit, AdminError> {
+    context.on_site(reload::ReloadConfig, |reply| reload_text(&reply.details)).await
+}
+
+fn reload_text(reloaded: &reload::Reloaded) -> String {
     let mut text = String::new();
     for key in &reloaded.applied {
         text.push_str(&format!("{key}: applied\n"));
@@ -144,12 +145,9 @@ pub(crate) async fn reload(context: &Context) -> Result<Exit, Failure> {
     }
     for file in &reloaded.stale_files {
         text.push_str(&format!("{file}\n"));
-        reloaded.needs_restart.push(file.path().display().to_string());
     }
     if text.is_empty() {
         text.push_str("nothing has changed; users and certificates are read again by themselves\n");
     }
-    context
-        .respond(text, json!({ "applied": reloaded.applied, "needs_restart": reloaded.needs_restart }))
-        .await
+    text
 }

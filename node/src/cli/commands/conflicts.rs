@@ -6,9 +6,9 @@ use clap::Args;
 use model::SiteId;
 use serde_json::{Value, json};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{find_user, open};
 use crate::time::format;
 
 #[derive(Debug, Args)]
@@ -16,8 +16,8 @@ pub(crate) struct ConflictsArgs {
     pub(crate) user: String,
 }
 
-pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit, Failure> {
-    let one = open(context, find_user(context, &args.user).await?, false).await?;
+pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit, AdminError> {
+    let one = context.open(&context.find_user(&args.user).await?).await?;
     // Each site writes its own conflict list, and all lists are replicated to every site.
     let lists = one.account.recall_notes(CONFLICTS_PREFIX.to_owned()).await?.reply;
     let mut all: Vec<ConflictRecord> = lists.values().flat_map(|list| decode(list)).collect();

@@ -8,11 +8,13 @@ use futures::FutureExt as _;
 use serde_json::json;
 use store::format::dbox::DboxKind;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::users::OpenAccount;
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::per_user::{UserOutcome, for_each_user};
-use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutcome, report_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 
 /// Change the format, compression or encryption of stored mail
 ///
@@ -47,41 +49,43 @@ impl ConvertArgs {
             selector: &self.whom,
             words: self.user.as_slice(),
             place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
         }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &ConvertArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &ConvertArgs) -> Result<Exit, AdminError> {
     let wanted = Conversion::ToFormat(match args.to {
         TargetFormat::Maildir => None,
         TargetFormat::Mdbox => Some(DboxKind::OfMany),
         TargetFormat::Sdbox => Some(DboxKind::OfOne),
         TargetFormat::Objects if context.running.config.mail.objects.url.is_some() => Some(DboxKind::Objects),
         TargetFormat::Objects => {
-            return Err(Failure::new(Exit::Config, "there is no object storage: set mail.objects.url"));
+            return Err(AdminError::new(
+                ErrorKind::Config,
+                "there is no object storage: set mail.objects.url",
+            ));
         }
     });
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
-    let many = chosen.many;
+
     let turn = |record: UserRecord| {
         async move {
-            let one = open(context, record, many).await?;
+            let one = context.open(&record).await?;
             Ok(Some(summarize(one.name(), convert(context, &one, wanted).await?)))
         }
         .boxed()
     };
-    for_each_user(context, chosen, "convert", turn).await
+    report_each_user(context, chosen, Some("convert"), &turn).await
 }
 
 pub(super) async fn convert(
     context: &Context,
-    one: &SelectedAccount,
+    one: &OpenAccount,
     wanted: Conversion,
-) -> Result<ConversionProgress, Failure> {
+) -> Result<ConversionProgress, AdminError> {
     if !context.running.services.spool.encoding().can_read_back() {
-        return Err(Failure::new(
-            Exit::Config,
+        return Err(AdminError::new(
+            ErrorKind::Config,
             "converted mail could not be read: add the private key of public_key to mail.encryption.private_keys",
         ));
     }
@@ -89,12 +93,12 @@ pub(super) async fn convert(
         .account
         .importing
         .try_lock()
-        .map_err(|_| Failure::try_again("another conversion or import of this account is running"))?;
+        .map_err(|_| AdminError::try_again("another conversion or import of this account is running"))?;
     let _session = one.account.activity.join();
     loop {
         let started = crate::time::now();
         let progress = one.account.convert(wanted).await?;
-        context.out.progress(progress.checked, progress.total, "messages", one.name()).await?;
+        context.progress(progress.checked, progress.total, "messages", one.name()).await?;
         if progress.is_finished {
             return Ok(progress);
         }
@@ -119,7 +123,8 @@ fn summarize(user: &str, progress: ConversionProgress) -> UserOutcome {
             "{user}: {unknown_files} files in the old Maildir are not in the account: store them with `roost save`\n"
         );
     }
-    let exit = if unreadable.is_empty() && unknown_files == 0 { Exit::Ok } else { Exit::Data };
+    let exit =
+        if unreadable.is_empty() && unknown_files == 0 { Exit::Ok } else { Exit::Error(ErrorKind::Data) };
     UserOutcome {
         text,
         exit,

@@ -10,7 +10,8 @@ use message::header;
 use model::{DeliveryKey, MailboxName};
 use session::{Envelope, RecipientRefused};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::deliverer::Deliverer;
 
@@ -46,14 +47,18 @@ pub(crate) struct DeliverArgs {
 
 /// An MTA bounces a message for every exit code except 75, so a fault of this host must become that code.
 pub(crate) fn exit_for_mta(exit: Exit) -> Exit {
-    if matches!(exit, Exit::Ok | Exit::NoUser | Exit::NotPermitted) { exit } else { Exit::TryAgain }
+    if matches!(exit, Exit::Ok | Exit::Error(ErrorKind::NoUser | ErrorKind::NotPermitted)) {
+        exit
+    } else {
+        Exit::Error(ErrorKind::TryAgain)
+    }
 }
 
-pub(crate) async fn run(context: &mut Context, args: &DeliverArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, AdminError> {
     let services = Arc::clone(&context.running.services);
     let record = services.find_recipient(&args.user, "lda").await.map_err(|refused| match refused {
-        RecipientRefused::UnknownUser | RecipientRefused::BadAddress => Failure::no_user(&args.user),
-        RecipientRefused::Unavailable(why) => Failure::try_again(why),
+        RecipientRefused::UnknownUser | RecipientRefused::BadAddress => AdminError::no_user(&args.user),
+        RecipientRefused::Unavailable(why) => AdminError::try_again(why),
     })?;
     let mut head = read_head(context).await?;
     let from_line = take_from_line(&mut head);
@@ -78,7 +83,7 @@ pub(crate) async fn run(context: &mut Context, args: &DeliverArgs) -> Result<Exi
     // Postfix passes the detail only in -m, so two recipients of one message can differ in nothing else.
     let destination = format!("{}{typed}", envelope.recipient.to_lowercase());
     let delivery = message::received::queue_id(fields).map(|id| DeliveryKey::derive(&id, &destination));
-    let body = Arc::new(super::save::receive(context, head, Exit::NotPermitted).await?);
+    let body = Arc::new(crate::admin::messages::receive(context, head, ErrorKind::NotPermitted).await?);
     let messages = vec![NewMessage { body, flags: Vec::new(), internal_date: None }];
     let ignores_quota = args.overrides.iter().any(|setting| {
         ["noenforcing", "quota_enforce=no"].iter().any(|word| setting.contains(word))
@@ -87,15 +92,19 @@ pub(crate) async fn run(context: &mut Context, args: &DeliverArgs) -> Result<Exi
     services.record_login(&record, "lda");
     let append = Append { mailbox, create: true, messages, delivery, ignores_quota };
     Deliverer::new(&services).deliver("lda", record, append, envelope).await.map(|()| Exit::Ok).map_err(
-        |reply| Failure::new(if reply.code >= 500 { Exit::NotPermitted } else { Exit::TryAgain }, reply.text),
+        |reply| {
+            AdminError::new(
+                if reply.code >= 500 { ErrorKind::NotPermitted } else { ErrorKind::TryAgain },
+                reply.text,
+            )
+        },
     )
 }
 
-async fn read_head(context: &mut Context) -> Result<Vec<u8>, Failure> {
+async fn read_head(context: &Context) -> Result<Vec<u8>, AdminError> {
     let mut head = Vec::new();
     while head.len() < HEAD_BYTES
-        && let Some(input) = &mut context.input
-        && let Some(octets) = input.next().await.map_err(Failure::try_again)?
+        && let Some(octets) = context.next_input().await.map_err(AdminError::try_again)?
     {
         head.extend_from_slice(&octets);
     }

@@ -9,8 +9,9 @@ use nfs_compat::{DiskFs, Fs};
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
+use crate::admin::{AdminError, ErrorKind};
 use crate::budgets::descriptors;
-use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
+use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::time;
 use crate::volume::startup_check;
 
@@ -41,7 +42,7 @@ pub(crate) struct DoctorArgs {
 /// How long each change by the other node took to become visible here. `None` if it never did.
 type VisibilityDelays = Vec<(&'static str, Option<Duration>)>;
 
-pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Exit, AdminError> {
     let fs = DiskFs::new();
     let as_json = globals.json;
     let name = format!("{:016x}", rand::rng().random::<u64>());
@@ -74,14 +75,14 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
         print_line(text(&args.path, &report, late.as_ref()).trim_end());
         print_line(format_args!("sandbox: {}", sandbox.description()));
     }
-    Ok(if is_fit { Exit::Ok } else { Exit::Refused })
+    Ok(if is_fit { Exit::Ok } else { Exit::Error(ErrorKind::CheckFailed) })
 }
 
-fn check_token(token: &str) -> Result<(), Failure> {
+fn check_token(token: &str) -> Result<(), AdminError> {
     let is_word = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if token.is_empty() || token.len() > TOKEN_LENGTH_MAX || !is_word {
         let advice = format!("--with takes up to {TOKEN_LENGTH_MAX} letters, digits and dashes");
-        return Err(Failure::usage(advice));
+        return Err(AdminError::usage(advice));
     }
     Ok(())
 }
@@ -92,7 +93,7 @@ fn compare(
     token: &str,
     name: &str,
     report: &mut Report,
-) -> Result<VisibilityDelays, Failure> {
+) -> Result<VisibilityDelays, AdminError> {
     let clock = || SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us());
     let mut party = TwoNodeProbe::new(&args.path, Path::new(startup_check::PROBE_DIR), token, name, clock());
     party.begin(fs, clock())?;
@@ -110,7 +111,7 @@ fn compare(
         }
         if party.is_alone() && time::now() > until {
             party.abandon(fs)?;
-            return Err(Failure::try_again(format!("no other node came within {} s", args.wait)));
+            return Err(AdminError::try_again(format!("no other node came within {} s", args.wait)));
         }
     }
 }

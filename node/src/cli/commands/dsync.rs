@@ -4,35 +4,27 @@
 //! them to converge.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use account::Refused;
 use account::api::replication::BlockedRemoval;
 use clap::{Args, Subcommand};
-use dsync::address::ServerAddress;
-use dsync::imap::{Credentials, Secret};
+use dsync::DsyncMode;
 use dsync::report::Report;
-use dsync::run::{
-    ImportOptions, MailboxQuery, Restore, SourceEndpoint, SourceSpec, SourceTrust, SyncEnvironment,
-    SyncError, SyncJob, SyncProgress, run as run_job,
-};
-use dsync::{AddressError, DsyncMode, SourceAddress};
+use dsync::run::SyncJob;
 use futures::FutureExt as _;
-use model::MailboxName;
 use nfs_compat::{DiskFs, Fs as _};
 use replication::compare::plan::{SitePlan, SyncBacklog};
-use tokio::sync::watch;
+use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::sync::SyncAccount;
+use crate::admin::users::OpenAccount;
+use crate::admin::{AccountOperation as _, AdminError, ErrorKind, sync};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
+use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::prompt;
-use crate::cli::query::ParsedQuery;
-use crate::cli::select_users::{
-    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
-};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time;
 
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
@@ -126,16 +118,6 @@ struct SourceArgs {
 }
 
 impl DsyncCommand {
-    /// Builds the command that copies the store at `path` into a user's account.
-    pub(crate) fn for_store(user: &str, path: &std::path::Path) -> Result<Self, Failure> {
-        let with = format!("--with={}", path.display());
-        let words = ["dsync", "sync", &with, "--", user].map(str::to_owned);
-        let crate::cli::Command::Dsync(command) = crate::cli::Cli::from_arguments(&words)?.command else {
-            unreachable!("the arguments start with dsync")
-        };
-        Ok(command)
-    }
-
     fn source(&self) -> &SourceArgs {
         match self {
             Self::Plan(PlanArgs { source, .. }) | Self::Sync(RunArgs { source, .. }) => source,
@@ -145,16 +127,11 @@ impl DsyncCommand {
 
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let SourceArgs { whom: selector, user, .. } = self.source();
-        CommandTarget::Chosen {
-            selector,
-            words: user.as_slice(),
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector, words: user.as_slice(), place: UserPosition::First }
     }
 
     /// Adds the source's password or token, if one is needed, to the arguments for the node.
-    pub(crate) fn with_password(&self, mut words: Vec<String>) -> Result<Vec<String>, Failure> {
+    pub(crate) fn with_password(&self, mut words: Vec<String>) -> Result<Vec<String>, AdminError> {
         let source = self.source();
         if !source.with.contains("://") || source.source_password.is_some() {
             return Ok(words);
@@ -171,44 +148,49 @@ impl DsyncCommand {
     }
 }
 
-fn first_line(file: &std::path::Path, what: &str) -> Result<String, Failure> {
+fn first_line(file: &std::path::Path, what: &str) -> Result<String, AdminError> {
     let bytes = DiskFs::new().read(file, PASSWORD_BYTES_MAX)?;
     let text = String::from_utf8(bytes);
-    let text = text.map_err(|_| Failure::new(Exit::Data, format!("{} is not UTF-8", file.display())))?;
+    let text =
+        text.map_err(|_| AdminError::new(ErrorKind::Data, format!("{} is not UTF-8", file.display())))?;
     let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
     line.map(str::to_owned)
-        .ok_or_else(|| Failure::new(Exit::Data, format!("{} has no {what}", file.display())))
+        .ok_or_else(|| AdminError::new(ErrorKind::Data, format!("{} has no {what}", file.display())))
 }
 
-pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exit, AdminError> {
     let source = command.source();
-    let words: Vec<String> = source.user.iter().cloned().collect();
-    let chosen = resolve_users(context, &source.whom, &words, UserPosition::First).await?;
-    let is_whole = AtomicBool::new(true);
-    let exit = for_each_account(context, chosen, |one| {
-        let is_whole = &is_whole;
+    let chosen = resolve_users(context, &source.whom, source.user.as_slice(), UserPosition::First).await?;
+    let many = chosen.many;
+
+    let step = |record| {
         async move {
-            if let Some(site) = peer_site(context, command.source())? {
-                return with_site(context, &one, command, site).await;
+            let one = context.open(&record).await?;
+            if let Some(site) = peer_site(context, source)? {
+                return with_site(context, &one, command, site).await.map(Some);
             }
-            let report = sync(context, &one, command).await?;
-            is_whole.fetch_and(!report.has_errors(), Ordering::Relaxed);
-            format_report(&one, &report)
+
+            let report = copy(context, &one, command).await?;
+            let heading = if many { format!("{}\n", one.name()) } else { String::new() };
+            Ok(Some(UserOutcome {
+                text: heading + &report.text(),
+                value: json!(report),
+                exit: exit_of(&report),
+            }))
         }
         .boxed()
-    })
-    .await?;
-    Ok(if exit == Exit::Ok && !is_whole.into_inner() { Exit::Data } else { exit })
+    };
+    report_each_user(context, chosen, None, &step).await
 }
 
 /// Returns the site name if `--with` names a peer site.
-fn peer_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'a str>, Failure> {
+fn peer_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'a str>, AdminError> {
     let sites = &context.running.config.replication.site;
     if !sites.iter().any(|site| site.name == source.with) {
         return Ok(None);
     }
     if !source.only.is_empty() || !source.skipped.is_empty() {
-        return Err(Failure::usage("sites replicate whole accounts: omit --mailbox and --skip"));
+        return Err(AdminError::usage("sites replicate whole accounts: omit --mailbox and --skip"));
     }
     Ok(Some(&source.with))
 }
@@ -219,12 +201,12 @@ fn peer_site<'a>(context: &Context, source: &'a SourceArgs) -> Result<Option<&'a
 /// it had.
 async fn with_site(
     context: &Context,
-    one: &SelectedAccount,
+    one: &OpenAccount,
     command: &DsyncCommand,
     site: &str,
-) -> Result<UserOutput, Failure> {
+) -> Result<UserOutcome, AdminError> {
     let replicator = &context.running.replicator;
-    let unreachable = |why| Failure::try_again(format!("site {site}: {why}"));
+    let unreachable = |why| AdminError::try_again(format!("site {site}: {why}"));
     let (mut level, mut cost) =
         replicator.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
     let may_remove_many = match command {
@@ -233,6 +215,7 @@ async fn with_site(
     };
     let mut blocked =
         replicator.guarded_removals(&one.account.replica(), site, false).await.map_err(unreachable)?;
+
     if let Some(yes) = may_remove_many {
         replicator.retry(&one.account.replica());
         let total = level.missing();
@@ -246,14 +229,16 @@ async fn with_site(
                      command with --yes",
                     describe_removals(site, &blocked)
                 );
-                return Err(Failure::new(Exit::NotPermitted, what));
+                return Err(AdminError::new(ErrorKind::NotPermitted, what));
             }
-            context.out.progress(total.saturating_sub(level.missing()), total, "changes", one.name()).await?;
+
+            context.progress(total.saturating_sub(level.missing()), total, "changes", one.name()).await?;
             if time::now().duration_since(moved) > STALL_TIMEOUT {
-                return Err(Failure::try_again(format!(
+                return Err(AdminError::try_again(format!(
                     "site {site}: replication has stalled; check `roost replication status` at both sites"
                 )));
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
             let before = level;
             (level, cost) = replicator.backlog(&one.account.replica(), site).await.map_err(unreachable)?;
@@ -262,6 +247,7 @@ async fn with_site(
             }
         }
     }
+
     let is_plan = matches!(command, DsyncCommand::Plan(_)) && level.missing() > 0;
     let plan = if is_plan { Some(plan(context, one, site).await?) } else { None };
     let text = if level.missing() == 0 {
@@ -278,8 +264,9 @@ async fn with_site(
             + &plan.as_ref().map_or_else(String::new, |plan| describe_plan(site, plan, &level))
             + &describe_removals(site, &blocked)
     };
-    let mut value =
-        serde_json::to_value(&level).map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
+
+    let mut value = serde_json::to_value(&level)
+        .map_err(|error| AdminError::new(ErrorKind::Software, error.to_string()))?;
     value["site"] = site.into();
     value["cost"] = serde_json::json!(cost);
     value["would_remove"] = serde_json::json!(blocked);
@@ -289,18 +276,18 @@ async fn with_site(
         Some(Err(why)) => value["no_plan"] = why.to_string().into(),
         None => {}
     }
-    Ok(UserOutput { text, value })
+    Ok(UserOutcome { text, value, exit: Exit::Ok })
 }
 
 /// The user-visible changes at this site and at the peer, or the reason why they could not be computed. The
 /// counts are reported either way.
 type PeerSyncPlan = Result<[SitePlan; 2], replication::error::ReplicationError>;
 
-async fn plan(context: &Context, one: &SelectedAccount, site: &str) -> Result<PeerSyncPlan, Failure> {
+async fn plan(context: &Context, one: &OpenAccount, site: &str) -> Result<PeerSyncPlan, AdminError> {
     let replica = one.account.replica();
     tokio::select! {
         plan = context.running.replicator.plan(&replica, site) => Ok(plan),
-        () = context.out.hung_up() => Err(rpc::admin::HungUp.into()),
+        () = context.hung_up() => Err(rpc::admin::HungUp.into()),
     }
 }
 
@@ -340,147 +327,52 @@ fn describe_removals(site: &str, blocked: &[BlockedRemoval]) -> String {
     blocked.iter().map(line).collect()
 }
 
-async fn sync(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Result<Report, Failure> {
-    let job = job(context, one, command)?;
-    let (progress, mut seen) = watch::channel(SyncProgress::default());
-    let account = Arc::clone(&one.account);
-    let environment = SyncEnvironment {
-        storage: Arc::new(move |id| account.storage_of_copy(id)),
-        volume: one.services.clone(),
-        fs: context.running.fs.clone(),
-        sharing: one.services.sharing.clone(),
-        uidl_format: one.services.registry.limits().uidl_format.clone().into(),
-        local_to_unix: crate::time::local_to_unix,
-    };
-    let running = async {
-        let _exclusive = one.account.importing.try_lock().map_err(|_| SyncError::Busy)?;
-        run_job(&job, &*one.account, &environment, &progress).await
-    };
-    tokio::pin!(running);
-    let report = loop {
-        tokio::select! {
-            report = &mut running => break report,
-            // The sender outlives the run.
-            _ = seen.changed() => {
-                let SyncProgress { done, total, mailbox } = seen.borrow_and_update().clone();
-                context.out.progress(done, total, "messages", &format!("{} {mailbox}", one.name())).await?;
-            }
-            () = context.out.hung_up() => return Err(rpc::admin::HungUp.into()),
+async fn copy(context: &Context, one: &OpenAccount, command: &DsyncCommand) -> Result<Report, AdminError> {
+    let job = |mode, yes| sync::job(context, one, &SyncAccount { yes, ..command.source().operation() }, mode);
+    let job = match command {
+        DsyncCommand::Plan(args) => {
+            let mode = if args.mirror { DsyncMode::Mirror } else { DsyncMode::Sync };
+            SyncJob { is_dry: true, ..job(mode, false)? }
         }
+        DsyncCommand::Sync(args) => job(DsyncMode::Sync, args.yes)?,
+        DsyncCommand::Mirror(args) => job(DsyncMode::Mirror, args.yes)?,
     };
-    report.map_err(|error| failure(&job, error))
+    sync::run(context, one, &job).await
 }
 
-fn format_report(one: &SelectedAccount, report: &Report) -> Result<UserOutput, Failure> {
-    let value =
-        serde_json::to_value(report).map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
-    let name = if one.many { format!("{}\n", one.name()) } else { String::new() };
-    let text = format!("{name}{}", report.text());
-    Ok(UserOutput { text, value })
+/// Copies the store at `path` into a user's account, and prints the report.
+pub(super) async fn copy_store(
+    context: &Context,
+    user: &str,
+    path: &std::path::Path,
+) -> Result<Exit, AdminError> {
+    let operation = SyncAccount { with: path.display().to_string(), ..SyncAccount::default() };
+    let report = operation.run(context, &context.target(user, SyncAccount::LOOKUP).await?).await?;
+    context.respond(report.text(), json!(report)).await?;
+    Ok(exit_of(&report))
 }
 
-fn job(context: &Context, one: &SelectedAccount, command: &DsyncCommand) -> Result<SyncJob, Failure> {
-    let source = command.source();
-    let (mode, is_dry, may_remove_many) = match command {
-        DsyncCommand::Plan(args) if args.mirror => (DsyncMode::Mirror, true, false),
-        DsyncCommand::Plan(_) => (DsyncMode::Sync, true, false),
-        DsyncCommand::Sync(args) => (DsyncMode::Sync, false, args.yes),
-        DsyncCommand::Mirror(args) => (DsyncMode::Mirror, false, args.yes),
-    };
-    let address = match source.with.strip_prefix("~/") {
-        Some(below) if !source.import_query.is_empty() => {
-            let home = one.services.homes.home(&one.record);
-            SourceAddress::Path(
-                home.map_err(|error| Failure::new(Exit::Config, error.to_string()))?.join(below),
-            )
+fn exit_of(report: &Report) -> Exit {
+    if report.has_errors() { Exit::Error(ErrorKind::Data) } else { Exit::Ok }
+}
+
+impl SourceArgs {
+    fn operation(&self) -> SyncAccount {
+        SyncAccount {
+            with: self.with.clone(),
+            token_file: self.token_file.clone(),
+            master: self.master.clone(),
+            only: self.only.clone(),
+            skipped: self.skipped.clone(),
+            remember_as: self.remember_as.clone(),
+            throttle: self.throttle,
+            source_ca: self.source_ca.clone(),
+            plaintext: self.plaintext,
+            source_password: self.source_password.clone(),
+            import_query: self.import_query.clone(),
+            import_into: self.import_into.clone(),
+            import_subscribe: self.import_subscribe,
+            yes: false,
         }
-        Some(_) | None => {
-            SourceAddress::parse(&source.with, one.name()).map_err(|error| invalid_source(context, &error))?
-        }
-    };
-
-    // Nothing in a store tells whether it is live or a backup, so following its removals takes an option.
-    let is_restore =
-        mode == DsyncMode::Sync && matches!(address, SourceAddress::Path(_)) && source.remember_as.is_none();
-    let restore = if is_restore || !source.import_query.is_empty() { Some(restore(source)?) } else { None };
-    let label = match restore {
-        Some(_) => format!("restore-{}-{}", context.running.config.cluster.site, time::unix_us()),
-        None => source.remember_as.clone().unwrap_or_else(|| address.label()),
-    };
-
-    let origin = match address {
-        SourceAddress::Imap(server) => SourceSpec::Server(source_endpoint(source, server)?),
-        SourceAddress::Path(path) => SourceSpec::Store { path, throttle: throttle(source) },
-    };
-    let only = source.only.clone();
-    let skipped = source.skipped.clone();
-    Ok(SyncJob { mode, restore, is_dry, may_remove_many, origin, label, only, skipped })
-}
-
-fn restore(source: &SourceArgs) -> Result<Restore, Failure> {
-    if source.import_query.is_empty() {
-        return Ok(Restore::InPlace);
-    }
-    let parent = source.import_into.as_deref().map(MailboxName::new).transpose();
-    let parent = parent.map_err(|error| Failure::usage(format!("the parent mailbox: {error}")))?;
-
-    let now = time::unix_s();
-    let parsed = ParsedQuery::parse(&source.import_query, now)?;
-    let query: Arc<MailboxQuery> =
-        Arc::new(move |name, view| parsed.for_mailbox(name, view, now).map_err(|error| error.to_string()));
-    Ok(Restore::Import(ImportOptions { parent, query, subscribes: source.import_subscribe }))
-}
-
-fn source_endpoint(source: &SourceArgs, server: ServerAddress) -> Result<SourceEndpoint, Failure> {
-    let Some(password) = source.source_password.clone() else {
-        return Err(Failure::usage("no password was given"));
-    };
-    let secret = match source.token_file {
-        Some(_) => Secret::Token(password),
-        None => Secret::Password { password, master: source.master.clone() },
-    };
-    let credentials = Credentials { user: server.user.clone(), secret };
-    let trust = source.source_ca.clone().map_or(SourceTrust::System, SourceTrust::File);
-    let plaintext = source.plaintext;
-    Ok(SourceEndpoint { server, credentials, trust, plaintext, throttle: throttle(source) })
-}
-
-/// The rate limit in bytes per second.
-fn throttle(source: &SourceArgs) -> Option<u64> {
-    source.throttle.map(|kib| kib.saturating_mul(1024))
-}
-
-/// Builds the usage error for an invalid `--with` value.
-fn invalid_source(context: &Context, error: &AddressError) -> Failure {
-    match error {
-        AddressError::Site(name) if *name == context.running.config.cluster.site => {
-            Failure::usage(format!("{name} is this site: name another one"))
-        }
-        AddressError::Site(_) | AddressError::Relative(_) | AddressError::Unreadable(_) => {
-            Failure::usage(format!("{error}; write imaps://USER@HOST, or a path"))
-        }
-    }
-}
-
-fn failure(job: &SyncJob, problem: SyncError) -> Failure {
-    let there = match &job.origin {
-        SourceSpec::Server(endpoint) => format!("{} at {}", endpoint.credentials.user, endpoint.server.host),
-        SourceSpec::Store { path, .. } => path.display().to_string(),
-    };
-    match problem {
-        SyncError::Lost(why) | SyncError::Throttled(_, why) => Failure::try_again(format!(
-            "{there}: {why}; mail copied so far is kept, repeat the command to resume"
-        )),
-        SyncError::Refused(why) => Failure::new(Exit::NotPermitted, format!("{there}: {why}")),
-        // A mailbox error normally goes into that mailbox's report and does not stop the run.
-        SyncError::Mailbox(why) => Failure::new(Exit::Data, format!("{there}: {why}")),
-        SyncError::MassRemoval { .. } => Failure::new(Exit::NotPermitted, problem.to_string()),
-        SyncError::Busy => Failure::try_again(problem),
-        SyncError::Account(refused @ Refused::NotOwner) => {
-            Failure::try_again(format!("{refused}: mail copied so far is kept, repeat the command to resume"))
-        }
-        SyncError::Account(refused) => refused.into(),
-        SyncError::Spool(error) => error.into(),
-        SyncError::NotDone(why) => why.into(),
     }
 }

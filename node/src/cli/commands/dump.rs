@@ -2,14 +2,18 @@
 
 use account::inspect::dump::dump;
 use account::snapshot::uidl::UidlFormat;
+use auth::UserRecord;
 use clap::Args;
+use futures::FutureExt as _;
 use serde_json::json;
 
 use super::release::legacy_guids;
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{UserPosition, UserSelector, open, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{MergedOutput, OutputShape, for_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 
 /// Print a whole account as JSON: mailboxes, messages, flags and the SHA-256 of each body
 #[derive(Debug, Args)]
@@ -24,55 +28,37 @@ pub(crate) struct DumpArgs {
 impl DumpArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        CommandTarget::Chosen {
-            selector: &self.whom,
-            words,
-            place: UserPosition::First,
-            shape: OutputShape::Map,
-        }
+        CommandTarget::Chosen { selector: &self.whom, words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, Failure> {
-    let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
+pub(crate) async fn run(context: &Context, args: &DumpArgs) -> Result<Exit, AdminError> {
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     let many = chosen.many;
-    let total = chosen.users.len() as u64;
-    let mut exit = Exit::Ok;
-    let mut separator = "{";
-    for (done, record) in chosen.users.into_iter().enumerate() {
-        let user = record.user.as_str().to_owned();
-        let opened = async {
-            let one = open(context, record.clone(), many).await?;
-            Ok::<_, Failure>((one, legacy_guids(context, &record).await?))
-        };
-        let dumped = match opened.await {
-            Ok((one, guids)) => {
-                let snapshot = one.snapshot()?;
-                let reader = one.reader()?;
-                let format = UidlFormat::read(&context.running.config.quirks.pop3_uidl_format);
-                let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, &guids, &format));
-                let text = context.running.services.threads.run_command(task).await?;
-                text.map_err(|error| Failure::new(Exit::Software, error.to_string()))
+    let output = &MergedOutput::new(context, if many { OutputShape::Map } else { OutputShape::Plain });
+
+    let step = |record| {
+        async move {
+            let text = dump_account(context, &record).await?;
+            if many {
+                output.entry(&format!("{}: {text}", json!(record.user.as_str()))).await?;
+            } else {
+                output.print(text + "\n").await?;
             }
-            Err(failure) => Err(failure),
-        };
-        match dumped {
-            Ok(text) if many => {
-                context.out.print(format!("{separator}\n{}: {text}", json!(user))).await?;
-                separator = ",";
-                context.out.progress(done as u64 + 1, total, "accounts", "dump").await?;
-            }
-            Ok(text) => context.out.print(format!("{text}\n")).await?,
-            Err(failure) if many => {
-                context.out.warn(&Failure::new(failure.exit, format!("{user}: {failure}"))).await?;
-                exit = failure.exit;
-            }
-            Err(failure) => return Err(failure),
+            Ok(Exit::Ok)
         }
-    }
-    if many {
-        context.out.print(if separator == "{" { "{}\n" } else { "\n}\n" }).await?;
-    }
-    Ok(exit)
+        .boxed()
+    };
+    for_each_user(context, chosen, output, Some("dump"), &step).await
+}
+
+async fn dump_account(context: &Context, record: &UserRecord) -> Result<String, AdminError> {
+    let one = context.open(record).await?;
+    let guids = legacy_guids(context, record).await?;
+    let snapshot = one.snapshot()?;
+    let reader = one.reader()?;
+    let format = UidlFormat::read(&context.running.config.quirks.pop3_uidl_format);
+
+    let task = move || serde_json::to_string_pretty(&dump(&snapshot, &reader, &guids, &format));
+    context.running.services.threads.run_command(task).await?.map_err(AdminError::internal)
 }

@@ -10,9 +10,9 @@ use serde_json::json;
 use store::paths::Home;
 
 use super::{explain_message, lock};
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::find_user;
 use crate::cli::target::CommandTarget;
 use crate::time::format;
 
@@ -33,15 +33,15 @@ impl ExplainArgs {
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, AdminError> {
     if let Some(message) = &args.message {
         return explain_message::run(context, &args.user, message).await;
     }
-    let record = find_user(context, &args.user).await?;
+    let record = context.find_user(&args.user).await?;
     let running = &context.running;
     let id = account_id(&record.account);
     let directory = running.services.homes.home(&record);
-    let directory = directory.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+    let directory = directory.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
     let user = record.user.as_str().to_owned();
     // Continue if the account fails to open, since that is when this command is needed most.
     let (snapshot, closed) = match running.services.open_for_command(&record).await {
@@ -109,7 +109,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, F
 }
 
 /// Lists the journal segments, checkpoints and page packs, with their sizes.
-fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<(String, u64)>, Failure> {
+fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<(String, u64)>, AdminError> {
     let home = Home::recognise(fs, directory)?;
     let mut files = Vec::new();
     for directory in [home.journal(), home.checkpoints(), home.packs()] {

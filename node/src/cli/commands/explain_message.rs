@@ -5,18 +5,18 @@ use account::handle::AccountHandle;
 use model::{EntryId, MailboxId, MailboxName, SiteId, Stamp, Uid};
 use serde_json::{Value, json};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{find_user, open};
 use crate::time::format;
 
-pub(crate) async fn run(context: &Context, user: &str, message: &str) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, user: &str, message: &str) -> Result<Exit, AdminError> {
     let wanted = parse(message)?;
-    let one = open(context, find_user(context, user).await?, false).await?;
+    let one = context.open(&context.find_user(user).await?).await?;
     let response = one.account.explain(wanted.clone()).await?;
     let found = response.reply;
     if found.is_empty() {
-        return Err(Failure::new(Exit::NotFound, not_found_reason(&wanted, &response.snapshot)));
+        return Err(AdminError::new(ErrorKind::NotFound, not_found_reason(&wanted, &response.snapshot)));
     }
     let site = |site| context.running.replicator.site_name(site);
     let text: Vec<_> = found.iter().map(|found| text(found, &site)).collect();
@@ -25,7 +25,7 @@ pub(crate) async fn run(context: &Context, user: &str, message: &str) -> Result<
 }
 
 /// Parses `MAILBOX/UID`, a bare UID in INBOX, or an ID as printed by `roost fetch` and `roost journal show`.
-fn parse(typed: &str) -> Result<ExplainTarget, Failure> {
+fn parse(typed: &str) -> Result<ExplainTarget, AdminError> {
     if let Some(id) = EntryId::parse_hex(typed) {
         return Ok(ExplainTarget::Id(*id.as_bytes()));
     }
@@ -33,7 +33,7 @@ fn parse(typed: &str) -> Result<ExplainTarget, Failure> {
     let number = uid.parse().ok().and_then(Uid::new).zip(MailboxName::new(mailbox).ok());
     let (uid, mailbox) = number.ok_or_else(|| {
         let forms = "write MAILBOX/UID, a UID of INBOX, or a guid as `roost fetch USER guid ...` prints it";
-        Failure::usage(format!("{typed} does not identify a message: {forms}"))
+        AdminError::usage(format!("{typed} does not identify a message: {forms}"))
     })?;
     Ok(ExplainTarget::Number { mailbox, uid })
 }
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(parse("Archive/2026/4").unwrap(), number("Archive/2026", 4));
         assert_eq!(parse(&"0a".repeat(16)).unwrap(), ExplainTarget::Id([10; 16]));
         for nonsense in ["", "INBOX", "INBOX/0", "INBOX/x", "/3"] {
-            assert_eq!(parse(nonsense).unwrap_err().exit, Exit::Usage, "{nonsense}");
+            assert_eq!(parse(nonsense).unwrap_err().kind, ErrorKind::Usage, "{nonsense}");
         }
     }
 }

@@ -13,12 +13,12 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use store::body::Body;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::query::ParsedQuery;
+use crate::admin::search::{MailboxMatches, search_account, search_in, unreadable};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::{BlockingOutput, Context};
 use crate::cli::paths::absolute_argument;
-use crate::cli::query::ParsedQuery;
-use crate::cli::select_messages::{MailboxMatches, search_account, search_in, unreadable};
-use crate::cli::select_users::{find_even_if_removed, open};
 use crate::time::{self, format::rfc3339};
 
 const COPY_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ pub(crate) struct ExportArgs {
 
 impl ExportArgs {
     /// The arguments to send to the node, which has another working directory.
-    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
         let to = absolute_argument(&self.to)?;
         let words = ["export", "--to", &to]
             .into_iter()
@@ -53,9 +53,9 @@ impl ExportArgs {
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, AdminError> {
     let query = ParsedQuery::parse(&args.query, time::unix_s())?;
-    let one = open(context, find_even_if_removed(&context.running, &args.user).await?, false).await?;
+    let one = context.open(&context.find_even_if_removed(&args.user).await?).await?;
     let _session = one.account.activity.join();
     let mut found = [search_account(&one, &query).await?, Vec::new()];
     if args.retained {
@@ -65,7 +65,7 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Fa
     let fs = Arc::clone(&context.running.fs);
     let reader = one.reader()?;
     let to = args.to.clone();
-    let out = context.out.blocking();
+    let out = context.blocking();
     let (messages, missing) = context
         .running
         .services
@@ -83,8 +83,8 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Fa
     if missing == 0 {
         Ok(Exit::Ok)
     } else {
-        Err(Failure::new(
-            Exit::Data,
+        Err(AdminError::new(
+            ErrorKind::Data,
             format!("{missing} messages are missing or damaged; the manifest lists them"),
         ))
     }
@@ -97,15 +97,15 @@ fn export(
     reader: &Reader,
     found: &[Vec<MailboxMatches>; 2],
     out: &BlockingOutput,
-) -> Result<(u64, u64), Failure> {
+) -> Result<(u64, u64), AdminError> {
     if !fs
         .create_dir_all(to)
         .and_then(|()| fs.read_dir(to))
-        .map_err(|error| Failure::new(Exit::CannotCreate, error.to_string()))?
+        .map_err(|error| AdminError::new(ErrorKind::CannotCreate, error.to_string()))?
         .is_empty()
     {
-        return Err(Failure::new(
-            Exit::CannotCreate,
+        return Err(AdminError::new(
+            ErrorKind::CannotCreate,
             format!("{} is not empty: choose an empty or new directory", to.display()),
         ));
     }

@@ -7,17 +7,21 @@
 use std::sync::Arc;
 
 use account::snapshot::uidl::UidlFormat;
-use auth::UserRecord;
+use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use futures::FutureExt as _;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::query::ParsedQuery;
+use crate::admin::search::{MailboxMatches, SearchedMailboxes, current_mailboxes, expunged, search};
+use crate::admin::users::OpenAccount;
+use crate::cli::exit::Exit;
 use crate::cli::fields::{self, FetchFieldValue, FetchSource, Field};
 use crate::cli::output::{BlockingOutput, Context};
-use crate::cli::query::ParsedQuery;
-use crate::cli::select_messages::{MailboxMatches, SearchedMailboxes, current_mailboxes, expunged, search};
-use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{MergedOutput, OutputShape, for_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time;
 
 /// Print fields of messages
@@ -50,82 +54,51 @@ enum Layout {
 
 impl FetchArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
-        let shape = if self.format == Layout::Json { OutputShape::List } else { OutputShape::ListIfJson };
-        CommandTarget::Chosen { selector: &self.whom, words: &self.words, place: UserPosition::First, shape }
+        CommandTarget::Chosen { selector: &self.whom, words: &self.words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &FetchArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let Some((names, query)) = chosen.rest.split_first() else {
-        return Err(Failure::usage("specify FIELDS, such as 'uid flags hdr.subject'"));
+        return Err(AdminError::usage("specify FIELDS, such as 'uid flags hdr.subject'"));
     };
     let mut wanted = fields::parse(names)?;
     if chosen.many && !wanted.iter().any(|(_, field)| *field == Field::User) {
         wanted.insert(0, ("user".into(), Field::User));
     }
     let typed = ParsedQuery::parse(query, time::unix_s())?;
+
     let layout = if context.json { Layout::Json } else { args.format };
     let uidl = Arc::new(UidlFormat::read(&context.running.config.quirks.pop3_uidl_format));
-    let mut printer = Printer {
-        out: context.out.blocking(),
-        layout,
-        fields: wanted,
-        uidl,
-        printed: u64::from(context.has_prior_output() && layout != Layout::Json),
-    };
-    let mut exit = Exit::Ok;
-    let many = chosen.many;
-    for record in chosen.users {
-        let fetched = match mailboxes(context, record, many, args.expunged).await {
-            Ok((one, mailboxes)) => {
-                let typed = typed.clone();
-                let task = move || {
-                    let fetched = fetch(&one, &mailboxes, &typed, &mut printer);
-                    (printer, fetched)
-                };
-                let (back, fetched) = context.running.services.threads.run_command(task).await?;
-                printer = back;
-                fetched
-            }
-            Err(failure) => Err(failure),
-        };
-        match fetched {
-            Ok(Exit::Ok) => {}
-            Ok(other) => exit = other,
-            Err(failure) if many => {
-                context.out.warn(&failure).await?;
-                exit = if exit == Exit::Ok { failure.exit } else { exit };
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
-    if layout == Layout::Json {
-        context.out.print(if printer.printed == 0 { "[]\n" } else { "\n]\n" }).await?;
-    }
-    Ok(exit)
-}
+    let shape = if layout == Layout::Json { OutputShape::List } else { OutputShape::Plain };
+    let merged = MergedOutput::new(context, shape);
+    let printer = Arc::new(Printer { out: context.blocking(), merged, layout, fields: wanted, uidl });
 
-async fn mailboxes(
-    context: &Context,
-    record: UserRecord,
-    many: bool,
-    are_expunged: bool,
-) -> Result<(SelectedAccount, SearchedMailboxes), Failure> {
-    let one = open(context, record, many).await?;
-    let mailboxes = if are_expunged { expunged(context, &one).await? } else { current_mailboxes(&one)? };
-    Ok((one, mailboxes))
+    let step = |record| {
+        let typed = typed.clone();
+        let printer = Arc::clone(&printer);
+        async move {
+            let one = context.open(&record).await?;
+            let mailboxes =
+                if args.expunged { expunged(context, &one).await? } else { current_mailboxes(&one)? };
+            let task = move || fetch(&one, &mailboxes, &typed, &printer);
+            context.running.services.threads.run_command(task).await?
+        }
+        .boxed()
+    };
+    for_each_user(context, chosen, &printer.merged, None, &step).await
 }
 
 /// Prints one user's matching messages. A message whose fields cannot be read is reported and skipped.
 fn fetch(
-    one: &SelectedAccount,
+    one: &OpenAccount,
     mailboxes: &SearchedMailboxes,
     typed: &ParsedQuery,
-    printer: &mut Printer,
-) -> Result<Exit, Failure> {
+    printer: &Printer,
+) -> Result<Exit, AdminError> {
     let reader = one.reader()?;
-    let uidl = Arc::clone(&printer.uidl);
+
     let mut exit = Exit::Ok;
     for MailboxMatches { name, view, messages } in search(&one.account, mailboxes, &reader, typed)? {
         for message in &messages {
@@ -135,16 +108,17 @@ fn fetch(
                 view: &view,
                 message,
                 reader: &reader,
-                uidl: &uidl,
+                uidl: &printer.uidl,
                 body: None,
             };
-            let fields = printer.fields.clone();
-            let values = fields.iter().map(|(_, field)| source.value(field)).collect::<Result<Vec<_>, _>>();
+
+            let values =
+                printer.fields.iter().map(|(_, field)| source.value(field)).collect::<Result<Vec<_>, _>>();
             match values {
                 Ok(values) => printer.message(&mut source, &values)?,
                 Err(failure) => {
                     printer.out.warn(&failure)?;
-                    exit = failure.exit;
+                    exit = exit.and(Exit::Error(failure.kind));
                 }
             }
         }
@@ -154,31 +128,35 @@ fn fetch(
 
 struct Printer {
     out: BlockingOutput,
+    merged: MergedOutput,
     layout: Layout,
     fields: Vec<(String, Field)>,
     /// The configured POP3 UIDL format.
     uidl: Arc<UidlFormat>,
-    printed: u64,
 }
 
 impl Printer {
-    fn message(&mut self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), Failure> {
+    fn print(&self, text: impl Into<Bytes>) -> Result<(), AdminError> {
+        self.out.wait(self.merged.print(text))
+    }
+
+    fn message(&self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), AdminError> {
         match self.layout {
             Layout::Pager => self.pager(source, values)?,
             Layout::Flow => {
                 let pairs = self.fields.iter().zip(values);
                 let pairs =
                     pairs.map(|((name, _), value)| Ok(format!("{name}={}", one_line(source, value)?)));
-                let line = pairs.collect::<Result<Vec<_>, Failure>>()?.join(" ");
-                self.out.print(format!("{line}\n"))?;
+                let line = pairs.collect::<Result<Vec<_>, AdminError>>()?.join(" ");
+                self.print(format!("{line}\n"))?;
             }
             Layout::Tab => {
-                if self.printed == 0 {
+                if !self.merged.has_printed() {
                     let names: Vec<_> = self.fields.iter().map(|(name, _)| name.as_str()).collect();
-                    self.out.print(format!("{}\n", names.join("\t")))?;
+                    self.print(format!("{}\n", names.join("\t")))?;
                 }
                 let cells = values.iter().map(|value| one_line(source, value));
-                self.out.print(format!("{}\n", cells.collect::<Result<Vec<_>, _>>()?.join("\t")))?;
+                self.print(format!("{}\n", cells.collect::<Result<Vec<_>, _>>()?.join("\t")))?;
             }
             Layout::Json => {
                 let mut object = serde_json::Map::new();
@@ -194,31 +172,30 @@ impl Printer {
                     };
                     object.insert(name.clone(), value);
                 }
-                let before = if self.printed == 0 { "[" } else { "," };
-                self.out.print(format!("{before}\n  {}", serde_json::Value::Object(object)))?;
+
+                self.out.wait(self.merged.entry(&format!("  {}", serde_json::Value::Object(object))))?;
             }
         }
-        self.printed += 1;
         Ok(())
     }
 
-    fn pager(&self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), Failure> {
-        if self.printed > 0 {
-            self.out.print("\u{c}\n")?;
+    fn pager(&self, source: &mut FetchSource<'_>, values: &[FetchFieldValue]) -> Result<(), AdminError> {
+        if self.merged.has_printed() {
+            self.print("\u{c}\n")?;
         }
         for ((name, _), value) in self.fields.iter().zip(values) {
             if let FetchFieldValue::Octets { offset, length } = value {
-                self.out.print(format!("{name}:\n"))?;
+                self.print(format!("{name}:\n"))?;
                 self.octets(source, *offset, *length)?;
             } else {
-                self.out.print(format!("{name}: {}\n", one_line(source, value)?))?;
+                self.print(format!("{name}: {}\n", one_line(source, value)?))?;
             }
         }
         Ok(())
     }
 
     /// Streams a byte range unchanged, and adds a final newline if it has none.
-    fn octets(&self, source: &mut FetchSource<'_>, mut offset: u64, mut left: u64) -> Result<(), Failure> {
+    fn octets(&self, source: &mut FetchSource<'_>, mut offset: u64, mut left: u64) -> Result<(), AdminError> {
         let mut last = b'\n';
         while left > 0 {
             let octets = source.read(offset, left)?;
@@ -226,17 +203,17 @@ impl Printer {
             last = *end;
             offset += octets.len() as u64;
             left -= octets.len() as u64;
-            self.out.print(octets)?;
+            self.print(octets)?;
         }
         if last != b'\n' {
-            self.out.print("\n")?;
+            self.print("\n")?;
         }
         Ok(())
     }
 }
 
 /// Formats a value on one line. Control characters are escaped as in JSON, and no quotes are added.
-fn one_line(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<String, Failure> {
+fn one_line(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<String, AdminError> {
     let text = match value {
         FetchFieldValue::Text(text) => text.clone(),
         FetchFieldValue::Number(number) => number.to_string(),
@@ -255,7 +232,7 @@ fn one_line(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<Str
 }
 
 /// Reads a whole byte range into memory, for the formats that cannot stream.
-fn read_all(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<Vec<u8>, Failure> {
+fn read_all(source: &mut FetchSource<'_>, value: &FetchFieldValue) -> Result<Vec<u8>, AdminError> {
     let mut octets = Vec::new();
     if let FetchFieldValue::Octets { offset, length } = value {
         while (octets.len() as u64) < *length {

@@ -8,14 +8,15 @@ use futures::FutureExt as _;
 use model::Flag;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::query::ParsedQuery;
+use crate::admin::search::{CHANGE_BATCH, search_account};
+use crate::admin::users::OpenAccount;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::query::ParsedQuery;
-use crate::cli::select_messages::{CHANGE_BATCH, search_account};
-use crate::cli::select_users::{
-    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
-};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutput, for_each_account};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time;
 
 #[derive(Debug, Subcommand)]
@@ -43,16 +44,11 @@ pub(crate) struct FlagsArgs {
 impl FlagsCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let (Self::Add(args) | Self::Remove(args) | Self::Replace(args)) = self;
-        CommandTarget::Chosen {
-            selector: &args.whom,
-            words: &args.words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &args.whom, words: &args.words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit, AdminError> {
     let (edit, args) = match command {
         FlagsCommand::Add(args) => (FlagEdit::Add, args),
         FlagsCommand::Remove(args) => (FlagEdit::Remove, args),
@@ -60,11 +56,11 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
     };
     let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let Some((flags, query)) = chosen.rest.split_first() else {
-        return Err(Failure::usage("specify FLAGS, such as '\\Seen Work'"));
+        return Err(AdminError::usage("specify FLAGS, such as '\\Seen Work'"));
     };
     let flags = parse(flags)?;
     if flags.is_empty() && edit != FlagEdit::Replace {
-        return Err(Failure::usage("specify FLAGS, such as '\\Seen Work'"));
+        return Err(AdminError::usage("specify FLAGS, such as '\\Seen Work'"));
     }
     let typed = ParsedQuery::parse(query, time::unix_s())?;
     for_each_account(context, chosen, |one| {
@@ -75,19 +71,20 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
     .await
 }
 
-fn parse(text: &str) -> Result<Vec<Flag>, Failure> {
+fn parse(text: &str) -> Result<Vec<Flag>, AdminError> {
     let words = text.split([' ', ',', '(', ')']).filter(|word| !word.is_empty());
-    let flag =
-        |word: &str| Flag::parse(word).ok_or_else(|| Failure::usage(format!("{word} is not a valid flag")));
+    let flag = |word: &str| {
+        Flag::parse(word).ok_or_else(|| AdminError::usage(format!("{word} is not a valid flag")))
+    };
     words.map(flag).collect()
 }
 
 async fn change(
-    one: &SelectedAccount,
+    one: &OpenAccount,
     typed: &ParsedQuery,
     edit: FlagEdit,
     flags: &[Flag],
-) -> Result<UserOutput, Failure> {
+) -> Result<UserOutput, AdminError> {
     let mut messages = 0;
     for found in search_account(one, typed).await? {
         for uids in found.uids().chunks(CHANGE_BATCH) {
@@ -98,5 +95,5 @@ async fn change(
             messages += uids.len();
         }
     }
-    Ok(UserOutput { text: one.line(&format!("{messages} changed")), value: json!({ "changed": messages }) })
+    Ok(UserOutput { text: format!("{messages} changed"), value: json!({ "changed": messages }) })
 }

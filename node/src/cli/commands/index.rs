@@ -5,10 +5,12 @@ use clap::{Args, Subcommand};
 use futures::FutureExt as _;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{UserOutput, UserPosition, UserSelector, for_each_account, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutput, for_each_account};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IndexCommand {
@@ -34,25 +36,23 @@ impl IndexCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let (Self::Rebuild(args) | Self::Text(args)) = self;
         let words = args.user.as_slice();
-        CommandTarget::Chosen {
-            selector: &args.whom,
-            words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &args.whom, words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, command: &IndexCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, command: &IndexCommand) -> Result<Exit, AdminError> {
     match command {
         IndexCommand::Rebuild(args) => rebuild(context, args).await,
         IndexCommand::Text(args) => text(context, args).await,
     }
 }
 
-async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, Failure> {
+async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
     if context.running.config.search.engine == config::SearchEngine::None {
-        return Err(Failure::new(Exit::Config, "there is no text index, because search.engine is \"none\""));
+        return Err(AdminError::new(
+            ErrorKind::Config,
+            "there is no text index, because search.engine is \"none\"",
+        ));
     }
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     for_each_account(context, chosen, |one| {
@@ -62,15 +62,15 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, Failure> {
                 .account
                 .index_text()
                 .await
-                .map_err(|error| Failure::new(Exit::TryAgain, error.to_string()))?;
+                .map_err(|error| AdminError::new(ErrorKind::TryAgain, error.to_string()))?;
             if unreadable > 0 {
-                return Err(Failure::new(
-                    Exit::TryAgain,
+                return Err(AdminError::new(
+                    ErrorKind::TryAgain,
                     format!("{unreadable} messages cannot be read, and are not indexed; run `roost verify`"),
                 ));
             }
             Ok(UserOutput {
-                text: one.line(&format!("text index complete: {messages} messages, {indexed} added")),
+                text: format!("text index complete: {messages} messages, {indexed} added"),
                 value: json!({ "messages": messages, "indexed": indexed }),
             })
         }
@@ -79,15 +79,13 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, Failure> {
     .await
 }
 
-async fn rebuild(context: &Context, args: &IndexArgs) -> Result<Exit, Failure> {
-    let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
+async fn rebuild(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     for_each_account(context, chosen, |one| {
         async move {
             let snapshot = one.account.rebuild_index().await?;
             let messages = snapshot.messages;
-            let text =
-                one.line(&format!("rebuilt: {messages} messages in {} mailboxes", snapshot.mailboxes.len()));
+            let text = format!("rebuilt: {messages} messages in {} mailboxes", snapshot.mailboxes.len());
             Ok(UserOutput {
                 text,
                 value: json!({ "messages": messages, "mailboxes": snapshot.mailboxes.len() }),

@@ -11,10 +11,10 @@ use nfs_compat::Fs;
 use serde_json::{Value, json};
 use store::paths::Home;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::op_format;
 use crate::cli::output::{BlockingOutput, Context};
-use crate::cli::select_users::find_user;
 use crate::cli::target::CommandTarget;
 use crate::time::format;
 
@@ -74,18 +74,18 @@ impl JournalCommand {
     }
 }
 
-pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Failure> {
-    let record = find_user(context, &args.user).await?;
+pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, AdminError> {
+    let record = context.find_user(&args.user).await?;
     let running = &context.running;
     let home = running.services.homes.home(&record);
-    let home = home.map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
+    let home = home.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
     let from = args.from.map(|from| {
         let incarnation = from.incarnation.unwrap_or_else(|| running.locking.incarnation());
         (Epoch::new(incarnation, from.counter), from.lsn)
     });
     let fs = Arc::clone(&running.fs);
     let account = account_id(&record.account);
-    let out = context.out.blocking();
+    let out = context.blocking();
     let json = context.json;
     running.services.threads.run_command(move || print(&*fs, home, account, from, &out, json)).await?
 }
@@ -97,9 +97,9 @@ fn print(
     from: Option<(Epoch, u64)>,
     out: &BlockingOutput,
     json: bool,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, AdminError> {
     let directory = Home::recognise(fs, &home)?.journal();
-    let damaged = |error: journal::ReadError| Failure::new(Exit::Data, error.to_string());
+    let damaged = |error: journal::ReadError| AdminError::new(ErrorKind::Data, error.to_string());
     let show = match JournalListing::new(fs, &directory, account) {
         // An account that was never used has no journal.
         Err(_) if !fs.exists(&directory)? => None,
@@ -115,7 +115,7 @@ fn print(
             JournalItem::Record(entry) => Some((entry.segment.epoch, entry.lsn)),
             JournalItem::Torn(_) | JournalItem::Orphan(_) => None,
             JournalItem::Corrupt { .. } => {
-                exit = Exit::Data;
+                exit = Exit::Error(ErrorKind::Data);
                 None
             }
         };

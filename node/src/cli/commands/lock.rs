@@ -7,10 +7,10 @@ use model::user::account_id;
 use serde_json::{Value, json};
 
 use crate::accounts::witness::{self, AcceptedWitness};
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::find_user;
-use crate::server::NodeContext;
+use crate::context::NodeContext;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {
@@ -26,20 +26,24 @@ pub(crate) struct ShowArgs {
     key: Option<String>,
 }
 
-pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Failure> {
+pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, AdminError> {
     let Some(key) = &args.key else { return show_all(context).await };
     let account = match key.parse::<Bucket>() {
         Ok(bucket) => return show_bucket(context, bucket, None).await,
         Err(_) => match AccountId::parse_hex(key) {
             Some(account) => account,
-            None => account_id(&find_user(context, key).await?.account),
+            None => account_id(&context.find_user(key).await?.account),
         },
     };
     show_bucket(context, account.bucket(), Some(account)).await
 }
 
 /// Prints one bucket, and the witness of `account` if given.
-async fn show_bucket(context: &Context, bucket: Bucket, account: Option<AccountId>) -> Result<Exit, Failure> {
+async fn show_bucket(
+    context: &Context,
+    bucket: Bucket,
+    account: Option<AccountId>,
+) -> Result<Exit, AdminError> {
     let running = &context.running;
     let status = running.locking.bucket(bucket);
     let mut text = format!("bucket {bucket} {}\n", status_text(running, &status));
@@ -55,7 +59,7 @@ async fn show_bucket(context: &Context, bucket: Bucket, account: Option<AccountI
 }
 
 /// Prints all buckets that have ever had an owner, merging adjacent ones with the same status into ranges.
-async fn show_all(context: &Context) -> Result<Exit, Failure> {
+async fn show_all(context: &Context) -> Result<Exit, AdminError> {
     let running = &context.running;
     let mut runs: Vec<(Bucket, Bucket, BucketStatus)> = Vec::new();
     for bucket in (0..BUCKETS).filter_map(|bucket| Bucket::try_from(bucket).ok()) {
@@ -113,9 +117,9 @@ pub(crate) fn value(running: &NodeContext, status: &BucketStatus) -> Value {
 pub(crate) async fn witness(
     running: &NodeContext,
     account: AccountId,
-) -> Result<Option<AcceptedWitness>, Failure> {
+) -> Result<Option<AcceptedWitness>, AdminError> {
     let read = witness::witness(&running.locking, account).await;
-    read.map_err(Failure::try_again)
+    read.map_err(AdminError::try_again)
 }
 
 pub(crate) fn witness_text(witness: Option<&AcceptedWitness>) -> String {

@@ -1,22 +1,24 @@
 //! `roost mailbox list|status|create|delete|undelete|rename|subscribe|unsubscribe` manages mailboxes.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use account::handle::AccountHandle;
-use account::{Change, MailboxView, Request};
-use clap::{Args, Subcommand};
+use auth::UserRecord;
+use clap::{Arg, Args, Subcommand};
 use futures::FutureExt as _;
-use model::{MailboxName, SpecialUse};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::undelete;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output::Context;
-use crate::cli::query::mailbox_matches;
-use crate::cli::select_users::{
-    SelectedAccount, SelectedUsers, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
+use crate::admin::mailboxes::{
+    CreateMailboxes, DeleteMailboxes, DeletedMailbox, GetMailboxStatus, ListDeletedMailboxes, ListMailboxes,
+    MailboxRenamed, MailboxRestored, MailboxStatus, RenameMailbox, StatusDetail, SubscribeMailboxes,
+    UndeleteMailbox, UnsubscribeMailboxes, parse_name, parse_names, parse_special_use,
 };
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::admin::{AccountOperation as _, AdminError};
+use crate::cli::exit::Exit;
+use crate::cli::output::Context;
+use crate::cli::per_user::{UserOutput, print_lines, run_for_each};
+use crate::cli::select_users::{SelectedUsers, UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
+use crate::time::format;
 
 pub(crate) const ITEMS: [&str; 9] = [
     "messages",
@@ -34,16 +36,20 @@ pub(crate) const ITEMS: [&str; 9] = [
 pub(crate) enum MailboxCommand {
     /// List mailboxes
     #[command(override_usage = "roost mailbox list [OPTIONS] <USER> [PATTERN]...")]
+    #[command(mut_arg("words", operands(&["PATTERN"], "mailbox patterns such as 'Archive/*'")))]
     List(ListArgs),
     /// Print mailbox status items: messages recent uidnext uidvalidity unseen highestmodseq vsize guid
     /// firstsaved
     #[command(override_usage = "roost mailbox status [OPTIONS] <USER> [ITEMS] [PATTERN]...")]
+    #[command(mut_arg("words", operands(&["ITEMS", "PATTERN"], "items such as messages,unseen, and mailbox patterns")))]
     Status(UserAndOperands),
     /// Create mailboxes
     #[command(override_usage = "roost mailbox create [OPTIONS] <USER> <MAILBOX>...")]
+    #[command(mut_arg("words", operands(&["MAILBOX"], "the mailboxes to create")))]
     Create(CreateArgs),
     /// Delete mailboxes and their messages; `undelete` can restore them within `mail.hold`
     #[command(override_usage = "roost mailbox delete [OPTIONS] <USER> <MAILBOX>...")]
+    #[command(mut_arg("words", operands(&["MAILBOX"], "the mailboxes to delete")))]
     Delete(UserAndOperands),
     /// Restore a deleted mailbox with its messages, UIDs and flags
     ///
@@ -52,15 +58,19 @@ pub(crate) enum MailboxCommand {
     /// mailbox gets a new UIDVALIDITY, so that clients resynchronize it. Its ACL and metadata are not
     /// restored. Quotas are not enforced.
     #[command(override_usage = "roost mailbox undelete [OPTIONS] <USER> <MAILBOX> [NEW]")]
+    #[command(mut_arg("words", operands(&["MAILBOX", "NEW"], "the deleted mailbox's name or GUID, and optionally a new name")))]
     Undelete(UserAndOperands),
     /// Rename a mailbox and its children
     #[command(override_usage = "roost mailbox rename [OPTIONS] <USER> <OLD> <NEW>")]
+    #[command(mut_arg("words", operands(&["OLD", "NEW"], "the mailbox's old and new names")))]
     Rename(UserAndOperands),
     /// Subscribe to mailboxes
     #[command(override_usage = "roost mailbox subscribe [OPTIONS] <USER> <MAILBOX>...")]
+    #[command(mut_arg("words", operands(&["MAILBOX"], "the mailboxes to subscribe to")))]
     Subscribe(UserAndOperands),
     /// Unsubscribe from mailboxes
     #[command(override_usage = "roost mailbox unsubscribe [OPTIONS] <USER> <MAILBOX>...")]
+    #[command(mut_arg("words", operands(&["MAILBOX"], "the mailboxes to unsubscribe from")))]
     Unsubscribe(UserAndOperands),
 }
 
@@ -68,9 +78,16 @@ pub(crate) enum MailboxCommand {
 pub(crate) struct UserAndOperands {
     #[command(flatten)]
     whom: UserSelector,
-    /// The user (first or last) and the other arguments shown in the usage line
-    #[arg(value_names = ["USER", "WORDS"], num_args = 0..)]
+    #[arg(num_args = 0..)]
     words: Vec<String>,
+}
+
+/// Names a command's arguments in its help. They are parsed as one list, because USER can be first, last or absent.
+fn operands(names: &'static [&'static str], description: &'static str) -> impl FnOnce(Arg) -> Arg {
+    move |arg| {
+        arg.value_names([&["USER"], names].concat())
+            .help(format!("The user, then {description}; the user can also come last"))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -98,8 +115,8 @@ pub(crate) struct CreateArgs {
 }
 
 impl MailboxCommand {
-    pub(crate) fn target(&self) -> CommandTarget<'_> {
-        let UserAndOperands { whom: selector, words } = match self {
+    fn operands(&self) -> &UserAndOperands {
+        match self {
             Self::List(args) => &args.words,
             Self::Create(args) => &args.words,
             Self::Status(args)
@@ -108,207 +125,138 @@ impl MailboxCommand {
             | Self::Rename(args)
             | Self::Subscribe(args)
             | Self::Unsubscribe(args) => args,
-        };
-        CommandTarget::Chosen {
-            selector,
-            words,
-            place: UserPosition::FirstOrLast,
-            shape: OutputShape::MapIfJson,
         }
+    }
+
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        let UserAndOperands { whom: selector, words } = self.operands();
+        CommandTarget::Chosen { selector, words, place: UserPosition::FirstOrLast }
     }
 }
 
-pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Exit, AdminError> {
+    let UserAndOperands { whom, words } = command.operands();
+    let chosen = resolve_users(context, whom, words, UserPosition::FirstOrLast).await?;
+    let words = chosen.rest.clone();
+
     match command {
-        MailboxCommand::List(args) if args.deleted => {
-            undelete::list(context, selected_users(context, &args.words).await?).await
+        MailboxCommand::List(ListArgs { deleted: true, .. }) => {
+            let list = ListDeletedMailboxes { patterns: words };
+            run_for_each(context, chosen, &list, |all| all.iter().map(deleted_line).collect()).await
         }
-        MailboxCommand::List(args) => list(context, &args).await,
-        MailboxCommand::Status(args) => status(context, &args).await,
-        MailboxCommand::Create(args) => create(context, &args).await,
-        MailboxCommand::Delete(args) => {
-            let chosen = selected_users(context, &args).await?;
-            let delete = |name: &MailboxName| vec![Request::Change(Change::Delete { name: name.clone() })];
-            change(context, chosen, "deleted", delete).await
+        MailboxCommand::List(ListArgs { subscribed, .. }) => {
+            let list = ListMailboxes { patterns: words, subscribed };
+            run_for_each(context, chosen, &list, |names| names.join("\n")).await
         }
-        MailboxCommand::Undelete(args) => undelete::run(context, selected_users(context, &args).await?).await,
-        MailboxCommand::Rename(args) => rename(context, &args).await,
-        MailboxCommand::Subscribe(args) => subscribe(context, &args, true).await,
-        MailboxCommand::Unsubscribe(args) => subscribe(context, &args, false).await,
-    }
-}
-
-async fn selected_users(context: &Context, args: &UserAndOperands) -> Result<SelectedUsers, Failure> {
-    resolve_users(context, &args.whom, &args.words, UserPosition::FirstOrLast).await
-}
-
-async fn list(context: &Context, args: &ListArgs) -> Result<Exit, Failure> {
-    let chosen = selected_users(context, &args.words).await?;
-    let patterns = chosen.rest.clone();
-    let subscribed = args.subscribed;
-    for_each_account(context, chosen, |one| {
-        let patterns = patterns.clone();
-        async move {
-            let snapshot = one.snapshot()?;
-            let names: BTreeSet<&MailboxName> = if subscribed {
-                snapshot.subscriptions.iter().collect()
-            } else {
-                let real = snapshot.mailboxes.iter().filter(|(_, entry)| entry.view.is_some());
-                real.map(|(name, _)| name).collect()
+        MailboxCommand::Status(_) => status(context, chosen, &StatusQuery::parse(words)).await,
+        MailboxCommand::Create(CreateArgs { subscribe, special_use, .. }) => {
+            let special_use = special_use.as_deref().map(parse_special_use).transpose()?;
+            let create = CreateMailboxes { names: parse_names(&words)?, special_use, subscribe };
+            run_for_each(context, chosen, &create, |reply| lines(&reply.created, "created")).await
+        }
+        MailboxCommand::Delete(_) => {
+            let delete = DeleteMailboxes { names: parse_names(&words)? };
+            run_for_each(context, chosen, &delete, |reply| lines(&reply.deleted, "deleted")).await
+        }
+        MailboxCommand::Subscribe(_) => {
+            let subscribe = SubscribeMailboxes { names: parse_names(&words)? };
+            run_for_each(context, chosen, &subscribe, |reply| lines(&reply.subscribed, "subscribed")).await
+        }
+        MailboxCommand::Unsubscribe(_) => {
+            let unsubscribe = UnsubscribeMailboxes { names: parse_names(&words)? };
+            run_for_each(context, chosen, &unsubscribe, |reply| lines(&reply.unsubscribed, "unsubscribed"))
+                .await
+        }
+        MailboxCommand::Undelete(_) => {
+            let text = |MailboxRestored { mailbox, messages }: &_| {
+                format!("{mailbox} is back with {messages} messages")
             };
-            let names =
-                names.into_iter().filter(|name| matches_patterns(&patterns, name)).map(MailboxName::as_str);
-            let names: Vec<_> = names.collect();
-            let text = names.iter().map(|name| one.line(name)).collect();
-            Ok(UserOutput { text, value: json!(names) })
+            run_for_each(context, chosen, &parse_undelete(&words)?, text).await
         }
-        .boxed()
-    })
-    .await
-}
-
-pub(crate) fn matches_patterns(patterns: &[String], name: &MailboxName) -> bool {
-    patterns.is_empty() || patterns.iter().any(|pattern| mailbox_matches(pattern, name))
-}
-
-async fn status(context: &Context, args: &UserAndOperands) -> Result<Exit, Failure> {
-    let mut chosen = selected_users(context, args).await?;
-    let mut items: Vec<String> = ITEMS.map(str::to_owned).to_vec();
-    if let Some(first) = chosen.rest.first() {
-        let words: Vec<String> = first.split([' ', ',']).map(str::to_ascii_lowercase).collect();
-        if words == ["all"] {
-            chosen.rest.remove(0);
-        } else if words.iter().all(|word| ITEMS.contains(&word.as_str())) {
-            chosen.rest.remove(0);
-            items = words;
+        MailboxCommand::Rename(_) => {
+            let text = |MailboxRenamed { from, to }: &_| format!("{from} is {to} now");
+            run_for_each(context, chosen, &parse_rename(&words)?, text).await
         }
     }
-    let patterns = chosen.rest.clone();
-    for_each_account(context, chosen, |one| {
-        let patterns = patterns.clone();
-        let items = items.clone();
-        async move { status_of(&one, &patterns, &items) }.boxed()
-    })
-    .await
 }
 
-fn status_of(one: &SelectedAccount, patterns: &[String], items: &[String]) -> Result<UserOutput, Failure> {
-    let snapshot = one.snapshot()?;
-    for pattern in patterns.iter().filter(|pattern| !pattern.contains(['*', '%', '?'])) {
-        let named = MailboxName::new(pattern).ok();
-        let known =
-            named.as_ref().and_then(|name| snapshot.by_name(name)).is_some_and(|entry| entry.view.is_some());
-        if !known {
-            return Err(Failure::no_mailbox(pattern));
-        }
-    }
-    let mut text = String::new();
-    let mut value = Map::new();
-    for (name, entry) in snapshot.mailboxes.iter().filter(|(name, _)| matches_patterns(patterns, name)) {
-        let Some(view) = &entry.view else { continue };
-        let values: Map<String, Value> =
-            items.iter().map(|item| (item.clone(), item_of(view, item))).collect();
-        let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let pairs: Vec<_> = items.iter().map(|item| format!("{item}={}", plain(&values[item]))).collect();
-        text.push_str(&one.line(&format!("{name} {}", pairs.join(" "))));
-        value.insert(name.as_str().to_owned(), Value::Object(values));
-    }
-    Ok(UserOutput { text, value: Value::Object(value) })
-}
-
-fn item_of(view: &MailboxView, item: &str) -> Value {
-    match item {
-        "messages" => json!(view.len()),
-        "recent" => {
-            let claimed = view.recent.load(std::sync::atomic::Ordering::Acquire);
-            json!(view.iter().rev().take_while(|message| message.uid.get() > claimed).count())
-        }
-        "uidnext" => json!(view.uid_next.get()),
-        "uidvalidity" => json!(view.uid_validity.get()),
-        "unseen" => json!(view.unseen),
-        "highestmodseq" => json!(view.highest_modseq.0),
-        "vsize" => json!(view.size_bytes),
-        "guid" => json!(view.id.to_string()),
-        "firstsaved" => {
-            view.iter().map(|message| message.save_date).min().map_or(json!("never"), |first| json!(first))
-        }
-        _ => Value::Null,
-    }
-}
-
-async fn create(context: &Context, args: &CreateArgs) -> Result<Exit, Failure> {
-    let purpose = |text: &String| {
-        let known = SpecialUse::parse(&format!("\\{}", text.trim_start_matches('\\')));
-        known.ok_or_else(|| Failure::usage(format!("unknown special use {text}; see --help")))
+pub(crate) fn parse_rename(words: &[String]) -> Result<RenameMailbox, AdminError> {
+    let [from, to] = words else {
+        return Err(AdminError::usage("specify the OLD and NEW mailbox names"));
     };
-    let special_use = args.special_use.as_ref().map(purpose).transpose()?;
-    let subscribe = args.subscribe;
-    let chosen = selected_users(context, &args.words).await?;
-    change(context, chosen, "created", move |name| {
-        let mut requests = vec![Request::Change(Change::Create { name: name.clone(), special_use })];
-        requests
-            .extend(subscribe.then(|| Request::Change(Change::Subscribe { name: name.clone(), on: true })));
-        requests
-    })
-    .await
+    Ok(RenameMailbox { from: parse_name(from)?, to: parse_name(to)? })
 }
 
-async fn subscribe(context: &Context, args: &UserAndOperands, on: bool) -> Result<Exit, Failure> {
-    let chosen = selected_users(context, args).await?;
-    let done = if on { "subscribed" } else { "unsubscribed" };
-    change(context, chosen, done, move |name| {
-        vec![Request::Change(Change::Subscribe { name: name.clone(), on })]
-    })
-    .await
-}
-
-/// Sends `requests` for each named mailbox. Within an account, it stops at the first failure.
-async fn change(
-    context: &Context,
-    chosen: SelectedUsers,
-    done: &'static str,
-    requests: impl Fn(&MailboxName) -> Vec<Request>,
-) -> Result<Exit, Failure> {
-    let names = parse_names(&chosen.rest)?;
-    if names.is_empty() {
-        return Err(Failure::usage("specify a MAILBOX"));
+fn parse_undelete(words: &[String]) -> Result<UndeleteMailbox, AdminError> {
+    match words {
+        [wanted] => Ok(UndeleteMailbox { wanted: wanted.clone(), new_name: None }),
+        [wanted, new] => Ok(UndeleteMailbox { wanted: wanted.clone(), new_name: Some(parse_name(new)?) }),
+        _ => Err(AdminError::usage("specify the deleted MAILBOX and optionally a NEW name for it")),
     }
-    for_each_account(context, chosen, |one| {
-        let requests: Vec<_> = names.iter().flat_map(&requests).collect();
-        let names: Vec<_> = names.iter().map(|name| name.as_str().to_owned()).collect();
-        async move {
-            for request in requests {
-                one.account.request(request).await?;
+}
+
+fn lines(names: &[String], done: &str) -> String {
+    names.iter().map(|name| format!("{name} {done}\n")).collect()
+}
+
+fn deleted_line(held: &DeletedMailbox) -> String {
+    let DeletedMailbox { mailbox, guid, messages, bytes, .. } = held;
+    let deleted = format::text(held.deleted);
+    let kept_until = format::text(held.kept_until);
+    format!(
+        "{mailbox}: {messages} messages, {bytes} bytes, deleted {deleted}, kept until {kept_until}, guid {guid}\n"
+    )
+}
+
+/// The operands of `mailbox status`.
+pub(crate) struct StatusQuery {
+    /// The items to print, in order.
+    items: Vec<String>,
+    pub(crate) operation: GetMailboxStatus,
+}
+
+impl StatusQuery {
+    /// The first word is a pattern, unless it is a list of items.
+    pub(crate) fn parse(mut patterns: Vec<String>) -> Self {
+        let mut items = ITEMS.map(str::to_owned).to_vec();
+        if let Some(first) = patterns.first() {
+            let words: Vec<String> = first.split([' ', ',']).map(str::to_ascii_lowercase).collect();
+            if words == ["all"] {
+                patterns.remove(0);
+            } else if words.iter().all(|word| ITEMS.contains(&word.as_str())) {
+                patterns.remove(0);
+                items = words;
             }
-            let text = names.iter().map(|name| one.line(&format!("{name} {done}"))).collect();
-            Ok(UserOutput { text, value: json!({ done: names }) })
         }
-        .boxed()
-    })
-    .await
+
+        let needs_all = items.iter().any(|item| item == "recent" || item == "firstsaved");
+        let detail = if needs_all { StatusDetail::All } else { StatusDetail::Counters };
+        Self { items, operation: GetMailboxStatus { detail, patterns } }
+    }
+
+    fn render(&self, mailboxes: &BTreeMap<String, MailboxStatus>) -> UserOutput {
+        let mut text = String::new();
+        let mut value = json!({});
+        for (name, status) in mailboxes {
+            let fields = json!(status);
+            text += name;
+            for item in &self.items {
+                text += &format!(" {item}={}", item_text(&fields[item]));
+                value[name][item] = fields[item].clone();
+            }
+            text.push('\n');
+        }
+        UserOutput { text, value }
+    }
 }
 
-async fn rename(context: &Context, args: &UserAndOperands) -> Result<Exit, Failure> {
-    let chosen = selected_users(context, args).await?;
-    let names = parse_names(&chosen.rest)?;
-    let [from, to] = names.as_slice() else {
-        return Err(Failure::usage("specify the OLD and NEW mailbox names"));
+pub(crate) fn item_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+async fn status(context: &Context, chosen: SelectedUsers, query: &StatusQuery) -> Result<Exit, AdminError> {
+    let step = |record: UserRecord| {
+        async move { Ok(query.render(&query.operation.run(context, &record.into()).await?)) }.boxed()
     };
-    for_each_account(context, chosen, |one| {
-        let from = from.clone();
-        let to = to.clone();
-        async move {
-            one.account.change(Change::Rename { from: from.clone(), to: to.clone() }).await?;
-            let text = one.line(&format!("{from} is {to} now"));
-            Ok(UserOutput { text, value: json!({ "from": from.as_str(), "to": to.as_str() }) })
-        }
-        .boxed()
-    })
-    .await
-}
-
-pub(crate) fn parse_names(words: &[String]) -> Result<Vec<MailboxName>, Failure> {
-    let name =
-        |word: &String| MailboxName::new(word).map_err(|error| Failure::usage(format!("{word}: {error}")));
-    words.iter().map(name).collect()
+    print_lines(context, chosen, &step).await
 }

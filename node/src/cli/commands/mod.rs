@@ -41,7 +41,6 @@ pub(crate) mod sieve;
 pub(crate) mod stats;
 pub(crate) mod uid;
 pub(crate) mod uid_home;
-pub(crate) mod undelete;
 pub(crate) mod undelete_message;
 pub(crate) mod verify;
 pub(crate) mod who;

@@ -6,14 +6,15 @@ use futures::FutureExt as _;
 use model::MailboxName;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::query::ParsedQuery;
+use crate::admin::search::{CHANGE_BATCH, search_account};
+use crate::admin::users::OpenAccount;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::query::ParsedQuery;
-use crate::cli::select_messages::{CHANGE_BATCH, search_account};
-use crate::cli::select_users::{
-    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
-};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutput, for_each_account};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time;
 
 /// Move messages to a mailbox of the same user
@@ -30,21 +31,16 @@ pub(crate) struct MoveArgs {
 
 impl MoveArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
-        CommandTarget::Chosen {
-            selector: &self.whom,
-            words: &self.words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &self.whom, words: &self.words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let Some((mailbox, query)) = chosen.rest.split_first() else {
-        return Err(Failure::usage("specify the destination MAILBOX"));
+        return Err(AdminError::usage("specify the destination MAILBOX"));
     };
-    let to = MailboxName::new(mailbox).map_err(|error| Failure::usage(format!("{mailbox}: {error}")))?;
+    let to = MailboxName::new(mailbox).map_err(|error| AdminError::usage(format!("{mailbox}: {error}")))?;
     let typed = ParsedQuery::parse(query, time::unix_s())?;
     for_each_account(context, chosen, |one| {
         let typed = typed.clone();
@@ -55,12 +51,12 @@ pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Fail
 }
 
 async fn relocate(
-    one: &SelectedAccount,
+    one: &OpenAccount,
     typed: &ParsedQuery,
     to: &MailboxName,
-) -> Result<UserOutput, Failure> {
+) -> Result<UserOutput, AdminError> {
     if one.snapshot()?.by_name(to).is_none_or(|entry| entry.view.is_none()) {
-        return Err(Failure::no_mailbox(to.as_str()));
+        return Err(AdminError::no_mailbox(to.as_str()));
     }
     let mut moved = 0;
     for found in search_account(one, typed).await? {
@@ -72,5 +68,5 @@ async fn relocate(
             moved += one.account.move_messages((&*found.view).into(), uids.to_vec(), to.clone()).await?;
         }
     }
-    Ok(UserOutput { text: one.line(&format!("{moved} moved")), value: json!({ "moved": moved }) })
+    Ok(UserOutput { text: format!("{moved} moved"), value: json!({ "moved": moved }) })
 }

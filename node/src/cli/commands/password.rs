@@ -1,22 +1,16 @@
 //! `roost password add|list|revoke` manages a user's app passwords.
 
-use account::Change;
-use account::api::metadata::Annotation;
-use account::handle::AccountHandle;
-use account::snapshot::metadata::MetadataKey;
-use auth::app_password::{AppPassword, SERVICES};
-use auth::{AppAccess, UserRecord};
+use auth::app_password::SERVICES;
 use clap::Subcommand;
-use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::passwords::{
+    AddPassword, ListPasswords, PasswordEntry, PasswordsForLogin, RevokePassword, parse_label,
+};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{SelectedAccount, find_user, open};
 use crate::cli::table::table;
-use crate::time::{self, format};
-
-const PASSWORDS_MAX: usize = 100;
-const LABEL_BYTES_MAX: usize = 128;
+use crate::time::format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PasswordCommand {
@@ -24,7 +18,7 @@ pub(crate) enum PasswordCommand {
     Add {
         user: String,
         /// A name for the password, such as the device that uses it
-        #[arg(value_parser = label)]
+        #[arg(value_parser = parse_label)]
         label: String,
         /// Accept the password only for these services
         #[arg(long, value_delimiter = ',', value_parser = SERVICES)]
@@ -51,111 +45,30 @@ impl PasswordCommand {
     }
 }
 
-pub(crate) async fn run(context: &Context, command: PasswordCommand) -> Result<Exit, Failure> {
-    let record = find_user(context, command.user()).await?;
-    let one = open(context, record.clone(), false).await?;
-    let now = time::unix_s();
-    let mut all: Vec<AppPassword> = one
-        .snapshot()?
-        .metadata
-        .app_passwords
-        .values()
-        .filter_map(|value| serde_json::from_slice(value).ok())
-        .collect();
-    let exists = |label: &str| all.iter().any(|known| known.label == label);
+pub(crate) async fn run(context: &Context, command: PasswordCommand) -> Result<Exit, AdminError> {
     match command {
-        PasswordCommand::Add { label, .. } if exists(&label) => {
-            Err(Failure::new(Exit::CannotCreate, format!("the app password {label} exists; revoke it first")))
-        }
-        PasswordCommand::Add { .. } if all.len() >= PASSWORDS_MAX => {
-            Err(Failure::new(Exit::CannotCreate, format!("a user can have {PASSWORDS_MAX} app passwords")))
-        }
         PasswordCommand::Add { user, label, services, expires } => {
-            let expires = expires.map(|typed| expiry(&typed, now)).transpose()?;
-            check_usable(context, &user, &record, &services).await?;
-
-            let (stored, password) = AppPassword::generate(label.clone(), services, now, expires);
-            store(&one, &label, Some(json!(stored).to_string().into_bytes())).await?;
-            context.respond(format!("{password}\n"), json!({ "label": label, "password": password })).await
+            let add = AddPassword { label, services, expires };
+            context.on_account(&user, add, |new| format!("{}\n", new.password)).await
         }
-        PasswordCommand::Revoke { label, .. } if exists(&label) => {
-            store(&one, &label, None).await?;
-            context.respond(format!("{label} revoked\n"), json!({ "revoked": label })).await
+        PasswordCommand::Revoke { user, label } => {
+            let revoke = RevokePassword { label };
+            context.on_account(&user, revoke, |reply| format!("{} revoked\n", reply.revoked)).await
         }
-        PasswordCommand::Revoke { label, .. } => {
-            Err(Failure::new(Exit::NotFound, format!("no app password {label}")))
+        PasswordCommand::List { user, for_login: true } => {
+            context.on_account(&user, PasswordsForLogin, |_| String::new()).await
         }
-        PasswordCommand::List { for_login: true, .. } => {
-            all.retain(|password| !password.is_expired(now));
-            context.respond("", json!(all)).await
-        }
-        PasswordCommand::List { .. } => {
-            let describe = |AppPassword { label, services, created, expires, .. }: AppPassword| {
-                let value =
-                    json!({ "label": label, "services": services, "created": created, "expires": expires });
-                let services = if services.is_empty() { "all".to_owned() } else { services.join(",") };
-                (
-                    [
-                        label,
-                        services,
-                        format::text(created),
-                        expires.map_or_else(|| "never".to_owned(), format::text),
-                    ],
-                    value,
-                )
-            };
-            let (rows, values): (Vec<_>, Vec<_>) = all.into_iter().map(describe).unzip();
-            context.respond(table(["LABEL", "SERVICES", "CREATED", "EXPIRES"], &rows), values.into()).await
+        PasswordCommand::List { user, for_login: false } => {
+            context.on_account(&user, ListPasswords, |entries| list_text(entries)).await
         }
     }
 }
 
-/// Fails unless a new password would work for one of its services.
-async fn check_usable(
-    context: &Context,
-    name: &str,
-    record: &UserRecord,
-    services: &[String],
-) -> Result<(), Failure> {
-    let auth = &context.running.services.auth;
-    let mut failure = Failure::new(
-        Exit::NotPermitted,
-        format!(
-            "an app password would not work: {name} is in no passdb, has no password there, or may not log in"
-        ),
-    );
-    for service in SERVICES {
-        if !services.is_empty() && !services.iter().any(|wanted| wanted == service) {
-            continue;
-        }
-        match auth.app_access(name, record, service).await.map_err(Failure::try_again)? {
-            AppAccess::Allowed => return Ok(()),
-            AppAccess::Unchecked => failure = Failure::new(Exit::Config, AppAccess::ADVICE),
-            AppAccess::Refused => {}
-        }
-    }
-    Err(failure)
-}
-
-async fn store(one: &SelectedAccount, label: &str, value: Option<Vec<u8>>) -> Result<(), Failure> {
-    let action = if value.is_some() { "added" } else { "revoked" };
-    let changes = vec![Annotation::Value { key: MetadataKey::of_app_password(label), value }];
-    one.account.change(Change::Annotate { mailbox: None, changes }).await?;
-    tracing::info!(target: replication::AUDIT, user = one.name(), label, "app password {action}");
-    Ok(())
-}
-
-fn label(text: &str) -> Result<String, String> {
-    let is_valid = (1..=LABEL_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or_else(|| format!("write 1 to {LABEL_BYTES_MAX} bytes of printable text"))
-}
-
-fn expiry(typed: &str, now: i64) -> Result<i64, Failure> {
-    // The parser counts a duration backwards from its second argument.
-    let time = format::parse(typed, 0)
-        .map(|time| if format::parse(typed, 1) == Some(time) { time } else { now.saturating_sub(time) });
-    time.filter(|time| *time > now)
-        .ok_or_else(|| Failure::usage("--expires takes a duration such as 90d, or a future date"))
+fn list_text(entries: &[PasswordEntry]) -> String {
+    let row = |entry: &PasswordEntry| {
+        let services = if entry.services.is_empty() { "all".to_owned() } else { entry.services.join(",") };
+        let expires = entry.expires.map_or_else(|| "never".to_owned(), format::text);
+        [entry.label.clone(), services, format::text(entry.created), expires]
+    };
+    table(["LABEL", "SERVICES", "CREATED", "EXPIRES"], &entries.iter().map(row).collect::<Vec<_>>())
 }

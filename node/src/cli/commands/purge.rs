@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use account::handle::AccountHandle;
+use auth::UserRecord;
 use clap::Args;
-use futures::FutureExt as _;
-use serde_json::json;
-use store::format::dbox::Freed;
+use model::ownership::OwnerNode;
+use model::user::account_id;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::messages::{AccountPurged, PurgeAccount};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{
-    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
-};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::run_for_each;
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time::trusted;
 
 /// Reclaim the space of expunged messages in an mdbox or sdbox
@@ -36,54 +36,32 @@ pub(crate) struct PurgeArgs {
 impl PurgeArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        CommandTarget::Chosen {
-            selector: &self.whom,
-            words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &self.whom, words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
-    if args.trust_clock {
+
+    // Each node that owns one of the accounts confirms its own clock.
+    let router = &context.running.services.router;
+    let is_remote =
+        |record: &UserRecord| matches!(router.owner(account_id(&record.account)), OwnerNode::Node(_));
+    if args.trust_clock && !chosen.users.iter().all(is_remote) {
         let fs = Arc::clone(&context.running.fs);
         let state_dir = context.running.config.node.state_dir.clone();
         context.running.services.threads.run_command(move || trusted::confirm(&*fs, &state_dir)).await?;
     }
 
-    for_each_account(context, chosen, |one| {
-        async move {
-            let Freed { octets, waiting_octets, is_early } = purge(&one).await?;
-            let mut text = one.line(&format!("{octets} bytes are free"));
-            if is_early {
-                text += &one.line(
-                    "all files have to wait: the account has just been opened, and changed shortly before",
-                );
-            } else if waiting_octets > 0 {
-                text += &one.line(&format!(
-                    "{waiting_octets} bytes have to wait: they left within the last five minutes"
-                ));
-            }
-            Ok(UserOutput {
-                text,
-                value: json!({ "bytes": octets, "waiting_bytes": waiting_octets, "all_wait": is_early }),
-            })
-        }
-        .boxed()
-    })
-    .await
+    run_for_each(context, chosen, &PurgeAccount, text).await
 }
 
-/// Purges in several requests, so that deliveries can run in between.
-async fn purge(one: &SelectedAccount) -> Result<Freed, Failure> {
-    let mut octets = 0;
-    loop {
-        let freed = one.account.purge().await?;
-        if freed.octets == 0 {
-            return Ok(Freed { octets, ..freed });
-        }
-        octets += freed.octets;
+fn text(&AccountPurged { bytes, waiting_bytes, all_wait }: &AccountPurged) -> String {
+    let mut text = format!("{bytes} bytes are free\n");
+    if all_wait {
+        text += "all files have to wait: the account has just been opened, and changed shortly before";
+    } else if waiting_bytes > 0 {
+        text += &format!("{waiting_bytes} bytes have to wait: they left within the last five minutes");
     }
+    text
 }

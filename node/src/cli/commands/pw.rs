@@ -1,11 +1,11 @@
 //! `roost pw` hashes a password for the user database.
 
-use auth::Scheme;
-use auth::scheme;
+use auth::{Scheme, scheme};
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure, print_line};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::{Exit, print_line};
 use crate::cli::prompt;
 
 /// Hash a password, for a user database: {SCHEME}hash
@@ -22,13 +22,13 @@ pub(crate) struct PwArgs {
     pub(crate) test: Option<String>,
 }
 
-pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, AdminError> {
     if let Some(hash) = &args.test {
         let password = args.password.clone().map_or_else(|| prompt::password("Password: "), Ok)?;
         if !scheme::verify(&password, hash, Scheme::Crypt)
-            .map_err(|error| Failure::new(Exit::Refused, error.to_string()))?
+            .map_err(|error| AdminError::new(ErrorKind::CheckFailed, error.to_string()))?
         {
-            return Err(Failure::new(Exit::Refused, "Password mismatch"));
+            return Err(AdminError::new(ErrorKind::CheckFailed, "Password mismatch"));
         }
         print_line(if json { json!({ "verified": true }).to_string() } else { format!("{hash} (verified)") });
         return Ok(Exit::Ok);
@@ -44,13 +44,13 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
     }
     let Some(scheme) = Scheme::from_name(args.scheme.trim_matches(['{', '}'])) else {
         let advice = format!("unknown scheme {}; expected one of {}", args.scheme, names().join(", "));
-        return Err(Failure::usage(advice));
+        return Err(AdminError::usage(advice));
     };
     let password = match &args.password {
         Some(password) => password.clone(),
         None => ask_twice()?,
     };
-    let hash = scheme::hash(scheme, &password).map_err(|error| Failure::usage(error.to_string()))?;
+    let hash = scheme::hash(scheme, &password).map_err(|error| AdminError::usage(error.to_string()))?;
     if json {
         print_line(format_args!("{:#}", json!({ "hash": hash })));
     } else {
@@ -60,11 +60,11 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, Failure> {
 }
 
 /// Reads the password. On a terminal it prompts twice, because typos are invisible.
-fn ask_twice() -> Result<String, Failure> {
+fn ask_twice() -> Result<String, AdminError> {
     use std::io::IsTerminal as _;
     let password = prompt::password("Password: ")?;
     if std::io::stdin().is_terminal() && prompt::password("Retype password: ")? != password {
-        return Err(Failure::usage("the passwords do not match"));
+        return Err(AdminError::usage("the passwords do not match"));
     }
     Ok(password)
 }

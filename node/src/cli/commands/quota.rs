@@ -1,17 +1,14 @@
 //! `roost quota get|recalc` reports an account's usage and limits.
 
-use account::handle::AccountHandle;
-use account::snapshot::quota::QuotaAmount;
 use clap::{Args, Subcommand};
-use futures::FutureExt as _;
-use serde_json::{Value, json};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::quota::{GetQuota, QuotaUsage, RecalcQuota, ResourceUsage};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{
-    SelectedAccount, UserOutput, UserPosition, UserSelector, for_each_account, resolve_users,
-};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::run_for_each;
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
@@ -33,67 +30,26 @@ impl QuotaCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let (Self::Get(args) | Self::Recalc(args)) = self;
         let words = args.user.as_slice();
-        CommandTarget::Chosen {
-            selector: &args.whom,
-            words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &args.whom, words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, command: &QuotaCommand) -> Result<Exit, Failure> {
-    let (args, looks) = match command {
-        QuotaCommand::Get(args) => (args, false),
-        QuotaCommand::Recalc(args) => (args, true),
-    };
-    let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
-    for_each_account(context, chosen, |one| {
-        async move {
-            if looks {
-                one.account.rescan().await?;
-            }
-            usage_report(&one)
-        }
-        .boxed()
-    })
-    .await
-}
-
-fn usage_report(one: &SelectedAccount) -> Result<UserOutput, Failure> {
-    let snapshot = one.snapshot()?;
-    let quota = snapshot.quota.current();
-    let QuotaAmount { bytes, messages } = quota.used(&snapshot);
-    let storage = ResourceUsage { used: bytes, limit: quota.bytes };
-    let count = ResourceUsage { used: messages, limit: quota.messages };
-    let text = one.line(&storage.text("storage", " bytes")) + &one.line(&count.text("messages", ""));
-    Ok(UserOutput { text, value: json!({ "storage": storage.json(), "messages": count.json() }) })
-}
-
-/// Usage and limit of one quota resource.
-struct ResourceUsage {
-    used: u64,
-    limit: Option<u64>,
-}
-
-impl ResourceUsage {
-    /// Rounds down, so that 100 is reported only when the limit is reached.
-    fn percent(&self) -> Option<u64> {
-        let percent = |limit: u64| u128::from(self.used) * 100 / u128::from(limit.max(1));
-        self.limit.map(|limit| u64::try_from(percent(limit)).unwrap_or(u64::MAX))
+pub(crate) async fn run(context: &Context, command: &QuotaCommand) -> Result<Exit, AdminError> {
+    let (QuotaCommand::Get(args) | QuotaCommand::Recalc(args)) = command;
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
+    match command {
+        QuotaCommand::Get(_) => run_for_each(context, chosen, &GetQuota, text).await,
+        QuotaCommand::Recalc(_) => run_for_each(context, chosen, &RecalcQuota, text).await,
     }
+}
 
-    fn text(&self, what: &str, unit: &str) -> String {
-        match (self.limit, self.percent()) {
-            (Some(limit), Some(percent)) => {
-                format!("{what}: {} of {limit}{unit}, {percent} %", self.used)
-            }
-            _ => format!("{what}: {}{unit}, no limit", self.used),
-        }
-    }
+fn text(usage: &QuotaUsage) -> String {
+    line("storage", &usage.storage, " bytes") + &line("messages", &usage.messages, "")
+}
 
-    fn json(&self) -> Value {
-        json!({ "used": self.used, "limit": self.limit, "percent": self.percent() })
+fn line(what: &str, usage: &ResourceUsage, unit: &str) -> String {
+    match usage.limit.zip(usage.percent) {
+        Some((limit, percent)) => format!("{what}: {} of {limit}{unit}, {percent} %\n", usage.used),
+        None => format!("{what}: {}{unit}, no limit\n", usage.used),
     }
 }

@@ -16,11 +16,11 @@ use store::body::Body;
 use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseError, ReleaseFormat, SCRIPTS};
 use store::dovecot::{Guids, MaildirQuota};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::search::unreadable;
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::{BlockingOutput, Context};
 use crate::cli::paths::{absolute_argument, normalize};
-use crate::cli::select_messages::unreadable;
-use crate::cli::select_users::{find_user, open};
 use crate::time;
 
 /// Maximum number of missing messages listed in the error text.
@@ -67,7 +67,7 @@ impl From<Format> for ReleaseFormat {
 impl ReleaseArgs {
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
-    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
         let format = self.format();
         let dir = absolute_argument(&self.dir)?;
         Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
@@ -78,22 +78,22 @@ impl ReleaseArgs {
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, AdminError> {
     let services = &context.running.services;
-    let record = find_user(context, &args.user).await?;
-    let home = services.homes.home(&record).map_err(|error| Failure::usage(error.to_string()))?;
+    let record = context.find_user(&args.user).await?;
+    let home = services.homes.home(&record).map_err(|error| AdminError::usage(error.to_string()))?;
     // The home is scanned for mail, so an export inside it could end up being served.
     if normalize(&args.dir).starts_with(normalize(&home)) {
         let message = format!("choose a directory outside of the account's own home {}", home.display());
-        return Err(Failure::usage(message));
+        return Err(AdminError::usage(message));
     }
-    let one = open(context, record.clone(), false).await?;
+    let one = context.open(&record).await?;
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;
     if snapshot.pending_uids > 0 {
         let message =
             format!("{} messages are still waiting for their UIDs from another site", snapshot.pending_uids);
-        return Err(Failure::try_again(message));
+        return Err(AdminError::try_again(message));
     }
     let fs = Arc::clone(&context.running.fs);
     let root = args.dir.clone();
@@ -107,7 +107,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         encoding: services.spool.encoding().clone(),
         latest: Box::new(move || account.snapshot()),
     };
-    let out = context.out.blocking();
+    let out = context.blocking();
     let (left_out, ReleaseDetails { needs_fs_layout, active_script }) =
         services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
     let mailboxes = views(&snapshot).count();
@@ -162,19 +162,19 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, F
         lost.push("and more: --json lists them all".to_owned());
     }
     let lost = lost.join("\n");
-    Err(Failure::new(
-        Exit::Data,
+    Err(AdminError::new(
+        ErrorKind::Data,
         format!("the files of {count} messages are gone, so these were not exported:\n{lost}"),
     ))
 }
 
 /// Reads the GUIDs that the legacy server gave to the user's messages. The account must be open.
-pub(crate) async fn legacy_guids(context: &Context, record: &UserRecord) -> Result<Guids, Failure> {
+pub(crate) async fn legacy_guids(context: &Context, record: &UserRecord) -> Result<Guids, AdminError> {
     let services = &context.running.services;
     let fs = Arc::clone(&context.running.fs);
-    let home = services.homes.home(record).map_err(|error| Failure::usage(error.to_string()))?;
+    let home = services.homes.home(record).map_err(|error| AdminError::usage(error.to_string()))?;
     let guids = services.threads.run_command(move || Guids::read(&*fs, &home)).await?;
-    guids.map_err(|error| Failure::new(Exit::Disk, error.to_string()))
+    guids.map_err(|error| AdminError::new(ErrorKind::Disk, error.to_string()))
 }
 
 /// Returns a Dovecot configuration snippet for special-use mailboxes, because Dovecot does not keep that
@@ -239,7 +239,7 @@ fn release(
     (root, to): (&Path, ReleaseFormat),
     all: &ReleaseSource,
     out: &BlockingOutput,
-) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
+) -> Result<(SkippedMessages, ReleaseDetails), AdminError> {
     let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
     let names = views(&all.snapshot).map(|(name, _)| name);
     let begun = Release::begin(fs, root, to, names, now)?.with_encoding(all.encoding.clone());
@@ -247,7 +247,7 @@ fn release(
         let root = root.display();
         let message =
             format!("{failure}; {root} is incomplete: remove it before you release the account again");
-        Failure::new(failure.exit, message)
+        AdminError::new(failure.kind, message)
     })
 }
 
@@ -255,7 +255,7 @@ fn write_contents(
     mut release: Release,
     all: &ReleaseSource,
     out: &BlockingOutput,
-) -> Result<(SkippedMessages, ReleaseDetails), Failure> {
+) -> Result<(SkippedMessages, ReleaseDetails), AdminError> {
     let mut left_out = SkippedMessages::default();
     let mut done = 0;
     let mut used = (0, 0);
@@ -361,12 +361,12 @@ fn export_message<'a>(message: &'a MessageView, guid: &'a str, pop3_order: Optio
     }
 }
 
-impl From<ReleaseError> for Failure {
+impl From<ReleaseError> for AdminError {
     fn from(why: ReleaseError) -> Self {
         let exit = match &why {
-            ReleaseError::NotEmpty(_) | ReleaseError::Unfinished(_) => Exit::CannotCreate,
-            ReleaseError::Name { .. } => Exit::Data,
-            ReleaseError::Failed(_) => Exit::Disk,
+            ReleaseError::NotEmpty(_) | ReleaseError::Unfinished(_) => ErrorKind::CannotCreate,
+            ReleaseError::Name { .. } => ErrorKind::Data,
+            ReleaseError::Failed(_) => ErrorKind::Disk,
         };
         Self::new(exit, why.to_string())
     }

@@ -1,14 +1,17 @@
 //! `roost search` lists the messages that match a query.
 
 use clap::Args;
+use futures::FutureExt as _;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::query::ParsedQuery;
+use crate::admin::search::{MailboxMatches, search_account};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::query::ParsedQuery;
-use crate::cli::select_messages::{UserAndQuery, search_account};
-use crate::cli::select_users::{UserPosition, open, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{MergedOutput, OutputShape, for_each_user};
+use crate::cli::select_users::{UserAndQuery, UserPosition, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time;
 
 /// Find messages and print the mailbox GUID and UID of each
@@ -23,50 +26,44 @@ pub(crate) struct SearchArgs {
 
 impl SearchArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
-        CommandTarget::query(&self.which, OutputShape::ListIfJson)
+        CommandTarget::query(&self.which)
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &SearchArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &SearchArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
-    let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
-    let mut exit = Exit::Ok;
-    let mut separator = "[";
-    for record in chosen.users {
-        let one = open(context, record, chosen.many).await;
-        let found = match &one {
-            Ok(one) => search_account(one, &typed).await,
-            Err(failure) => Err(failure.clone()),
-        };
-        let (one, found) = match (one, found) {
-            (Ok(one), Ok(found)) => (one, found),
-            (_, Err(failure)) | (Err(failure), _) if chosen.many => {
-                context.out.warn(&failure).await?;
-                exit = if exit == Exit::Ok { failure.exit } else { exit };
-                continue;
-            }
-            (_, Err(failure)) | (Err(failure), _) => return Err(failure),
-        };
-        for mailbox in &found {
-            let mut text = String::new();
-            for message in &mailbox.messages {
-                let guid = mailbox.view.id.to_string();
-                let uid = message.uid.get();
+    let query = &ParsedQuery::parse(&chosen.rest, time::unix_s())?;
+    let output =
+        &MergedOutput::new(context, if context.json { OutputShape::List } else { OutputShape::Plain });
+
+    let many = chosen.many;
+    let step = |record| {
+        async move {
+            let one = context.open(&record).await?;
+            let prefix = if many { format!("{} ", one.name()) } else { String::new() };
+            for found in search_account(&one, query).await? {
                 if context.json {
-                    let user = one.name();
-                    let name = mailbox.name.as_str();
-                    let value = json!({ "user": user, "mailbox": name, "mailbox-guid": guid, "uid": uid });
-                    text.push_str(&format!("{separator}\n  {value}"));
-                    separator = ",";
+                    output.entry(&entries(one.name(), &found)).await?;
                 } else {
-                    text.push_str(&one.line(&format!("{guid} {uid}")));
+                    output.print(lines(&prefix, &found)).await?;
                 }
             }
-            context.out.print(text).await?;
+            Ok(Exit::Ok)
         }
-    }
-    if context.json {
-        context.out.print(if separator == "[" { "[]\n" } else { "\n]\n" }).await?;
-    }
-    Ok(exit)
+        .boxed()
+    };
+    for_each_user(context, chosen, output, None, &step).await
+}
+
+fn lines(prefix: &str, found: &MailboxMatches) -> String {
+    found.messages.iter().map(|message| format!("{prefix}{} {}\n", found.view.id, message.uid)).collect()
+}
+
+fn entries(user: &str, found: &MailboxMatches) -> String {
+    let name = found.name.as_str();
+    let guid = found.view.id.to_string();
+    let entry = |uid| json!({ "user": user, "mailbox": name, "mailbox-guid": guid, "uid": uid });
+    let entries: Vec<_> =
+        found.messages.iter().map(|message| format!("  {}", entry(message.uid.get()))).collect();
+    entries.join(",\n")
 }

@@ -6,8 +6,9 @@ use clap::Args;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 
+use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
-use crate::cli::exit::{Exit, Failure};
+use crate::cli::exit::Exit;
 use crate::server::load_config;
 use crate::telemetry::logging;
 
@@ -22,9 +23,10 @@ pub(crate) struct ServeArgs {
     until_stdin_ends: bool,
 }
 
-pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let file = globals.config_file();
-    let config = load_config(&file).map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
+    let config =
+        load_config(&file).map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
     logging::start(config.log.level, config.log.format);
     let watcher = args.until_stdin_ends.then_some(stop_with_parent as fn());
     match crate::process::run(config, file, watcher, &crate::cli::handler::AdminCommands) {
@@ -34,7 +36,7 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, Failure> 
             let is_config = error.is::<crate::volume::startup_check::UnsafeVolume>()
                 || error.is::<crate::volume::claim::TreeRefused>()
                 || error.is::<crate::server::Misconfigured>();
-            Ok(if is_config { Exit::Config } else { Exit::Software })
+            Ok(Exit::Error(if is_config { ErrorKind::Config } else { ErrorKind::Software }))
         }
     }
 }

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 
 /// Print a node's current activity and its counters since startup
 #[derive(Debug, Args)]
 pub(crate) struct StatsArgs {}
 
-pub(crate) async fn run(context: &Context) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context) -> Result<Exit, AdminError> {
     let facts = context.running.status_rows();
     let metrics = parse_metrics(&context.running.metrics_text());
     let mut text = String::new();

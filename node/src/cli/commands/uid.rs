@@ -6,9 +6,10 @@ use clap::{Args, Subcommand};
 use model::MailboxName;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::users::OpenAccount;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{SelectedAccount, find_user, open};
 use crate::cli::target::CommandTarget;
 
 #[derive(Debug, Subcommand)]
@@ -32,13 +33,13 @@ impl UidCommand {
     }
 }
 
-pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Failure> {
+pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, AdminError> {
     let name = MailboxName::new(&args.mailbox);
-    let name = name.map_err(|error| Failure::usage(format!("{}: {error}", args.mailbox)))?;
-    let one = open(context, find_user(context, &args.user).await?, false).await?;
+    let name = name.map_err(|error| AdminError::usage(format!("{}: {error}", args.mailbox)))?;
+    let one = context.open(&context.find_user(&args.user).await?).await?;
     let snapshot = one.snapshot()?;
     let Some(view) = snapshot.by_name(&name).and_then(|entry| entry.view.as_ref()) else {
-        return Err(Failure::no_mailbox(name.as_str()));
+        return Err(AdminError::no_mailbox(name.as_str()));
     };
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for message in view.iter() {
@@ -78,9 +79,9 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Fai
 /// is no peer site, or none knows this mailbox yet.
 async fn home(
     context: &Context,
-    one: &SelectedAccount,
+    one: &OpenAccount,
     view: &MailboxView,
-) -> Result<Option<(String, u32)>, Failure> {
+) -> Result<Option<(String, u32)>, AdminError> {
     if context.running.config.replication.site.is_empty() {
         return Ok(None);
     }

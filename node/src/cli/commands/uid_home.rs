@@ -6,10 +6,12 @@ use clap::Args;
 use futures::FutureExt as _;
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users::{UserOutput, UserPosition, UserSelector, for_each_account, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutput, for_each_account};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 
 #[derive(Debug, Args)]
 #[command(
@@ -25,28 +27,23 @@ pub(crate) struct HomeArgs {
 
 impl HomeArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
-        CommandTarget::Chosen {
-            selector: &self.whom,
-            words: &self.words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &self.whom, words: &self.words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let [name] = &chosen.rest[..] else {
-        return Err(Failure::usage("specify the SITE that should assign UIDs to new messages"));
+        return Err(AdminError::usage("specify the SITE that should assign UIDs to new messages"));
     };
     let replicator = &context.running.replicator;
     let name = name.clone();
     let Some(to) = replicator.slot_of(&name) else {
-        return Err(Failure::usage(format!("site {name} is not among [[replication.site]] here")));
+        return Err(AdminError::usage(format!("site {name} is not among [[replication.site]] here")));
     };
     if !replicator.may_be_home(to) {
         let why = format!("site {name} may not be home here (replication.site.may)");
-        return Err(Failure::usage(why));
+        return Err(AdminError::usage(why));
     }
     for_each_account(context, chosen, |one| {
         let name = name.clone();
@@ -58,7 +55,7 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Fail
                     "; {staying} stay until all sites have heard that they are numbered here: try again"
                 ),
             };
-            let text = one.line(&format!("{moved} mailboxes are numbered at site {name} from now on{stay}"));
+            let text = format!("{moved} mailboxes are numbered at site {name} from now on{stay}");
             Ok(UserOutput { text, value: json!({ "site": name, "moved": moved, "staying": staying }) })
         }
         .boxed()

@@ -6,12 +6,15 @@ use futures::FutureExt as _;
 use model::{EntryId, MailboxName};
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::query::ParsedQuery;
+use crate::admin::search::{CHANGE_BATCH, expunged, search_in};
+use crate::admin::users::OpenAccount;
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::query::ParsedQuery;
-use crate::cli::select_messages::{CHANGE_BATCH, UserAndQuery, expunged, search_in};
-use crate::cli::select_users::{SelectedAccount, UserOutput, UserPosition, for_each_account, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutput, for_each_account};
+use crate::cli::select_users::{UserAndQuery, UserPosition, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time;
 
 /// Restore messages expunged within `mail.hold_expunged`; `roost fetch --expunged` lists them
@@ -29,13 +32,13 @@ pub(crate) struct UndeleteArgs {
 
 impl UndeleteArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
-        CommandTarget::query(&self.which, OutputShape::MapIfJson)
+        CommandTarget::query(&self.which)
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, AdminError> {
     let name =
-        |name: &String| MailboxName::new(name).map_err(|error| Failure::usage(format!("{name}: {error}")));
+        |name: &String| MailboxName::new(name).map_err(|error| AdminError::usage(format!("{name}: {error}")));
     let into = args.into.as_ref().map(name).transpose()?;
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
     let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
@@ -51,10 +54,10 @@ pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, 
 /// expunged.
 async fn restore_messages(
     context: &Context,
-    one: &SelectedAccount,
+    one: &OpenAccount,
     typed: &ParsedQuery,
     into: Option<MailboxName>,
-) -> Result<UserOutput, Failure> {
+) -> Result<UserOutput, AdminError> {
     let found = search_in(one, expunged(context, one).await?, typed).await?;
     let snapshot = one.snapshot()?;
     let is_there = |name: &MailboxName| snapshot.by_name(name).is_some_and(|entry| entry.view.is_some());
@@ -65,7 +68,7 @@ async fn restore_messages(
             "nothing was restored: there is no mailbox {}; choose another one with --into",
             gone.join(", ")
         );
-        return Err(Failure::new(Exit::NotFound, why));
+        return Err(AdminError::new(ErrorKind::NotFound, why));
     }
     let mut back = 0;
     for found in &found {
@@ -75,5 +78,5 @@ async fn restore_messages(
             back += one.account.unexpunge(entries.to_vec(), into).await?;
         }
     }
-    Ok(UserOutput { text: one.line(&format!("{back} are back")), value: json!({ "undeleted": back }) })
+    Ok(UserOutput { text: format!("{back} are back"), value: json!({ "undeleted": back }) })
 }

@@ -11,17 +11,19 @@ use account::owner::admin::verify_progress::VerifyProgress;
 use auth::UserRecord;
 use clap::Args;
 use dsync::source::throttle::ReadThrottle;
-use futures::FutureExt;
+use futures::FutureExt as _;
 use model::{MailboxName, Uid};
 use nfs_compat::publish;
 use serde_json::json;
 use store::paths::Home;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::users::OpenAccount;
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::per_user::{UserOutcome, for_each_user};
-use crate::cli::select_users::{SelectedAccount, UserPosition, UserSelector, open, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutcome, report_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 use crate::time::{self, format};
 
 /// How long a repair waits for the next message body from a peer site.
@@ -59,46 +61,40 @@ pub(crate) struct VerifyArgs {
 impl VerifyArgs {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         let words = self.user.as_slice();
-        CommandTarget::Chosen {
-            selector: &self.whom,
-            words,
-            place: UserPosition::First,
-            shape: OutputShape::MapIfJson,
-        }
+        CommandTarget::Chosen { selector: &self.whom, words, place: UserPosition::First }
     }
 }
 
-pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, Failure> {
-    let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
+pub(crate) async fn run(context: &Context, args: &VerifyArgs) -> Result<Exit, AdminError> {
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     let since = args.unless_since.as_ref().map(|typed| {
         format::parse(typed, time::unix_s()).ok_or_else(|| {
-            Failure::usage(format!(
+            AdminError::usage(format!(
                 "invalid time {typed}; use a date such as 2026-02-01 or an age such as 7d"
             ))
         })
     });
     let since = since.transpose()?;
-    let many = chosen.many;
+
     let turn = |record: UserRecord| {
         async move {
             let user = record.user.as_str().to_owned();
-            let verified = verify(context, record, many, (args, since)).await?;
+            let verified = verify(context, record, (args, since)).await?;
             Ok(verified.map(|verified| {
                 let is_sound = verified.problems.iter().all(is_healed);
-                let exit = if is_sound { Exit::Ok } else { Exit::Data };
+                let exit = if is_sound { Exit::Ok } else { Exit::Error(ErrorKind::Data) };
                 UserOutcome { text: text(&user, &verified), value: json!(verified), exit }
             }))
         }
         .boxed()
     };
-    for_each_user(context, chosen, "verify", turn).await
+    report_each_user(context, chosen, Some("verify"), &turn).await
 }
 
 /// Selects one of the files in which verification keeps state between runs.
 type VerifyStateFile = fn(&Home) -> PathBuf;
 
-async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Result<Vec<u8>, Failure> {
+async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Result<Vec<u8>, AdminError> {
     let fs = Arc::clone(&context.running.fs);
     let home = home.to_owned();
     let read = move || match fs.read(&note(&Home::recognise(&*fs, &home)?), STATE_BYTES_MAX) {
@@ -106,7 +102,7 @@ async fn read_state(context: &Context, home: &Path, note: VerifyStateFile) -> Re
         text => text,
     };
     let read = context.running.services.threads.run_command(read).await?;
-    read.map_err(Failure::try_again)
+    read.map_err(AdminError::try_again)
 }
 
 /// Writes a state file, or removes it if `text` is `None`.
@@ -115,7 +111,7 @@ async fn write_state(
     home: &Path,
     note: VerifyStateFile,
     text: Option<String>,
-) -> Result<(), Failure> {
+) -> Result<(), AdminError> {
     let fs = Arc::clone(&context.running.fs);
     let home = home.to_owned();
     let write = move || -> nfs_compat::Result<()> {
@@ -135,11 +131,10 @@ async fn write_state(
 async fn verify(
     context: &Context,
     record: UserRecord,
-    many: bool,
     (args, since): (&VerifyArgs, Option<i64>),
-) -> Result<Option<Verified>, Failure> {
+) -> Result<Option<Verified>, AdminError> {
     let home = context.running.services.homes.home(&record);
-    let home = home.map_err(|error| Failure::usage(error.to_string()))?;
+    let home = home.map_err(|error| AdminError::usage(error.to_string()))?;
     let mut from = None;
     if let Some(since) = since {
         let sound = read_state(context, &home, Home::last_verified).await?;
@@ -150,7 +145,7 @@ async fn verify(
         let bookmark = VerifyProgress::parse(&read_state(context, &home, Home::verify_progress).await?);
         from = bookmark.filter(|bookmark| bookmark.began_unix_s >= since);
     }
-    let one = open(context, record, many).await?;
+    let one = context.open(&record).await?;
     let verified = scan_and_repair(context, (&one, &home), args, from).await?;
     let sound = verified.problems.iter().all(is_healed).then(|| format!("{}\n", time::unix_s()));
     write_state(context, &home, Home::last_verified, sound).await?;
@@ -160,10 +155,10 @@ async fn verify(
 
 async fn scan_and_repair(
     context: &Context,
-    (one, home): (&SelectedAccount, &Path),
+    (one, home): (&OpenAccount, &Path),
     args: &VerifyArgs,
     from: Option<VerifyProgress>,
-) -> Result<Verified, Failure> {
+) -> Result<Verified, AdminError> {
     let first = scan(context, (one, home), args, from).await?;
     if !args.repair || first.problems.is_empty() {
         return Ok(first);
@@ -179,13 +174,13 @@ async fn scan_and_repair(
 
 async fn scan(
     context: &Context,
-    (one, home): (&SelectedAccount, &Path),
+    (one, home): (&OpenAccount, &Path),
     args: &VerifyArgs,
     from: Option<VerifyProgress>,
-) -> Result<Verified, Failure> {
+) -> Result<Verified, AdminError> {
     // Marks the account as in use for the duration of the scan.
     let _session = one.account.activity.join();
-    let mut check = one.account.verify().await.map_err(Failure::try_again)?;
+    let mut check = one.account.verify().await.map_err(AdminError::try_again)?;
     if let Some(bookmark) = from {
         check.resume_from(bookmark);
     }
@@ -207,7 +202,7 @@ async fn scan(
         }
         let (done, total) = check.counts();
         if args.user.is_some() {
-            context.out.progress(done, total, "messages", "verify").await?;
+            context.progress(done, total, "messages", "verify").await?;
         }
         if !more {
             break;
@@ -216,12 +211,12 @@ async fn scan(
             pace.consume(check.bytes() - before).await;
         }
     }
-    let shown = one.account.snapshot().ok_or_else(|| Failure::try_again("the account was closed"))?;
+    let shown = one.account.snapshot().ok_or_else(|| AdminError::try_again("the account was closed"))?;
     Ok(context.running.services.threads.run_command(move || check.finish(&shown)).await?)
 }
 
 /// Requests damaged or missing bodies from peer sites, and waits as long as they keep arriving.
-async fn fetch_again(one: &SelectedAccount, problems: &[Problem]) -> Result<(), Failure> {
+async fn fetch_again(one: &OpenAccount, problems: &[Problem]) -> Result<(), AdminError> {
     let damaged: Vec<_> = problems.iter().filter_map(damaged).collect();
     if damaged.is_empty() {
         return Ok(());

@@ -9,7 +9,7 @@ use rpc::{PeerIdentity, pki};
 
 use super::ports::Ports;
 use super::{Account, cannot_create};
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
 use crate::server::privileges::{self, RunAs};
 
 /// The user that owns the mail if the demo is started as root.
@@ -62,9 +62,10 @@ pub(super) struct NodeLayout {
 }
 
 impl Layout {
-    pub(super) fn write(directory: &Path, mut ports: Ports) -> Result<Self, Failure> {
+    pub(super) fn write(directory: &Path, mut ports: Ports) -> Result<Self, AdminError> {
         let run_as = privileges::run_as(Some(RUN_AS));
-        let run_as = run_as.map_err(|error| Failure::new(Exit::NotPermitted, format!("{error:#}")))?;
+        let run_as =
+            run_as.map_err(|error| AdminError::new(ErrorKind::NotPermitted, format!("{error:#}")))?;
         let fs = DiskFs::new();
         for site in SITES {
             fs.create_dir_all(&directory.join(site.name).join("mail")).map_err(cannot_create)?;
@@ -101,14 +102,14 @@ impl NodeLayout {
         directory: &Path,
         (site, id): (&Site, u8),
         ports: &mut Ports,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, AdminError> {
         let is_edge = id > site.nodes;
         let node = directory.join(name_of(site.name, id, is_edge));
         fs.create_dir_all(&node).map_err(cannot_create)?;
         let socket = node.join(SOCKET);
         if socket.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
             let message = format!("{} is too long for a socket: name a shorter --dir", socket.display());
-            return Err(Failure::new(Exit::CannotCreate, message));
+            return Err(AdminError::new(ErrorKind::CannotCreate, message));
         }
         let mut take = |liked: u16, step: u16| ports.reserve(liked + site.ports + step * (u16::from(id) - 1));
         Ok(Self {
@@ -203,9 +204,9 @@ fn name_of(site: &str, id: u8, is_edge: bool) -> String {
 }
 
 /// Creates a new CA and a certificate for each node, on every run.
-fn write_certificates(fs: &dyn Fs, demo: &Path, nodes: &[NodeLayout]) -> Result<(), Failure> {
+fn write_certificates(fs: &dyn Fs, demo: &Path, nodes: &[NodeLayout]) -> Result<(), AdminError> {
     fs.create_dir_all(&demo.join(PKI)).map_err(cannot_create)?;
-    let failed = |error: pki::PkiError| Failure::new(Exit::Software, error.to_string());
+    let failed = |error: pki::PkiError| AdminError::new(ErrorKind::Software, error.to_string());
     let ca = pki::make_ca().map_err(failed)?;
     for node @ NodeLayout { site, id, .. } in nodes {
         let write = |name: String, text: &str| {
@@ -227,19 +228,19 @@ fn password() -> String {
 }
 
 /// Builds a passwd file in Dovecot's syntax. The hash scheme supports both PLAIN and SCRAM-SHA-256.
-fn users(accounts: &[Account]) -> Result<String, Failure> {
+fn users(accounts: &[Account]) -> Result<String, AdminError> {
     let mut text = String::new();
     for Account { user, password } in accounts {
         let hash = auth::scheme::hash(Scheme::ScramSha256, password);
-        let hash = hash.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
+        let hash = hash.map_err(|error| AdminError::new(ErrorKind::Software, error.to_string()))?;
         text.push_str(&format!("{user}:{hash}::::::\n"));
     }
     Ok(text)
 }
 
 /// Recursively changes the owner of `directory` to the user that the nodes run as.
-fn chown_tree(run_as: RunAs, fs: &dyn Fs, directory: &Path) -> Result<(), Failure> {
-    let failed = |error: anyhow::Error| Failure::new(Exit::NotPermitted, format!("{error:#}"));
+fn chown_tree(run_as: RunAs, fs: &dyn Fs, directory: &Path) -> Result<(), AdminError> {
+    let failed = |error: anyhow::Error| AdminError::new(ErrorKind::NotPermitted, format!("{error:#}"));
     run_as.chown(directory).map_err(failed)?;
     for entry in fs.read_dir(directory)? {
         let path = directory.join(&entry.name);

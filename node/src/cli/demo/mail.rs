@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use super::Account;
 use super::node::Addresses;
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
 use crate::cli::rfc5322;
 use crate::time;
 
@@ -20,12 +20,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// Delivers at one node and reads back at others. Returns the lines to print.
-pub(super) async fn show(nodes: &[Addresses], accounts: &[Account]) -> Result<Vec<String>, Failure> {
+pub(super) async fn show(nodes: &[Addresses], accounts: &[Account]) -> Result<Vec<String>, AdminError> {
     let [first, _, third, b] = nodes else {
-        return Err(Failure::new(Exit::Software, "the demo has four nodes"));
+        return Err(AdminError::new(ErrorKind::Software, "the demo has four nodes"));
     };
     let [ada, grace, ..] = accounts else {
-        return Err(Failure::new(Exit::Software, "the demo has two users"));
+        return Err(AdminError::new(ErrorKind::Software, "the demo has two users"));
     };
     let mut lines = deliver(&first.lmtp, &ada.user, &grace.user).await?;
     // Ask for the count, because an earlier run may have left messages.
@@ -40,7 +40,7 @@ pub(super) async fn connect(address: &str) -> std::io::Result<TcpStream> {
     TcpStream::connect(address).await
 }
 
-async fn deliver(address: &str, ada: &str, grace: &str) -> Result<Vec<String>, Failure> {
+async fn deliver(address: &str, ada: &str, grace: &str) -> Result<Vec<String>, AdminError> {
     let mut client = Client::connect(address, "LMTP").await?;
     client.expect("220").await?;
     client.say("LHLO demo.example.org").await?;
@@ -102,7 +102,7 @@ fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
 
 /// Waits until the STATUS reply for INBOX equals `there`, the other site's reply, and then lists the
 /// messages.
-async fn by_imap(address: &str, account: &Account, there: &str) -> Result<Vec<String>, Failure> {
+async fn by_imap(address: &str, account: &Account, there: &str) -> Result<Vec<String>, AdminError> {
     let user = &account.user;
     let mut client = Client::login(address, account).await?;
     let until = time::now() + REPLY_TIMEOUT;
@@ -131,7 +131,7 @@ async fn by_imap(address: &str, account: &Account, there: &str) -> Result<Vec<St
     Ok(lines)
 }
 
-async fn by_pop3(address: &str, account: &Account) -> Result<Vec<String>, Failure> {
+async fn by_pop3(address: &str, account: &Account) -> Result<Vec<String>, AdminError> {
     let Account { user, password } = account;
     let mut client = Client::connect(address, "POP3").await?;
     client.expect("+OK").await?;
@@ -165,13 +165,13 @@ struct Client {
 }
 
 impl Client {
-    async fn connect(address: &str, protocol: &'static str) -> Result<Self, Failure> {
+    async fn connect(address: &str, protocol: &'static str) -> Result<Self, AdminError> {
         let stream = connect(address).await?;
         Ok(Self { stream: BufReader::new(stream), protocol })
     }
 
     /// Connects by IMAP and logs in.
-    async fn login(address: &str, Account { user, password }: &Account) -> Result<Self, Failure> {
+    async fn login(address: &str, Account { user, password }: &Account) -> Result<Self, AdminError> {
         let mut client = Self::connect(address, "IMAP").await?;
         client.expect("* OK").await?;
         client.command("a", &format!("LOGIN {user} {password}")).await?;
@@ -179,16 +179,16 @@ impl Client {
     }
 
     /// Returns the raw STATUS reply with the number of messages in INBOX.
-    async fn inbox_status(&mut self) -> Result<String, Failure> {
+    async fn inbox_status(&mut self) -> Result<String, AdminError> {
         self.command("s", "STATUS INBOX (MESSAGES)").await
     }
 
-    async fn say(&mut self, line: &str) -> Result<(), Failure> {
+    async fn say(&mut self, line: &str) -> Result<(), AdminError> {
         self.stream.write_all(format!("{line}\r\n").as_bytes()).await?;
         Ok(self.stream.flush().await?)
     }
 
-    async fn line(&mut self) -> Result<String, Failure> {
+    async fn line(&mut self) -> Result<String, AdminError> {
         let mut line = Vec::new();
         let mut limited = (&mut self.stream).take(ANSWER_BYTES_MAX);
         let read = tokio::time::timeout(REPLY_TIMEOUT, limited.read_until(b'\n', &mut line)).await;
@@ -201,7 +201,7 @@ impl Client {
 
     /// Reads a reply and returns its last line, which must begin with `start`. Skips continuation lines such
     /// as `250-`.
-    async fn expect(&mut self, start: &str) -> Result<String, Failure> {
+    async fn expect(&mut self, start: &str) -> Result<String, AdminError> {
         loop {
             let line = self.line().await?;
             if line.as_bytes().get(3) == Some(&b'-') && line.starts_with(start) {
@@ -212,7 +212,7 @@ impl Client {
     }
 
     /// Runs an IMAP command and returns the lines before its tagged OK.
-    async fn command(&mut self, tag: &str, command: &str) -> Result<String, Failure> {
+    async fn command(&mut self, tag: &str, command: &str) -> Result<String, AdminError> {
         self.say(&format!("{tag} {command}")).await?;
         let mut answer = String::new();
         loop {
@@ -225,7 +225,7 @@ impl Client {
         }
     }
 
-    fn unexpected(&self, what: &str) -> Failure {
-        Failure::new(Exit::Software, format!("{}: unexpected: {what}", self.protocol))
+    fn unexpected(&self, what: &str) -> AdminError {
+        AdminError::new(ErrorKind::Software, format!("{}: unexpected: {what}", self.protocol))
     }
 }

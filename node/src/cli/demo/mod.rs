@@ -21,7 +21,8 @@ use nfs_compat::{DiskFs, Fs};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
+use super::exit::{Exit, eprint_line, print_line};
+use crate::admin::{AdminError, ErrorKind};
 use layout::Layout;
 use node::Node;
 use ports::Ports;
@@ -66,7 +67,7 @@ struct Account {
     password: String,
 }
 
-pub(crate) fn run(args: &DemoArgs, json: bool) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &DemoArgs, json: bool) -> Result<Exit, AdminError> {
     let directory = Directory::prepare(args)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(demo(&directory, json));
@@ -74,7 +75,7 @@ pub(crate) fn run(args: &DemoArgs, json: bool) -> Result<Exit, Failure> {
     outcome
 }
 
-async fn demo(directory: &Directory, json: bool) -> Result<Exit, Failure> {
+async fn demo(directory: &Directory, json: bool) -> Result<Exit, AdminError> {
     let mut stop = StopSignals::listen()?;
     if !json {
         print_line(
@@ -99,14 +100,14 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, Failure> {
 /// Starts the nodes and waits until they are ready.
 ///
 /// If another process takes a port before the node binds it, retries with different ports.
-async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), Failure> {
+async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), AdminError> {
     let mut ports = Ports::preferred();
     let mut starts = 0;
     loop {
         starts += 1;
         let mut layout = Layout::write(&directory.path, ports)?;
         layout.release_ports();
-        let nodes: Result<Vec<Node>, Failure> = layout.nodes.iter().map(Node::start).collect();
+        let nodes: Result<Vec<Node>, AdminError> = layout.nodes.iter().map(Node::start).collect();
         let mut nodes = nodes?;
         let ready = futures::future::try_join_all(nodes.iter_mut().map(Node::wait_until_ready)).await;
         match ready {
@@ -128,7 +129,7 @@ async fn stop_all(nodes: Vec<Node>) {
 }
 
 /// Runs the demonstration and then watches the nodes. Returns only on failure.
-async fn stay_up(layout: &Layout, nodes: &mut [Node], directory: &Directory, json: bool) -> Failure {
+async fn stay_up(layout: &Layout, nodes: &mut [Node], directory: &Directory, json: bool) -> AdminError {
     match show(layout, nodes, directory, json).await {
         Err(failure) => failure,
         Ok(()) => watch_nodes(nodes).await,
@@ -136,7 +137,7 @@ async fn stay_up(layout: &Layout, nodes: &mut [Node], directory: &Directory, jso
 }
 
 /// Returns when a second node has exited. The first exit is tolerated, so that the user can try failover.
-async fn watch_nodes(nodes: &mut [Node]) -> Failure {
+async fn watch_nodes(nodes: &mut [Node]) -> AdminError {
     let mut ended: FuturesUnordered<_> = nodes.iter_mut().map(Node::ended).collect();
     let first = ended.next().await;
     if let Some(first) = first {
@@ -147,12 +148,12 @@ async fn watch_nodes(nodes: &mut [Node]) -> Failure {
     }
     match ended.next().await {
         Some(failure) => failure,
-        None => Failure::new(Exit::Software, "all nodes have exited"),
+        None => AdminError::new(ErrorKind::Software, "all nodes have exited"),
     }
 }
 
 /// Delivers and reads back the sample mail, writes demo.json and prints the connection details.
-async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool) -> Result<(), Failure> {
+async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool) -> Result<(), AdminError> {
     let (edges, addresses): (Vec<_>, Vec<_>) =
         nodes.iter().map(|node| node.addresses.clone()).partition(|node| node.peer.is_empty());
     let lines = mail::show(&addresses, &layout.accounts).await?;
@@ -163,7 +164,7 @@ async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool
     };
     let demo = Demo { sites: layout::SITES.iter().map(of).collect(), accounts: layout.accounts.clone() };
     let text = serde_json::to_string_pretty(&demo);
-    let text = text.map_err(|error| Failure::new(Exit::Software, error.to_string()))?;
+    let text = text.map_err(|error| AdminError::new(ErrorKind::Software, error.to_string()))?;
     let published = nfs_compat::publish::publish(&DiskFs::new(), &directory.path, DEMO_JSON, text.as_bytes());
     published.map_err(cannot_create)?;
     if json {
@@ -218,7 +219,7 @@ struct StopSignals {
 }
 
 impl StopSignals {
-    fn listen() -> Result<Self, Failure> {
+    fn listen() -> Result<Self, AdminError> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
@@ -238,7 +239,7 @@ struct Directory {
 }
 
 impl Directory {
-    fn prepare(args: &DemoArgs) -> Result<Self, Failure> {
+    fn prepare(args: &DemoArgs) -> Result<Self, AdminError> {
         let fs = DiskFs::new();
         let Some(directory) = &args.dir else {
             let name = format!("roost-demo-{}-{:04x}", std::process::id(), rand::random::<u16>());
@@ -255,7 +256,7 @@ impl Directory {
         } else if !fs.exists(&mark).map_err(cannot_create)? {
             let message =
                 format!("{} is neither empty nor from an earlier demo: choose another --dir", path.display());
-            return Err(Failure::new(Exit::CannotCreate, message));
+            return Err(AdminError::new(ErrorKind::CannotCreate, message));
         }
         // Remove an earlier run's demo.json, so that a waiting script does not take it as a sign of
         // readiness.
@@ -276,6 +277,6 @@ impl Drop for Directory {
     }
 }
 
-fn cannot_create(error: nfs_compat::Error) -> Failure {
-    Failure::new(Exit::CannotCreate, error.to_string())
+fn cannot_create(error: nfs_compat::Error) -> AdminError {
+    AdminError::new(ErrorKind::CannotCreate, error.to_string())
 }

@@ -11,7 +11,8 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use super::layout::NodeLayout;
 use super::mail::connect;
-use crate::cli::exit::{Exit, Failure, eprint_line};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::eprint_line;
 
 /// Startup fails if the node is not ready within this time.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -52,7 +53,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn start(layout: &NodeLayout) -> Result<Self, Failure> {
+    pub(super) fn start(layout: &NodeLayout) -> Result<Self, AdminError> {
         let log = log_file(&layout.log)?;
         let mut child = Command::new(std::env::current_exe()?)
             .args(["serve", "--until-stdin-ends", "--config"])
@@ -77,7 +78,7 @@ impl Node {
         Ok(Self { _lifeline: child.stdin.take(), child, log: layout.log.clone(), addresses })
     }
 
-    pub(super) async fn wait_until_ready(&mut self) -> Result<(), Failure> {
+    pub(super) async fn wait_until_ready(&mut self) -> Result<(), AdminError> {
         let address = self.addresses.admin_http.clone();
         let ready = async {
             while !is_ready(&address).await {
@@ -86,7 +87,7 @@ impl Node {
         };
         let Addresses { site, id, .. } = self.addresses;
         let late = format!("node {site}{id} is not ready after {READY_WITHIN:?}");
-        let late = Failure::new(Exit::Software, late);
+        let late = AdminError::new(ErrorKind::Software, late);
         tokio::select! {
             ready = tokio::time::timeout(READY_WITHIN, ready) => ready.map_err(|_| self.with_log(&late)),
             how = Self::wait(&mut self.child) => Err(self.with_log(&self.exit_failure(&how))),
@@ -94,14 +95,14 @@ impl Node {
     }
 
     /// Waits for the node to exit unexpectedly, and returns an error with the end of its log.
-    pub(super) async fn ended(&mut self) -> Failure {
+    pub(super) async fn ended(&mut self) -> AdminError {
         let how = Self::wait(&mut self.child).await;
         self.with_log(&self.exit_failure(&how))
     }
 
-    fn exit_failure(&self, how: &str) -> Failure {
+    fn exit_failure(&self, how: &str) -> AdminError {
         let Addresses { site, id, .. } = self.addresses;
-        Failure::new(Exit::Software, format!("node {site}{id} ended: {how}"))
+        AdminError::new(ErrorKind::Software, format!("node {site}{id} ended: {how}"))
     }
 
     async fn wait(child: &mut Child) -> String {
@@ -123,11 +124,11 @@ impl Node {
         String::from_utf8_lossy(&log).into_owned()
     }
 
-    fn with_log(&self, failure: &Failure) -> Failure {
+    fn with_log(&self, failure: &AdminError) -> AdminError {
         let log = self.log();
         let lines: Vec<_> = log.lines().collect();
         let tail = lines.get(lines.len().saturating_sub(LOG_LINES)..).unwrap_or_default().join("\n");
-        Failure::new(failure.exit, format!("{failure}; its log ends with:\n{tail}"))
+        AdminError::new(failure.kind, format!("{failure}; its log ends with:\n{tail}"))
     }
 
     /// Sends SIGTERM, and kills the node if it does not exit in time.
@@ -145,8 +146,8 @@ impl Node {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a child process's log is not mail storage")]
-fn log_file(path: &std::path::Path) -> Result<std::fs::File, Failure> {
-    let cannot = |error| Failure::new(Exit::CannotCreate, format!("{}: {error}", path.display()));
+fn log_file(path: &std::path::Path) -> Result<std::fs::File, AdminError> {
+    let cannot = |error| AdminError::new(ErrorKind::CannotCreate, format!("{}: {error}", path.display()));
     std::fs::OpenOptions::new().create(true).write(true).truncate(true).open(path).map_err(cannot)
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
 use crate::frontend::listener::bind_tcp;
 
 /// Keeps ports bound until the nodes are about to bind them.
@@ -22,10 +22,11 @@ impl Ports {
     }
 
     /// Reserves the preferred port `liked` if possible, and otherwise any free port.
-    pub(super) fn reserve(&mut self, liked: u16) -> Result<SocketAddr, Failure> {
+    pub(super) fn reserve(&mut self, liked: u16) -> Result<SocketAddr, AdminError> {
         let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = bind_tcp(at(if self.liked { liked } else { 0 })).or_else(|_| bind_tcp(at(0)));
-        let listener = listener.map_err(|error| Failure::new(Exit::CannotCreate, format!("{error:#}")))?;
+        let listener =
+            listener.map_err(|error| AdminError::new(ErrorKind::CannotCreate, format!("{error:#}")))?;
         let address = listener.local_addr()?;
         self.held.push(listener);
         Ok(address)

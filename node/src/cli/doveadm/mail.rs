@@ -3,168 +3,184 @@
 use std::collections::BTreeSet;
 use std::io::Write as _;
 
-use serde_json::Value;
+use model::MailboxName;
+use serde_json::json;
 
 use super::DoveadmCall;
 use super::print::{Column, render};
-use crate::cli::commands::mailbox::ITEMS;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::query::ParsedQuery;
+use super::send::UserReplies;
+use crate::admin::acl::{AclChange, AclEntry, AddRights, DeleteAclEntry, GetAcl, RemoveRights, SetRights};
+use crate::admin::mailboxes::{
+    CreateMailboxes, DeleteMailboxes, GetMailboxStatus, ListMailboxes, MailboxStatus, SubscribeMailboxes,
+    UnsubscribeMailboxes, parse_name, parse_names,
+};
+use crate::admin::messages::{ExpungeMessages, PurgeAccount, SaveMessage};
+use crate::admin::query::ParsedQuery;
+use crate::admin::quota::{GetQuota, QuotaUsage, RecalcQuota, ResourceUsage};
+use crate::admin::scripts::{
+    ActivateScript, DeleteScript, GetScript, ListScripts, PutScript, ScriptEntry, ScriptList,
+};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::commands::acl::signed_rights;
+use crate::cli::commands::mailbox::{ITEMS, StatusQuery, item_text, parse_rename};
+use crate::cli::exit::Exit;
 
 const QUOTA: [Column<'_>; 5] =
     [("root", "Quota name"), ("type", "Type"), ("value", "Value"), ("limit", "Limit"), ("percent", "%")];
 const ACL: [Column<'_>; 3] = [("id", "ID"), ("global", "Global"), ("rights", "Rights")];
+const SCRIPTS: [Column<'_>; 2] = [("script", "script"), ("active", "active")];
 const MAILBOX: Column<'_> = ("mailbox", "mailbox");
 
 type Rows = Vec<Vec<String>>;
 
 impl DoveadmCall {
-    pub(super) fn mail_command(&self) -> Result<Exit, Failure> {
-        let mut command: Vec<&str> = self.command.split(' ').collect();
-        command.extend(self.option('s').map(|_| "-s").or(self.option('a').map(|_| "--activate")));
-        let mailboxes: Vec<String> =
-            self.operands.iter().map(|name| self.names.resolve_script_name(name)).collect();
-        let first_is_mailbox: Vec<String> =
-            mailboxes.iter().take(1).chain(self.operands.iter().skip(1)).cloned().collect();
-        let (exit, _) = match self.command.as_str() {
-            "quota get" => return self.show(self.for_users(&command, &[])?, "table", &QUOTA, quota_rows),
-            "mailbox list" => {
-                return self.show(self.for_users(&command, &mailboxes)?, "flow", &[MAILBOX], |names| {
-                    self.mailbox_rows(names)
-                });
-            }
-            "mailbox status" => return self.status(self.for_users(&command, &mailboxes)?),
-            "acl get" => {
-                return self.show(self.for_each_user(&command, &mailboxes)?, "table", &ACL, acl_rows);
-            }
-            "sieve list" => {
-                return self.show(
-                    self.for_users(&command, &[])?,
-                    "flow",
-                    &[("script", "script"), ("active", "active")],
-                    script_rows,
-                );
-            }
-            "sieve get" => {
-                let reply = self.for_each_user(&command, &self.operands)?;
-                return self.show(reply, "pager", &[("sieve script", "sieve script")], |script| {
-                    vec![vec![text(&script["text"])]]
-                });
-            }
-            "mailbox create" | "mailbox rename" => {
-                let (exit, _) = self.for_users(&command, &mailboxes)?;
-                return Ok(if exit == Exit::CannotCreate { Exit::Data } else { exit });
-            }
-            "quota recalc" | "purge" | "mailbox delete" | "mailbox subscribe" | "mailbox unsubscribe" => {
-                self.for_users(&command, &mailboxes)?
-            }
+    pub(super) fn mail_command(&self) -> Result<Exit, AdminError> {
+        let words: Vec<&str> = self.command.split(' ').collect();
+        match (&words[..], &self.operands[..]) {
+            (["mailbox", verb], _) => self.mailbox(verb),
+            (["acl", verb], [mailbox, rest @ ..]) => self.acl(verb, self.mailbox_name(mailbox)?, rest),
+            (["sieve", verb], _) => self.sieve(verb),
+            (["quota", "get"], _) => self.show(self.for_users(&GetQuota)?, "table", &QUOTA, quota_rows),
+            (["quota", "recalc"], [] | [_]) => Ok(self.for_users(&RecalcQuota)?.exit),
             // Roost repairs its indexes by itself. What remains to do is to look for changed files.
-            "force-resync" | "fts rescan" | "fts optimize" => self.for_users(&["quota", "recalc"], &[])?,
-            "acl set" | "acl add" | "acl remove" | "acl delete" => {
-                self.for_each_user(&command, &first_is_mailbox)?
+            (["force-resync"] | ["fts", "rescan" | "optimize"], _) => Ok(self.for_users(&RecalcQuota)?.exit),
+            (["purge"], [] | [_]) => Ok(self.for_users(&PurgeAccount)?.exit),
+            (["save"], []) => {
+                let mailbox = self.mailbox_name(self.option('m').unwrap_or("INBOX"))?;
+                self.with_input(&SaveMessage { mailbox })
             }
-            "sieve activate" if self.operands.is_empty() => return Err(Failure::usage("name the script")),
-            "sieve put" | "save" if self.is_many() => return Err(Failure::usage("name one user with -u")),
-            "sieve put" | "sieve activate" | "sieve delete" => {
-                self.for_each_user(&command, &self.operands)?
-            }
-            "sieve deactivate" => self.for_each_user(&["sieve", "activate"], &[])?,
-            "save" => self.for_each_user(
-                &["save", "-m", &self.names.resolve_script_name(self.option('m').unwrap_or("INBOX"))],
-                &self.operands,
-            )?,
-            "expunge" => self.expunge()?,
-            "import" => return self.import(),
-            other => {
-                return Err(Failure::usage(format!(
-                    "doveadm {other} is not supported in this form; see `roost help doveadm`"
-                )));
-            }
+            (["expunge"], _) => self.expunge(),
+            (["import"], _) => self.import(),
+            _ => Err(self.unsupported()),
+        }
+    }
+
+    fn unsupported(&self) -> AdminError {
+        let command = &self.command;
+        AdminError::usage(format!(
+            "doveadm {command} is not supported in this form; see `roost help doveadm`"
+        ))
+    }
+
+    fn mailbox_name(&self, typed: &str) -> Result<MailboxName, AdminError> {
+        parse_name(&self.names.resolve_script_name(typed))
+    }
+
+    fn mailbox(&self, verb: &str) -> Result<Exit, AdminError> {
+        let words: Vec<String> =
+            self.operands.iter().map(|name| self.names.resolve_script_name(name)).collect();
+        let subscribe = self.option('s').is_some();
+        let as_doveadm = |exit| {
+            if exit == Exit::Error(ErrorKind::CannotCreate) { Exit::Error(ErrorKind::Data) } else { exit }
         };
-        Ok(exit)
-    }
 
-    pub(super) fn users(&self) -> Result<&str, Failure> {
-        self.option('u')
-            .or(self.option('A').map(|_| "*"))
-            .ok_or_else(|| Failure::usage("specify -u USER or -A"))
-    }
-
-    pub(super) fn is_many(&self) -> bool {
-        self.users().is_ok_and(|users| users.contains(['*', '?']))
-    }
-
-    pub(super) fn for_users(&self, command: &[&str], operands: &[String]) -> Result<(Exit, Value), Failure> {
-        self.roost(&[command, &[&format!("--user={}", self.users()?)]].concat(), operands)
-    }
-
-    /// Like [`Self::for_users`], for a command that takes only one user.
-    fn for_each_user(&self, command: &[&str], operands: &[String]) -> Result<(Exit, Value), Failure> {
-        let run = |user: &str| self.roost(command, &[&[user.to_owned()], operands].concat());
-        if !self.is_many() {
-            return run(self.users()?);
+        match verb {
+            "list" => {
+                let replies = self.for_users(&ListMailboxes { patterns: words, subscribed: subscribe })?;
+                self.show(replies, "flow", &[MAILBOX], |names| self.mailbox_rows(&names))
+            }
+            "status" => self.status(&StatusQuery::parse(words).operation),
+            "create" => {
+                let create = CreateMailboxes { names: parse_names(&words)?, special_use: None, subscribe };
+                Ok(as_doveadm(self.for_users(&create)?.exit))
+            }
+            "rename" => Ok(as_doveadm(self.for_users(&parse_rename(&words)?)?.exit)),
+            "delete" => Ok(self.for_users(&DeleteMailboxes { names: parse_names(&words)? })?.exit),
+            "subscribe" => Ok(self.for_users(&SubscribeMailboxes { names: parse_names(&words)? })?.exit),
+            "unsubscribe" => Ok(self.for_users(&UnsubscribeMailboxes { names: parse_names(&words)? })?.exit),
+            _ => Err(self.unsupported()),
         }
-        let (mut exit, mut replies) = self.for_users(&["sieve", "list"], &[])?;
-        for (user, reply) in replies.as_object_mut().into_iter().flatten() {
-            let (own, value) = run(user)?;
-            exit = if exit == Exit::Ok { own } else { exit };
-            *reply = value;
-        }
-        Ok((exit, replies))
     }
 
-    fn show(
+    fn acl(&self, verb: &str, mailbox: MailboxName, operands: &[String]) -> Result<Exit, AdminError> {
+        let change = |id: &String| AclChange {
+            mailbox: mailbox.clone(),
+            id: id.clone(),
+            rights: operands[1..].to_vec(),
+        };
+        match (verb, operands) {
+            ("get", []) => self.show(self.one_by_one(&GetAcl { mailbox })?, "table", &ACL, acl_rows),
+            ("set", [id, _, ..]) => Ok(self.one_by_one(&SetRights(change(id)))?.exit),
+            ("add", [id, _, ..]) => Ok(self.one_by_one(&AddRights(change(id)))?.exit),
+            ("remove", [id, _, ..]) => Ok(self.one_by_one(&RemoveRights(change(id)))?.exit),
+            ("delete", [id]) => Ok(self.one_by_one(&DeleteAclEntry { mailbox, id: id.clone() })?.exit),
+            _ => Err(self.unsupported()),
+        }
+    }
+
+    fn sieve(&self, verb: &str) -> Result<Exit, AdminError> {
+        match (verb, &self.operands[..]) {
+            ("list", _) => self.show(self.for_users(&ListScripts)?, "flow", &SCRIPTS, script_rows),
+            ("get", [name]) => {
+                let replies = self.one_by_one(&GetScript { name: name.clone() })?;
+                let columns = [("sieve script", "sieve script")];
+                self.show(replies, "pager", &columns, |script| vec![vec![script.text]])
+            }
+            ("put", [name]) => {
+                self.with_input(&PutScript { name: name.clone(), activate: self.option('a').is_some() })
+            }
+            ("activate", []) => Err(AdminError::usage("name the script")),
+            ("activate", [name]) => Ok(self.one_by_one(&ActivateScript { name: Some(name.clone()) })?.exit),
+            ("deactivate", _) => Ok(self.one_by_one(&ActivateScript { name: None })?.exit),
+            ("delete", [name]) => Ok(self.one_by_one(&DeleteScript { name: name.clone() })?.exit),
+            _ => Err(self.unsupported()),
+        }
+    }
+
+    fn show<R>(
         &self,
-        (exit, reply): (Exit, Value),
+        replies: UserReplies<R>,
         format: &str,
         columns: &[Column<'_>],
-        rows_of: impl Fn(&Value) -> Rows,
-    ) -> Result<Exit, Failure> {
-        let rows_of = |reply: &Value| {
-            if reply.is_null() || reply["error"].is_string() { Rows::new() } else { rows_of(reply) }
-        };
-        let (columns, rows) = match reply.as_object().filter(|_| self.is_many()) {
-            Some(users) => {
-                let rows = users.iter().flat_map(|(user, reply)| {
-                    rows_of(reply).into_iter().map(|row| [vec![user.clone()], row].concat())
-                });
-                ([&[("username", "Username")], columns].concat(), rows.collect())
+        rows_of: impl Fn(R) -> Rows,
+    ) -> Result<Exit, AdminError> {
+        let names_users = self.is_many() && !replies.by_user.is_empty();
+        let mut columns = columns.to_vec();
+        if names_users {
+            columns.insert(0, ("username", "Username"));
+        }
+
+        let mut rows = Rows::new();
+        for (user, reply) in replies.by_user {
+            for mut row in reply.map(&rows_of).unwrap_or_default() {
+                if names_users {
+                    row.insert(0, user.clone());
+                }
+                rows.push(row);
             }
-            None => (columns.to_vec(), rows_of(&reply)),
-        };
-        std::io::stdout()
-            .write_all(render(self.option('f').unwrap_or(format), &columns, &rows)?.as_bytes())?;
-        Ok(exit)
+        }
+
+        let text = render(self.option('f').unwrap_or(format), &columns, &rows)?;
+        std::io::stdout().write_all(text.as_bytes())?;
+        Ok(replies.exit)
     }
 
     /// A full listing also has the levels that only contain other mailboxes.
-    fn mailbox_rows(&self, reply: &Value) -> Rows {
+    fn mailbox_rows(&self, listed: &[String]) -> Rows {
         let is_full = self.operands.is_empty() && self.option('s').is_none();
         let mut names = BTreeSet::new();
-        for name in items(reply).filter_map(Value::as_str) {
-            names
-                .extend(name.match_indices('/').filter(|_| is_full).map(|(at, _)| &name[..at]).chain([name]));
+        for name in listed {
+            names.insert(name.as_str());
+            if is_full {
+                names.extend(name.match_indices('/').map(|(at, _)| &name[..at]));
+            }
         }
         names.into_iter().map(|name| vec![self.names.visible_name(name)]).collect()
     }
 
-    fn status(&self, reply: (Exit, Value)) -> Result<Exit, Failure> {
-        let is_wanted = |item: &&str| {
-            self.operands
-                .first()
-                .is_some_and(|list| list.split(' ').any(|word| word == *item || word == "all"))
+    fn status(&self, operation: &GetMailboxStatus) -> Result<Exit, AdminError> {
+        let wanted = self.operands.first().map_or("", String::as_str);
+        let is_wanted = |item: &&str| wanted.split(' ').any(|word| word == *item || word == "all");
+        let mut columns = vec![MAILBOX];
+        columns.extend(ITEMS.into_iter().filter(is_wanted).map(|item| (item, item)));
+
+        let row = |(name, status): (String, MailboxStatus)| {
+            let fields = json!(status);
+            let mut row = vec![self.names.visible_name(&name)];
+            row.extend(columns[1..].iter().map(|(item, _)| item_text(&fields[item])));
+            row
         };
-        let columns: Vec<Column<'_>> = [MAILBOX]
-            .into_iter()
-            .chain(ITEMS.into_iter().filter(is_wanted).map(|item| (item, item)))
-            .collect();
-        let row = |(name, status): (&String, &Value)| {
-            [self.names.visible_name(name)]
-                .into_iter()
-                .chain(columns[1..].iter().map(|(item, _)| text(&status[item])))
-                .collect()
-        };
-        self.show(reply, "flow", &columns, |all| all.as_object().into_iter().flatten().map(row).collect())
+        self.show(self.for_users(operation)?, "flow", &columns, |all| all.into_iter().map(row).collect())
     }
 
     /// Converts the mailbox names in a search query.
@@ -178,16 +194,16 @@ impl DoveadmCall {
         query
     }
 
-    fn expunge(&self) -> Result<(Exit, Value), Failure> {
+    fn expunge(&self) -> Result<Exit, AdminError> {
         let query = self.with_local_names(&self.operands);
         // Scripts rely on this check when one of their variables is empty.
         let parsed = ParsedQuery::parse(&query, 0)?;
         if !has_in_each_branch(&parsed, true) || !has_in_each_branch(&parsed, false) {
-            return Err(Failure::usage(
+            return Err(AdminError::usage(
                 "each branch of the query needs MAILBOX and another key, such as ALL",
             ));
         }
-        self.for_users(&["expunge"], &query)
+        Ok(self.for_users(&ExpungeMessages { query })?.exit)
     }
 }
 
@@ -202,10 +218,10 @@ fn has_in_each_branch(query: &ParsedQuery, mailbox: bool) -> bool {
     }
 }
 
-fn quota_rows(reply: &Value) -> Rows {
-    let row = |(kind, key, unit): (&str, &str, u64)| {
-        let used = reply[key]["used"].as_u64().unwrap_or(0).div_ceil(unit);
-        let limit = reply[key]["limit"].as_u64().map(|limit| limit / unit);
+fn quota_rows(usage: QuotaUsage) -> Rows {
+    let row = |kind: &str, resource: ResourceUsage, unit: u64| {
+        let used = resource.used.div_ceil(unit);
+        let limit = resource.limit.map(|limit| limit / unit);
         let percent = limit.map_or(0, |limit| used * 100 / limit.max(1));
         vec![
             "User quota".to_owned(),
@@ -215,31 +231,20 @@ fn quota_rows(reply: &Value) -> Rows {
             percent.to_string(),
         ]
     };
-    [("STORAGE", "storage", 1024), ("MESSAGE", "messages", 1)].map(row).into()
+    vec![row("STORAGE", usage.storage, 1024), row("MESSAGE", usage.messages, 1)]
 }
 
-fn acl_rows(reply: &Value) -> Rows {
-    let row = |entry: &Value| {
-        let sorted = |key| items(&entry[key]).map(text).collect::<BTreeSet<_>>().into_iter();
-        let rights: Vec<String> =
-            sorted("rights").chain(sorted("taken_away").map(|right| format!("-{right}"))).collect();
-        vec![text(&entry["id"]), String::new(), rights.join(" ")]
+fn acl_rows(entries: Vec<AclEntry>) -> Rows {
+    let row = |mut entry: AclEntry| {
+        entry.rights.sort();
+        entry.taken_away.sort();
+        let rights = signed_rights(&entry).join(" ");
+        vec![entry.id, String::new(), rights]
     };
-    items(reply).filter(|entry| entry["id"] != "owner").map(row).collect()
+    entries.into_iter().filter(|entry| entry.id != "owner").map(row).collect()
 }
 
-fn script_rows(reply: &Value) -> Rows {
-    items(reply)
-        .map(|script| {
-            vec![text(&script["name"]), if script["active"] == true { "ACTIVE" } else { "" }.to_owned()]
-        })
-        .collect()
-}
-
-pub(super) fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
-}
-
-pub(super) fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+fn script_rows(list: ScriptList) -> Rows {
+    let row = |script: ScriptEntry| vec![script.name, if script.active { "ACTIVE" } else { "" }.to_owned()];
+    list.scripts.into_iter().map(row).collect()
 }

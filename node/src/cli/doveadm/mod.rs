@@ -1,23 +1,26 @@
 //! `roost doveadm` accepts the doveadm calls that control panels make, with doveadm's output and exit codes.
 //!
-//! Each call becomes one of Roost's own commands, whose JSON output is then reformatted.
+//! Each call becomes a typed operation, which the node runs. Its reply is printed in doveadm's format.
 
 mod import;
 mod mail;
 mod print;
+mod send;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ffi::OsString;
 
 use clap::Args;
 use codec::imap::MailboxNaming;
-use serde_json::Value;
 
 use super::commands::pw::{self, PwArgs};
-use super::exit::{Exit, Failure, print_line};
-use super::{Cli, Globals, client};
+use super::exit::{Exit, print_line};
+use super::{Globals, prompt};
+use crate::admin::AdminError;
+use crate::admin::login::TestLogin;
+use crate::admin::sessions::KickUser;
 use crate::frontend::protocols;
 use crate::server::load_config;
+use crate::server::reload::ReloadConfig;
 
 /// Run a doveadm command, for control panels and scripts that were written for Dovecot
 ///
@@ -44,29 +47,24 @@ struct DoveadmCall {
     operands: Vec<String>,
 }
 
-pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, Failure> {
+pub(super) fn run(args: DoveadmArgs, globals: &Globals) -> Result<Exit, AdminError> {
     let call = DoveadmCall::parse(args.arguments, globals.clone())?;
     match (call.command.as_str(), &call.operands[..]) {
         ("pw", []) => call.pw(),
-        ("reload", []) => Ok(call.roost(&["config", "reload"], &[])?.0),
-        ("kick", [_]) => Ok(call.roost(&["kick"], &call.operands)?.0),
-        ("auth test", [user, ..]) => {
-            let (exit, _) = call.roost(&["auth", "test"], &call.operands)?;
-            print_line(format_args!(
-                "passdb: {user} auth {}",
-                if exit == Exit::Ok { "succeeded" } else { "failed" }
-            ));
-            Ok(exit)
-        }
+        ("reload", []) => call.on_site(&ReloadConfig),
+        ("kick", [user]) => call.on_site(&KickUser { user: user.clone() }),
+        ("auth test", [user]) => call.test_login(user, prompt::password("Password: ")?),
+        ("auth test", [user, password]) => call.test_login(user, password.clone()),
         _ => call.mail_command(),
     }
 }
 
 impl DoveadmCall {
-    fn parse(words: Vec<String>, mut globals: Globals) -> Result<Self, Failure> {
+    fn parse(words: Vec<String>, mut globals: Globals) -> Result<Self, AdminError> {
         let mut words = VecDeque::from(words);
         let mut options = BTreeMap::new();
         let mut operands = Vec::<String>::new();
+
         while let Some(word) = words.pop_front() {
             // The letters that take a value, and the flags. Any other option could change a command's meaning.
             let (valued, flags) = match operands.iter().take(2).map(String::as_str).collect::<Vec<_>>()[..] {
@@ -81,10 +79,10 @@ impl DoveadmCall {
             // A password or a negative right can start with a dash.
             let is_operand =
                 operands.len() > 2 && ["acl", "auth"].contains(&operands[0].as_str()) && word != "-u";
-            match (
-                word.as_str(),
-                word.strip_prefix('-').and_then(|rest| rest.chars().next()).filter(|_| !is_operand),
-            ) {
+            let letter =
+                if is_operand { None } else { word.strip_prefix('-').and_then(|rest| rest.chars().next()) };
+
+            match (word.as_str(), letter) {
                 ("--", _) => operands.extend(words.drain(..)),
                 ("--config", _) => globals.config = words.pop_front().map(Into::into),
                 ("--socket", _) => globals.socket = words.pop_front().map(Into::into),
@@ -92,18 +90,19 @@ impl DoveadmCall {
                     let value = if word.len() > 2 { Some(word[2..].to_owned()) } else { words.pop_front() };
                     options.insert(
                         letter,
-                        value.ok_or_else(|| Failure::usage(format!("{word} needs a value")))?,
+                        value.ok_or_else(|| AdminError::usage(format!("{word} needs a value")))?,
                     );
                 }
                 (_, Some(_)) if word[1..].chars().all(|letter| flags.contains(letter)) => {
                     options.extend(word[1..].chars().map(|letter| (letter, String::new())))
                 }
                 (_, Some(letter)) => {
-                    return Err(Failure::usage(format!("the option -{letter} is not supported here")));
+                    return Err(AdminError::usage(format!("the option -{letter} is not supported here")));
                 }
                 (_, None) => operands.push(word),
             }
         }
+
         let length = if operands.first().is_some_and(|first| WITH_SUBCOMMAND.contains(&first.as_str())) {
             2
         } else {
@@ -119,23 +118,15 @@ impl DoveadmCall {
         self.options.get(&letter).map(String::as_str)
     }
 
-    /// Runs one of Roost's commands. Its errors go to standard error.
-    fn roost(&self, command: &[&str], operands: &[String]) -> Result<(Exit, Value), Failure> {
-        let words: Vec<String> = [&["--json"], command, &["--"]]
-            .concat()
-            .into_iter()
-            .map(str::to_owned)
-            .chain(operands.iter().cloned())
-            .collect();
-        let cli = Cli::from_arguments(&words)?;
-        let mut output = Vec::new();
-        let words = std::iter::once("roost".to_owned()).chain(words).map(OsString::from).collect();
-        let exit = client::run_to(&cli.command, &self.globals, words, &mut output)?;
-        Ok((exit, serde_json::from_slice(&output).unwrap_or_default()))
+    fn test_login(&self, user: &str, password: String) -> Result<Exit, AdminError> {
+        let exit = self.on_site(&TestLogin { user: user.to_owned(), password })?;
+        let result = if exit == Exit::Ok { "succeeded" } else { "failed" };
+        print_line(format_args!("passdb: {user} auth {result}"));
+        Ok(exit)
     }
 
     /// `-r` and `-u` have no effect: each scheme has a fixed cost, and none depends on the user's name.
-    fn pw(&self) -> Result<Exit, Failure> {
+    fn pw(&self) -> Result<Exit, AdminError> {
         let scheme = self.option('l').map(|_| "list").or(self.option('s')).unwrap_or("CRYPT").to_owned();
         let args = PwArgs {
             scheme,
@@ -143,6 +134,6 @@ impl DoveadmCall {
             test: self.options.get(&'t').cloned(),
         };
         // doveadm exits with 75 for a wrong password.
-        pw::run(&args, false).map_err(Failure::try_again)
+        pw::run(&args, false).map_err(AdminError::try_again)
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::cli::exit::Failure;
+use crate::admin::AdminError;
 
 /// A column's JSON key and title.
 pub(super) type Column<'a> = (&'a str, &'a str);
@@ -11,11 +11,16 @@ pub(super) type Column<'a> = (&'a str, &'a str);
 const UNTITLED: [&str; 4] = ["username", "mailbox", "script", "active"];
 const RIGHT_ALIGNED: [&str; 3] = ["value", "limit", "percent"];
 
-pub(super) fn render(format: &str, columns: &[Column<'_>], rows: &[Vec<String>]) -> Result<String, Failure> {
+pub(super) fn render(
+    format: &str,
+    columns: &[Column<'_>],
+    rows: &[Vec<String>],
+) -> Result<String, AdminError> {
     let titles: Vec<String> = columns.iter().map(|(_, title)| (*title).to_owned()).collect();
     let all = || std::iter::once(&titles).chain(rows);
     let widths: Vec<usize> =
         (0..columns.len()).map(|at| all().map(|row| row[at].chars().count()).max().unwrap_or(0)).collect();
+
     let line = |row: &Vec<String>, separator: &str| {
         let cell = |((text, (key, title)), width): ((&String, &Column<'_>), &usize)| match format {
             "table" if RIGHT_ALIGNED.contains(key) => format!("{text:>width$}"),
@@ -36,12 +41,13 @@ pub(super) fn render(format: &str, columns: &[Column<'_>], rows: &[Vec<String>])
             .map(|((key, _), text)| ((*key).to_owned(), text.as_str().into()))
             .collect::<Map<_, _>>()
     };
+
     Ok(match format {
         "table" => all().map(|row| line(row, " ")).collect(),
         "tab" => all().map(|row| line(row, "\t")).collect(),
         "flow" => rows.iter().map(|row| line(row, " ")).collect(),
         "pager" => rows.iter().map(|row| line(row, "\n")).collect::<Vec<_>>().join("\x0c\n"),
         "json" => rows.iter().map(object).collect::<Value>().to_string(),
-        _ => return Err(Failure::usage("-f takes table, flow, tab, pager or json")),
+        _ => return Err(AdminError::usage("-f takes table, flow, tab, pager or json")),
     })
 }

@@ -13,61 +13,34 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use config::{ApiScope, Config};
-use parking_lot::RwLock;
-use subtle::ConstantTimeEq;
+use config::Config;
 
+use crate::context::tokens::{ApiClient, Tokens, is_same};
 use crate::frontend::key_files::KeyFiles;
 use crate::server::search_options::secret;
 
 const TOKEN_BYTES_MIN: usize = 8;
 
-pub struct Tokens {
-    metrics: Option<String>,
-    api: RwLock<Vec<(String, ApiClient)>>,
-}
+/// Reads and checks the configured tokens.
+pub fn load_tokens(config: &Config, keys: &KeyFiles) -> Result<Tokens> {
+    let mut api = Vec::<(String, ApiClient)>::new();
+    for config::ApiToken { name, token, scope } in config.api.tokens.iter() {
+        let token = match token {
+            Some(token) => secret("api.tokens", token, keys)?,
+            None => String::new(),
+        };
 
-#[derive(Clone, PartialEq)]
-pub(super) struct ApiClient {
-    pub(super) name: String,
-    pub(super) scope: ApiScope,
-}
-
-impl Tokens {
-    pub fn load(config: &Config, keys: &KeyFiles) -> Result<Self> {
-        let mut api = Vec::<(String, ApiClient)>::new();
-        for config::ApiToken { name, token, scope } in config.api.tokens.iter() {
-            let token = token
-                .as_ref()
-                .map(|token| secret("api.tokens", token, keys))
-                .transpose()?
-                .unwrap_or_default();
-            ensure!(
-                token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
-                "api.tokens: the token of {name:?} needs {TOKEN_BYTES_MIN} or more printable characters, without spaces"
-            );
-            ensure!(
-                !api.iter().map(|(other, _)| other).chain(&config.metrics.token).any(|other| *other == token),
-                "api.tokens: the token of {name:?} is used twice"
-            );
-            api.push((token, ApiClient { name: name.clone(), scope: *scope }));
-        }
-        Ok(Self { metrics: config.metrics.token.clone(), api: api.into() })
+        ensure!(
+            token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
+            "api.tokens: the token of {name:?} needs {TOKEN_BYTES_MIN} or more printable characters, without spaces"
+        );
+        ensure!(
+            !api.iter().map(|(other, _)| other).chain(&config.metrics.token).any(|other| *other == token),
+            "api.tokens: the token of {name:?} is used twice"
+        );
+        api.push((token, ApiClient { name: name.clone(), scope: *scope }));
     }
-
-    /// Takes over the API tokens. Returns whether they have changed.
-    pub fn replace(&self, new: Self) -> bool {
-        let new = new.api.into_inner();
-        std::mem::replace(&mut *self.api.write(), new.clone()) != new
-    }
-
-    pub(super) fn client(&self, given: &str) -> Option<ApiClient> {
-        self.api.read().iter().find(|(token, _)| is_same(token, given)).map(|(_, client)| client.clone())
-    }
-}
-
-fn is_same(token: &str, given: &str) -> bool {
-    token.as_bytes().ct_eq(given.as_bytes()).into()
+    Ok(Tokens { metrics: config.metrics.token.clone(), api: api.into() })
 }
 
 pub(super) fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
@@ -92,6 +65,7 @@ async fn authorize(
     let given = credentials(request.headers(), "Bearer")
         .or_else(|| Some(login.as_ref()?.split_once(':')?.1))
         .unwrap_or_default();
+
     let is_allowed = tokens
         .metrics
         .as_ref()
@@ -99,6 +73,7 @@ async fn authorize(
     if is_allowed || tokens.client(given).is_some() {
         return next.run(request).await;
     }
+
     (
         StatusCode::UNAUTHORIZED,
         [(header::WWW_AUTHENTICATE, "Basic realm=\"Roost\"")],

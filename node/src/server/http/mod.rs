@@ -5,7 +5,9 @@ mod api;
 mod dashboard;
 mod listener;
 mod openapi;
-mod operations;
+mod parameters;
+mod route;
+mod routes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +17,12 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-pub(crate) use listener::listen;
 
-use super::NodeContext;
 use super::startup::Startup;
+use crate::context::NodeContext;
+use crate::context::tokens::Tokens;
+
+pub(crate) use listener::listen;
 
 /// How long `/readyz` waits for the user databases. Reading a large file takes a second or two.
 const USERS_WAIT: Duration = Duration::from_secs(5);
@@ -34,7 +38,7 @@ async fn running(startup: &Startup) -> Result<Arc<NodeContext>, Unavailable> {
     startup.running(Duration::ZERO).await.map_err(unavailable)
 }
 
-pub(super) fn routes(startup: Startup, tokens: &Arc<access::Tokens>) -> Router {
+pub(super) fn routes(startup: Startup, tokens: &Arc<Tokens>) -> Router {
     let pages = Router::new()
         .route("/", get(dashboard::page))
         .route("/metrics", get(metrics))
@@ -46,7 +50,7 @@ pub(super) fn routes(startup: Startup, tokens: &Arc<access::Tokens>) -> Router {
 
 async fn metrics(State(startup): State<Startup>, headers: HeaderMap) -> Result<Response, Unavailable> {
     let node = running(&startup).await?;
-    node.refresh_health_metric().await;
+    crate::admin::health::refresh_metric(&node).await;
     Ok(metrics_reply(&headers, node.metrics_text()))
 }
 

@@ -1,9 +1,13 @@
-//! Generates the OpenAPI description from the table of operations.
+//! Generates the OpenAPI description from the table of routes and the types of their parameters and replies.
 
+use schemars::JsonSchema;
+use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use super::api::PREFIX;
-use super::operations::{OPERATIONS, Operation, Parameter, ReplyShape, TEXT_CHARACTERS_MAX};
+use super::api::{ErrorReply, PREFIX};
+use super::parameters::{Parameter, TEXT_CHARACTERS_MAX};
+use super::route::ApiRoute;
+use super::routes::ROUTES;
 
 const ERRORS: [(&str, &str); 7] = [
     ("400", "The request does not match this description"),
@@ -20,12 +24,14 @@ const ERRORS: [(&str, &str); 7] = [
 
 pub(super) fn description() -> Value {
     let mut paths = json!({});
-    for operation in OPERATIONS {
-        paths[format!("{PREFIX}{}", operation.path)][operation.method.to_lowercase()] = describe(operation);
+    for route in ROUTES.iter() {
+        let endpoint = &route.endpoint;
+        paths[format!("{PREFIX}{}", endpoint.path)][endpoint.method.to_lowercase()] = describe(route);
     }
+
     let errors: Map<_, _> = ERRORS
         .iter()
-        .map(|(status, text)| (format!("Error{status}"), content(text, object("error"))))
+        .map(|(status, text)| (format!("Error{status}"), content(text, reply_schema::<ErrorReply>())))
         .collect();
     json!({
         "openapi": "3.0.3",
@@ -39,33 +45,31 @@ pub(super) fn description() -> Value {
     })
 }
 
-fn describe(operation: &Operation) -> Value {
-    let mut reply = object(operation.fields);
-    if matches!(operation.shape, ReplyShape::Paged(_)) {
-        let item = std::mem::replace(&mut reply, object("items:[object] next? warning?"));
-        reply["properties"]["items"]["items"] = item;
-    }
-    let (in_url, in_body): (Vec<_>, Vec<_>) = operation
-        .parameters()
-        .into_iter()
-        .partition(|one| operation.method == "GET" || operation.is_in_path(one.name));
-    let parameter = |one: Parameter| {
-        let place = if operation.is_in_path(one.name) { "path" } else { "query" };
+fn describe(route: &ApiRoute) -> Value {
+    let endpoint = &route.endpoint;
+    let (in_url, in_body): (Vec<_>, Vec<_>) =
+        route.parameters.iter().partition(|one| endpoint.method == "GET" || endpoint.is_in_path(&one.name));
+    let parameter = |one: &Parameter| {
+        let place = if endpoint.is_in_path(&one.name) { "path" } else { "query" };
         json!({ "name": one.name, "in": place, "required": one.is_required, "schema": schema(one) })
     };
+
     let mut value = json!({
-        "operationId": operation.method.to_lowercase() + &operation.path.replace(['{', '}'], "").replace('/', "_"),
-        "summary": operation.summary,
+        "operationId": endpoint.method.to_lowercase() + &endpoint.path.replace(['{', '}'], "").replace('/', "_"),
+        "summary": endpoint.summary,
         "parameters": in_url.into_iter().map(parameter).collect::<Value>(),
-        "responses": { "200": content("Success", reply) },
+        "responses": { "200": content("Success", (route.reply_schema)()) },
     });
     for (status, _) in ERRORS {
         value["responses"][status]["$ref"] = format!("#/components/responses/Error{status}").into();
     }
+
     if !in_body.is_empty() {
         let mut body = json!({ "type": "object", "additionalProperties": false });
-        in_body.iter().for_each(|one| body["properties"][one.name] = schema(*one));
-        let required: Vec<_> = in_body.iter().filter(|one| one.is_required).map(|one| one.name).collect();
+        for one in &in_body {
+            body["properties"][&one.name] = schema(one);
+        }
+        let required: Vec<_> = in_body.iter().filter(|one| one.is_required).map(|one| &one.name).collect();
         if !required.is_empty() {
             body["required"] = json!(required);
         }
@@ -79,9 +83,9 @@ fn content(description: &str, schema: Value) -> Value {
     json!({ "description": description, "content": { "application/json": { "schema": schema } } })
 }
 
-fn schema(parameter: Parameter) -> Value {
-    let description = parameter.description();
-    match parameter.maximum() {
+fn schema(parameter: &Parameter) -> Value {
+    let description = &parameter.description;
+    match parameter.maximum {
         Some(maximum) => {
             json!({ "type": "integer", "minimum": 1, "maximum": maximum, "description": description })
         }
@@ -91,19 +95,20 @@ fn schema(parameter: Parameter) -> Value {
     }
 }
 
-/// The schema for [`Operation::fields`].
-fn object(fields: &str) -> Value {
-    let mut object = json!({ "type": "object" });
-    let mut names = Vec::new();
-    for field in fields.split_whitespace() {
-        let bare = field.trim_end_matches('?');
-        let (name, kind) = bare.split_once(':').unwrap_or((bare, "string"));
-        object["properties"][name] = match kind.strip_prefix('[') {
-            Some(item) => json!({ "type": "array", "items": { "type": item.trim_end_matches(']') } }),
-            None => json!({ "type": kind, "nullable": bare != field }),
-        };
-        names.push(name);
-        object["required"] = json!(names);
-    }
-    object
+pub(super) fn request_schema<T: JsonSchema>() -> Value {
+    derive_schema::<T>(SchemaSettings::openapi3().for_deserialize())
+}
+
+pub(super) fn reply_schema<T: JsonSchema>() -> Value {
+    derive_schema::<T>(SchemaSettings::openapi3().for_serialize())
+}
+
+/// The names of Rust types are not part of the API, so the schema has no title and no references.
+fn derive_schema<T: JsonSchema>(mut settings: SchemaSettings) -> Value {
+    settings.inline_subschemas = true;
+    settings.meta_schema = None;
+
+    let mut schema = settings.into_generator().into_root_schema_for::<T>();
+    schema.remove("title");
+    schema.into()
 }

@@ -1,357 +1,223 @@
-//! The operations of the management API. The router, the validation and the OpenAPI description all come from this
-//! table, and each operation runs a `roost` command.
+//! The routes of the management API. The router, the validation and the OpenAPI description all come from this table.
+//!
+//! The comments on the fields of parameters and replies appear in that description.
 
-use ReplyShape::{First, Paged, Whole};
+use std::sync::LazyLock;
 
-pub(super) const TEXT_CHARACTERS_MAX: usize = 2000;
-pub(super) const PAGE_DEFAULT: usize = 100;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
-pub(super) struct Operation {
-    pub(super) method: &'static str,
-    pub(super) path: &'static str,
-    pub(super) summary: &'static str,
-    /// A word can end with `{parameter}`. With `{parameter?}`, it is left out if the request lacks the parameter.
-    pub(super) command: &'static str,
-    /// The reply's fields, as `name` for a string or as `name:type`. A final `?` allows null.
-    pub(super) fields: &'static str,
-    pub(super) shape: ReplyShape,
+use super::route::{ApiCall, ApiRoute, Page, Paging, delete, get, post};
+use crate::admin::accounts::{AccountEntry, DeleteAccount, ListAccounts, RenameAccount};
+use crate::admin::cluster::members::{AddNode, DrainNode, MakeLeader, RemoveNode, UndrainNode};
+use crate::admin::cluster::status::GetClusterStatus;
+use crate::admin::health::CheckSite;
+use crate::admin::holds::{LegalHold, ListHolds, ReleaseHold, SetHold};
+use crate::admin::mailboxes::{
+    CreateMailboxes, DeleteMailboxes, GetMailboxStatus, MailboxSummary, RenameMailbox, StatusDetail,
+    SubscribeMailboxes, UndeleteMailbox, UnsubscribeMailboxes, parse_name, parse_special_use,
+};
+use crate::admin::passwords::{AddPassword, ListPasswords, PasswordEntry, RevokePassword};
+use crate::admin::quota::{GetQuota, RecalcQuota};
+use crate::admin::sessions::{KickReply, KickUser, ListSessions, SessionEntry};
+use crate::admin::sites::{
+    DemoteSite, GetReplicationStatus, NodePeers, PauseReplication, PromoteSite, ResumeReplication,
+    RetryReplication, RoleChange,
+};
+use crate::admin::{AccountOperation as _, AdminError, SiteOperation as _};
+
+pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> =
+    LazyLock::new(|| site_routes().into_iter().chain(account_routes()).collect());
+
+fn site_routes() -> Vec<ApiRoute> {
+    vec![
+        get("/health", "Get the site's verdict, as on the dashboard").site(|NoParameters {}| CheckSite),
+        get("/cluster", "Get the nodes of this site").site(|NoParameters {}| GetClusterStatus),
+        post("/nodes/{id}/drain", "Start to move all accounts off a node")
+            .site(|OneNode { id }| DrainNode { node: id, no_wait: true }),
+        post("/nodes/{id}/undrain", "Let a node own accounts again")
+            .site(|OneNode { id }| UndrainNode { node: id }),
+        post("/nodes/{id}/lead", "Make a node the leader").site(|OneNode { id }| MakeLeader { node: id }),
+        post("/nodes/{id}/add", "Add a running node to the site")
+            .site(|NewNode { id, address }| AddNode { node: id, address }),
+        post("/nodes/{id}/remove", "Drain a node and remove it from the site")
+            .site(|OneNode { id }| RemoveNode { node: id, force: false }),
+        get("/replication", "List each node's view of the peer sites")
+            .handler(GetReplicationStatus::COMMAND, replication),
+        post("/replication/{site}/pause", "Pause replication with a site")
+            .site(|pause: PauseReplication| pause),
+        post("/replication/{site}/resume", "Resume replication with a site")
+            .site(|resume: ResumeReplication| resume),
+        post("/replication/{site}/promote", "Make this standby site serve users")
+            .site(|OneSite { site }| PromoteSite(RoleChange { site, dry_run: false })),
+        post("/replication/{site}/demote", "Return this site to standby")
+            .site(|OneSite { site }| DemoteSite(RoleChange { site, dry_run: false })),
+        get("/sessions", "List the sessions on all nodes").handler(ListSessions::COMMAND, sessions),
+        get("/holds", "List the legal holds").handler(ListHolds::COMMAND, holds),
+        get("/accounts", "List the accounts").handler(ListAccounts::COMMAND, accounts),
+    ]
 }
 
-/// How the command's output becomes the reply.
-pub(super) enum ReplyShape {
-    Whole,
-    First,
-    /// A list, in the order of these fields.
-    Paged(&'static [&'static str]),
+fn account_routes() -> Vec<ApiRoute> {
+    vec![
+        get("/accounts/{user}", "Get an account").handler(ListAccounts::COMMAND, account),
+        delete("/accounts/{user}", "Delete an account's mail at all sites; the user database is not changed")
+            .account(|NoParameters {}| Ok(DeleteAccount)),
+        post("/accounts/{user}/rename", "Give an account to another user name")
+            .account(|rename: RenameAccount| Ok(rename)),
+        post("/accounts/{user}/kick", "Disconnect a user's sessions").handler(KickUser::COMMAND, kick),
+        get("/accounts/{user}/quota", "Get the usage and limits").account(|NoParameters {}| Ok(GetQuota)),
+        post("/accounts/{user}/quota/recalc", "Rescan the account and get its usage")
+            .account(|NoParameters {}| Ok(RecalcQuota)),
+        get("/accounts/{user}/mailboxes", "List the mailboxes").handler(GetMailboxStatus::COMMAND, mailboxes),
+        post("/accounts/{user}/mailboxes", "Create and subscribe to a mailbox").account(create_mailbox),
+        delete("/accounts/{user}/mailboxes/{name}", "Delete a mailbox")
+            .account(|OneMailbox { name }| Ok(DeleteMailboxes { names: vec![parse_name(&name)?] })),
+        post("/accounts/{user}/mailboxes/{name}/rename", "Rename a mailbox").account(rename_mailbox),
+        post("/accounts/{user}/undelete-mailbox", "Restore a deleted mailbox")
+            .account(|OneMailbox { name }| Ok(UndeleteMailbox { wanted: name, new_name: None })),
+        post("/accounts/{user}/subscriptions", "Subscribe to a mailbox")
+            .account(|OneMailbox { name }| Ok(SubscribeMailboxes { names: vec![parse_name(&name)?] })),
+        delete("/accounts/{user}/subscriptions/{name}", "Unsubscribe from a mailbox")
+            .account(|OneMailbox { name }| Ok(UnsubscribeMailboxes { names: vec![parse_name(&name)?] })),
+        get("/accounts/{user}/passwords", "List the app passwords")
+            .handler(ListPasswords::COMMAND, passwords),
+        post("/accounts/{user}/passwords", "Create an app password, which is shown only once")
+            .account(add_password),
+        delete("/accounts/{user}/passwords/{label}", "Revoke an app password")
+            .account(|revoke: RevokePassword| Ok(revoke)),
+        post("/accounts/{user}/hold", "Set a legal hold").account(|set: SetHold| Ok(set)),
+        post("/accounts/{user}/hold/release", "Release a legal hold")
+            .account(|NoParameters {}| Ok(ReleaseHold)),
+        post("/accounts/{user}/replicate", "Retry an account's replication now")
+            .account(|NoParameters {}| Ok(RetryReplication)),
+    ]
 }
 
-/// One that is not in the path is in the query of a GET, and in the JSON body of other requests.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Parameter {
-    pub(super) name: &'static str,
-    pub(super) is_required: bool,
+#[derive(Deserialize, JsonSchema)]
+struct NoParameters {}
+
+#[derive(Deserialize, JsonSchema)]
+struct OneNode {
+    /// The node's node.id
+    id: u8,
 }
 
-impl Parameter {
-    /// Splits a word of a command into its fixed start and its parameter.
-    pub(super) fn in_word(word: &'static str) -> Option<(&'static str, Self)> {
-        let (start, name) = word.strip_suffix('}')?.split_once('{')?;
-        Some((start, Self { name: name.trim_end_matches('?'), is_required: !name.ends_with('?') }))
-    }
-
-    /// The greatest value, if the parameter is a number.
-    pub(super) fn maximum(self) -> Option<usize> {
-        match self.name {
-            "id" => Some(255),
-            "limit" => Some(1000),
-            _ => None,
-        }
-    }
-
-    pub(super) fn description(self) -> &'static str {
-        match self.name {
-            "id" => "The node's node.id",
-            "user" => "A user name, without wildcards",
-            "pattern" => "Only users that match, as in *@example.org",
-            "name" => "A mailbox name with / between levels, which is %2F in a path",
-            "limit" => "The most items in the reply, 100 by default",
-            "after" => "The value of next in the previous reply",
-            "services" => "The services that accept the password, as in imap,smtp",
-            "expires" => "A duration such as 90d, or a date",
-            "special_use" => "Archive, Drafts, Junk, Sent or Trash",
-            "address" => "The node's listen.peer, as HOST:PORT",
-            _ => "",
-        }
-    }
+#[derive(Deserialize, JsonSchema)]
+struct NewNode {
+    /// The node's node.id
+    id: u8,
+    /// The node's listen.peer, as HOST:PORT
+    address: Option<String>,
 }
 
-impl Operation {
-    pub(super) fn parameters(&self) -> std::collections::BTreeSet<Parameter> {
-        let paging = ["{after?}", "{limit?}"].into_iter().filter(|_| matches!(self.shape, Paged(_)));
-        self.command
-            .split(' ')
-            .chain(paging)
-            .filter_map(Parameter::in_word)
-            .map(|(_, parameter)| parameter)
-            .collect()
-    }
-
-    pub(super) fn is_in_path(&self, name: &str) -> bool {
-        self.path.contains(&format!("{{{name}}}"))
-    }
+#[derive(Deserialize, JsonSchema)]
+struct OneSite {
+    site: String,
 }
 
-pub(super) static OPERATIONS: &[Operation] = &[
-    Operation {
-        method: "GET",
-        path: "/health",
-        summary: "Get the site's verdict, as on the dashboard",
-        command: "check",
-        fields: "status reason next_step problems:[object] nodes:[object]",
-        shape: Whole,
-    },
-    Operation {
-        method: "GET",
-        path: "/cluster",
-        summary: "Get the nodes of this site",
-        command: "cluster status",
-        fields: "site node id:integer ready:boolean leader:integer? nodes:[object]",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/nodes/{id}/drain",
-        summary: "Start to move all accounts off a node",
-        command: "cluster drain --no-wait -- {id}",
-        fields: "node:integer draining:boolean buckets:integer",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/nodes/{id}/undrain",
-        summary: "Let a node own accounts again",
-        command: "cluster undrain -- {id}",
-        fields: "node:integer draining:boolean",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/nodes/{id}/lead",
-        summary: "Make a node the leader",
-        command: "cluster transfer-leader -- {id}",
-        fields: "leader:integer",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/nodes/{id}/add",
-        summary: "Add a running node to the site",
-        command: "cluster add --address={address?} -- {id}",
-        fields: "node:integer address voters:integer",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/nodes/{id}/remove",
-        summary: "Drain a node and remove it from the site",
-        command: "cluster remove -- {id}",
-        fields: "node:integer drained:boolean",
-        shape: Whole,
-    },
-    Operation {
-        method: "GET",
-        path: "/replication",
-        summary: "List each node's view of the peer sites",
-        command: "replication status",
-        fields: "node:integer sites:[object]",
-        shape: Paged(&["node"]),
-    },
-    Operation {
-        method: "POST",
-        path: "/replication/{site}/pause",
-        summary: "Pause replication with a site",
-        command: "replication pause -- {site}",
-        fields: "site paused:boolean",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/replication/{site}/resume",
-        summary: "Resume replication with a site",
-        command: "replication resume -- {site}",
-        fields: "site paused:boolean",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/replication/{site}/promote",
-        summary: "Make this standby site serve users",
-        command: "replication promote -- {site}",
-        fields: "site serves:boolean others:[object]",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/replication/{site}/demote",
-        summary: "Return this site to standby",
-        command: "replication demote -- {site}",
-        fields: "site serves:boolean others:[object]",
-        shape: Whole,
-    },
-    Operation {
-        method: "GET",
-        path: "/sessions",
-        summary: "List the sessions on all nodes",
-        command: "who -- {pattern?}",
-        fields: "session node:integer protocol user? remote tls:boolean since_unix_s:integer command mailbox?",
-        shape: Paged(&["node", "session"]),
-    },
-    Operation {
-        method: "GET",
-        path: "/holds",
-        summary: "List the legal holds",
-        command: "hold list",
-        fields: "user since reason",
-        shape: Paged(&["user"]),
-    },
-    Operation {
-        method: "GET",
-        path: "/accounts",
-        summary: "List the accounts",
-        command: "account list --after={after?} --limit={limit?}",
-        fields: "user account home? used:boolean",
-        shape: Paged(&["user"]),
-    },
-    Operation {
-        method: "GET",
-        path: "/accounts/{user}",
-        summary: "Get an account",
-        command: "account list -- {user}",
-        fields: "user account home? used:boolean",
-        shape: First,
-    },
-    Operation {
-        method: "DELETE",
-        path: "/accounts/{user}",
-        summary: "Delete an account's mail at all sites; the user database is not changed",
-        command: "account delete --yes -- {user}",
-        fields: "user deleted:boolean pending_sites:[string]",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/rename",
-        summary: "Give an account to another user name",
-        command: "account rename -- {user} {new_name}",
-        fields: "user new_name",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/kick",
-        summary: "Disconnect a user's sessions",
-        command: "kick -- {user}",
-        fields: "kicked:integer",
-        shape: Whole,
-    },
-    Operation {
-        method: "GET",
-        path: "/accounts/{user}/quota",
-        summary: "Get the usage and limits",
-        command: "quota get -- {user}",
-        fields: "storage:object messages:object",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/quota/recalc",
-        summary: "Rescan the account and get its usage",
-        command: "quota recalc -- {user}",
-        fields: "storage:object messages:object",
-        shape: Whole,
-    },
-    Operation {
-        method: "GET",
-        path: "/accounts/{user}/mailboxes",
-        summary: "List the mailboxes",
-        command: "mailbox status -u={user} messages,unseen,vsize,uidnext,uidvalidity,guid",
-        fields: "name messages:integer unseen:integer vsize:integer uidnext:integer uidvalidity:integer guid",
-        shape: Paged(&["name"]),
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/mailboxes",
-        summary: "Create and subscribe to a mailbox",
-        command: "mailbox create --subscribe -u={user} --special-use={special_use?} -- {name}",
-        fields: "created:[string]",
-        shape: Whole,
-    },
-    Operation {
-        method: "DELETE",
-        path: "/accounts/{user}/mailboxes/{name}",
-        summary: "Delete a mailbox",
-        command: "mailbox delete -u={user} -- {name}",
-        fields: "deleted:[string]",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/mailboxes/{name}/rename",
-        summary: "Rename a mailbox",
-        command: "mailbox rename -u={user} -- {name} {new_name}",
-        fields: "from to",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/undelete-mailbox",
-        summary: "Restore a deleted mailbox",
-        command: "mailbox undelete -u={user} -- {name}",
-        fields: "",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/subscriptions",
-        summary: "Subscribe to a mailbox",
-        command: "mailbox subscribe -u={user} -- {name}",
-        fields: "subscribed:[string]",
-        shape: Whole,
-    },
-    Operation {
-        method: "DELETE",
-        path: "/accounts/{user}/subscriptions/{name}",
-        summary: "Unsubscribe from a mailbox",
-        command: "mailbox unsubscribe -u={user} -- {name}",
-        fields: "unsubscribed:[string]",
-        shape: Whole,
-    },
-    Operation {
-        method: "GET",
-        path: "/accounts/{user}/passwords",
-        summary: "List the app passwords",
-        command: "password list -- {user}",
-        fields: "label services:[string] created:integer expires:integer?",
-        shape: Paged(&["label"]),
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/passwords",
-        summary: "Create an app password, which is shown only once",
-        command: "password add --services={services?} --expires={expires?} -- {user} {label}",
-        fields: "label password",
-        shape: Whole,
-    },
-    Operation {
-        method: "DELETE",
-        path: "/accounts/{user}/passwords/{label}",
-        summary: "Revoke an app password",
-        command: "password revoke -- {user} {label}",
-        fields: "revoked",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/hold",
-        summary: "Set a legal hold",
-        command: "hold set --reason={reason} -- {user}",
-        fields: "user held:boolean",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/hold/release",
-        summary: "Release a legal hold",
-        command: "hold release -- {user}",
-        fields: "user held:boolean",
-        shape: Whole,
-    },
-    Operation {
-        method: "POST",
-        path: "/accounts/{user}/replicate",
-        summary: "Retry an account's replication now",
-        command: "replication retry -- {user}",
-        fields: "user",
-        shape: Whole,
-    },
-];
+#[derive(Deserialize, JsonSchema)]
+struct OneMailbox {
+    /// A mailbox name with / between levels, which is %2F in a path
+    name: String,
+}
+
+async fn replication(call: ApiCall, paging: Paging) -> Result<Page<NodePeers>, AdminError> {
+    let status = GetReplicationStatus::default().run(&call.context).await?;
+    Ok(call.page(&paging, status.nodes, |peers| peers.node.to_string()))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct SessionFilter {
+    /// Only users that match, as in *@example.org
+    pattern: Option<String>,
+    #[serde(flatten)]
+    paging: Paging,
+}
+
+async fn sessions(call: ApiCall, filter: SessionFilter) -> Result<Page<SessionEntry>, AdminError> {
+    let sessions = ListSessions { pattern: filter.pattern }.run(&call.context).await?;
+    Ok(call.page(&filter.paging, sessions, |entry| format!("{}-{}", entry.node, entry.session)))
+}
+
+async fn holds(call: ApiCall, paging: Paging) -> Result<Page<LegalHold>, AdminError> {
+    Ok(call.page(&paging, ListHolds.run(&call.context).await?, |hold| hold.user.clone()))
+}
+
+async fn accounts(call: ApiCall, paging: Paging) -> Result<Page<AccountEntry>, AdminError> {
+    // One more item shows whether another page follows.
+    let list = ListAccounts { user: None, after: paging.after.clone(), limit: Some(paging.limit() + 1) };
+    Ok(call.page(&paging, list.run(&call.context).await?, |entry| entry.user.clone()))
+}
+
+async fn account(call: ApiCall, _: NoParameters) -> Result<AccountEntry, AdminError> {
+    let list = ListAccounts { user: Some(call.user.clone()), ..ListAccounts::default() };
+    list.run(&call.context).await?.pop().ok_or_else(|| AdminError::no_user(&call.user))
+}
+
+async fn kick(call: ApiCall, _: NoParameters) -> Result<KickReply, AdminError> {
+    let reply = KickUser { user: call.user }.run(&call.context).await?;
+    if !reply.unreachable.is_empty() {
+        return Err(AdminError::try_again(call.context.warnings()));
+    }
+    Ok(reply)
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NamedMailbox {
+    name: String,
+    #[serde(flatten)]
+    summary: MailboxSummary,
+}
+
+async fn mailboxes(call: ApiCall, paging: Paging) -> Result<Page<NamedMailbox>, AdminError> {
+    let all =
+        call.on_account(&GetMailboxStatus { detail: StatusDetail::Counters, patterns: Vec::new() }).await?;
+    let named = all.into_iter().map(|(name, status)| NamedMailbox { name, summary: status.summary });
+    Ok(call.page(&paging, named.collect(), |mailbox| mailbox.name.clone()))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct CreateParameters {
+    /// A mailbox name with / between levels, which is %2F in a path
+    name: String,
+    /// Archive, Drafts, Junk, Sent or Trash
+    special_use: Option<String>,
+}
+
+fn create_mailbox(given: CreateParameters) -> Result<CreateMailboxes, AdminError> {
+    let special_use = given.special_use.as_deref().map(parse_special_use).transpose()?;
+    Ok(CreateMailboxes { names: vec![parse_name(&given.name)?], special_use, subscribe: true })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct RenameParameters {
+    /// A mailbox name with / between levels, which is %2F in a path
+    name: String,
+    new_name: String,
+}
+
+fn rename_mailbox(given: RenameParameters) -> Result<RenameMailbox, AdminError> {
+    Ok(RenameMailbox { from: parse_name(&given.name)?, to: parse_name(&given.new_name)? })
+}
+
+async fn passwords(call: ApiCall, paging: Paging) -> Result<Page<PasswordEntry>, AdminError> {
+    Ok(call.page(&paging, call.on_account(&ListPasswords).await?, |entry| entry.label.clone()))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct PasswordParameters {
+    label: String,
+    /// The services that accept the password, as in imap,smtp
+    services: Option<String>,
+    /// A duration such as 90d, or a date
+    expires: Option<String>,
+}
+
+fn add_password(given: PasswordParameters) -> Result<AddPassword, AdminError> {
+    let services = given.services.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect();
+    let add = AddPassword { label: given.label, services, expires: given.expires };
+    // Another node would decline values that it cannot parse, which looks like a temporary failure.
+    add.check()?;
+    Ok(add)
+}

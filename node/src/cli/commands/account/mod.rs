@@ -12,16 +12,17 @@ use account::handle::AccountHandle;
 use account::owner::recovery::accept_loss::LossReport;
 use auth::UserRecord;
 use clap::{Args, Subcommand};
-use futures::FutureExt;
+use futures::FutureExt as _;
 use model::MailboxName;
 use serde_json::{Value, json};
 
 use crate::accounts::accept_loss::{LossAction, LossStatus};
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::per_user::{UserOutcome, for_each_user};
-use crate::cli::select_users::{UserPosition, UserSelector, find_user, open, resolve_users};
-use crate::cli::target::{CommandTarget, OutputShape};
+use crate::cli::per_user::{UserOutcome, report_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
@@ -93,45 +94,42 @@ impl AccountCommand {
                 selector: &args.whom,
                 words: args.user.as_slice(),
                 place: UserPosition::First,
-                shape: OutputShape::MapIfJson,
             },
         }
     }
 }
 
-pub(crate) async fn run(context: &Context, command: &AccountCommand) -> Result<Exit, Failure> {
+pub(crate) async fn run(context: &Context, command: AccountCommand) -> Result<Exit, AdminError> {
     match command {
         AccountCommand::List(args) => manage::list(context, args).await,
         AccountCommand::Delete(args) => manage::delete(context, args).await,
         AccountCommand::Rename(args) => manage::rename(context, args).await,
-        AccountCommand::AcceptLoss(args) => accept_loss(context, args).await,
-        AccountCommand::Restored(args) => restored(context, args).await,
+        AccountCommand::AcceptLoss(args) => accept_loss(context, &args).await,
+        AccountCommand::Restored(args) => restored(context, &args).await,
     }
 }
 
-async fn restored(context: &Context, args: &RestoredArgs) -> Result<Exit, Failure> {
-    let words: Vec<String> = args.user.iter().cloned().collect();
-    let chosen = resolve_users(context, &args.whom, &words, UserPosition::First).await?;
-    let many = chosen.many;
+async fn restored(context: &Context, args: &RestoredArgs) -> Result<Exit, AdminError> {
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     let turn = |record: UserRecord| {
         async move {
             let text =
                 format!("{}: UIDs go on above all that were given since the backup\n", record.user.as_str());
-            let one = open(context, record, many).await?;
-            one.account.losses(LossAction::Restored).await.map_err(Failure::try_again)?;
+            let one = context.open(&record).await?;
+            one.account.losses(LossAction::Restored).await.map_err(AdminError::try_again)?;
             Ok(Some(UserOutcome { text, value: json!({ "put_back": true }), exit: Exit::Ok }))
         }
         .boxed()
     };
-    for_each_user(context, chosen, "restored", turn).await
+    report_each_user(context, chosen, Some("restored"), &turn).await
 }
 
-async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failure> {
-    let record = find_user(context, &args.user).await?;
+async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, AdminError> {
+    let record = context.find_user(&args.user).await?;
     let services = &context.running.services;
     let user = record.user.as_str().to_owned();
-    services.homes.home(&record).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
-    let failed = |why| Failure::try_again(format!("{user}: {why}"));
+    services.homes.home(&record).map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
+    let failed = |why| AdminError::try_again(format!("{user}: {why}"));
     let account = services.unopened(&record).await.map_err(failed)?;
     let Some(lack) = account
         .losses(if args.yes { LossAction::Accept } else { LossAction::Report })
@@ -143,7 +141,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     let mut text = describe_loss(&user, &lack);
     let mut value = json!({ "user": user, "missing": value(&lack.missing), "accepted": lack.accepted });
     if lack.accepted {
-        let one = open(context, record, false).await?;
+        let one = context.open(&record).await?;
         // Rescan, so that message files without a journal record are added as messages.
         let snapshot = one.account.rescan().await?;
         let messages = snapshot.messages;
@@ -153,7 +151,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
     }
     if let Some(wait) = lack.retry_time_left.filter(|_| args.yes) {
         context.out.print(text).await?;
-        return Err(Failure::try_again(format!(
+        return Err(AdminError::try_again(format!(
             "{user}: nothing was changed: repeat the command in {} s",
             seconds(wait)
         )));
@@ -162,9 +160,9 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Failu
 }
 
 /// Handles missing message files in an account whose journal is intact.
-async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool) -> Result<Exit, Failure> {
+async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool) -> Result<Exit, AdminError> {
     let user = record.user.as_str().to_owned();
-    let one = open(context, record, false).await?;
+    let one = context.open(&record).await?;
     one.account.rescan().await?;
     let damaged = one.account.review_legacy_damage(yes).await?;
     let lost = if yes {

@@ -1,6 +1,5 @@
 //! `roost cluster`: shows and changes a site's membership, leadership and bucket ownership.
 
-mod members;
 mod move_account;
 pub(crate) mod pki;
 pub(crate) mod rebuild;
@@ -8,7 +7,13 @@ mod status;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::AdminError;
+use crate::admin::cluster::members::{
+    AddNode, DeadNode, DeclareNodeDead, DrainNode, FinishedDrain, MakeLeader, NodeAdded, NodeDraining,
+    NodeRemoved, RemoveNode, UndrainNode,
+};
+use crate::admin::cluster::status::find_node;
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 
 #[derive(Debug, Subcommand)]
@@ -28,8 +33,8 @@ pub(crate) enum ClusterCommand {
     Remove(RemoveArgs),
     /// Move all accounts off a node and assign it none until it is undrained
     ///
-    /// Use this before maintenance. When the command finishes, the node can be stopped without affecting
-    /// clients.
+    /// Use this before maintenance. When the command finishes, the node owns no accounts and can be stopped.
+    /// Clients that are connected to it must then reconnect.
     Drain(DrainArgs),
     /// Let a drained node own accounts again
     Undrain(NodeArgs),
@@ -63,29 +68,11 @@ pub(crate) struct NodeArgs {
     /// The node's node.id, or its name as printed by `roost cluster status`
     #[arg(value_name = "NODE")]
     name: String,
-    /// Set by [`Self::resolve`].
-    #[arg(skip)]
-    node: u8,
 }
 
 impl NodeArgs {
-    async fn resolve(&mut self, context: &Context) -> Result<(), Failure> {
-        let running = &context.running;
-        let name = self.name.as_str();
-        let mut id = name.parse().ok().or((name == running.name).then_some(running.config.node.id));
-        if id.is_none() {
-            let parts =
-                crate::cli::forward::query_other_nodes(context, &["cluster", "status", "--json"]).await;
-            let named =
-                parts.iter().find(|part| part.result.as_ref().is_ok_and(|output| output["node"] == name));
-            // A node that is down cannot report its name, so try the default form: site name plus ID.
-            let default = || name.strip_prefix(&running.config.cluster.site)?.parse().ok();
-            id = named.map(|part| part.node).or_else(default);
-        }
-        let unknown =
-            || Failure::usage(format!("no node is called {name:?}: write its node.id, from 1 to 255"));
-        self.node = id.filter(|id| *id > 0).ok_or_else(unknown)?;
-        Ok(())
+    async fn id(&self, context: &Context) -> Result<u8, AdminError> {
+        find_node(context, &self.name).await
     }
 }
 
@@ -133,28 +120,65 @@ pub(crate) struct DeadArgs {
     yes_it_is_dead: bool,
 }
 
-pub(crate) async fn run(context: &Context, mut command: ClusterCommand) -> Result<Exit, Failure> {
-    match &mut command {
-        ClusterCommand::Add(AddArgs { of, .. })
-        | ClusterCommand::Remove(RemoveArgs { of, .. })
-        | ClusterCommand::Drain(DrainArgs { of, .. })
-        | ClusterCommand::Move(MoveArgs { of, .. })
-        | ClusterCommand::DeclareDead(DeadArgs { of, .. })
-        | ClusterCommand::Undrain(of)
-        | ClusterCommand::TransferLeader(of) => of.resolve(context).await?,
-        ClusterCommand::Status | ClusterCommand::Rebuild | ClusterCommand::Pki(_) => {}
-    }
+pub(crate) async fn run(context: &Context, command: ClusterCommand) -> Result<Exit, AdminError> {
     match command {
         ClusterCommand::Status => status::run(context).await,
-        ClusterCommand::Add(args) => members::add(context, &args).await,
-        ClusterCommand::Remove(args) => members::remove(context, &args).await,
-        ClusterCommand::Drain(args) => members::drain(context, &args).await,
-        ClusterCommand::Undrain(args) => members::undrain(context, args.node).await,
-        ClusterCommand::TransferLeader(args) => members::transfer_leader(context, args.node).await,
+        ClusterCommand::Add(AddArgs { of, address }) => {
+            context.on_site(AddNode { node: of.id(context).await?, address }, added_text).await
+        }
+        ClusterCommand::Remove(RemoveArgs { of, force }) => {
+            context.on_site(RemoveNode { node: of.id(context).await?, force }, removed_text).await
+        }
+        ClusterCommand::Drain(DrainArgs { of, no_wait }) => {
+            context.on_site(DrainNode { node: of.id(context).await?, no_wait }, draining_text).await
+        }
+        ClusterCommand::Undrain(of) => {
+            let node = of.id(context).await?;
+            context.on_site(UndrainNode { node }, |_| format!("node {node} may own accounts again\n")).await
+        }
+        ClusterCommand::TransferLeader(of) => {
+            let node = of.id(context).await?;
+            context.on_site(MakeLeader { node }, |_| format!("node {node} leads\n")).await
+        }
         ClusterCommand::Move(args) => move_account::run(context, &args).await,
-        ClusterCommand::DeclareDead(args) => members::declare_dead(context, args.of.node).await,
+        ClusterCommand::DeclareDead(DeadArgs { of, .. }) => {
+            context.on_site(DeclareNodeDead { node: of.id(context).await? }, dead_text).await
+        }
         ClusterCommand::Rebuild | ClusterCommand::Pki(_) => {
-            Err(Failure::usage("this command does not run inside a node"))
+            Err(AdminError::usage("this command does not run inside a node"))
         }
     }
+}
+
+fn added_text(NodeAdded { node, address, voters, .. }: &NodeAdded) -> String {
+    let mut text = format!("node {node} at {address} is a voter of this site now; there are {voters}\n");
+    if voters.is_multiple_of(2) {
+        let fewer = voters - 1;
+        let survives = fewer / 2;
+        text += &format!(
+            "{voters} voters survive the loss of {survives}, as {fewer} do: add another one, or remove one\n"
+        );
+    }
+    text
+}
+
+fn removed_text(NodeRemoved { node, left, .. }: &NodeRemoved) -> String {
+    let mut text = format!("node {node} is no member of this site any more; stop it\n");
+    if *left > 0 {
+        text += &format!("it owned {left} buckets: they pause until its lease is over\n");
+    }
+    text
+}
+
+fn draining_text(NodeDraining { node, buckets, finished, .. }: &NodeDraining) -> String {
+    let Some(FinishedDrain { moved, ms }) = finished else {
+        return format!("node {node} is being emptied of {buckets} buckets\n");
+    };
+    format!(
+        "node {node} owns nothing any more and can be stopped; {moved} buckets went to others in {ms} ms\n"
+    )
+}
+
+fn dead_text(DeadNode { node, buckets }: &DeadNode) -> String {
+    format!("node {node} counts as dead; what it owned, {buckets} buckets, is taken over now\n")
 }

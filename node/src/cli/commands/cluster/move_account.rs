@@ -8,18 +8,18 @@ use model::user::account_id;
 use serde_json::json;
 
 use super::MoveArgs;
-use crate::cli::exit::{Exit, Failure};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::Exit;
 use crate::cli::output::Context;
-use crate::cli::select_users;
 use crate::time;
 
 /// The handover is cancelled after this long. The owner itself allows two seconds for its part.
 const MOVE_MAX: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Failure> {
+pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, AdminError> {
     let locking = &context.running.locking;
-    let to = NodeId(args.of.node);
-    let record = select_users::find_user(context, &args.user).await?;
+    let to = NodeId(args.of.id(context).await?);
+    let record = context.find_user(&args.user).await?;
     let bucket = account_id(&record.account).bucket();
     check_destination(locking, to)?;
     let started = time::now();
@@ -41,16 +41,16 @@ pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Fail
 }
 
 /// Checks that the node exists, is up and is not draining.
-fn check_destination(locking: &Locking, to: NodeId) -> Result<(), Failure> {
+fn check_destination(locking: &Locking, to: NodeId) -> Result<(), AdminError> {
     let found = locking.nodes().into_iter().find(|node| node.id == to);
-    let node =
-        found.ok_or_else(|| Failure::new(Exit::NotFound, format!("there is no node {to} in this site")))?;
+    let node = found
+        .ok_or_else(|| AdminError::new(ErrorKind::NotFound, format!("there is no node {to} in this site")))?;
     if node.session.is_none() {
-        return Err(Failure::try_again(format!("node {to} is not up: it has no live session")));
+        return Err(AdminError::try_again(format!("node {to} is not up: it has no live session")));
     }
     if node.draining {
         let why = format!("node {to} is draining: run `roost cluster undrain {to}` first");
-        return Err(Failure::new(Exit::Data, why));
+        return Err(AdminError::new(ErrorKind::Data, why));
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ fn owner(placed: BucketPlacement) -> Option<NodeId> {
     }
 }
 
-async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant) -> Result<(), Failure> {
+async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant) -> Result<(), AdminError> {
     let mut map = locking.map_changes();
     // The local ownership map can lag behind the leader's reply, so track separately whether the drain was
     // requested and whether the map has shown it.
@@ -76,7 +76,7 @@ async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant
             BucketPlacement::Free => drop(locking.assign(vec![bucket], to).await.map_err(refused)?),
             BucketPlacement::Draining { to: node, .. } if node == to => seen = true,
             BucketPlacement::Owned(node) | BucketPlacement::Draining { from: node, .. } if seen => {
-                return Err(Failure::try_again(format!(
+                return Err(AdminError::try_again(format!(
                     "node {node} keeps bucket {bucket}: the handover was cancelled because work \
                      in progress did not finish in time. Check that node's log and try again"
                 )));
@@ -97,14 +97,14 @@ async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant
 }
 
 /// Cancels a handover that timed out, so that no requests keep waiting for it.
-async fn cancel_handover(locking: &Locking, bucket: Bucket, to: NodeId) -> Failure {
+async fn cancel_handover(locking: &Locking, bucket: Bucket, to: NodeId) -> AdminError {
     let late = format!("bucket {bucket} was not handed over to node {to} within {} s", MOVE_MAX.as_secs());
     match locking.drain(bucket, None).await {
-        Ok(()) => Failure::try_again(format!("{late}: its owner keeps it")),
-        Err(error) => Failure::try_again(format!("{late}, and cancelling the handover failed: {error}")),
+        Ok(()) => AdminError::try_again(format!("{late}: its owner keeps it")),
+        Err(error) => AdminError::try_again(format!("{late}, and cancelling the handover failed: {error}")),
     }
 }
 
-fn refused(error: GrantError) -> Failure {
-    Failure::try_again(error)
+fn refused(error: GrantError) -> AdminError {
+    AdminError::try_again(error)
 }

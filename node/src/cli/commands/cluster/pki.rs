@@ -9,7 +9,8 @@ use rpc::PeerIdentity;
 use rpc::pki::{self, CertificateAndKey, PkiError};
 use serde_json::json;
 
-use crate::cli::exit::{Exit, Failure, print_line};
+use crate::admin::{AdminError, ErrorKind};
+use crate::cli::exit::{Exit, print_line};
 
 const CA: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
@@ -53,7 +54,7 @@ pub(crate) struct IssueArgs {
     out: Option<PathBuf>,
 }
 
-pub(crate) fn run(command: &PkiCommand, json: bool) -> Result<Exit, Failure> {
+pub(crate) fn run(command: &PkiCommand, json: bool) -> Result<Exit, AdminError> {
     let fs = DiskFs::new();
     match command {
         PkiCommand::Init(args) => init(&fs, args, json),
@@ -61,7 +62,7 @@ pub(crate) fn run(command: &PkiCommand, json: bool) -> Result<Exit, Failure> {
     }
 }
 
-fn init(fs: &dyn Fs, args: &InitArgs, json: bool) -> Result<Exit, Failure> {
+fn init(fs: &dyn Fs, args: &InitArgs, json: bool) -> Result<Exit, AdminError> {
     let directory = &args.directory;
     fs.create_dir_all(directory).map_err(|error| cannot_create(&error))?;
     let pair = pki::make_ca().map_err(|error| failure(&error))?;
@@ -80,7 +81,7 @@ fn init(fs: &dyn Fs, args: &InitArgs, json: bool) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, Failure> {
+fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, AdminError> {
     let ca = CertificateAndKey {
         certificate: read(fs, &args.directory.join(CA))?,
         key: read(fs, &args.directory.join(CA_KEY))?,
@@ -113,7 +114,7 @@ fn write(
     certificate: &str,
     key: &str,
     pair: &CertificateAndKey,
-) -> Result<(), Failure> {
+) -> Result<(), AdminError> {
     for name in [certificate, key] {
         let path = directory.join(name);
         if fs.exists(&path).map_err(|error| cannot_create(&error))? {
@@ -128,33 +129,33 @@ fn write(
     }
     // A certificate is public.
     crate::server::sockets::set_mode(&directory.join(certificate), 0o644)
-        .map_err(|error| Failure::new(Exit::CannotCreate, format!("{error:#}")))
+        .map_err(|error| AdminError::new(ErrorKind::CannotCreate, format!("{error:#}")))
 }
 
-fn read(fs: &dyn Fs, path: &Path) -> Result<String, Failure> {
+fn read(fs: &dyn Fs, path: &Path) -> Result<String, AdminError> {
     let bytes = fs.read(path, PEM_BYTES_MAX).map_err(|error| {
         let advice =
             if error.is_not_found() { "; make a CA there with `roost cluster pki init`" } else { "" };
-        Failure::new(Exit::Config, format!("{error}{advice}"))
+        AdminError::new(ErrorKind::Config, format!("{error}{advice}"))
     })?;
     String::from_utf8(bytes)
-        .map_err(|_| Failure::new(Exit::Config, format!("{} is not a PEM file", path.display())))
+        .map_err(|_| AdminError::new(ErrorKind::Config, format!("{} is not a PEM file", path.display())))
 }
 
-fn already_exists(path: &Path) -> Failure {
+fn already_exists(path: &Path) -> AdminError {
     let advice = "already exists and nodes may depend on it; remove it manually, or choose another directory";
-    Failure::new(Exit::CannotCreate, format!("{} {advice}", path.display()))
+    AdminError::new(ErrorKind::CannotCreate, format!("{} {advice}", path.display()))
 }
 
-fn cannot_create(error: &nfs_compat::Error) -> Failure {
-    Failure::new(Exit::CannotCreate, error.to_string())
+fn cannot_create(error: &nfs_compat::Error) -> AdminError {
+    AdminError::new(ErrorKind::CannotCreate, error.to_string())
 }
 
-fn failure(error: &PkiError) -> Failure {
+fn failure(error: &PkiError) -> AdminError {
     let exit = match error {
-        PkiError::BadSite(_) | PkiError::BadNode | PkiError::BadAddress(_) => Exit::Usage,
-        PkiError::BadKey(_) | PkiError::Mismatch(_) => Exit::Config,
-        PkiError::Failed(_) => Exit::Software,
+        PkiError::BadSite(_) | PkiError::BadNode | PkiError::BadAddress(_) => ErrorKind::Usage,
+        PkiError::BadKey(_) | PkiError::Mismatch(_) => ErrorKind::Config,
+        PkiError::Failed(_) => ErrorKind::Software,
     };
-    Failure::new(exit, error.to_string())
+    AdminError::new(exit, error.to_string())
 }

@@ -2,16 +2,17 @@
 
 use serde_json::json;
 
+use crate::admin::{AdminError, ErrorKind};
 use crate::cli::Globals;
-use crate::cli::exit::{Exit, Failure, eprint_line, print_line};
+use crate::cli::exit::{Exit, eprint_line, print_line};
 use crate::server::load_config;
 
-pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, Failure> {
+pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, AdminError> {
     let config = load_config(&globals.config_file())
-        .map_err(|errors| Failure::new(Exit::Config, errors.join("\n")))?;
+        .map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
     let mut report = |line: String| eprint_line(line);
     let rebuilt = crate::server::rebuild_cluster::run(&config, &mut report)
-        .map_err(|error| Failure::new(Exit::Software, format!("{error:#}")))?;
+        .map_err(|error| AdminError::new(ErrorKind::Software, format!("{error:#}")))?;
     for (home, why) in &rebuilt.skipped {
         eprint_line(format_args!("skipped {}: {why}", home.display()));
     }
@@ -35,5 +36,5 @@ pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, Failure> {
             )
         });
     }
-    Ok(if skipped > 0 { Exit::Data } else { Exit::Ok })
+    Ok(if skipped > 0 { Exit::Error(ErrorKind::Data) } else { Exit::Ok })
 }

@@ -1,6 +1,8 @@
-//! Renders the output of `roost check` as one self-contained page. The page's script only fetches it again.
+//! Renders the site's health as one self-contained page. The page's script only fetches it again.
 //!
 //! Invariant: all text reaches the page through [`text`], which escapes it.
+
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::header;
@@ -9,12 +11,14 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 
 use super::{Unavailable, running, unavailable};
-use crate::server::NodeContext;
-use crate::server::report::{HealthSample, LAG_S_MAX, NodeReport, SAMPLE_S, SAMPLES};
-use crate::server::startup::Startup;
-use crate::server::verdict::{
+use crate::admin::health::CheckSite;
+use crate::admin::{AdminContext, SiteOperation as _};
+use crate::context::NodeContext;
+use crate::context::report::{HealthSample, LAG_S_MAX, NodeReport, SAMPLE_S, SAMPLES};
+use crate::context::verdict::{
     self, CERTIFICATE_DAYS_MIN, DAY_S, EDGE_SILENCE_S_MAX, FREE_PERCENT_MIN, HealthLevel, SiteHealth, since,
 };
+use crate::server::startup::Startup;
 use crate::time;
 
 const STYLE: &str = include_str!("style.css");
@@ -22,7 +26,8 @@ const SCRIPT: &str = include_str!("refresh.js");
 
 pub(super) async fn page(State(startup): State<Startup>) -> Result<impl IntoResponse, Unavailable> {
     let node = running(&startup).await?;
-    let health = node.site_health().await.map_err(unavailable)?;
+    let health = CheckSite.run(&AdminContext::in_process(Arc::clone(&node))).await.map_err(unavailable)?;
+
     let nodes = &health.nodes;
     let cards = [
         chart("Deliveries", "per minute", nodes, |all| all.iter().map(|one| one.deliveries_per_minute).sum()),
@@ -41,6 +46,7 @@ pub(super) async fn page(State(startup): State<Startup>) -> Result<impl IntoResp
         wrap("div", "cards", &cards.concat()),
         card("Accounts that need attention", &accounts),
     ];
+
     let html = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>{}\
          <link rel=icon href='data:,'><style>{STYLE}</style>\
@@ -127,6 +133,7 @@ fn sites(own: &NodeContext, nodes: &[NodeReport]) -> String {
         (None, Some(why)) => tile("warn", &node.name, "not ready", why),
         (None, None) => tile("ok", &node.name, &node.role, &format!("sessions: {}", node.sessions)),
     });
+
     let peers = verdict::links(nodes).map(|link| {
         let lag = format!("{:.1} s behind", link.lag_seconds);
         let (class, state, detail) = match link.down_since {
@@ -151,6 +158,7 @@ fn sites(own: &NodeContext, nodes: &[NodeReport]) -> String {
                 + &card(&format!("Site {}", link.site), &tile(class, &link.site, state, &detail))),
         )
     });
+
     let title = format!(
         "Site {}{}",
         own.config.cluster.site,
@@ -172,6 +180,7 @@ fn chart(title: &str, unit: &str, nodes: &[NodeReport], combine: fn(&[HealthSamp
         .enumerate()
         .map(|(age, value)| format!("{},{:.1} ", width - age, 98.0 - 94.0 * value / peak.max(1.0)))
         .collect();
+
     let current = text("b", "", format!("{:.0} ", values.first().unwrap_or(&0.0))) + &text("small", "", unit);
     let svg = format!(
         "<svg viewBox='0 0 {width} 100' preserveAspectRatio=none aria-hidden=true>\

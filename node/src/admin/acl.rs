@@ -1,0 +1,296 @@
+//! The access list of a mailbox. Identifiers and rights have Dovecot's names.
+
+use std::collections::BTreeMap;
+
+use account::Change;
+use account::api::acl::Grant;
+use account::handle::AccountHandle;
+use account::owner::ops::acl::RightsUpdate;
+use model::rights::{AclSubject, Identifier, Right, Rights};
+use model::{MailboxId, MailboxName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::users::{OpenAccount, TargetUser};
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
+
+const ALL: &str = "all";
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AclEntry {
+    pub(crate) id: String,
+    pub(crate) rights: Vec<String>,
+    /// The negative rights.
+    pub(crate) taken_away: Vec<String>,
+}
+
+/// Lists the entries, starting with the owner's.
+#[derive(Serialize)]
+pub(crate) struct GetAcl {
+    pub(crate) mailbox: MailboxName,
+}
+
+impl AccountOperation for GetAcl {
+    type Reply = Vec<AclEntry>;
+    const COMMAND: &str = "acl get";
+    const OPERANDS: &[&str] = &["user", "mailbox"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let place = AclMailbox::find(context, user, &self.mailbox).await?;
+        let owner = (AclSubject::Owner, EntryRights { granted: Rights::ALL, denied: Rights::NONE });
+        Ok(std::iter::once(owner)
+            .chain(place.entries()?)
+            .map(|(subject, rights)| rights.entry(&subject))
+            .collect())
+    }
+}
+
+/// A leading `-` on the identifier or on a right means negative rights.
+#[derive(Serialize)]
+pub(crate) struct AclChange {
+    pub(crate) mailbox: MailboxName,
+    pub(crate) id: String,
+    pub(crate) rights: Vec<String>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct SetRights(pub(crate) AclChange);
+
+impl AccountOperation for SetRights {
+    type Reply = AclEntry;
+    const COMMAND: &str = "acl set";
+    const OPERANDS: &[&str] = &["user", "mailbox", "id", "rights"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        self.0.apply(context, user, RightsUpdate::Replace).await
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct AddRights(pub(crate) AclChange);
+
+impl AccountOperation for AddRights {
+    type Reply = AclEntry;
+    const COMMAND: &str = "acl add";
+    const OPERANDS: &[&str] = &["user", "mailbox", "id", "rights"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        self.0.apply(context, user, RightsUpdate::Add).await
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct RemoveRights(pub(crate) AclChange);
+
+impl AccountOperation for RemoveRights {
+    type Reply = AclEntry;
+    const COMMAND: &str = "acl remove";
+    const OPERANDS: &[&str] = &["user", "mailbox", "id", "rights"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        self.0.apply(context, user, RightsUpdate::Remove).await
+    }
+}
+
+impl AclChange {
+    async fn apply(
+        &self,
+        context: &AdminContext,
+        user: &TargetUser,
+        change: RightsUpdate,
+    ) -> Result<AclEntry, AdminError> {
+        let place = AclMailbox::find(context, user, &self.mailbox).await?;
+        let identifier = place.identifier(&self.id)?;
+
+        let mut entry = EntryRights::default();
+        for word in &self.rights {
+            let (is_taken, word) = word.strip_prefix('-').map_or((false, word.as_str()), |word| (true, word));
+            if is_taken && identifier.is_negative {
+                return Err(AdminError::usage("write `-` before ID or before rights, not before both"));
+            }
+            let side = entry.side(is_taken || identifier.is_negative);
+            *side = *side | parse_rights(word)?;
+        }
+
+        place.change(identifier, change, entry).await
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct DeleteAclEntry {
+    pub(crate) mailbox: MailboxName,
+    pub(crate) id: String,
+}
+
+impl AccountOperation for DeleteAclEntry {
+    type Reply = AclEntry;
+    const COMMAND: &str = "acl delete";
+    const OPERANDS: &[&str] = &["user", "mailbox", "id"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let place = AclMailbox::find(context, user, &self.mailbox).await?;
+        let nothing = EntryRights { granted: Rights::NONE, denied: Rights::NONE };
+        place.change(place.identifier(&self.id)?, RightsUpdate::Replace, nothing).await
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct EffectiveRights {
+    pub(crate) mailbox: MailboxName,
+    /// The owner by default.
+    pub(crate) who: Option<String>,
+    /// Groups to assume, in addition to those in the user database.
+    #[serde(rename = "group")]
+    pub(crate) groups: Vec<String>,
+}
+
+impl AccountOperation for EffectiveRights {
+    type Reply = Vec<String>;
+    const COMMAND: &str = "acl rights";
+    const OPERANDS: &[&str] = &["user", "mailbox", "who"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let place = AclMailbox::find(context, user, &self.mailbox).await?;
+        let mailbox = place.mailbox()?;
+
+        let subject = match self.who.as_deref() {
+            None => AclSubject::Owner,
+            Some(who) => {
+                let who = who.strip_prefix("user=").unwrap_or(who);
+                let identifier = Identifier::of_dovecot(&format!("user={who}"), place.owner());
+                identifier.map_err(|error| AdminError::usage(format!("{who}: {error}")))?.subject
+            }
+        };
+
+        let rights = match subject {
+            AclSubject::User(user) => {
+                let who = place.one.services.acl_identity(user).await;
+                let mut who = who.map_err(AdminError::try_again)?;
+                who.groups.extend(self.groups.iter().cloned());
+                let snapshot = place.one.snapshot()?;
+                snapshot.access.get(mailbox).map_or(Rights::NONE, |list| list.rights_of(&who))
+            }
+            // Only `Owner` can occur here, because the identifier was parsed from a user name.
+            AclSubject::Owner | AclSubject::Anyone | AclSubject::Authenticated | AclSubject::Group(_) => {
+                Rights::ALL
+            }
+        };
+        Ok(right_names(rights))
+    }
+}
+
+/// The mailbox that an ACL command operates on, with its open account.
+struct AclMailbox {
+    one: OpenAccount,
+    name: MailboxName,
+}
+
+impl AclMailbox {
+    async fn find(context: &AdminContext, user: &TargetUser, name: &MailboxName) -> Result<Self, AdminError> {
+        Ok(Self { one: context.open(&user.record).await?, name: name.clone() })
+    }
+
+    fn owner(&self) -> &str {
+        self.one.name()
+    }
+
+    fn mailbox(&self) -> Result<MailboxId, AdminError> {
+        let snapshot = self.one.snapshot()?;
+        let view = snapshot.by_name(&self.name).and_then(|entry| entry.view.as_ref());
+        view.map(|view| view.id).ok_or_else(|| AdminError::no_mailbox(self.name.as_str()))
+    }
+
+    /// The mailbox's ACL entries, by identifier.
+    fn entries(&self) -> Result<BTreeMap<AclSubject, EntryRights>, AdminError> {
+        let mailbox = self.mailbox()?;
+        let snapshot = self.one.snapshot()?;
+        let mut entries: BTreeMap<AclSubject, EntryRights> = BTreeMap::new();
+        for (identifier, rights) in snapshot.access.get(mailbox).into_iter().flat_map(|list| list.iter()) {
+            let Identifier { subject, is_negative } = Identifier::of_stored(identifier);
+            *entries.entry(subject).or_default().side(is_negative) = rights;
+        }
+        Ok(entries)
+    }
+
+    /// Parses an ACL identifier. Refuses the owner, whose rights cannot be changed.
+    fn identifier(&self, id: &str) -> Result<Identifier, AdminError> {
+        let identifier = Identifier::of_dovecot(id, self.owner());
+        let identifier = identifier.map_err(|error| AdminError::usage(error.to_string()))?;
+        if identifier.subject == AclSubject::Owner {
+            let message = format!("{} owns the mailbox and always has all rights", self.owner());
+            return Err(AdminError::new(ErrorKind::Data, message));
+        }
+        Ok(identifier)
+    }
+
+    /// Applies `change` to an entry. A negative identifier leaves the granted rights unchanged.
+    async fn change(
+        &self,
+        identifier: Identifier,
+        change: RightsUpdate,
+        rights: EntryRights,
+    ) -> Result<AclEntry, AdminError> {
+        let subject = &identifier.subject;
+        let grant = |is_negative, rights| {
+            let identifier = Identifier { subject: subject.clone(), is_negative }.to_string();
+            Grant { identifier, change, rights }
+        };
+        let mut grants = Vec::new();
+        if !identifier.is_negative {
+            grants.push(grant(false, rights.granted));
+        }
+        grants.push(grant(true, rights.denied));
+
+        let snapshot = self.one.account.change(Change::Grant { mailbox: self.name.clone(), grants }).await?;
+        let view = snapshot.by_name(&self.name).and_then(|entry| entry.view.as_ref());
+        if let (AclSubject::User(to), Some(view)) = (subject, view) {
+            let on = snapshot.access.is_visible_to(view.id, to);
+            self.one.services.announce_share(
+                self.one.account.user.clone(),
+                self.name.clone(),
+                to.clone(),
+                on,
+            );
+        }
+
+        Ok(self.entries()?.remove(subject).unwrap_or_default().entry(subject))
+    }
+}
+
+/// The granted and the negative (`denied`) rights of one identifier.
+#[derive(Clone, Copy, Debug, Default)]
+struct EntryRights {
+    granted: Rights,
+    denied: Rights,
+}
+
+impl EntryRights {
+    fn side(&mut self, takes_away: bool) -> &mut Rights {
+        if takes_away { &mut self.denied } else { &mut self.granted }
+    }
+
+    fn entry(&self, subject: &AclSubject) -> AclEntry {
+        AclEntry {
+            id: subject.dovecot(),
+            rights: right_names(self.granted),
+            taken_away: right_names(self.denied),
+        }
+    }
+}
+
+fn right_names(rights: Rights) -> Vec<String> {
+    rights.iter().map(|right| right.dovecot().to_owned()).collect()
+}
+
+/// Parses a right's name, a single letter, or a group of letters that starts with `l`. Other groups are
+/// refused, because typos such as `wirte` also consist of valid letters.
+fn parse_rights(word: &str) -> Result<Rights, AdminError> {
+    match Right::of_dovecot(word) {
+        Some(right) => Ok(right.into()),
+        None if word == ALL => Ok(Rights::ALL),
+        None if word.len() == 1 || word.starts_with('l') => {
+            Rights::parse(word).map_err(|error| AdminError::usage(format!("{word}: {error}")))
+        }
+        None => Err(AdminError::usage(format!("unknown right {word}; see --help"))),
+    }
+}

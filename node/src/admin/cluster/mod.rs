@@ -1,0 +1,4 @@
+//! The nodes of this site.
+
+pub(crate) mod members;
+pub(crate) mod status;

@@ -1,0 +1,218 @@
+//! The leader and the state of each node.
+
+use locking::{NodeStatus, Role};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::{AdminContext, AdminError, SiteOperation};
+use crate::context::NodeContext;
+
+/// Each node's share is its [`OwnStatus`].
+#[derive(Serialize)]
+pub(crate) struct GetClusterStatus;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ClusterStatus {
+    #[serde(flatten)]
+    pub(crate) own: OwnStatus,
+    pub(crate) nodes: Vec<MemberStatus>,
+}
+
+/// What a node reports about itself.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct OwnStatus {
+    pub(crate) site: String,
+    pub(crate) node: String,
+    pub(crate) id: u8,
+    pub(crate) version: String,
+    #[serde(default)]
+    pub(crate) wire: WireVersions,
+    pub(crate) ready: bool,
+    /// Why the node is not ready.
+    pub(crate) why: Option<String>,
+    pub(crate) leader: Option<u64>,
+    /// The leaders of the groups that keep accounts.
+    #[serde(default)]
+    pub(crate) groups: Vec<Option<u64>>,
+    pub(crate) term: u64,
+    pub(crate) last_log: Option<u64>,
+    pub(crate) applied: Option<u64>,
+    pub(crate) snapshot: Option<u64>,
+    pub(crate) purged: Option<u64>,
+    pub(crate) log_bytes: usize,
+    pub(crate) failure: Option<String>,
+    /// Only the leader has followers.
+    pub(crate) followers: Vec<FollowerStatus>,
+    pub(crate) incarnation: u32,
+    pub(crate) session: u64,
+    pub(crate) session_live: bool,
+    pub(crate) lease_ms: u64,
+    pub(crate) buckets: usize,
+    pub(crate) witnesses: usize,
+    pub(crate) sessions: usize,
+    pub(crate) accounts: usize,
+}
+
+/// Versions of the protocols between nodes.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct WireVersions {
+    pub(crate) admin: u32,
+    pub(crate) coordination: u32,
+    pub(crate) peer: String,
+    pub(crate) relay: u32,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct FollowerStatus {
+    pub(crate) id: u8,
+    pub(crate) matched: Option<u64>,
+    pub(crate) heard_ms: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MemberStatus {
+    pub(crate) id: u8,
+    pub(crate) address: String,
+    pub(crate) role: &'static str,
+    pub(crate) session_live: bool,
+    pub(crate) session: Option<u64>,
+    pub(crate) buckets: u32,
+    pub(crate) weight: u16,
+    pub(crate) draining: bool,
+    /// Why the node did not answer. What only the node itself knows is null then.
+    pub(crate) unreachable: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) version: Option<String>,
+    pub(crate) wire: Option<WireVersions>,
+    pub(crate) ready: Option<bool>,
+    pub(crate) why: Option<String>,
+    pub(crate) applied: Option<u64>,
+    pub(crate) lease_ms: Option<u64>,
+    pub(crate) sessions: Option<usize>,
+    pub(crate) accounts: Option<usize>,
+}
+
+impl SiteOperation for GetClusterStatus {
+    type Reply = ClusterStatus;
+    const COMMAND: &str = "cluster status";
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let own = OwnStatus::of(&context.running);
+        let others = context.ask_other_nodes::<OwnStatus>(self).await;
+
+        let mut nodes = Vec::new();
+        for node in context.running.locking.nodes() {
+            let reply = match others.iter().find(|other| other.node == node.id.0) {
+                Some(other) => other.result.as_ref().map_err(ToString::to_string),
+                None if node.id.0 == own.id => Ok(&own),
+                None => Err("its address is not known here".to_owned()),
+            };
+            nodes.push(MemberStatus::of(node, reply));
+        }
+        Ok(ClusterStatus { own, nodes })
+    }
+}
+
+impl OwnStatus {
+    pub(crate) fn of(running: &NodeContext) -> Self {
+        let status = running.locking.status();
+        let ready = running.ready();
+        let group = status.group;
+
+        let wire = WireVersions {
+            admin: rpc::admin::VERSION,
+            coordination: rpc::coordination::VERSION,
+            peer: String::from_utf8_lossy(rpc::tls::ALPN).into_owned(),
+            relay: rpc::relay::VERSION,
+        };
+        let follower = |follower: &locking::Follower| FollowerStatus {
+            id: follower.node,
+            matched: follower.matched,
+            heard_ms: follower.since_reply.map(|heard| heard.as_millis() as u64),
+        };
+
+        Self {
+            site: running.config.cluster.site.clone(),
+            node: running.name.clone(),
+            id: status.node_id,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            wire,
+            ready: ready.is_ok(),
+            why: ready.err().map(|why| why.to_string()),
+            // The last known leader may be stale, so report it only while this node may serve reads.
+            leader: if running.locking.may_read() { group.leader } else { None },
+            groups: status.shards.iter().map(|group| group.leader).collect(),
+            term: group.term,
+            last_log: group.last_log,
+            applied: group.last_applied,
+            snapshot: group.snapshot,
+            purged: group.purged,
+            log_bytes: group.log_bytes,
+            failure: group.failure,
+            followers: group.followers.iter().map(follower).collect(),
+            incarnation: status.incarnation,
+            session: status.session.0,
+            session_live: status.session_live,
+            lease_ms: status.lease_remaining.as_millis() as u64,
+            buckets: status.buckets,
+            witnesses: status.witnesses,
+            sessions: running.services.sessions.list().len(),
+            accounts: running.services.registry.open_count(),
+        }
+    }
+}
+
+impl MemberStatus {
+    fn of(node: NodeStatus, reply: Result<&OwnStatus, String>) -> Self {
+        let own = reply.as_ref().ok().copied();
+        Self {
+            id: node.id.0,
+            address: node.address,
+            role: role(node.role),
+            session_live: node.session.is_some(),
+            session: node.session.map(|session| session.0),
+            buckets: node.buckets,
+            weight: node.weight,
+            draining: node.draining,
+            unreachable: reply.err(),
+            name: own.map(|own| own.node.clone()),
+            version: own.map(|own| own.version.clone()),
+            wire: own.map(|own| own.wire.clone()),
+            ready: own.map(|own| own.ready),
+            why: own.and_then(|own| own.why.clone()),
+            applied: own.and_then(|own| own.applied),
+            lease_ms: own.map(|own| own.lease_ms),
+            sessions: own.map(|own| own.sessions),
+            accounts: own.map(|own| own.accounts),
+        }
+    }
+}
+
+fn role(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "leader",
+        Role::Voter => "voter",
+        Role::Learner => "learner",
+        Role::Outside => "outside",
+    }
+}
+
+/// Finds a node by its `node.id` or its name.
+pub(crate) async fn find_node(context: &AdminContext, name: &str) -> Result<u8, AdminError> {
+    let running = &context.running;
+    let id = if let Ok(id) = name.parse() {
+        Some(id)
+    } else if name == running.name {
+        Some(running.config.node.id)
+    } else {
+        let others = context.ask_other_nodes::<OwnStatus>(&GetClusterStatus).await;
+        let named = others.iter().find(|other| other.result.as_ref().is_ok_and(|own| own.node == name));
+        // A node that is down cannot report its name, so try the default form: site name plus ID.
+        let default = || name.strip_prefix(&running.config.cluster.site)?.parse().ok();
+        named.map(|other| other.node).or_else(default)
+    };
+
+    let unknown =
+        || AdminError::usage(format!("no node is called {name:?}: write its node.id, from 1 to 255"));
+    id.filter(|id| *id > 0).ok_or_else(unknown)
+}

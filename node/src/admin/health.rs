@@ -1,0 +1,63 @@
+//! The site's verdict, for `roost check`, the dashboard, the API and the metric `roost_health`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::cluster::status::{GetClusterStatus, OwnStatus};
+use super::routing::{AskError, NodeReply};
+use super::{AdminContext, AdminError, SiteOperation};
+use crate::context::NodeContext;
+use crate::context::report::NodeReport;
+use crate::context::verdict::{HealthLevel, SiteHealth};
+use crate::time;
+
+const SCRAPE_WAIT: Duration = Duration::from_millis(500);
+
+/// Each node's share is its [`NodeReport`].
+#[derive(Serialize)]
+pub(crate) struct CheckSite;
+
+impl SiteOperation for CheckSite {
+    type Reply = SiteHealth;
+    const COMMAND: &str = "check";
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let running = &context.running;
+        let (own, others) = tokio::join!(running.report(), context.ask_other_nodes(self));
+
+        let mut reports = BTreeMap::from([(running.config.node.id, Ok(own))]);
+        for NodeReply { node, mut result } in others {
+            if let Err(AskError::Declined(_)) = result {
+                result = report_from_status(context, node).await;
+            }
+            reports.insert(node, result.map_err(|why| why.to_string()));
+        }
+
+        let health = SiteHealth::of(running.site_reports(reports), time::unix_s());
+        for level in HealthLevel::ALL {
+            let is_current = level == health.verdict.status;
+            running.metrics.health.get_or_create(&[("status", level.name())]).set(is_current.into());
+        }
+        Ok(health)
+    }
+}
+
+/// For a node whose release has no `roost check`.
+async fn report_from_status(context: &AdminContext, node: u8) -> Result<NodeReport, AskError> {
+    let status: OwnStatus = context.ask_node(node, &GetClusterStatus).await?;
+    Ok(NodeReport { name: status.node, failure: status.why, ..NodeReport::default() })
+}
+
+/// Updates the metric `roost_health`. A scrape does not wait for a silent node; the next one gets that result.
+pub(crate) async fn refresh_metric(running: &Arc<NodeContext>) {
+    let Ok(guard) = Arc::clone(&running.monitoring.refreshing).try_lock_owned() else { return };
+    let context = AdminContext::in_process(Arc::clone(running));
+    let refresh = tokio::spawn(async move {
+        let _guard = guard;
+        CheckSite.run(&context).await
+    });
+    let _ = tokio::time::timeout(SCRAPE_WAIT, refresh).await;
+}

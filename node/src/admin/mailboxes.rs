@@ -1,0 +1,368 @@
+//! Lists and changes mailboxes and subscriptions. A change of several mailboxes stops at the first failure.
+//!
+//! The user is never an operand here. These commands try their last operand if the first is no user, and a mailbox
+//! can have the name of a user.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use account::api::admin::RetainedMailbox;
+use account::handle::AccountHandle;
+use account::{Change, MailboxView};
+use model::{MailboxName, SpecialUse};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::query::mailbox_matches;
+use super::users::TargetUser;
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
+
+pub(crate) fn parse_name(text: &str) -> Result<MailboxName, AdminError> {
+    MailboxName::new(text).map_err(|error| AdminError::usage(format!("{text}: {error}")))
+}
+
+/// Fails if there is no name.
+pub(crate) fn parse_names(words: &[String]) -> Result<Vec<MailboxName>, AdminError> {
+    if words.is_empty() {
+        return Err(AdminError::usage("specify a MAILBOX"));
+    }
+    words.iter().map(|word| parse_name(word)).collect()
+}
+
+pub(crate) fn parse_special_use(text: &str) -> Result<SpecialUse, AdminError> {
+    let known = SpecialUse::parse(&format!("\\{}", text.trim_start_matches('\\')));
+    known.ok_or_else(|| AdminError::usage(format!("unknown special use {text}; see --help")))
+}
+
+fn matches_patterns(patterns: &[String], name: &MailboxName) -> bool {
+    patterns.is_empty() || patterns.iter().any(|pattern| mailbox_matches(pattern, name))
+}
+
+fn texts<'a>(names: impl IntoIterator<Item = &'a MailboxName>) -> Vec<String> {
+    names.into_iter().map(|name| name.as_str().to_owned()).collect()
+}
+
+#[derive(Serialize)]
+pub(crate) struct ListMailboxes {
+    pub(crate) patterns: Vec<String>,
+    /// Lists the subscriptions instead.
+    pub(crate) subscribed: bool,
+}
+
+impl AccountOperation for ListMailboxes {
+    type Reply = Vec<String>;
+    const COMMAND: &str = "mailbox list";
+    const OPERANDS: &[&str] = &["patterns"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let snapshot = context.open(&user.record).await?.snapshot()?;
+        let names: BTreeSet<&MailboxName> = if self.subscribed {
+            snapshot.subscriptions.iter().collect()
+        } else {
+            let real = snapshot.mailboxes.iter().filter(|(_, entry)| entry.view.is_some());
+            real.map(|(name, _)| name).collect()
+        };
+        Ok(texts(names.into_iter().filter(|name| matches_patterns(&self.patterns, name))))
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct GetMailboxStatus {
+    pub(crate) detail: StatusDetail,
+    pub(crate) patterns: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) enum StatusDetail {
+    #[serde(rename = "messages,unseen,vsize,uidnext,uidvalidity,guid,highestmodseq")]
+    Counters,
+    /// Also `recent` and `firstsaved`, which take a pass over the messages.
+    #[serde(rename = "all")]
+    All,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxStatus {
+    #[serde(flatten)]
+    pub(crate) summary: MailboxSummary,
+    pub(crate) highestmodseq: u64,
+    pub(crate) recent: Option<usize>,
+    pub(crate) firstsaved: Option<FirstSaved>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxSummary {
+    pub(crate) messages: u32,
+    pub(crate) unseen: u32,
+    pub(crate) vsize: u64,
+    pub(crate) uidnext: u32,
+    pub(crate) uidvalidity: u32,
+    pub(crate) guid: String,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum FirstSaved {
+    Never,
+    /// UNIX seconds.
+    #[serde(untagged)]
+    At(i64),
+}
+
+impl AccountOperation for GetMailboxStatus {
+    type Reply = BTreeMap<String, MailboxStatus>;
+    const COMMAND: &str = "mailbox status";
+    const OPERANDS: &[&str] = &["detail", "patterns"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        let snapshot = one.snapshot()?;
+        for pattern in self.patterns.iter().filter(|pattern| !pattern.contains(['*', '%', '?'])) {
+            let named = MailboxName::new(pattern).ok();
+            let known = named
+                .as_ref()
+                .and_then(|name| snapshot.by_name(name))
+                .is_some_and(|entry| entry.view.is_some());
+            if !known {
+                return Err(AdminError::no_mailbox(pattern));
+            }
+        }
+
+        let mut all = BTreeMap::new();
+        for (name, entry) in snapshot.mailboxes.iter() {
+            if let Some(view) = &entry.view
+                && matches_patterns(&self.patterns, name)
+            {
+                all.insert(name.as_str().to_owned(), MailboxStatus::of(view, self.detail));
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl MailboxStatus {
+    fn of(view: &MailboxView, detail: StatusDetail) -> Self {
+        let summary = MailboxSummary {
+            messages: view.len(),
+            unseen: view.unseen,
+            vsize: view.size_bytes,
+            uidnext: view.uid_next.get(),
+            uidvalidity: view.uid_validity.get(),
+            guid: view.id.to_string(),
+        };
+        let mut status =
+            Self { summary, highestmodseq: view.highest_modseq.0, recent: None, firstsaved: None };
+
+        if detail == StatusDetail::All {
+            let claimed = view.recent.load(std::sync::atomic::Ordering::Acquire);
+            status.recent = Some(view.iter().rev().take_while(|message| message.uid.get() > claimed).count());
+            let first = view.iter().map(|message| message.save_date).min();
+            status.firstsaved = Some(first.map_or(FirstSaved::Never, FirstSaved::At));
+        }
+        status
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct CreateMailboxes {
+    pub(crate) names: Vec<MailboxName>,
+    pub(crate) special_use: Option<SpecialUse>,
+    pub(crate) subscribe: bool,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxesCreated {
+    pub(crate) created: Vec<String>,
+}
+
+impl AccountOperation for CreateMailboxes {
+    type Reply = MailboxesCreated;
+    const COMMAND: &str = "mailbox create";
+    const OPERANDS: &[&str] = &["names"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        for name in &self.names {
+            one.account.change(Change::Create { name: name.clone(), special_use: self.special_use }).await?;
+            if self.subscribe {
+                one.account.change(Change::Subscribe { name: name.clone(), on: true }).await?;
+            }
+        }
+        Ok(MailboxesCreated { created: texts(&self.names) })
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct DeleteMailboxes {
+    pub(crate) names: Vec<MailboxName>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxesDeleted {
+    pub(crate) deleted: Vec<String>,
+}
+
+impl AccountOperation for DeleteMailboxes {
+    type Reply = MailboxesDeleted;
+    const COMMAND: &str = "mailbox delete";
+    const OPERANDS: &[&str] = &["names"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        for name in &self.names {
+            one.account.change(Change::Delete { name: name.clone() }).await?;
+        }
+        Ok(MailboxesDeleted { deleted: texts(&self.names) })
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct SubscribeMailboxes {
+    pub(crate) names: Vec<MailboxName>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxesSubscribed {
+    pub(crate) subscribed: Vec<String>,
+}
+
+impl AccountOperation for SubscribeMailboxes {
+    type Reply = MailboxesSubscribed;
+    const COMMAND: &str = "mailbox subscribe";
+    const OPERANDS: &[&str] = &["names"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        for name in &self.names {
+            one.account.change(Change::Subscribe { name: name.clone(), on: true }).await?;
+        }
+        Ok(MailboxesSubscribed { subscribed: texts(&self.names) })
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct UnsubscribeMailboxes {
+    pub(crate) names: Vec<MailboxName>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxesUnsubscribed {
+    pub(crate) unsubscribed: Vec<String>,
+}
+
+impl AccountOperation for UnsubscribeMailboxes {
+    type Reply = MailboxesUnsubscribed;
+    const COMMAND: &str = "mailbox unsubscribe";
+    const OPERANDS: &[&str] = &["names"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        for name in &self.names {
+            one.account.change(Change::Subscribe { name: name.clone(), on: false }).await?;
+        }
+        Ok(MailboxesUnsubscribed { unsubscribed: texts(&self.names) })
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct RenameMailbox {
+    pub(crate) from: MailboxName,
+    pub(crate) to: MailboxName,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxRenamed {
+    pub(crate) from: String,
+    pub(crate) to: String,
+}
+
+impl AccountOperation for RenameMailbox {
+    type Reply = MailboxRenamed;
+    const COMMAND: &str = "mailbox rename";
+    const OPERANDS: &[&str] = &["from", "to"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        one.account.change(Change::Rename { from: self.from.clone(), to: self.to.clone() }).await?;
+        Ok(MailboxRenamed { from: self.from.to_string(), to: self.to.to_string() })
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct ListDeletedMailboxes {
+    pub(crate) patterns: Vec<String>,
+}
+
+/// A mailbox that can be restored. Times are UNIX seconds.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct DeletedMailbox {
+    pub(crate) mailbox: String,
+    pub(crate) guid: String,
+    pub(crate) deleted: i64,
+    pub(crate) kept_until: i64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+}
+
+impl AccountOperation for ListDeletedMailboxes {
+    type Reply = Vec<DeletedMailbox>;
+    const COMMAND: &str = "mailbox list --deleted";
+    const OPERANDS: &[&str] = &["patterns"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        let mut held = one.account.list_deleted_mailboxes().await?;
+        held.retain(|held| matches_patterns(&self.patterns, &held.name));
+
+        let describe =
+            |RetainedMailbox { mailbox, name, deleted, kept_until, messages, bytes }| DeletedMailbox {
+                mailbox: name.to_string(),
+                guid: mailbox.to_string(),
+                deleted,
+                kept_until,
+                messages,
+                bytes,
+            };
+        Ok(held.into_iter().map(describe).collect())
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct UndeleteMailbox {
+    /// A name or a GUID. Of several with that name, the one that was deleted last is restored.
+    pub(crate) wanted: String,
+    pub(crate) new_name: Option<MailboxName>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MailboxRestored {
+    pub(crate) mailbox: String,
+    pub(crate) messages: u64,
+}
+
+impl AccountOperation for UndeleteMailbox {
+    type Reply = MailboxRestored;
+    const COMMAND: &str = "mailbox undelete";
+    const OPERANDS: &[&str] = &["wanted", "new_name"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        let wanted = self.wanted.as_str();
+        let is_it =
+            |held: &RetainedMailbox| held.name.as_str() == wanted || held.mailbox.to_string() == wanted;
+        let held = one
+            .account
+            .list_deleted_mailboxes()
+            .await?
+            .into_iter()
+            .filter(is_it)
+            .max_by_key(|held| held.deleted);
+        let Some(RetainedMailbox { mailbox, name, .. }) = held else {
+            let why = format!("no deleted mailbox {wanted} is kept: see `roost mailbox list --deleted`");
+            return Err(AdminError::new(ErrorKind::NotFound, why));
+        };
+
+        let name = self.new_name.clone().unwrap_or(name);
+        let messages = one.account.undelete(mailbox, name.clone()).await?;
+        Ok(MailboxRestored { mailbox: name.to_string(), messages })
+    }
+}

@@ -1,0 +1,206 @@
+//! Saves and expunges messages, and reclaims their space.
+
+use std::sync::Arc;
+
+use account::api::{Append, AppendedUids, Expunge, NewMessage};
+use account::handle::AccountHandle;
+use model::MailboxName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use store::spool::{Incoming, Spooled};
+
+use super::query::ParsedQuery;
+use super::search::{CHANGE_BATCH, search_account};
+use super::users::TargetUser;
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
+use crate::time;
+
+#[derive(Serialize)]
+pub(crate) struct ExpungeMessages {
+    /// The words of a [`ParsedQuery`].
+    pub(crate) query: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MessagesExpunged {
+    pub(crate) expunged: usize,
+}
+
+impl ExpungeMessages {
+    /// Fails if the query is invalid, or depends on a clock that cannot be trusted.
+    pub(crate) fn checked_query(&self) -> Result<ParsedQuery, AdminError> {
+        let typed = ParsedQuery::parse(&self.query, time::unix_s())?;
+        if time::trusted::clock_lead().is_some() && ParsedQuery::has_age(&self.query)? {
+            return Err(AdminError::try_again(
+                "nothing was expunged: the query has an age, and this host's clock has jumped ahead. Correct the clock; \
+                 if it is right, run `roost purge -A --trust-clock`",
+            ));
+        }
+        Ok(typed)
+    }
+}
+
+impl AccountOperation for ExpungeMessages {
+    type Reply = MessagesExpunged;
+    const COMMAND: &str = "expunge";
+    const OPERANDS: &[&str] = &["user", "query"];
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let query = self.checked_query()?;
+        let one = context.open(&user.record).await?;
+
+        let mut expunged = 0;
+        for found in search_account(&one, &query).await? {
+            for uids in found.uids().chunks(CHANGE_BATCH) {
+                let which = Expunge::Exactly(uids.to_vec());
+                expunged += one.account.expunge((&*found.view).into(), which).await?.len();
+            }
+        }
+        Ok(MessagesExpunged { expunged })
+    }
+}
+
+/// Reclaims the space of expunged messages in an mdbox or sdbox.
+#[derive(Serialize)]
+pub(crate) struct PurgeAccount;
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccountPurged {
+    pub(crate) bytes: u64,
+    /// The size of what was removed too recently.
+    pub(crate) waiting_bytes: u64,
+    /// True if the account has just been opened, and changed shortly before.
+    pub(crate) all_wait: bool,
+}
+
+impl AccountOperation for PurgeAccount {
+    type Reply = AccountPurged;
+    const COMMAND: &str = "purge";
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+
+        // Several requests let deliveries run in between.
+        let mut bytes = 0;
+        loop {
+            let freed = one.account.purge().await?;
+            if freed.octets == 0 {
+                return Ok(AccountPurged {
+                    bytes,
+                    waiting_bytes: freed.waiting_octets,
+                    all_wait: freed.is_early,
+                });
+            }
+            bytes += freed.octets;
+        }
+    }
+}
+
+/// Stores the caller's input as a message.
+#[derive(Serialize)]
+pub(crate) struct SaveMessage {
+    pub(crate) mailbox: MailboxName,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MessageSaved {
+    pub(crate) mailbox: String,
+    pub(crate) uidvalidity: u32,
+    pub(crate) uid: u32,
+}
+
+impl AccountOperation for SaveMessage {
+    type Reply = MessageSaved;
+    const COMMAND: &str = "save";
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let one = context.open(&user.record).await?;
+        let body = Arc::new(receive(context, Vec::new(), ErrorKind::CannotCreate).await?);
+        let body = decode(context, body).await?;
+
+        let message = NewMessage { body, flags: Vec::new(), internal_date: None };
+        let append = Append {
+            mailbox: self.mailbox.clone(),
+            create: false,
+            messages: vec![message],
+            delivery: None,
+            ignores_quota: false,
+        };
+        let AppendedUids { uid_validity, uids } = one.account.append(append).await?;
+
+        let uid = uids.first().map_or(0, |uid| uid.get());
+        Ok(MessageSaved { mailbox: self.mailbox.to_string(), uidvalidity: uid_validity.get(), uid })
+    }
+}
+
+/// Decodes the input if it is a compressed or encrypted file from a Maildir.
+async fn decode(context: &AdminContext, input: Arc<Spooled>) -> Result<Arc<Spooled>, AdminError> {
+    let services = Arc::clone(&context.running.services);
+    let limit = context.running.config.limits.message_size.0;
+    let unreadable = |error: nfs_compat::Error| {
+        let kind = if error.is_full() { ErrorKind::CannotCreate } else { ErrorKind::Data };
+        AdminError::new(kind, format!("nothing was saved: {error}"))
+    };
+
+    let decode = move || {
+        let Some(message) = services.spool.encoding().decode_file(&input).map_err(unreadable)? else {
+            return Ok(input);
+        };
+        if message.size().map_err(unreadable)? > limit {
+            return Err(oversized(ErrorKind::CannotCreate, limit));
+        }
+        services.spool.begin().finish_with(&message).map(Arc::new).map_err(unreadable)
+    };
+    context.running.services.threads.run_command(decode).await?
+}
+
+fn oversized(kind: ErrorKind, limit: u64) -> AdminError {
+    AdminError::new(
+        kind,
+        format!("the message is larger than limits.message_size, {limit} bytes: nothing was saved"),
+    )
+}
+
+/// Spools standard input. Fails if the stream is interrupted, so that a partial message is never saved.
+/// `head` is input that was already read, and `too_large` is the error for an oversized message.
+pub(crate) async fn receive(
+    context: &AdminContext,
+    head: Vec<u8>,
+    too_large: ErrorKind,
+) -> Result<Spooled, AdminError> {
+    let limit = context.running.config.limits.message_size.0;
+    let mut incoming = context.running.services.spool.begin();
+    let mut head = Some(bytes::Bytes::from(head)).filter(|head| !head.is_empty());
+
+    loop {
+        let next = if head.is_some() { Ok(head.take()) } else { context.next_input().await };
+        let Some(octets) =
+            next.map_err(|error| AdminError::try_again(format!("nothing was saved: {error}")))?
+        else {
+            break;
+        };
+        if incoming.size().saturating_add(octets.len() as u64) > limit {
+            return Err(oversized(too_large, limit));
+        }
+
+        incoming = context
+            .running
+            .services
+            .threads
+            .run_command(move || -> Result<Incoming, AdminError> {
+                incoming.write(&octets).map_err(spool_failed)?;
+                Ok(incoming)
+            })
+            .await??;
+    }
+
+    if incoming.size() == 0 {
+        return Err(AdminError::new(ErrorKind::Data, "there is no message on standard input"));
+    }
+    context.running.services.threads.run_command(move || incoming.finish().map_err(spool_failed)).await?
+}
+
+fn spool_failed(error: nfs_compat::Error) -> AdminError {
+    let kind = if error.is_full() { ErrorKind::CannotCreate } else { ErrorKind::Disk };
+    AdminError::new(kind, format!("nothing was saved: {error}"))
+}

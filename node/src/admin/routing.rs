@@ -1,0 +1,179 @@
+//! Takes an operation to the node that owns its account, or to the other nodes of the site.
+//!
+//! Invariants:
+//! - Another node runs an operation only after it has confirmed that it owns the account.
+//! - A declined operation has not started or consumed input, so it can be retried on the current owner.
+
+use std::time::{Duration, Instant};
+
+use auth::UserRecord;
+use model::ownership::OwnerNode;
+use model::user::account_id;
+use rpc::admin::{self, Call, CommandForwardError, Declined, ForwardContext};
+use serde::de::DeserializeOwned;
+
+use super::users::TargetUser;
+use super::{AccountOperation, AdminContext, AdminError, SiteOperation, wire};
+use crate::cluster::router::{ADMIT_WAIT, AccountRoute, NOT_OWNER_MAX, unknown_node};
+use crate::context::NodeContext;
+use crate::time;
+
+/// How long a command waits for the account to have a reachable owner. This covers failover from a dead node.
+const OWNER_WAIT: Duration = Duration::from_secs(15);
+/// Delay before retrying on a node whose ownership map is behind ours.
+const BEHIND_WAIT: Duration = Duration::from_millis(50);
+/// Timeout for another node's reply to a fanned-out command.
+const NODE_REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct NodeReply<Part> {
+    pub(crate) node: u8,
+    pub(crate) result: Result<Part, AskError>,
+}
+
+/// Why another node gave no reply.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    /// The node is starting, or its release lacks the operation.
+    #[error("{0}")]
+    Declined(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl AdminContext {
+    /// Runs an operation on the node that owns the user's account.
+    pub(crate) async fn at_owner<O: AccountOperation>(
+        &self,
+        user: &TargetUser,
+        operation: &O,
+    ) -> Result<O::Reply, AdminError> {
+        let call = forwarded_call(wire::for_user(operation, &user.name)?);
+        match begin(&self.running, &user.record, &call).await? {
+            CommandPlacement::Local => operation.run(self, user).await,
+            CommandPlacement::At(_, started) => {
+                wire::decode(&wire::collect(started.run(self.take_input().await)).await?)
+            }
+        }
+    }
+
+    /// Has another node do its share of an operation.
+    pub(crate) async fn ask_node<Part: DeserializeOwned>(
+        &self,
+        node: u8,
+        operation: &impl SiteOperation,
+    ) -> Result<Part, AskError> {
+        let call = forwarded_call(wire::for_site(operation));
+        let late = |_| AskError::Failed(format!("no answer within {} s", NODE_REPLY_TIMEOUT.as_secs()));
+        let output = tokio::time::timeout(NODE_REPLY_TIMEOUT, ask(&self.running, node, &call))
+            .await
+            .map_err(late)??;
+        wire::decode(&output).map_err(|error| AskError::Failed(error.message))
+    }
+
+    /// Asks all other nodes of the site concurrently. A node that is itself being asked asks nobody.
+    pub(crate) async fn ask_other_nodes<Part: DeserializeOwned>(
+        &self,
+        operation: &impl SiteOperation,
+    ) -> Vec<NodeReply<Part>> {
+        if self.forwarded().is_some() {
+            return Vec::new();
+        }
+
+        let mut asked = Vec::new();
+        for member in self.running.locking.nodes() {
+            let node = member.id.0;
+            if node != self.running.config.node.id && self.running.services.router.channel(node).is_some() {
+                asked.push(async move { NodeReply { node, result: self.ask_node(node, operation).await } });
+            }
+        }
+        futures::future::join_all(asked).await
+    }
+}
+
+pub(crate) fn forwarded_call(arguments: Vec<String>) -> Call {
+    Call { arguments, forwarded: Some(ForwardContext::default()) }
+}
+
+async fn ask(running: &NodeContext, node: u8, call: &Call) -> Result<Vec<u8>, AskError> {
+    let channel =
+        running.services.router.channel(node).ok_or_else(|| AskError::Failed(unknown_node(node)))?;
+    match admin::begin(channel, call, NODE_REPLY_TIMEOUT).await {
+        Ok(started) => {
+            wire::collect(started.run(None)).await.map_err(|error| AskError::Failed(error.message))
+        }
+        Err(CommandForwardError::Declined(Declined::Unavailable(why))) => Err(AskError::Declined(why)),
+        Err(error) => Err(AskError::Failed(error.to_string())),
+    }
+}
+
+pub(crate) fn is_local(running: &NodeContext, record: &UserRecord) -> bool {
+    running.services.router.owner(account_id(&record.account)) == OwnerNode::Local
+}
+
+/// Where a command was admitted.
+pub(crate) enum CommandPlacement {
+    Local,
+    At(u8, Box<admin::RemoteCommand>),
+}
+
+/// Finds the account's owner and has it admit the command. Retries if ownership changes or the owner is
+/// unreachable.
+pub(crate) async fn begin(
+    running: &NodeContext,
+    record: &UserRecord,
+    call: &Call,
+) -> Result<CommandPlacement, AdminError> {
+    if is_local(running, record) {
+        return Ok(CommandPlacement::Local);
+    }
+
+    let router = &running.services.router;
+    let account = account_id(&record.account);
+    let user = record.user.as_str();
+    let until: Instant = time::now() + OWNER_WAIT;
+    let mut not_owners = 0;
+
+    loop {
+        let route = router.wait_for_owner(account, until).await;
+        let node = match route.map_err(|why| AdminError::try_again(format!("{user}: {why}")))? {
+            AccountRoute::Local => return Ok(CommandPlacement::Local),
+            AccountRoute::Node(node) => node,
+        };
+        let started = match router.channel(node) {
+            Some(channel) => admin::begin(channel, call, ADMIT_WAIT).await,
+            None => Err(CommandForwardError::Unreachable(unknown_node(node))),
+        };
+
+        let failed = |why: &dyn std::fmt::Display| {
+            AdminError::try_again(format!("{user}: node {node} owns this account, but {why}"))
+        };
+        match started {
+            Ok(started) => return Ok(CommandPlacement::At(node, Box::new(started))),
+            Err(CommandForwardError::Declined(Declined::NotOwner(version))) => {
+                router.count_retry("not_owner");
+                // The new owner may be the last to learn of its bucket. If its map is behind ours, wait and
+                // do not count the attempt.
+                let behind = *router.version().borrow() > version;
+                not_owners += u32::from(!behind);
+                if not_owners > NOT_OWNER_MAX || time::now() >= until {
+                    return Err(failed(&"denies ownership"));
+                }
+
+                if behind {
+                    tokio::time::sleep(BEHIND_WAIT).await;
+                }
+                router.catch_up(version).await;
+            }
+            Err(CommandForwardError::Declined(Declined::Unavailable(why))) => {
+                return Err(AdminError::try_again(format!("node {node}: {why}")));
+            }
+            Err(error @ CommandForwardError::Refused(_)) => return Err(failed(&error)),
+            Err(error @ CommandForwardError::Unreachable(_)) => {
+                router.count_retry("unreachable");
+                if !router.wait_to_retry(until).await {
+                    return Err(failed(&error));
+                }
+            }
+        }
+    }
+}

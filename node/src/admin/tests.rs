@@ -1,0 +1,90 @@
+//! Pins the wire form of operations, which nodes of the adjacent releases must understand.
+
+use model::{MailboxName, SpecialUse};
+
+use super::accounts::{DeleteAccount, RenameAccount};
+use super::acl::EffectiveRights;
+use super::cluster::status::GetClusterStatus;
+use super::health::CheckSite;
+use super::holds::{ReleaseHold, SetHold};
+use super::mailboxes::{CreateMailboxes, DeleteMailboxes, RenameMailbox, UndeleteMailbox};
+use super::passwords::{AddPassword, PasswordsForLogin, RevokePassword};
+use super::quota::{GetQuota, RecalcQuota};
+use super::sessions::{KickUser, ListSessions};
+use super::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
+use super::{AccountOperation, ErrorKind, wire};
+use crate::cli::Cli;
+
+fn text() -> String {
+    "-x".to_owned()
+}
+
+fn name() -> MailboxName {
+    MailboxName::new("-A").unwrap()
+}
+
+#[track_caller]
+fn check(arguments: Vec<String>, expected: &str) {
+    assert_eq!(arguments.join(" "), format!("--json {expected}"));
+    Cli::from_arguments(&arguments).unwrap();
+}
+
+fn for_ada(operation: impl AccountOperation) -> Vec<String> {
+    wire::for_user(&operation, "ada").unwrap()
+}
+
+#[test]
+fn account_operations_travel_as_their_commands() {
+    check(for_ada(SetHold { reason: text() }), "hold set --reason=-x -- ada");
+    check(for_ada(ReleaseHold), "hold release -- ada");
+    check(for_ada(GetQuota), "quota get -- ada");
+    check(for_ada(RecalcQuota), "quota recalc -- ada");
+    check(for_ada(DeleteAccount), "account delete --yes -- ada");
+    check(for_ada(RenameAccount { new_name: text() }), "account rename -- ada -x");
+    check(for_ada(RetryReplication), "replication retry -- ada");
+    check(for_ada(PasswordsForLogin), "password list --for-login -- ada");
+    check(for_ada(RevokePassword { label: text() }), "password revoke -- ada -x");
+    check(
+        for_ada(AddPassword { label: text(), services: vec!["imap".into(), "smtp".into()], expires: None }),
+        "password add --services=imap --services=smtp -- ada -x",
+    );
+    check(
+        for_ada(CreateMailboxes {
+            names: vec![name()],
+            special_use: Some(SpecialUse::Junk),
+            subscribe: true,
+        }),
+        "mailbox create --special-use=Junk --subscribe --user=ada -- -A",
+    );
+    check(
+        for_ada(RenameMailbox { from: name(), to: MailboxName::inbox() }),
+        "mailbox rename --user=ada -- -A INBOX",
+    );
+    check(for_ada(UndeleteMailbox { wanted: text(), new_name: None }), "mailbox undelete --user=ada -- -x");
+    check(
+        for_ada(EffectiveRights { mailbox: name(), who: None, groups: vec![text()] }),
+        "acl rights --group=-x -- ada -A",
+    );
+}
+
+#[test]
+fn site_operations_travel_as_their_commands() {
+    check(wire::for_site(&CheckSite), "check --");
+    check(wire::for_site(&GetClusterStatus), "cluster status --");
+    check(wire::for_site(&ListSessions { pattern: None }), "who --");
+    check(wire::for_site(&KickUser { user: text() }), "kick -- -x");
+    check(wire::for_site(&PauseReplication { site: text() }), "replication pause -- -x");
+    check(
+        wire::for_site(&DemoteSite(RoleChange { site: text(), dry_run: false })),
+        "replication demote -- -x",
+    );
+}
+
+#[test]
+fn only_a_call_for_several_users_can_carry_a_pattern() {
+    check(wire::for_users(&GetQuota, "*"), "quota get --user=* --");
+    check(wire::for_user(&GetQuota, "*").unwrap(), "quota get -- *");
+
+    let delete = DeleteMailboxes { names: vec![name()] };
+    assert_eq!(wire::for_user(&delete, "*").unwrap_err().kind, ErrorKind::NoUser);
+}

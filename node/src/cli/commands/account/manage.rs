@@ -1,0 +1,69 @@
+//! `roost account list|delete|rename` manages whole accounts.
+
+use clap::Args;
+
+use crate::admin::AdminError;
+use crate::admin::accounts::{
+    AccountDeleted, AccountEntry, AccountRenamed, DeleteAccount, ListAccounts, RenameAccount,
+};
+use crate::cli::exit::Exit;
+use crate::cli::output::Context;
+use crate::cli::table::table;
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[arg(value_name = "USER")]
+    pub(super) user: String,
+    /// Confirm that the mail should be permanently deleted
+    #[arg(long, required = true)]
+    yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RenameArgs {
+    #[arg(value_name = "USER")]
+    pub(super) user: String,
+    #[arg(value_name = "NEW_NAME")]
+    new_name: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Show only this user
+    user: Option<String>,
+    /// Start after this name
+    #[arg(long, value_name = "USER")]
+    after: Option<String>,
+    /// Show at most this many accounts
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
+}
+
+pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, AdminError> {
+    let row = |entry: &AccountEntry| {
+        let used = if entry.used { "yes" } else { "no" };
+        [&entry.user, &entry.account, used, entry.home.as_deref().unwrap_or_default()].map(str::to_owned)
+    };
+    let text = |entries: &Vec<_>| {
+        table(["USER", "ACCOUNT", "USED", "HOME"], &entries.iter().map(row).collect::<Vec<_>>())
+    };
+    context.on_site(ListAccounts { user: args.user, after: args.after, limit: args.limit }, text).await
+}
+
+pub(super) async fn delete(context: &Context, args: DeleteArgs) -> Result<Exit, AdminError> {
+    let text = |AccountDeleted { user, pending_sites, reasons, .. }: &AccountDeleted| {
+        let mut text = format!("{user}: the account is deleted\n");
+        for (site, why) in pending_sites.iter().zip(reasons) {
+            text += &format!("{user}: site {site} deletes it as soon as it can ({why})\n");
+        }
+        text
+    };
+    context.on_account(&args.user, DeleteAccount, text).await
+}
+
+pub(super) async fn rename(context: &Context, args: RenameArgs) -> Result<Exit, AdminError> {
+    let text = |AccountRenamed { user, new_name: to }: &AccountRenamed| {
+        format!("the account of {user} now belongs to {to}; make sure that the user database has {to}\n")
+    };
+    context.on_account(&args.user, RenameAccount { new_name: args.new_name }, text).await
+}

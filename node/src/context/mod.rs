@@ -1,0 +1,44 @@
+//! The state of a running node, and what the node knows about its own health. The server assembles it, and
+//! operations work on it.
+
+mod bucket_probe;
+pub mod health;
+mod link_report;
+pub mod report;
+pub mod tokens;
+pub mod verdict;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use config::Config;
+use locking::Locking;
+use nfs_compat::Fs;
+use replication::replicator::Replicator;
+use rpc::tls::NodeTls;
+
+use crate::frontend::key_files::KeyFiles;
+use crate::services::Services;
+use crate::telemetry::metrics::Metrics;
+use crate::volume::monitor::VolumeMonitor;
+use report::Monitoring;
+
+/// The shared state of a running node.
+pub struct NodeContext {
+    pub name: String,
+    pub config: Config,
+    pub config_file: PathBuf,
+    pub metrics: Arc<Metrics>,
+    pub services: Arc<Services>,
+    pub locking: Locking,
+    /// The TLS identity for connections between nodes.
+    pub node_tls: NodeTls,
+    pub keys: Arc<KeyFiles>,
+    pub fs: Arc<dyn Fs>,
+    pub volume: Arc<VolumeMonitor>,
+    pub replicator: Arc<Replicator>,
+    /// True in a multi-node site whose ownership is managed by the coordination service.
+    pub balances: bool,
+    pub started_unix_s: i64,
+    pub monitoring: Monitoring,
+}

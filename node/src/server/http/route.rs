@@ -1,0 +1,162 @@
+//! Binds a method and a path to an operation. The types of the binding determine the route's parameters and the
+//! schema of its reply.
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::openapi::{reply_schema, request_schema};
+use super::parameters::Parameter;
+use crate::admin::{AccountOperation, AdminContext, AdminError, SiteOperation};
+
+const PAGE_DEFAULT: usize = 100;
+
+pub(super) struct Endpoint {
+    pub(super) method: &'static str,
+    pub(super) path: &'static str,
+    pub(super) summary: &'static str,
+}
+
+pub(super) struct ApiRoute {
+    pub(super) endpoint: Endpoint,
+    /// The operation's name in the audit log.
+    pub(super) command: &'static str,
+    /// In the order of their names.
+    pub(super) parameters: Vec<Parameter>,
+    pub(super) reply_schema: fn() -> Value,
+    /// Takes the checked parameters as an object.
+    pub(super) handler: Box<dyn Fn(ApiCall, Value) -> PendingReply + Send + Sync>,
+}
+
+type PendingReply = BoxFuture<'static, Result<Value, AdminError>>;
+
+pub(super) struct ApiCall {
+    pub(super) context: AdminContext,
+    /// The `{user}` of the path, or empty.
+    pub(super) user: String,
+}
+
+pub(super) fn get(path: &'static str, summary: &'static str) -> Endpoint {
+    Endpoint { method: "GET", path, summary }
+}
+
+pub(super) fn post(path: &'static str, summary: &'static str) -> Endpoint {
+    Endpoint { method: "POST", path, summary }
+}
+
+pub(super) fn delete(path: &'static str, summary: &'static str) -> Endpoint {
+    Endpoint { method: "DELETE", path, summary }
+}
+
+impl Endpoint {
+    /// Builds an operation from the parameters, and runs it on the account of the path's `{user}`.
+    pub(super) fn account<P, O>(self, build: fn(P) -> Result<O, AdminError>) -> ApiRoute
+    where
+        P: DeserializeOwned + JsonSchema + Send + 'static,
+        O: AccountOperation<Reply: JsonSchema> + 'static,
+    {
+        self.handler(O::COMMAND, move |call, parameters| async move {
+            let user = call.context.target(&call.user, O::LOOKUP).await?;
+            call.context.at_owner(&user, &build(parameters)?).await
+        })
+    }
+
+    /// Builds an operation from the parameters, and runs it.
+    pub(super) fn site<P, O>(self, build: fn(P) -> O) -> ApiRoute
+    where
+        P: DeserializeOwned + JsonSchema + Send + 'static,
+        O: SiteOperation<Reply: JsonSchema> + 'static,
+    {
+        self.handler(
+            O::COMMAND,
+            move |call, parameters| async move { build(parameters).run(&call.context).await },
+        )
+    }
+
+    /// For a route whose reply differs from the operation's, such as a page of a list.
+    pub(super) fn handler<P, R, F>(
+        self,
+        command: &'static str,
+        handler: impl Fn(ApiCall, P) -> F + Send + Sync + 'static,
+    ) -> ApiRoute
+    where
+        P: DeserializeOwned + JsonSchema,
+        R: Serialize + JsonSchema,
+        F: Future<Output = Result<R, AdminError>> + Send + 'static,
+    {
+        let handler = move |call, parameters| {
+            let reply = serde_json::from_value(parameters).map(|parameters| handler(call, parameters));
+            async move { Ok(json!(reply.map_err(AdminError::internal)?.await?)) }.boxed()
+        };
+        ApiRoute {
+            command: command.split_once(" -").map_or(command, |(name, _)| name),
+            parameters: self.parameters(&request_schema::<P>()),
+            reply_schema: reply_schema::<R>,
+            handler: Box::new(handler),
+            endpoint: self,
+        }
+    }
+
+    fn parameters(&self, schema: &Value) -> Vec<Parameter> {
+        let mut parameters = Parameter::of_struct(schema);
+        if self.is_in_path("user") {
+            parameters.push(Parameter::user());
+        }
+        parameters.sort_by(|one, other| one.name.cmp(&other.name));
+        parameters
+    }
+
+    pub(super) fn is_in_path(&self, name: &str) -> bool {
+        self.path.contains(&format!("{{{name}}}"))
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Paging {
+    /// The value of next in the previous reply
+    pub(super) after: Option<String>,
+    /// The most items in the reply, 100 by default
+    #[schemars(range(max = 1000))]
+    limit: Option<usize>,
+}
+
+impl Paging {
+    pub(super) fn limit(&self) -> usize {
+        self.limit.unwrap_or(PAGE_DEFAULT)
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Page<T> {
+    items: Vec<T>,
+    /// Set if another page follows.
+    next: Option<String>,
+    /// Why the list may be incomplete.
+    warning: Option<String>,
+}
+
+impl ApiCall {
+    pub(super) async fn on_account<O: AccountOperation>(
+        &self,
+        operation: &O,
+    ) -> Result<O::Reply, AdminError> {
+        let user = self.context.target(&self.user, O::LOOKUP).await?;
+        self.context.at_owner(&user, operation).await
+    }
+
+    /// Sorts the items by `key`, and returns the requested part.
+    pub(super) fn page<T>(&self, paging: &Paging, items: Vec<T>, key: fn(&T) -> String) -> Page<T> {
+        let mut rest: BTreeMap<_, _> = items.into_iter().map(|item| (key(&item), item)).collect();
+        rest.retain(|key, _| Some(key) > paging.after.as_ref());
+
+        let limit = paging.limit();
+        let next = if rest.len() > limit { rest.keys().nth(limit - 1).cloned() } else { None };
+        let warning = Some(self.context.warnings()).filter(|text| !text.is_empty());
+        Page { items: rest.into_values().take(limit).collect(), next, warning }
+    }
+}

@@ -13,7 +13,7 @@ use jepsen::server::{Kind, Setup};
 use jepsen::shared;
 use jepsen::site::{self, neighbours, newcomers, rollback, takeover, trees, versions};
 use jepsen::workload::garbage::{self, Verdict};
-use jepsen::workload::{bugs, kill, load, lock, scale};
+use jepsen::workload::{bugs, kill, load, lock};
 
 /// Exit code for a run that was skipped for lack of privileges.
 const SKIPPED: u8 = 77;
@@ -71,11 +71,6 @@ enum Workload {
     CompareSites {
         #[command(flatten)]
         options: compare_sites::Options,
-    },
-    /// Compare the delivery rate of a three-node site and a single node (build with --release)
-    Scale {
-        #[arg(long, default_value_t = 5)]
-        rounds: usize,
     },
     /// Kill, pause and partition three voters, and check that grants and witnesses are linearizable
     Lock {
@@ -210,10 +205,6 @@ fn main() -> anyhow::Result<ExitCode> {
                 return Ok(code);
             }
             print!("{}", compare_sites::run(&options)?);
-        }
-        Workload::Scale { rounds } => {
-            let (rates, lone) = scale::run(scale::Options { rounds })?;
-            print!("{}", scale::table(&rates, &lone)?);
         }
         Workload::Lock { seed, seconds, buckets, hosts, bug, timeline } => {
             if hosts && let NamespaceEntry::Finished(code) = enter_namespaces(false)? {

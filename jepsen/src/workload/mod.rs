@@ -5,5 +5,4 @@ pub mod garbage;
 pub mod kill;
 pub mod load;
 pub mod lock;
-pub mod scale;
 pub mod session;

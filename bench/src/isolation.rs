@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use jepsen::client::in_parallel;
 use jepsen::server::edge::Edge;
 use jepsen::server::{Kind, Server, Setup, processor_time, resident_kib, roost_binary, user};
 use jepsen::workload::session;
+use testkit::client::in_parallel;
 
 use crate::mail::{message, message_of_size};
 use crate::servers::{self, Format};
@@ -67,7 +67,7 @@ fn probe(server: &Server, first_message: u64) -> Result<[f64; 4]> {
 
 fn fair_shares(server: &Server) -> Result<()> {
     let (quiet, is_over) = (probe(server, 10_000)?, AtomicBool::new(false));
-    let greedy = |number: usize| -> jepsen::client::Result<()> {
+    let greedy = |number: usize| -> testkit::client::Result<()> {
         // Real clients do not use the server's processors.
         let _ = rustix::process::setpriority_process(None, 19);
         let mut imap = server.imap(0)?;

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use jepsen::figure::Figure;
 use jepsen::hosts::tool;
 use jepsen::server::{Kind, roost_binary};
 use serde::{Deserialize, Serialize};
+
+use crate::figure::Figure;
 
 const SYNCS: usize = 50;
 

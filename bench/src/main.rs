@@ -1,14 +1,18 @@
 //! `cargo xtask bench`: compares the cost of each operation in Roost and in Debian's Dovecot.
 //!
 //! `loads` defines the workloads, `run` alternates between the servers, `subject` measures, and `bounds`
-//! holds the targets. `growth` measures Roost alone, at two sizes of each load. The server harness and the
-//! clients come from `jepsen`, so the benchmark treats Roost as a black box.
+//! holds the targets. `growth` measures Roost alone, at two sizes of each load. `compare_nfs` and
+//! `compare_sites` run the servers on separate machines. The servers and the clients come from `jepsen` and
+//! `testkit`, so the benchmark treats Roost as a black box.
 
 #![expect(clippy::disallowed_methods, reason = "a black-box harness uses real files and clocks")]
 
 mod bounds;
 mod chart;
+mod compare_nfs;
+mod compare_sites;
 mod database_logins;
+mod figure;
 mod growth;
 mod isolation;
 mod loads;
@@ -28,12 +32,14 @@ mod tls;
 mod trace;
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use clap::Parser;
+use clap::{Parser, Subcommand};
+use jepsen::isolation::Machines;
 
 use loads::{ALL, Load, Scale};
 use machine::Machine;
@@ -47,8 +53,10 @@ const README: &str = "README.md";
 
 /// Benchmark Roost against Dovecot and write a report
 #[derive(Parser, Debug)]
-#[command(name = "cargo xtask bench")]
+#[command(name = "cargo xtask bench", args_conflicts_with_subcommands = true)]
 struct Arguments {
+    #[command(subcommand)]
+    command: Option<Task>,
     /// Run only loads whose name contains this text, and keep earlier results for the others. `growth`
     /// selects all growth loads, and `growth-NAME` some of them
     #[arg(long)]
@@ -79,9 +87,28 @@ struct Arguments {
     list: bool,
 }
 
+#[derive(Subcommand, Debug)]
+enum Task {
+    /// Compare the NFS operation counts and throughput of Roost and Dovecot
+    CompareNfs(compare_nfs::Options),
+    /// Compare two-site replication in Roost and Dovecot
+    CompareSites(compare_sites::Options),
+    /// Run the command agent inside a guest of `compare-nfs`
+    #[command(hide = true)]
+    Agent { address: Ipv4Addr },
+}
+
 fn main() -> ExitCode {
-    match run(&Arguments::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
+    let arguments = Arguments::parse();
+    let outcome = match &arguments.command {
+        None => run(&arguments).map(|()| ExitCode::SUCCESS),
+        Some(Task::CompareNfs(options)) => Machines::Guests.report(|| compare_nfs::run(options)),
+        Some(Task::CompareSites(options)) => Machines::Hosts.report(|| compare_sites::run(options)),
+        Some(Task::Agent { address }) => jepsen::lab::agent::serve(*address).map(|()| ExitCode::SUCCESS),
+    };
+
+    match outcome {
+        Ok(code) => code,
         Err(error) => {
             eprintln!("bench: {error:#}");
             ExitCode::FAILURE

@@ -2,9 +2,8 @@
 
 use std::fmt::Write as _;
 
-use jepsen::figure::Figure;
-
 use crate::bounds::{Verdict, evaluate};
+use crate::figure::Figure;
 use crate::machine::Machine;
 use crate::results::{Cost, LoadResult, Results, Row};
 

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context as _;
-use jepsen::figure::Figure;
 use serde::{Deserialize, Serialize};
 
+use crate::figure::Figure;
 use crate::loads;
 use crate::machine::Machine;
 use crate::subject::RoundResult;

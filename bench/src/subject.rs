@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use jepsen::client::imap::Imap;
 use jepsen::server::{Kind, Ports, Server, Setup, password, processor_time, user};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+use testkit::client::imap::Imap;
 
 use crate::loads::{InitialMail, Scale};
 use crate::profile::{PerfRecorder, Profile};
@@ -237,7 +237,7 @@ pub(crate) fn run_command(imap: &mut Imap, command: &str) -> anyhow::Result<()> 
             anyhow::ensure!(
                 end.starts_with(b" OK"),
                 "{command}: {}",
-                jepsen::client::printable_prefix(&line)
+                testkit::client::printable_prefix(&line)
             );
             return Ok(());
         }

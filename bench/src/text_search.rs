@@ -9,9 +9,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use jepsen::client::imap::Imap;
 use jepsen::rng::SeedRng;
 use jepsen::server::{Kind, Server, Setup, password, resident_kib, user};
+use testkit::client::imap::Imap;
 
 use crate::servers::{self, Format};
 use crate::stores::make_dir;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use jepsen::client::Wire;
-use jepsen::client::imap::Imap;
 use jepsen::server::{Kind, Server, password, user};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use testkit::client::Wire;
+use testkit::client::imap::Imap;
 
 use crate::subject::run_command;
 

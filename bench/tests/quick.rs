@@ -2,9 +2,11 @@
 
 #![expect(clippy::disallowed_methods, reason = "a black-box harness uses real files and clocks")]
 
+use std::path::Path;
 use std::process::Command;
 
 use jepsen::server::Kind;
+use testkit::dovecot::REPLICATOR;
 
 /// Runs `load` and checks that the report has a row for each of `steps`.
 fn measure(load: &str, steps: &[&str]) -> anyhow::Result<()> {
@@ -68,4 +70,24 @@ fn a_mailbox_in_an_mdbox_is_measured_at_both_servers() -> anyhow::Result<()> {
 #[ignore = "soak: a long test of the benchmark"]
 fn closed_accounts_are_measured_at_both_servers() -> anyhow::Result<()> {
     measure("cold-maildir", &["delivery", "TLS session", "POP3 session", "download of 1 MB"])
+}
+
+#[test]
+#[ignore = "soak: tests a benchmark"]
+fn both_pairs_replicate_all_messages() -> anyhow::Result<()> {
+    let no_replicator = || (!Path::new(REPLICATOR).exists()).then(|| format!("{REPLICATOR} is missing"));
+    if let Some(why) = Kind::Roost.missing().or_else(no_replicator) {
+        testkit::skip(&why);
+        return Ok(());
+    }
+    if let Some(missing) = jepsen::hosts::missing() {
+        missing.skip_test();
+        return Ok(());
+    }
+
+    let line =
+        "compare-sites --rounds 1 --deliveries 5 --backlog 40 --accounts 2 --copy 20 --unchanged 50 --cut 1";
+    let status = Command::new(env!("CARGO_BIN_EXE_bench")).args(line.split(' ')).status()?;
+    anyhow::ensure!(status.success(), "bench {line} failed");
+    Ok(())
 }

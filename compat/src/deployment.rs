@@ -4,22 +4,22 @@
 //! and the certificates are regenerated for each run, so a fixture holds no port and nothing that
 //! expires. The configuration uses released keys only.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use jepsen::client::imap::Imap;
-use jepsen::client::lmtp::Lmtp;
 use jepsen::external::{ProgramOutput, run_with};
 use jepsen::hosts::tool;
-use jepsen::wait;
 use serde_json::Value;
 use tempfile::TempDir;
-use testkit::reserve_port;
+use testkit::client::imap::Imap;
+use testkit::client::lmtp::Lmtp;
+use testkit::process::ServerProcess;
+use testkit::{reserve_port, roost, wait};
 
 pub(crate) const ADA: &str = "ada@example.org";
 pub(crate) const GRACE: &str = "grace@example.org";
@@ -29,7 +29,6 @@ pub(crate) const LARGE: &str = "large@example.org";
 pub(crate) const LOVELACE: &str = "lovelace@example.org";
 pub(crate) const PASSWORD: &str = "secret";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Layout {
@@ -58,7 +57,7 @@ pub(crate) struct Node {
     id: u8,
     binary: PathBuf,
     directory: PathBuf,
-    process: Option<Child>,
+    process: Option<ServerProcess>,
 }
 
 impl Deployment {
@@ -154,7 +153,8 @@ impl Node {
 
     fn configuration(&self, layout: Layout, nodes: &[Self], settings: &str) -> String {
         let Self { imap, pop3, lmtp, managesieve, http, peer, site, id, .. } = self;
-        let (format, run_as) = (layout.format, if is_root() { "run_as = \"nobody\"" } else { "" });
+        let format = layout.format;
+        let run_as = roost::run_as();
         let mut text = format!(
             "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"data/state-{site}{id}\"\n\
              admin_socket = \"{site}{id}.sock\"\n{run_as}\n\
@@ -185,41 +185,30 @@ impl Node {
     }
 
     pub(crate) fn start(&mut self) -> Result<()> {
+        fs::write(self.file("log"), "")?;
         let mut command = Command::new(&self.binary);
-        command.args(["serve", "--until-stdin-ends", "--config"]).arg(self.file("toml")).env("TZ", "UTC");
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(self.file("log"))?);
-        self.process = Some(command.spawn()?);
+        self.process = Some(roost::serve(command.env("TZ", "UTC"), &self.file("toml"), &self.file("log"))?);
         Ok(())
     }
 
     pub(crate) fn wait_until_ready(&mut self) -> Result<()> {
-        let outcome = wait::until_every(POLL, TIMEOUT, || {
-            let ended = self.process.as_mut()?.try_wait().ok()?;
-            (ended.is_some() || self.log().contains(" ready ")).then_some(ended)
-        });
-        ensure!(outcome == Some(None), "node {}{} did not start:\n{}", self.site, self.id, self.log());
-        Ok(())
+        self.process()?.wait_until(roost::has_logged_ready)
     }
 
     /// Stops the node as SIGTERM does.
     pub(crate) fn stop(&mut self) -> Result<()> {
-        let process = self.process.as_mut().context("the node is not running")?;
-        drop(process.stdin.take());
-        let status = wait::until(TIMEOUT, || process.try_wait().ok()?);
-        ensure!(
-            status.is_some_and(|status| status.success()),
-            "the node did not stop cleanly:\n{}",
-            self.log()
-        );
+        let status = self.process()?.close_input()?;
+        ensure!(status.success(), "the node did not stop cleanly:\n{}", self.log());
         Ok(())
+    }
+
+    fn process(&mut self) -> Result<&mut ServerProcess> {
+        self.process.as_mut().context("the node is not running")
     }
 
     /// Ends the node with SIGKILL.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.process = None;
     }
 
     pub(crate) fn log(&self) -> String {
@@ -274,12 +263,6 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
 pub(crate) fn message(subject: &str) -> String {
     format!(
         "Received: from client.example.net by mx.example.org with ESMTP id Q{subject}; Mon, 1 Jan 2024 12:00:00 +0000\r\n\
@@ -290,7 +273,7 @@ pub(crate) fn message(subject: &str) -> String {
 /// Repeats `attempt` until it succeeds.
 pub(crate) fn eventually<T>(condition: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let mut last = String::new();
-    match wait::until_every(POLL, TIMEOUT, || attempt().map_err(|error| last = format!("{error:#}")).ok()) {
+    match wait::until(TIMEOUT, || attempt().map_err(|error| last = format!("{error:#}")).ok()) {
         Some(value) => Ok(value),
         None => bail!("waited {TIMEOUT:?} until {condition}: {last}"),
     }

@@ -264,7 +264,7 @@ fn odd_charset(number: u64, rng: &mut SeedRng) -> Vec<u8> {
 }
 
 /// Generates a message of typical size.
-pub(crate) fn typical_message(number: usize) -> Vec<u8> {
+pub fn typical_message(number: usize) -> Vec<u8> {
     let mut bytes = message(3, number as u64 % 16).with_final_newline();
     let mut text = format!(
         "From: Ada <ada@example.org>\r\nTo: Grace <grace@example.org>\r\nSubject: number {number}\r\nDate: Tue, 24 Nov \

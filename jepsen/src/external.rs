@@ -2,15 +2,15 @@
 
 use std::ffi::OsStr;
 use std::io::{Read as _, Write as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use testkit::process::as_mail_user;
+use testkit::wait;
 
-use crate::server::{Kind, Server, Setup, unprivileged};
-use crate::wait;
+use crate::server::{Kind, Server, Setup};
 
 /// Searches `PATH` and the sbin directories for a program.
 pub fn find(program: &str) -> Option<PathBuf> {
@@ -78,7 +78,7 @@ pub fn run_with(command: &mut Command, input: &[u8], timeout: Duration) -> anyho
         let mut bytes = Vec::new();
         stderr.read_to_end(&mut bytes).map(|_| bytes)
     });
-    let ended = wait::until(timeout, || child.try_wait().transpose()).transpose()?;
+    let ended = wait::promptly(timeout, || child.try_wait().transpose()).transpose()?;
     if ended.is_none() {
         child.kill()?;
         child.wait()?;
@@ -97,9 +97,7 @@ pub fn run_with(command: &mut Command, input: &[u8], timeout: Duration) -> anyho
 /// Builds a command for a program that refuses to run as root. Under root, it runs as the server's user.
 pub fn unprivileged_command(program: &str) -> anyhow::Result<Command> {
     let mut command = Command::new(find(program).with_context(|| format!("{program} is not installed"))?);
-    if let Some(owner) = unprivileged()? {
-        command.uid(owner.uid.as_raw()).gid(owner.gid.as_raw());
-    }
+    as_mail_user(&mut command);
     Ok(command)
 }
 

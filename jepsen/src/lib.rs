@@ -16,22 +16,17 @@
 #![expect(clippy::disallowed_methods, reason = "black-box tests use sockets, files and clocks directly")]
 
 pub mod checker;
-pub mod client;
-pub mod compare_nfs;
-pub mod compare_sites;
 pub mod corpus;
 pub mod external;
-pub mod figure;
 pub mod history;
 pub mod hosts;
+pub mod isolation;
 pub mod lab;
 pub mod nemesis;
-pub mod proxy;
 pub mod rng;
 pub mod server;
 pub mod shared;
 pub mod site;
 mod storage;
 pub mod timeline;
-pub mod wait;
 pub mod workload;

@@ -5,18 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use clap::{Parser, Subcommand, ValueEnum};
-use jepsen::compare_nfs;
-use jepsen::compare_sites;
-use jepsen::hosts::{MissingPrerequisite, in_namespaces, missing, rerun_in_namespaces};
+use jepsen::isolation::Machines;
 use jepsen::lab;
 use jepsen::server::{Kind, Setup};
 use jepsen::shared;
 use jepsen::site::{self, neighbours, newcomers, rollback, takeover, trees, versions};
 use jepsen::workload::garbage::{self, Verdict};
 use jepsen::workload::{bugs, kill, load, lock};
-
-/// Exit code for a run that was skipped for lack of privileges.
-const SKIPPED: u8 = 77;
 
 /// Run black-box tests against a mail server and check its guarantees
 #[derive(Parser, Debug)]
@@ -61,16 +56,6 @@ enum Workload {
         idle: usize,
         #[arg(long, default_value_t = 50)]
         busy: usize,
-    },
-    /// Compare the NFS operation counts and throughput of Roost and Dovecot (build with --release)
-    CompareNfs {
-        #[command(flatten)]
-        options: compare_nfs::Options,
-    },
-    /// Compare two-site replication in Roost and Dovecot (build with --release)
-    CompareSites {
-        #[command(flatten)]
-        options: compare_sites::Options,
     },
     /// Kill, pause and partition three voters, and check that grants and witnesses are linearizable
     Lock {
@@ -194,25 +179,13 @@ fn main() -> anyhow::Result<ExitCode> {
             let report = load::run(&load::Options { setup: Setup::of(kind), idle, busy, seconds })?;
             println!("{report:#?}");
         }
-        Workload::CompareNfs { options } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
-                return Ok(code);
-            }
-            print!("{}", compare_nfs::run(&options)?);
-        }
-        Workload::CompareSites { options } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
-                return Ok(code);
-            }
-            print!("{}", compare_sites::run(&options)?);
-        }
         Workload::Lock { seed, seconds, buckets, hosts, bug, timeline } => {
-            if hosts && let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
-                return Ok(code);
-            }
             let options = lock::Options { seed, seconds, buckets, on_hosts: hosts, bug, keep: timeline };
-            let report = lock::run(&options)?;
-            println!("{report:#?}");
+            let run = || lock::run(&options).map(|report| format!("{report:#?}"));
+            if hosts {
+                return Machines::Hosts.report(run);
+            }
+            println!("{}", run()?);
         }
         Workload::Bugs { seed, only, nfs, list } => {
             bugs::run(&bugs::Options { seed, only, nfs, list })?;
@@ -223,51 +196,20 @@ fn main() -> anyhow::Result<ExitCode> {
             let options = site::Options { nfs: Some(vers), ..options };
             return site(&options, slices, list.as_deref());
         }
-        Workload::Rollback { options } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
-                return Ok(code);
-            }
-            print!("{}", rollback::run(&options)?);
-        }
-        Workload::Neighbours { options } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
-                return Ok(code);
-            }
-            print!("{}", neighbours::run(&options)?);
-        }
+        Workload::Rollback { options } => return Machines::Guests.report(|| rollback::run(&options)),
+        Workload::Neighbours { options } => return Machines::Guests.report(|| neighbours::run(&options)),
         Workload::Trees { options } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
-                return Ok(code);
-            }
-            trees::run(&options)?;
+            return Machines::Guests.run(|| trees::run(&options).map(|()| ExitCode::SUCCESS));
         }
         Workload::Shared { options } if options.json => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
-                return Ok(code);
-            }
-            println!("{}", shared::json(&options)?);
+            return Machines::Guests.report(|| shared::json(&options));
         }
         Workload::Shared { options } => print!("{}", shared::table(&options)?),
-        Workload::Newcomers { options } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(true)? {
-                return Ok(code);
-            }
-            println!("{}", newcomers::run(&options)?);
-        }
-        Workload::Versions { options } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
-                return Ok(code);
-            }
-            println!("{}", versions::run(&options)?);
-        }
+        Workload::Newcomers { options } => return Machines::Guests.report(|| newcomers::run(&options)),
+        Workload::Versions { options } => return Machines::Hosts.report(|| versions::run(&options)),
         Workload::Agent { address } => lab::agent::serve(address)?,
         Workload::Rename { mail } => lab::renames::rename_for_ever(&mail),
-        Workload::Takeover { measured } => {
-            if let NamespaceEntry::Finished(code) = enter_namespaces(false)? {
-                return Ok(code);
-            }
-            print!("{}", takeover::run(&measured)?);
-        }
+        Workload::Takeover { measured } => return Machines::Hosts.report(|| takeover::run(&measured)),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -277,15 +219,16 @@ fn site(options: &site::Options, slices: u64, list: Option<&Path>) -> anyhow::Re
     if slices > 1 {
         return series(options, slices);
     }
-    if let NamespaceEntry::Finished(code) = enter_namespaces(options.nfs.is_some())? {
-        return Ok(code);
-    }
-    let report = site::run(options)?;
-    println!("{}", report.line());
-    if let Some(list) = list {
-        site::run_list::record(list, &report)?;
-    }
-    Ok(if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    let machines = if options.nfs.is_some() { Machines::Guests } else { Machines::Hosts };
+    machines.run(|| {
+        let report = site::run(options)?;
+        println!("{}", report.line());
+        if let Some(list) = list {
+            site::run_list::record(list, &report)?;
+        }
+        Ok(if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    })
 }
 
 fn series(options: &site::Options, slices: u64) -> anyhow::Result<ExitCode> {
@@ -296,33 +239,6 @@ fn series(options: &site::Options, slices: u64) -> anyhow::Result<ExitCode> {
         all_well &= command.status()?.success();
     }
     Ok(if all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-enum NamespaceEntry {
-    /// This process is inside the namespaces and should run the test.
-    Hosts,
-    /// A child process ran the test, or it was skipped. Exit with this code.
-    Finished(ExitCode),
-}
-
-/// Checks the prerequisites and enters the private namespaces. With `guests`, also prepares the NFS lab.
-fn enter_namespaces(guests: bool) -> anyhow::Result<NamespaceEntry> {
-    if !in_namespaces() {
-        match if guests { lab::missing() } else { missing() } {
-            None if guests => lab::fetch()?,
-            None => {}
-            Some(why @ MissingPrerequisite::Privilege(_)) => {
-                eprintln!("SKIPPED: {why}");
-                return Ok(NamespaceEntry::Finished(ExitCode::from(SKIPPED)));
-            }
-            Some(why @ MissingPrerequisite::Tool(..)) => return Err(why.into()),
-        }
-    }
-    Ok(match rerun_in_namespaces()? {
-        None => NamespaceEntry::Hosts,
-        Some(status) if status.success() => NamespaceEntry::Finished(ExitCode::SUCCESS),
-        Some(_) => NamespaceEntry::Finished(ExitCode::FAILURE),
-    })
 }
 
 fn garbage(kind: Kind, only: Option<&str>) -> anyhow::Result<()> {

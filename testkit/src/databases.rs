@@ -1,21 +1,19 @@
 //! Fixtures: private PostgreSQL, MariaDB, OpenLDAP and Redis servers from Debian's packages, and MinIO.
 //!
 //! The TLS certificates are signed by `ca.pem` in the server's directory.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "a fixture uses real files, and panics on failure"
-)]
+#![expect(clippy::unwrap_used, reason = "a fixture panics on failure")]
 
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, User};
+use nix::unistd::Pid;
 use tempfile::TempDir;
+
+use crate::process::as_mail_user;
+use crate::wait;
 
 pub const DB_PASSWORD: &str = "p@ss%41/word";
 
@@ -145,12 +143,10 @@ impl DatabaseProcess {
 
     pub fn start(&mut self) {
         self.child = Some(self.shell(self.serve).spawn().unwrap());
-        let started = Instant::now();
         let answers = |client| self.shell(client).arg("SELECT 1").output().unwrap().status.success();
-        while TcpStream::connect(("127.0.0.1", self.port)).is_err() || !self.client.is_none_or(answers) {
-            assert!(started.elapsed() < START_TIMEOUT, "the database did not start");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let is_up =
+            || TcpStream::connect(("127.0.0.1", self.port)).is_ok() && self.client.is_none_or(answers);
+        assert!(wait::until(START_TIMEOUT, || is_up().then_some(())).is_some(), "the database did not start");
     }
 
     pub fn stop(&mut self) {
@@ -193,10 +189,7 @@ impl DatabaseProcess {
             .current_dir(self.directory.path())
             .env("PORT", self.port.to_string())
             .env("TMPDIR", self.directory.path());
-        if nix::unistd::geteuid().is_root() {
-            let user = User::from_name("nobody").unwrap().unwrap();
-            command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
-        }
+        as_mail_user(&mut command);
         command
     }
 }

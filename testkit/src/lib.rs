@@ -1,19 +1,41 @@
 //! The contract between a test and `cargo xtask ci` or `cargo xtask soak`: seeds, sizes, skips, ports and
-//! time limits. It also has the raw protocol client that the server tests share.
+//! time limits. It also has the harness that all server tests share: launchers for Roost, Dovecot and databases,
+//! protocol clients, a proxy and a polling loop.
 //!
 //! The runner starts every test in a process of its own and controls it through the environment variables that are
 //! named here. Without these variables, as under `cargo test`, a test runs as it does in the gate.
-//! The product does not depend on this crate.
+//! The product does not depend on this crate, and this crate depends on no product crate.
 
-pub mod databases;
-mod line_client;
+#![expect(clippy::disallowed_methods, reason = "a harness uses real sockets, files and clocks")]
+
+pub mod http;
 mod ports;
 mod seeds;
 mod size;
 mod skip;
-pub mod storage;
 mod time_limit;
+pub mod wait;
 
+#[cfg(feature = "harness")]
+pub mod client;
+#[cfg(feature = "harness")]
+pub mod databases;
+#[cfg(feature = "harness")]
+pub mod dovecot;
+#[cfg(feature = "harness")]
+mod line_client;
+#[cfg(feature = "harness")]
+pub mod process;
+#[cfg(feature = "harness")]
+pub mod proxy;
+#[cfg(feature = "harness")]
+pub mod roost;
+#[cfg(feature = "harness")]
+pub mod socket;
+#[cfg(feature = "harness")]
+pub mod storage;
+
+#[cfg(feature = "harness")]
 pub use line_client::LineClient;
 pub use ports::reserve_port;
 pub use seeds::{FAILED_SEED, SEED_VARIABLE, Seeds, seed, seeds};

@@ -3,7 +3,6 @@
 //! A port must stay free while its server is down, although other test processes run at the same time. The ports
 //! therefore lie below the kernel's range for outgoing connections, and the UDP port with the same number serves as a
 //! lock. The kernel releases that lock when the test process ends.
-#![expect(clippy::disallowed_methods, reason = "the only way to check a port is to bind it")]
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;

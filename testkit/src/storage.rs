@@ -1,21 +1,21 @@
 //! Fixtures for encryption and object storage. The functions return keys for a node's `[mail]` section.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "a fixture uses real sockets, and panics on failure"
-)]
+#![expect(clippy::unwrap_used, reason = "a fixture panics on failure")]
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::proxy::{Action, Proxy};
+use crate::socket::Endpoint;
+
 /// The `openssl` arguments that make the usual key.
 pub const P256: &str = "ecparam -name prime256v1 -genkey";
+const NOT_IMPLEMENTED: &[u8] =
+    b"HTTP/1.1 501 Not Implemented\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 /// Creates `PATH.key` and `PATH.pub`.
 pub fn encryption_keys(path: &Path, generate: &str) -> String {
@@ -46,9 +46,10 @@ pub fn bucket_keys(address: SocketAddr) -> String {
     )
 }
 
-/// Counts and delays the requests to a local HTTP server.
+/// Counts and delays the requests to a local HTTP server, until it is dropped.
 pub struct RequestCounter {
     pub address: SocketAddr,
+    _proxy: Proxy,
     counts: Arc<[AtomicUsize; 2]>,
 }
 
@@ -59,52 +60,27 @@ impl RequestCounter {
 
     /// Answers a request with status 501 if `is_refused` accepts its first bytes.
     pub fn refusing(port: u16, delay: Duration, is_refused: fn(&[u8]) -> bool) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let counter = Self { address: listener.local_addr().unwrap(), counts: Arc::default() };
-        let counts = Arc::clone(&counter.counts);
-        std::thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else { continue };
-                for (from, to) in
-                    [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)]
-                {
-                    let counts = Arc::clone(&counts);
-                    std::thread::spawn(move || forward(from, to, &counts, delay, is_refused));
-                }
+        let counts = Arc::<[AtomicUsize; 2]>::default();
+        let counted = Arc::clone(&counts);
+
+        let proxy = Proxy::with_filter(Endpoint::Tcp(([127, 0, 0, 1], port).into()), move |_, bytes| {
+            if is_refused(bytes) {
+                return Action::Refuse(NOT_IMPLEMENTED);
             }
+
+            let Some(method) = [b"PUT /", b"GET /"].iter().position(|start| bytes.starts_with(*start)) else {
+                return Action::Forward(Duration::ZERO);
+            };
+            counted[method].fetch_add(1, Ordering::Relaxed);
+            Action::Forward(delay)
         });
-        counter
+        Self { address: proxy.address(), _proxy: proxy, counts }
     }
 
     /// The numbers of PUT and of GET requests since the last call.
     pub fn take(&self) -> [usize; 2] {
         self.counts.each_ref().map(|count| count.swap(0, Ordering::Relaxed))
     }
-}
-
-fn forward(
-    mut from: TcpStream,
-    mut to: TcpStream,
-    counts: &[AtomicUsize; 2],
-    delay: Duration,
-    is_refused: fn(&[u8]) -> bool,
-) {
-    let (mut buffer, _) = (vec![0; 64 << 10], to.set_nodelay(true));
-    while let Ok(length @ 1..) = from.read(&mut buffer) {
-        if is_refused(&buffer[..length]) {
-            let _ = from
-                .write_all(b"HTTP/1.1 501 Not Implemented\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
-            break;
-        }
-        if let Some(method) = [b"PUT /", b"GET /"].iter().position(|start| buffer.starts_with(*start)) {
-            counts[method].fetch_add(1, Ordering::Relaxed);
-            std::thread::sleep(delay);
-        }
-        if to.write_all(&buffer[..length]).is_err() {
-            break;
-        }
-    }
-    let _ = to.shutdown(Shutdown::Both);
 }
 
 /// Finds MinIO in the target directory, or records a skipped test.

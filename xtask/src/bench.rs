@@ -26,7 +26,7 @@ const TIMED: [&str; 14] = [
     "roost/proxying::moves::the_median_planned_move",
     "roost/proxying::stops::",
     "roost/commands::lag::",
-    "roost/commands::pair::semi_prefer_",
+    "roost/commands::modes::semi_prefer_",
 ];
 
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {

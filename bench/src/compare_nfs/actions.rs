@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use jepsen::corpus::typical_message;
+use testkit::client::imap::Imap;
+use testkit::client::{Result, in_parallel};
+
 use super::servers::GuestEndpoint;
-use crate::client::imap::Imap;
-use crate::client::{Result, in_parallel};
-use crate::corpus::typical_message;
 
 /// Number of accounts that receive deliveries. The accounts with sessions are numbered after them.
 pub(super) const DELIVERY_ACCOUNTS: usize = 4;
@@ -116,8 +117,12 @@ fn deliver(endpoint: &GuestEndpoint, connections: usize, times: usize) -> Result
     in_parallel(connections, share).into_iter().collect()
 }
 
-pub(super) fn deliver_one(lmtp: &mut crate::client::lmtp::Lmtp, account: usize, number: usize) -> Result<()> {
-    let recipient = crate::server::user(account);
+pub(super) fn deliver_one(
+    lmtp: &mut testkit::client::lmtp::Lmtp,
+    account: usize,
+    number: usize,
+) -> Result<()> {
+    let recipient = jepsen::server::user(account);
     lmtp.deliver("s@example.net", &[&recipient], &typical_message(number))?.into_iter().collect()
 }
 

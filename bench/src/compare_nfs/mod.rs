@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use jepsen::hosts::HostNumber;
+use jepsen::lab;
+use jepsen::site::{MAILDIR, OBSERVE};
+use testkit::client::imap::Imap;
 
-use crate::client::imap::Imap;
-use crate::hosts::HostNumber;
-use crate::lab;
-use crate::site::{MAILDIR, OBSERVE};
 use actions::{ACTIONS, Action, DELIVERY_ACCOUNTS, MESSAGES, SESSION_ACCOUNTS};
 use operations::Operations;
 use servers::{BOTH, ComparedServer, Servers};
@@ -33,27 +33,27 @@ use speed::TASKS;
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     #[arg(long, value_enum, default_value = "4.2")]
-    pub vers: lab::Version,
+    pub(crate) vers: lab::Version,
     /// Run this many Roost nodes and sum their counts
     #[arg(long, default_value_t = 1)]
-    pub nodes: HostNumber,
+    pub(crate) nodes: HostNumber,
     /// Measure each throughput this many times per server
     #[arg(long, default_value_t = 5)]
-    pub rounds: usize,
+    pub(crate) rounds: usize,
     /// Run each measurement for this many seconds
     #[arg(long, default_value_t = 5)]
-    pub seconds: u64,
+    pub(crate) seconds: u64,
     /// Set Roost's `mail.observe`; use "0s" if no other program changes the mail
     #[arg(long, default_value = OBSERVE)]
-    pub observe: String,
+    pub(crate) observe: String,
     /// Set Roost's `mail.format`; "mdbox" assumes that no other program changes the mail
     #[arg(long, default_value = MAILDIR)]
-    pub format: String,
+    pub(crate) format: String,
     /// Count only the actions whose name contains this text
     #[arg(long, default_value = "")]
-    pub only: String,
+    pub(crate) only: String,
 }
 
 struct ActionCounts {
@@ -68,7 +68,7 @@ struct Speed {
 }
 
 /// Runs the comparison and returns Markdown tables. Must run inside the private namespaces.
-pub fn run(options: &Options) -> anyhow::Result<String> {
+pub(crate) fn run(options: &Options) -> anyhow::Result<String> {
     let servers = Servers::start(options, DELIVERY_ACCOUNTS + SESSION_ACCOUNTS)?;
     for which in BOTH {
         fill(&servers, which).with_context(|| format!("{which:?}"))?;

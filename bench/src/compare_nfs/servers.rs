@@ -4,17 +4,17 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use jepsen::hosts::{HostNumber, tool};
+use jepsen::lab::{GuestProcess, MOUNT_POINT};
+use jepsen::server::{password, user};
+use jepsen::shared::{System, dovecot};
+use jepsen::site::{self, Site};
+use testkit::client::Result;
+use testkit::client::imap::Imap;
+use testkit::client::lmtp::Lmtp;
 
 use super::Options;
 use super::operations::Operations;
-use crate::client::Result;
-use crate::client::imap::Imap;
-use crate::client::lmtp::Lmtp;
-use crate::hosts::{HostNumber, tool};
-use crate::lab::{GuestProcess, MOUNT_POINT};
-use crate::server::{password, user};
-use crate::shared::{System, dovecot};
-use crate::site::{self, Site};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const IMAP: u16 = 143;

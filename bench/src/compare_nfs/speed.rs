@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use jepsen::corpus::typical_message;
+use jepsen::workload::session;
+use testkit::client::{Result, in_parallel};
+
 use super::actions::{DELIVERY_ACCOUNTS, SESSION_ACCOUNTS, deliver_one};
 use super::servers::GuestEndpoint;
-use crate::client::{Result, in_parallel};
-use crate::corpus::typical_message;
-use crate::workload::session;
 
 /// Number of concurrent sessions in the mixed IMAP load.
 const SESSIONS: usize = 8;

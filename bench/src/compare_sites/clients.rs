@@ -4,15 +4,16 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use jepsen::rng::SeedRng;
+use jepsen::server::Kind;
+use jepsen::server::{Ports, user};
+use testkit::client::imap::Imap;
+use testkit::client::imap_value::Untagged;
+use testkit::client::lmtp::Lmtp;
+use testkit::client::{Failure, Result, in_parallel};
+use testkit::wait;
 
-use super::pair::{Pair, PairServer, System};
-use crate::client::imap::Imap;
-use crate::client::imap_value::Untagged;
-use crate::client::lmtp::Lmtp;
-use crate::client::{Failure, Result, in_parallel};
-use crate::rng::SeedRng;
-use crate::server::{Ports, user};
-use crate::wait;
+use super::pair::{Pair, PairServer};
 
 /// Number of concurrent LMTP connections for untimed deliveries.
 const DELIVERERS: usize = 10;
@@ -30,8 +31,8 @@ pub(super) fn fill(pair: &Pair, accounts: &Range<usize>, messages: usize, token:
         for number in (client..messages).step_by(DELIVERERS) {
             let (account, token) = (accounts.start + number % accounts.len(), format!("{token}-{number}"));
             match pair.system {
-                System::Dovecot => deliver_with_retry(pair.a.ports(), &mut lmtp, account, &token)?,
-                System::Roost => deliver(&mut lmtp, account, &token)?,
+                Kind::Dovecot => deliver_with_retry(pair.a.ports(), &mut lmtp, account, &token)?,
+                Kind::Roost => deliver(&mut lmtp, account, &token)?,
             }
         }
         lmtp.quit()

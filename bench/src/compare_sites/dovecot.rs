@@ -2,20 +2,21 @@
 //! dsync over TCP whenever the plugin reports a change.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use jepsen::external::{ProgramOutput, find, run_with};
+use jepsen::hosts::{self, address};
+use jepsen::server::user;
+use testkit::dovecot::{self, Place, REPLICATOR, Setup, Userdb, Version};
+use testkit::process::{ServerProcess, chown_to_server};
 
 use super::pair::PairServer;
-use crate::external::{ProgramOutput, find, run_with};
-use crate::hosts::{self, address};
-use crate::server::user;
-use crate::site::chown_to_server;
 
 pub(super) const PROGRAMS: [&str; 2] = ["dovecot", "doveadm"];
-const REPLICATOR: &str = "/usr/lib/dovecot/replicator";
+const DOVEADM_PORT: u16 = 12345;
 const TIMEOUT: Duration = Duration::from_secs(600);
 const CONFIG: &str = "dovecot.conf";
 
@@ -28,47 +29,35 @@ pub(super) fn missing() -> Option<String> {
 
 pub(super) fn write(dir: &Path, ends: [&PairServer; 2], format: &str) -> anyhow::Result<()> {
     for (end, other) in [(ends[0], ends[1]), (ends[1], ends[0])] {
-        fs::write(end.dir.join(CONFIG), config(dir, (end, other), format))?;
+        fs::write(end.dir.join(CONFIG), config(dir, (end, other), format)?)?;
         chown_to_server(&end.mail())?;
     }
     Ok(())
 }
 
-/// Follows `https://doc.dovecot.org/2.3/configuration_manual/replication/` and otherwise uses defaults.
-fn config(dir: &Path, (end, other): (&PairServer, &PairServer), format: &str) -> String {
-    let place = if format == "maildir" { "Maildir" } else { format };
-    format!(
-        "base_dir = {state}\nstate_dir = {state}\nprotocols = imap lmtp\nlog_path = /dev/stderr\nssl = no\nlisten = *\n\
-         disable_plaintext_auth = no\nmail_max_userip_connections = 0\nauth_failure_delay = 0\n\
-         first_valid_uid = 1\nfirst_valid_gid = 1\nmail_location = {format}:~/{place}\n\
-         passdb {{\n  driver = passwd-file\n  args = {users}\n}}\n\
-         userdb {{\n  driver = passwd-file\n  args = {users}\n\
-         \x20 override_fields = uid=nobody gid=nogroup home={mail}/%d/%n\n}}\n\
-         namespace inbox {{\n  inbox = yes\n  separator = /\n}}\n\
-         protocol lmtp {{\n  postmaster_address = postmaster@example.org\n  auth_username_format = %u\n}}\n\
-         service imap-login {{\n  inet_listener imaps {{\n    port = 0\n  }}\n}}\n\
-         service lmtp {{\n  inet_listener lmtp {{\n    port = {lmtp}\n  }}\n}}\n\
-         mail_plugins = notify replication\n\
-         service replicator {{\n  process_min_avail = 1\n  unix_listener replicator-doveadm {{\n    mode = 0600\n    user = nobody\n  }}\n}}\n\
-         service aggregator {{\n  fifo_listener replication-notify-fifo {{\n    user = nobody\n  }}\n\
-         \x20 unix_listener replication-notify {{\n    user = nobody\n  }}\n}}\n\
-         service doveadm {{\n  inet_listener {{\n    port = 12345\n  }}\n}}\n\
-         doveadm_port = 12345\ndoveadm_password = secret\nplugin {{\n  mail_replica = tcp:{other}\n}}\n",
-        state = end.state().display(),
-        mail = end.mail().display(),
-        users = dir.join("users").display(),
-        lmtp = end.ports().lmtp.port(),
-        other = address(other.host),
-    )
+fn config(dir: &Path, (end, other): (&PairServer, &PairServer), format: &str) -> anyhow::Result<String> {
+    let setup = Setup {
+        version: Version::V2_3,
+        place: Place::OwnHost,
+        state: &end.state(),
+        users: &dir.join("users"),
+        userdb: Userdb::PasswdFile,
+        home: &format!("{}/%d/%n", end.mail().display()),
+        ports: &[("imap", end.ports().imap.port()), ("lmtp", end.ports().lmtp.port())],
+    };
+
+    let store = if format == "maildir" { "Maildir" } else { format };
+    let replication = dovecot::replication(DOVEADM_PORT, (address(other.host), DOVEADM_PORT).into());
+    Ok(format!("{}mail_location = {format}:~/{store}\n{replication}", setup.config()?))
 }
 
-pub(super) fn command(end: &PairServer) -> (PathBuf, Vec<String>) {
-    let config = end.dir.join(CONFIG).display().to_string();
-    ("/usr/sbin/dovecot".into(), vec!["-F".to_owned(), "-c".to_owned(), config])
+pub(super) fn serve(end: &PairServer) -> anyhow::Result<ServerProcess> {
+    let mut command = hosts::command(end.host, 0, Path::new(dovecot::BINARY));
+    dovecot::serve(command.current_dir(&end.dir).envs(environment(end)), &end.dir.join(CONFIG), &end.log())
 }
 
 /// Gives each replica a distinct host name, which Dovecot requires. The namespaces share the machine's name.
-pub(super) fn environment(end: &PairServer) -> [(&'static str, String); 2] {
+fn environment(end: &PairServer) -> [(&'static str, String); 2] {
     ["DOVECOT_HOSTNAME", "DOVECOT_HOSTDOMAIN"].map(|name| (name, format!("{}.example.org", end.site)))
 }
 

@@ -3,9 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use testkit::wait;
+
 use super::clients::{Reader, deliver};
 use super::pair::Pair;
-use crate::wait;
 
 /// Pause between one message's arrival and the next delivery, so that no queue builds up.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -4,12 +4,12 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use jepsen::server::user;
+use testkit::wait;
 
 use super::clients::{Reader, deliver};
 use super::pair::{Pair, PairServer};
 use super::roost;
-use crate::server::user;
-use crate::wait;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(600);

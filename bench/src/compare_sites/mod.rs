@@ -24,42 +24,42 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use jepsen::hosts;
+use jepsen::server::Kind;
 
 use crate::figure::Figure;
-use crate::hosts;
-use crate::server::Kind;
 use figures::{Row, Unit, ms};
 use lag::Client;
 use large::ReconcileCost;
 use outage::CatchUpTimes;
-use pair::{Pair, System};
+use pair::Pair;
 
 #[derive(Args, Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Repeat each measurement this many times
     #[arg(long, default_value_t = 2)]
-    pub rounds: usize,
+    pub(crate) rounds: usize,
     /// Time this many sequential deliveries per round
     #[arg(long, default_value_t = 200)]
-    pub deliveries: usize,
+    pub(crate) deliveries: usize,
     /// Deliver this many messages while site b is down
     #[arg(long, default_value_t = 4_000)]
-    pub backlog: usize,
+    pub(crate) backlog: usize,
     /// Spread the backlog over this many accounts
     #[arg(long, default_value_t = 10)]
-    pub accounts: usize,
+    pub(crate) accounts: usize,
     /// Put this many messages in the account that is new to site b
     #[arg(long, default_value_t = 2_000)]
-    pub copy: usize,
+    pub(crate) copy: usize,
     /// Put this many messages in the large, unchanged account
     #[arg(long, default_value_t = 10_000)]
-    pub unchanged: u32,
+    pub(crate) unchanged: u32,
     /// Cut the link between the sites for this many seconds
     #[arg(long, default_value_t = 5)]
-    pub cut: u64,
+    pub(crate) cut: u64,
     /// Use this mail format on both servers
     #[arg(long, default_value = "mdbox", value_parser = ["maildir", "mdbox"])]
-    pub format: String,
+    pub(crate) format: String,
 }
 
 /// The account used to measure lag.
@@ -71,7 +71,7 @@ const BACKLOG: usize = 2;
 const IDLE_DELIVERIES: usize = 10;
 
 /// Returns the reason that the comparison cannot run on this machine, if any.
-pub fn missing() -> Option<String> {
+fn missing() -> Option<String> {
     Kind::Roost.missing().or_else(dovecot::missing)
 }
 
@@ -91,12 +91,12 @@ struct Round {
 }
 
 /// Runs the comparison and returns a Markdown table. Must run inside the private namespaces.
-pub fn run(options: &Options) -> anyhow::Result<String> {
+pub(crate) fn run(options: &Options) -> anyhow::Result<String> {
     if let Some(why) = missing() {
         anyhow::bail!(why);
     }
     let dir =
-        tempfile::Builder::new().prefix("jepsen-").permissions(Permissions::from_mode(0o755)).tempdir()?;
+        tempfile::Builder::new().prefix("bench-").permissions(Permissions::from_mode(0o755)).tempdir()?;
     let network = Arc::new(hosts::make(4)?);
     let accounts = BACKLOG + options.accounts + options.rounds;
     let start = |system, first, name: &'static str| {
@@ -108,7 +108,7 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
         large::make(&pair, LARGE, options.unchanged).with_context(|| pair.log_tails())?;
         anyhow::Ok(pair)
     };
-    let mut pairs = [start(System::Dovecot, 1, "dovecot")?, start(System::Roost, 3, "roost")?];
+    let mut pairs = [start(Kind::Dovecot, 1, "dovecot")?, start(Kind::Roost, 3, "roost")?];
     let mut rounds = [Vec::new(), Vec::new()];
     for number in 0..options.rounds {
         for turn in 0..pairs.len() {
@@ -125,12 +125,12 @@ fn round(pair: &mut Pair, options: &Options, number: usize) -> anyhow::Result<Ro
     let token = |task: &str| format!("{task}-{number}");
     let unchanged = lag::measure(pair, LARGE, 1, Client::Polling, &token("unchanged"))?;
     let compared = match pair.system {
-        System::Dovecot => dovecot::compare(&pair.a, LARGE)?,
-        System::Roost => roost::compare(&pair.a, LARGE)?,
+        Kind::Dovecot => dovecot::compare(&pair.a, LARGE)?,
+        Kind::Roost => roost::compare(&pair.a, LARGE)?,
     };
     let differing = match pair.system {
-        System::Dovecot => None,
-        System::Roost => Some(large::measure_reconcile(pair, LARGE)?),
+        Kind::Dovecot => None,
+        Kind::Roost => Some(large::measure_reconcile(pair, LARGE)?),
     };
     let polled = lag::measure(pair, TIMED, options.deliveries, Client::Polling, &token("asked"))?;
     let notified = lag::measure(pair, TIMED, IDLE_DELIVERIES, Client::Listens, &token("heard"))?;

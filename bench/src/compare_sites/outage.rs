@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use testkit::wait;
 
 use super::clients::{Reader, deliver, fill};
 use super::pair::Pair;
-use crate::wait;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const TIMEOUT: Duration = Duration::from_secs(300);

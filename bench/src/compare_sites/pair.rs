@@ -4,37 +4,20 @@
 //! - A cut silently drops traffic between the two servers only. Clients can still reach both.
 //! - The Roost pair and the Dovecot pair use the same disk and the same network path from clients.
 
-use std::fs::{self, OpenOptions};
-use std::net::{SocketAddr, TcpStream};
-use std::os::unix::process::CommandExt as _;
+use std::fs::{self};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::Pid;
+use jepsen::hosts::network::Network;
+use jepsen::hosts::{HostNumber, address};
+use jepsen::server::{Kind, Ports, passwd_file};
+use testkit::process::{ServerProcess, tail_of};
 
 use super::{dovecot, roost};
-use crate::hosts::network::Network;
-use crate::hosts::{self, HostNumber, address};
-use crate::server::{Ports, is_ready, password, user};
-use crate::wait;
-
-const UP_WITHIN: Duration = Duration::from_secs(60);
-const DOWN_WITHIN: Duration = Duration::from_secs(60);
-const LOG_TAIL_BYTES: usize = 4000;
-
-/// The servers, in the order of the table columns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum System {
-    Dovecot,
-    Roost,
-}
 
 pub(super) struct Pair {
-    pub(super) system: System,
+    pub(super) system: Kind,
     pub(super) a: PairServer,
     pub(super) b: PairServer,
     network: Arc<Network>,
@@ -43,26 +26,22 @@ pub(super) struct Pair {
 impl Pair {
     /// Starts site a on host `first` and site b on the next host.
     pub(super) fn start(
-        (system, format): (System, &str),
+        (system, format): (Kind, &str),
         network: &Arc<Network>,
         first: HostNumber,
         dir: &Path,
         accounts: usize,
     ) -> anyhow::Result<Self> {
-        let end = |site, host| PairServer { system, site, host, dir: dir.join(site), child: None };
+        let end = |site, host| PairServer { system, site, host, dir: dir.join(site), process: None };
         let (a, b) = (end("a", first), end("b", first + 1));
         for end in [&a, &b] {
             fs::create_dir_all(end.mail())?;
             fs::create_dir_all(end.state())?;
         }
-        let users: String = (0..accounts)
-            .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
-            .collect();
-        // Dovecot and Roost use the same passwd-file syntax.
-        fs::write(dir.join("users"), users)?;
+        fs::write(dir.join("users"), passwd_file(accounts))?;
         match system {
-            System::Dovecot => dovecot::write(dir, [&a, &b], format)?,
-            System::Roost => roost::write(dir, [&a, &b], format)?,
+            Kind::Dovecot => dovecot::write(dir, [&a, &b], format)?,
+            Kind::Roost => roost::write(dir, [&a, &b], format)?,
         }
         let mut pair = Self { system, a, b, network: Arc::clone(network) };
         pair.a.start()?;
@@ -89,20 +68,20 @@ impl Pair {
     /// Triggers replication to site b, as an operator would. Roost needs no trigger.
     pub(super) fn trigger_replication(&self) -> anyhow::Result<()> {
         match self.system {
-            System::Dovecot => dovecot::replicate(&self.a),
-            System::Roost => Ok(()),
+            Kind::Dovecot => dovecot::replicate(&self.a),
+            Kind::Roost => Ok(()),
         }
     }
 }
 
 /// The server of one site.
 pub(super) struct PairServer {
-    pub(super) system: System,
+    pub(super) system: Kind,
     /// The site's name.
     pub(super) site: &'static str,
     pub(super) host: HostNumber,
     pub(super) dir: PathBuf,
-    child: Option<Child>,
+    process: Option<ServerProcess>,
 }
 
 impl PairServer {
@@ -130,32 +109,19 @@ impl PairServer {
 
     /// Starts the server and waits until it is ready.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
-        let (program, words) = match self.system {
-            System::Dovecot => dovecot::command(self),
-            System::Roost => roost::command(self)?,
+        let mut process = match self.system {
+            Kind::Dovecot => dovecot::serve(self)?,
+            Kind::Roost => roost::serve(self)?,
         };
-        let log = OpenOptions::new().create(true).append(true).open(self.log())?;
-        let mut command = hosts::command(self.host, 0, &program);
-        command.args(words).stdout(log.try_clone()?).stderr(log).process_group(0).current_dir(&self.dir);
-        command.envs(dovecot::environment(self));
-        self.child = Some(command.spawn().with_context(|| format!("cannot start {}", program.display()))?);
-        let up = wait::until(UP_WITHIN, || match self.system {
-            System::Dovecot => TcpStream::connect(self.ports().imap).is_ok().then_some(()),
-            System::Roost => is_ready(self.ports().admin_http).then_some(()),
-        });
-        up.with_context(|| {
-            format!("{:?} at site {} did not become ready: {}", self.system, self.site, self.log_tail())
-        })
+        process.wait_until(|_| self.system.is_ready(self.ports()))?;
+        self.process = Some(process);
+        Ok(())
     }
 
     /// Stops the server with SIGTERM and waits for it to exit.
     pub(super) fn stop(&mut self) -> anyhow::Result<()> {
-        let Some(mut child) = self.child.take() else { return Ok(()) };
-        // Signal only the main process, which stops its own children.
-        kill(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGTERM)?;
-        if wait::until(DOWN_WITHIN, || child.try_wait().transpose()).transpose()?.is_none() {
-            self.child = Some(child);
-            bail!("{:?} at site {} did not stop: {}", self.system, self.site, self.log_tail());
+        if let Some(mut process) = self.process.take() {
+            process.stop()?;
         }
         Ok(())
     }
@@ -177,23 +143,11 @@ impl PairServer {
         String::from_utf8_lossy(log.get(before..).unwrap_or_default()).into_owned()
     }
 
-    fn log(&self) -> PathBuf {
+    pub(super) fn log(&self) -> PathBuf {
         self.dir.join("log")
     }
 
     pub(super) fn log_tail(&self) -> String {
-        let log = fs::read(self.log()).unwrap_or_default();
-        String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned()
-    }
-}
-
-impl Drop for PairServer {
-    fn drop(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
-        if let Ok(group) = i32::try_from(child.id()) {
-            // The process may already have exited.
-            let _gone = killpg(Pid::from_raw(group), Signal::SIGKILL);
-        }
-        let _reaped = child.wait();
+        tail_of(&self.log_since(0))
     }
 }

@@ -1,23 +1,25 @@
 //! Configures two single-node Roost sites that replicate, with default settings where possible.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use jepsen::hosts::{self, address, tool};
+use jepsen::server::{roost_binary, user};
 use serde_json::Value;
+use testkit::process::{ServerProcess, chown_to_server};
+use testkit::roost::{self, TOKEN};
 
 use super::pair::PairServer;
-use crate::hosts::{address, tool};
-use crate::server::{TOKEN, roost_binary, unprivileged, user};
-use crate::site::chown_to_server;
 
 const CONFIG: &str = "roost.toml";
 
 pub(super) fn write(dir: &Path, ends: [&PairServer; 2], format: &str) -> anyhow::Result<()> {
-    certificates(&dir.join("pki"), ends)?;
+    roost::create_ca(&roost_binary()?, &dir.join("pki"))?;
     for (slot, end, other) in [(0, ends[0], ends[1]), (1, ends[1], ends[0])] {
-        fs::write(end.dir.join(CONFIG), config(dir, slot, (end, other), format)?)?;
+        roost::issue_certificate(&roost_binary()?, &dir.join("pki"), end.site, 1, address(end.host))?;
+        fs::write(end.dir.join(CONFIG), config(dir, slot, (end, other), format))?;
         for path in [&end.dir, &end.mail(), &end.state()] {
             chown_to_server(path)?;
         }
@@ -25,32 +27,10 @@ pub(super) fn write(dir: &Path, ends: [&PairServer; 2], format: &str) -> anyhow:
     Ok(())
 }
 
-fn certificates(pki: &Path, ends: [&PairServer; 2]) -> anyhow::Result<()> {
-    let roost = roost_binary()?.display().to_string();
-    let path = pki.to_str().context("the path of the pair is not UTF-8")?;
-    tool(&roost, ["cluster", "pki", "init", path])?;
-    for end in ends {
-        let address = address(end.host).to_string();
-        tool(
-            &roost,
-            ["cluster", "pki", "issue", "--site", end.site, "--node", "1", "--address", &address, path],
-        )?;
-    }
-    for entry in fs::read_dir(pki)? {
-        chown_to_server(&entry?.path())?;
-    }
-    chown_to_server(pki)
-}
-
-fn config(
-    dir: &Path,
-    slot: u8,
-    (end, other): (&PairServer, &PairServer),
-    format: &str,
-) -> anyhow::Result<String> {
-    let run_as = if unprivileged()?.is_some() { "run_as = \"nobody\"\n" } else { "" };
+fn config(dir: &Path, slot: u8, (end, other): (&PairServer, &PairServer), format: &str) -> String {
+    let run_as = roost::run_as();
     let (ports, peer, site) = (end.ports(), other.ports().peer, end.site);
-    Ok(format!(
+    format!(
         "[node]\nid = 1\nname = \"{site}1\"\nstate_dir = \"{state}\"\nadmin_socket = \"{socket}\"\n{run_as}\n\
          [mail]\nroot = \"{mail}\"\nformat = \"{format}\"\n\n\
          [listen]\nimap = [\"{imap}\"]\nimaps = []\npop3 = []\nlmtp = [\"{lmtp}\"]\nadmin_http = [\"{http}\"]\n\
@@ -70,12 +50,12 @@ fn config(
         dir = dir.display(),
         name = other.site,
         other_slot = 1 - slot,
-    ))
+    )
 }
 
-pub(super) fn command(end: &PairServer) -> anyhow::Result<(PathBuf, Vec<String>)> {
-    let config = end.dir.join(CONFIG).display().to_string();
-    Ok((roost_binary()?, vec!["serve".to_owned(), "--config".to_owned(), config]))
+pub(super) fn serve(end: &PairServer) -> anyhow::Result<ServerProcess> {
+    let mut command = hosts::command(end.host, 0, &roost_binary()?);
+    roost::serve(command.current_dir(&end.dir), &end.dir.join(CONFIG), &end.log())
 }
 
 /// Runs an admin command against this node and returns its output.

@@ -7,8 +7,8 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use jepsen::client::{Wire, in_parallel};
 use jepsen::server::{Setup, user};
+use testkit::client::{Wire, in_parallel};
 
 use super::probe::{Figure, Probe};
 use super::{Axis, FLAT, LINEAR};
@@ -183,7 +183,7 @@ fn sharers(probe: &Probe, sharers: usize) -> Figures {
     let mut imap = probe.ports.imap(0)?;
     let mut listed = 0;
     // The guest learns of a grant shortly after SETACL.
-    let all = jepsen::wait::until(Duration::from_secs(5), || {
+    let all = testkit::wait::promptly(Duration::from_secs(5), || {
         listed = imap.list().ok()?.iter().filter(|name| name.starts_with("shared/")).count();
         (listed >= sharers).then_some(())
     });

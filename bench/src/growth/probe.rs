@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use jepsen::client::imap::Imap;
 use jepsen::server::{Ports, Server, processor_time};
 use parking_lot::{Mutex, MutexGuard};
+use testkit::client::imap::Imap;
 
 use crate::stores;
 use crate::subject::run_command;

@@ -1,7 +1,7 @@
 //! Delivery load: LMTP over 1, 10 and 50 connections, each delivering to its own account.
 
-use jepsen::client::{Result, in_parallel};
 use jepsen::server::user;
+use testkit::client::{Result, in_parallel};
 
 use super::{InitialMail, Load, Scale, Step};
 use crate::mail::message;

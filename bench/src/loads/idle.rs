@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use jepsen::client::imap::Imap;
 use jepsen::server::{processes, raise_file_limit};
-use jepsen::wait;
+use testkit::client::imap::Imap;
+use testkit::wait;
 
 use super::{InitialMail, Load, Step};
 use crate::mail::message;

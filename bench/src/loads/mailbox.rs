@@ -145,7 +145,7 @@ pub(super) fn deliver(subject: &mut BenchServer, account: usize) -> anyhow::Resu
     lmtp.wire().set_read_timeout(DELIVERY_TIMEOUT)?;
     let mut one = |number: u64| -> anyhow::Result<()> {
         let verdicts = lmtp.deliver("list@example.net", &[&user(account)], &message(number))?;
-        Ok(verdicts.into_iter().collect::<jepsen::client::Result<()>>()?)
+        Ok(verdicts.into_iter().collect::<testkit::client::Result<()>>()?)
     };
     // Opens the account.
     one(first)?;

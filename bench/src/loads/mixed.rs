@@ -1,8 +1,8 @@
 //! Mixed IMAP load: eight sessions in four accounts read, append, flag and expunge.
 
-use jepsen::client::{Result, in_parallel};
 use jepsen::server::{Ports, user};
 use jepsen::workload::session;
+use testkit::client::{Result, in_parallel};
 
 use super::{InitialMail, Load, Step};
 use crate::mail::message;

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use jepsen::client::in_parallel;
 use jepsen::server::{raise_file_limit, user};
-use jepsen::wait;
+use testkit::client::in_parallel;
+use testkit::wait;
 
 use self::nodes::{Deployment, DeploymentKind};
 use crate::isolation::p99_ms;
@@ -174,7 +174,8 @@ impl Deployment {
         };
         accounts.iter().try_for_each(|&account| {
             let has_all = || files(account, "Maildir/new") + files(account, "Maildir/cur") >= messages;
-            wait::until(TIME_LIMIT, || has_all().then_some(())).context("the other site did not get the mail")
+            wait::promptly(TIME_LIMIT, || has_all().then_some(()))
+                .context("the other site did not get the mail")
         })
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use jepsen::server::{Kind, Server, Setup, processor_time, resident_kib, roost_binary};
+use testkit::proxy::Proxy;
 
 use super::link;
 use crate::isolation::pki;
@@ -23,6 +24,7 @@ pub(super) enum DeploymentKind {
 pub(super) struct Deployment {
     kind: DeploymentKind,
     nodes: Vec<Server>,
+    _links: Vec<Proxy>,
 }
 
 impl Deployment {
@@ -45,6 +47,7 @@ impl Deployment {
         let (directory, shown) = (nodes[0].dir(), nodes[0].dir().display());
         fs::write(directory.join("spam.sieve"), SCRIPT)?;
         pki(directory, "init pki")?;
+        let mut links = Vec::new();
         for (node, (site, id)) in nodes.iter().zip(names) {
             pki(directory, &format!("issue pki --site {site} --node {id}"))?;
             let mut config = fs::read_to_string(node.config_path())?
@@ -58,18 +61,20 @@ impl Deployment {
             for (slot, (other, (other_site, other_id))) in nodes.iter().zip(names).enumerate() {
                 let peer = other.ports().peer;
                 if other_site != site {
+                    let link = link::towards(peer);
                     config += &format!(
                         "[replication]\nslot = {}\n[[replication.site]]\nname = '{other_site}'\nslot = {slot}\npeers = ['{}']\n",
                         1 - slot,
-                        link::towards(peer)?
+                        link.address()
                     );
+                    links.push(link);
                 } else if other_id != id {
                     config += &format!("[[cluster.member]]\nid = {other_id}\npeer = '{peer}'\n");
                 }
             }
             fs::write(node.config_path(), config)?;
         }
-        let mut deployment = Self { kind, nodes };
+        let mut deployment = Self { kind, nodes, _links: links };
         deployment.restart().map(|()| deployment)
     }
 

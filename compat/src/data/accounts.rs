@@ -3,8 +3,8 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use jepsen::client::imap::Imap;
-use jepsen::client::pop3::Pop3;
+use testkit::client::imap::Imap;
+use testkit::client::pop3::Pop3;
 
 use super::{Contents, SMALL, view};
 use crate::deployment::{ADA, Deployment, GRACE, LARGE, LOVELACE, Node, TIMEOUT, eventually};

@@ -3,10 +3,10 @@
 //! The facts leave out `\Recent`, response wording and parsed forms such as ENVELOPE, which a later build may correct.
 
 use anyhow::{Context, Result};
-use jepsen::client::imap::{Imap, quoted};
-use jepsen::client::imap_value::{Fetched, Value};
-use jepsen::client::pop3::Pop3;
 use sha2::{Digest as _, Sha256};
+use testkit::client::imap::{Imap, quoted};
+use testkit::client::imap_value::{Fetched, Value};
+use testkit::client::pop3::Pop3;
 
 use crate::deployment::{Node, PASSWORD, TIMEOUT};
 use crate::facts::Facts;

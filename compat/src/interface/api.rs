@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{http, json};
-use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, eventually};
+use super::json;
+use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, eventually};
 use crate::facts::Facts;
 
 const TOKENS: &str = "[api]\ntokens = [{ name = 'panel', token = 'admin-token', scope = 'admin' }, \
@@ -94,7 +94,7 @@ fn send(node: &Node, token: &str, request: &str) -> Result<ApiReply> {
     );
 
     eventually(&format!("{request} has a final result"), || {
-        let response = http::exchange(node.http, &text)?;
+        let response = testkit::http::exchange(node.http, &text, TIMEOUT)?;
         let (head, body) = response.split_once("\r\n\r\n").context("no body")?;
         let status = head.split(' ').nth(1).context("no status")?.parse()?;
         ensure!(status != 503, "{body}");

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Result;
-use jepsen::client::Wire;
+use testkit::client::Wire;
 
 use crate::deployment::{ADA, Deployment, Layout, PASSWORD, TIMEOUT};
 use crate::facts::Facts;

@@ -1,7 +1,6 @@
 //! The HTTP routes, and the names, types and labels of the metrics.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 
@@ -35,19 +34,8 @@ pub(super) fn metrics(address: SocketAddr, facts: &mut Facts) -> Result<()> {
 /// The head and body of a response with status 200.
 fn get(address: SocketAddr, route: &str) -> Result<String> {
     eventually(&format!("{route} returns 200"), || {
-        let response = exchange(address, &format!("GET {route} HTTP/1.0\r\n\r\n"))?;
+        let response = testkit::http::get(address, route, None, TIMEOUT)?;
         ensure!(response.split(' ').nth(1) == Some("200"), "{response}");
         Ok(response)
     })
-}
-
-/// Sends an HTTP/1.0 request, and returns the whole response.
-pub(super) fn exchange(address: SocketAddr, request: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(request.as_bytes())?;
-
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    Ok(response)
 }

@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use jepsen::client::Wire;
 use serde_json::Value;
+use testkit::client::Wire;
 
 use super::{http, json};
 use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, eventually, message};

@@ -29,6 +29,16 @@ pub enum MissingPrerequisite {
     Tool(&'static str, &'static str),
 }
 
+impl MissingPrerequisite {
+    /// Reports that the calling test cannot run.
+    pub fn skip_test(&self) {
+        match self {
+            Self::Privilege(_) => testkit::skip_unsupported(&self.to_string()),
+            Self::Tool(..) => testkit::skip(&self.to_string()),
+        }
+    }
+}
+
 /// Returns the first missing prerequisite for creating hosts, if any.
 pub fn missing() -> Option<MissingPrerequisite> {
     if let Some((tool, package)) = TOOLS.iter().find(|(tool, _)| find(tool).is_none()) {
@@ -49,15 +59,11 @@ pub fn in_namespaces() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Reruns this command in private namespaces and returns its exit status. Returns `None` if already inside
-/// them.
-pub fn rerun_in_namespaces() -> anyhow::Result<Option<ExitStatus>> {
-    if in_namespaces() {
-        return Ok(None);
-    }
+/// Reruns this command in private namespaces and returns its exit status.
+pub fn rerun_in_namespaces() -> anyhow::Result<ExitStatus> {
     // `unshare` dies with this process, and the process tree dies with `unshare`.
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare"]).args(NAMESPACES).arg("--");
     command.arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(INSIDE, "1");
-    command.status().map(Some).context("cannot restart inside private namespaces")
+    command.status().context("cannot restart inside private namespaces")
 }

@@ -15,6 +15,7 @@ use anyhow::{Context as _, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::{Mutex, MutexGuard};
+use testkit::wait;
 
 use super::agent::{PORT, Request};
 use super::packages::Tools;
@@ -22,7 +23,6 @@ use super::process::GuestProcess;
 use crate::external::ProgramOutput;
 use crate::hosts::network::tap_name;
 use crate::hosts::{HostNumber, run_line, tool};
-use crate::wait;
 
 const INIT: &str = include_str!("guest-init");
 const UP_WITHIN: Duration = Duration::from_secs(90);

@@ -22,11 +22,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
+use testkit::wait;
 
 use crate::external::find;
 use crate::hosts::{self, HostNumber, MissingPrerequisite, network::Network};
-use crate::wait;
 use guest::{EXPORT, LabSettings, Role};
+
 pub use guest::{Export, Guest};
 pub use process::GuestProcess;
 

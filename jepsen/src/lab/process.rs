@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use parking_lot::Mutex;
+use testkit::wait;
 
 use super::agent::{AgentExitReply, AgentStartReply, Request, send_json};
 use crate::external::ProgramOutput;
-use crate::wait;
 
 const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,7 +73,7 @@ impl GuestProcess {
 
     /// Waits for the command to exit. After `timeout`, kills it and returns an error.
     pub(super) fn finish(self, timeout: Duration) -> anyhow::Result<ProgramOutput> {
-        let ended = wait::until(timeout, || self.exit_reply());
+        let ended = wait::promptly(timeout, || self.exit_reply());
         let ended = ended.with_context(|| format!("the command did not exit within {timeout:?}"))?;
         let status = ExitStatus::from_raw(ended.status);
         Ok(ProgramOutput { status, stdout: ended.stdout.into_bytes(), stderr: ended.stderr.into_bytes() })

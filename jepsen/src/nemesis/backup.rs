@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::Value;
+use testkit::wait;
 
 use super::Lane;
 use crate::history::Phase::{Begins, Ends, Once};
 use crate::hosts::HostNumber;
 use crate::server::user;
-use crate::wait;
 
 /// Time allowed for the peer site to catch up. If another fault prevents that, the episode is skipped.
 const PEER_SYNC_TIMEOUT: Duration = Duration::from_secs(30);

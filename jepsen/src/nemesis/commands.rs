@@ -4,13 +4,13 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use testkit::process::chown_to_server;
+use testkit::wait;
 
 use super::Lane;
 use crate::history::Phase::{Begins, Ends, Once};
 use crate::hosts::HostNumber;
 use crate::server::user;
-use crate::site::chown_to_server;
-use crate::wait;
 
 /// Time allowed for a replaced member to serve again, even if links are cut meanwhile.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(90);

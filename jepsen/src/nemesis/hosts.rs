@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::ensure;
+use testkit::process::chown_to_server;
+use testkit::wait;
 
 use super::Lane;
 use crate::history::Phase::{Begins, Ends};
-use crate::site::chown_to_server;
 use crate::site::commands::has_cluster_command;
-use crate::wait;
 
 /// How long to verify that a node with a wiped `state_dir` does not serve.
 const WIPED_WATCH_TIME: Duration = Duration::from_secs(12);
@@ -67,7 +67,7 @@ impl Lane<'_> {
             let site = self.site;
             let over = || self.over.load(Ordering::Acquire);
             let ready = || site.node(host).is_ok_and(|node| node.is_ready());
-            let _served = wait::until(Duration::from_secs(30), || (ready() || over()).then_some(()));
+            let _served = wait::promptly(Duration::from_secs(30), || (ready() || over()).then_some(()));
             if over() {
                 break;
             }
@@ -176,7 +176,7 @@ impl Lane<'_> {
         fs::create_dir(&state)?;
         chown_to_server(&state)?;
         self.site.bring_up(host, "wiped")?;
-        let served = wait::until(WIPED_WATCH_TIME, || {
+        let served = wait::promptly(WIPED_WATCH_TIME, || {
             let over = self.over.load(Ordering::Acquire);
             let ready = self.site.node(host).is_ok_and(|node| node.is_ready());
             (over || ready).then_some(ready)

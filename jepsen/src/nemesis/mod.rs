@@ -18,13 +18,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use clap::ValueEnum;
+use testkit::wait;
 
 use crate::hosts::HostNumber;
 use crate::rng::SeedRng;
 use crate::site::Site;
 use crate::site::commands::has_cluster_command;
 use crate::site::node::faketime;
-use crate::wait;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]

@@ -2,21 +2,21 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use testkit::reserve_port;
+use testkit::process::ServerProcess;
+use testkit::{reserve_port, roost};
 
-use super::{START_TIMEOUT, is_ready, roost_binary, unprivileged};
+use super::{START_TIMEOUT, roost_binary};
 
 pub struct Edge {
     pub imap: SocketAddr,
     pub imaps: SocketAddr,
     pub pop3: SocketAddr,
     http: SocketAddr,
-    child: Child,
+    process: ServerProcess,
 }
 
 impl Edge {
@@ -29,7 +29,8 @@ impl Edge {
             .current_dir(dir)
             .output()?;
         ensure!(issued.status.success(), "{issued:?}");
-        let (own, run_as) = (dir.join(&name), unprivileged()?.map_or("", |_| "run_as = 'nobody'"));
+        let own = dir.join(&name);
+        let run_as = roost::run_as();
         fs::copy(dir.join("pki/ca.pem"), own.join("ca.pem"))?;
         let config = format!(
             "[node]\nrole = 'edge'\nid = {id}\n{run_as}\n[listen]\nimap = '{imap}'\nimaps = '{imaps}'\n\
@@ -37,29 +38,17 @@ impl Edge {
              [cluster.tls]\nca = 'ca.pem'\ncertificate = '{name}.pem'\nkey = '{name}.key'\n{members}"
         );
         fs::write(own.join("roost.toml"), config)?;
-        let child = Command::new(roost_binary()?)
-            .args(["serve", "--until-stdin-ends", "--config"])
-            .arg(own.join("roost.toml"))
-            .stdin(Stdio::piped())
-            .stderr(fs::File::create(own.join("log"))?)
-            .process_group(0)
-            .spawn()?;
-        Ok(Self { imap, imaps, pop3, http, child })
+        let process =
+            roost::serve(&mut Command::new(roost_binary()?), &own.join("roost.toml"), &own.join("log"))?;
+        Ok(Self { imap, imaps, pop3, http, process })
     }
 
     pub fn wait_ready(&self) -> Result<()> {
-        crate::wait::until(START_TIMEOUT, || is_ready(self.http).then_some(()))
+        testkit::wait::until(START_TIMEOUT, || roost::is_ready(self.http).then_some(()))
             .context("an edge did not become ready")
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-}
-
-impl Drop for Edge {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.pid()
     }
 }

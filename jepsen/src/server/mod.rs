@@ -9,33 +9,26 @@ mod dovecot;
 pub mod edge;
 mod roost;
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::{Gid, Pid, Uid, User};
+use nix::unistd::{Gid, Uid, User};
 use tempfile::TempDir;
+use testkit::client::imap::Imap;
+use testkit::client::lmtp::Lmtp;
+use testkit::client::pop3::Pop3;
+use testkit::client::{Failure, Result};
+use testkit::process::{ServerProcess, as_mail_user, chown_to_server, tail_of};
 use testkit::reserve_port;
 
-use crate::client::imap::Imap;
-use crate::client::lmtp::Lmtp;
-use crate::client::pop3::Pop3;
-use crate::client::{Failure, Result};
-use crate::wait;
-
 pub use roost::binary as roost_binary;
-pub(crate) use roost::{TOKEN, is_ready};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
-const LOGIN: &str = "auth::authenticator: login user=";
-const LOG_TAIL_LINES: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -52,12 +45,20 @@ impl Kind {
         }
     }
 
+    /// Whether a server of this kind is ready at these addresses.
+    pub fn is_ready(self, ports: Ports) -> bool {
+        match self {
+            Self::Roost => testkit::roost::is_ready(ports.admin_http),
+            Self::Dovecot => TcpStream::connect(ports.imap).is_ok(),
+        }
+    }
+
     /// Returns the reason that this server cannot run on this machine, if any.
     pub fn missing(self) -> Option<String> {
         match self {
             Self::Roost => roost::binary().err().map(|error| error.to_string()),
             Self::Dovecot => {
-                (!Path::new(dovecot::BINARY).exists()).then(|| "Dovecot is not installed".to_owned())
+                (!Path::new(testkit::dovecot::BINARY).exists()).then(|| "Dovecot is not installed".to_owned())
             }
         }
     }
@@ -161,18 +162,17 @@ impl Setup {
     }
 }
 
-/// Returns the last lines of a log. Logins are omitted, because retrying clients flood the log with them.
-pub fn tail_of(log: &str) -> String {
-    let lines: Vec<&str> = log.lines().filter(|line| !line.contains(LOGIN)).collect();
-    lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default().join("\n")
-}
-
 pub fn user(number: usize) -> String {
     format!("user{number}@example.org")
 }
 
 pub fn password(number: usize) -> String {
     format!("secret-{number}")
+}
+
+/// The first `count` users, in the passwd-file syntax that Dovecot and Roost share.
+pub fn passwd_file(count: usize) -> String {
+    (0..count).map(|number| format!("{}:{{PLAIN}}{}::::::\n", user(number), password(number))).collect()
 }
 
 /// The user that runs the server and owns its files when the harness runs as root.
@@ -196,7 +196,7 @@ pub struct Server {
     setup: Setup,
     dir: TempDir,
     ports: Ports,
-    child: Option<Child>,
+    process: Option<ServerProcess>,
 }
 
 impl Server {
@@ -219,7 +219,7 @@ impl Server {
             admin_http: reserve_port(),
             peer: reserve_port(),
         };
-        let server = Self { setup, dir, ports, child: None };
+        let server = Self { setup, dir, ports, process: None };
         server.configure()?;
         Ok(server)
     }
@@ -240,11 +240,7 @@ impl Server {
 
     /// Changes the owner of a path to the server's user.
     pub fn chown(&self, path: &Path) -> anyhow::Result<()> {
-        if let Some(owner) = unprivileged()? {
-            nix::unistd::chown(path, Some(owner.uid), Some(owner.gid))
-                .with_context(|| format!("chown {}", path.display()))?;
-        }
-        Ok(())
+        chown_to_server(path)
     }
 
     /// Restarts the server with the same directory and ports, and waits until it is ready.
@@ -263,72 +259,41 @@ impl Server {
     /// Starts the server without waiting for it to become ready.
     pub fn launch(&mut self) -> anyhow::Result<()> {
         self.kill();
-        let log = OpenOptions::new().create(true).append(true).open(self.log_path())?;
-        let (program, arguments) = match self.setup.kind {
-            Kind::Roost => roost::command(self)?,
-            Kind::Dovecot => dovecot::command(self),
+
+        let process = match self.setup.kind {
+            Kind::Roost => {
+                // The harness may have raised its own limit.
+                let mut command = testkit::roost::with_file_limit("-Sn");
+                command.args(&self.setup.wrapper).arg(roost_binary()?).current_dir(self.dir());
+                testkit::roost::serve(&mut command, &self.config_path(), &self.log_path())?
+            }
+            Kind::Dovecot => {
+                let mut command = Command::new("env");
+                command.args(&self.setup.wrapper).arg(testkit::dovecot::BINARY).current_dir(self.dir());
+                testkit::dovecot::serve(as_mail_user(&mut command), &self.config_path(), &self.log_path())?
+            }
         };
-        // Start Roost with the usual soft limit on open files of a shell or systemd, even if the harness
-        // raised its own.
-        let limit = ["sh", "-c", "ulimit -Sn 1024 && exec \"$@\"", "sh"]
-            .into_iter()
-            .filter(|_| self.setup.kind == Kind::Roost);
-        let mut words =
-            limit.map(Into::into).chain(self.setup.wrapper.iter().cloned()).chain([program]).chain(arguments);
-        let mut command = Command::new(words.next().context("no command")?);
-        command.args(words).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        command.current_dir(self.dir.path());
-        if let (Kind::Dovecot, Some(owner)) = (self.setup.kind, unprivileged()?) {
-            command.uid(owner.uid.as_raw()).gid(owner.gid.as_raw());
-        }
-        self.child = Some(command.spawn().context("cannot start the server")?);
+        self.process = Some(process);
         Ok(())
     }
 
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
-        let (kind, ports) = (self.setup.kind, self.ports);
-        let ready = wait::until(START_TIMEOUT, || {
-            if let Err(gone) = self.alive() {
-                return Some(Err(gone));
-            }
-            let ready = match kind {
-                Kind::Roost => roost::is_ready(ports.admin_http),
-                Kind::Dovecot => TcpStream::connect(ports.imap).is_ok(),
-            };
-            ready.then_some(Ok(()))
-        });
-        match ready {
-            Some(outcome) => outcome,
-            None => bail!("not ready within {START_TIMEOUT:?}; its log ends:\n{}", self.log_tail()),
-        }
+        self.process.as_mut().context("not started")?.wait_until(|_| self.setup.kind.is_ready(self.ports))
     }
 
     /// Returns an error if the server has exited.
     pub fn alive(&mut self) -> anyhow::Result<()> {
-        let child = self.child.as_mut().context("not started")?;
-        if let Some(status) = child.try_wait()? {
-            bail!("the server exited unexpectedly, {status}; its log ends:\n{}", self.log_tail());
-        }
-        Ok(())
+        self.process.as_mut().context("not started")?.alive()
     }
 
     /// Sends SIGKILL to the server's whole process group.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            signal(&child, Signal::SIGKILL);
-            let _reaped = child.wait();
-        }
+        self.process = None;
     }
 
     /// Sends SIGTERM and waits for the server to exit. A non-zero exit code is an error.
     pub fn stop(&mut self) -> anyhow::Result<()> {
-        let mut child = self.child.take().context("not started")?;
-        signal(&child, Signal::SIGTERM);
-        let ended = wait::until(STOP_TIMEOUT, || child.try_wait().transpose());
-        let Some(status) = ended.transpose()? else {
-            signal(&child, Signal::SIGKILL);
-            bail!("did not stop within {STOP_TIMEOUT:?}; its log ends:\n{}", self.log_tail());
-        };
+        let status = self.process.take().context("not started")?.stop()?;
         if !status.success() {
             bail!("stopped with {status}; its log ends:\n{}", self.log_tail());
         }
@@ -336,7 +301,7 @@ impl Server {
     }
 
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.process.as_ref().map(ServerProcess::pid)
     }
 
     pub fn kind(&self) -> Kind {
@@ -413,12 +378,8 @@ impl Server {
         Ok(path)
     }
 
-    /// Writes the users in the passwd-file syntax that Dovecot and Roost share.
     fn write_users(&self) -> anyhow::Result<PathBuf> {
-        let lines: String = (0..self.setup.users)
-            .map(|each| format!("{}:{{PLAIN}}{}::::::\n", user(each), password(each)))
-            .collect();
-        self.write("users", &lines)
+        self.write("users", &passwd_file(self.setup.users))
     }
 }
 
@@ -428,15 +389,6 @@ impl Drop for Server {
         if std::thread::panicking() {
             eprintln!("the server's log ends:\n{}", self.log_tail());
         }
-    }
-}
-
-fn signal(child: &Child, signal: Signal) {
-    if let Ok(group) = i32::try_from(child.id()) {
-        let target = Pid::from_raw(group);
-        // Send SIGTERM only to the main process, which stops its own children.
-        let alone = signal == Signal::SIGTERM;
-        let _gone = if alone { nix::sys::signal::kill(target, signal) } else { killpg(target, signal) };
     }
 }
 

@@ -1,18 +1,10 @@
-//! Configuration, command line and readiness probe for a single Roost node.
+//! Finds the `roost` binary, and configures a single node.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::{Server, unprivileged};
-
-/// The bearer token that a node requires from HTTP clients on other hosts.
-pub(crate) const TOKEN: &str = "stranger";
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+use super::Server;
 
 /// Returns `ROOST_BIN`, or else the `roost` binary in Cargo's target directory.
 pub fn binary() -> anyhow::Result<PathBuf> {
@@ -35,7 +27,7 @@ pub fn binary() -> anyhow::Result<PathBuf> {
 pub(super) fn configure(server: &Server) -> anyhow::Result<()> {
     let users = server.write_users()?;
     let ports = server.ports();
-    let run_as = if unprivileged()?.is_some() { "run_as = \"nobody\"\n" } else { "" };
+    let run_as = testkit::roost::run_as();
     let dir = server.dir().display();
     let config = format!(
         "[node]\nid = 1\nname = \"a1\"\nstate_dir = \"{dir}/state\"\nadmin_socket = \"{dir}/admin.sock\"\n{run_as}\n\
@@ -59,28 +51,4 @@ pub(super) fn configure(server: &Server) -> anyhow::Result<()> {
     );
     server.write("roost.toml", &config)?;
     Ok(())
-}
-
-pub(super) fn command(server: &Server) -> anyhow::Result<(String, Vec<String>)> {
-    let program = binary()?.display().to_string();
-    let config = server.config_path().display().to_string();
-    Ok((program, vec!["serve".to_owned(), "--config".to_owned(), config]))
-}
-
-/// Whether `/readyz` returns 200.
-pub(crate) fn is_ready(address: SocketAddr) -> bool {
-    http_get(address, "/readyz").is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
-}
-
-/// Sends a GET request and returns the raw response, including its headers.
-pub(super) fn http_get(address: SocketAddr, path: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
-    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\nConnection: close\r\n\r\n"
-    )?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
 }

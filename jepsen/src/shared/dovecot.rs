@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use tempfile::TempDir;
+use testkit::client::imap::Imap;
+use testkit::dovecot::{BINARY, Place, Setup, Userdb, Version};
+use testkit::wait;
 
 use super::{Options, System};
-use crate::client::imap::Imap;
 use crate::hosts::HostNumber;
 use crate::lab::{Guest, GuestProcess, Lab, MOUNT_POINT};
-use crate::server::{password, user};
-use crate::wait;
+use crate::server::{passwd_file, password, user};
 
 const UP_WITHIN: Duration = Duration::from_secs(60);
-const BINARY: &str = "/usr/sbin/dovecot";
 const CONFIG: &str = "dovecot.conf";
 const USERS: &str = "users";
 /// The settings recommended by `https://doc.dovecot.org/2.3/configuration_manual/nfs/`.
@@ -70,24 +70,21 @@ fn log_of(client: HostNumber) -> String {
 }
 
 /// Writes Dovecot's configuration and user file to `dir`. Mail is stored in the export's subdirectory `tree`.
-pub(crate) fn write(dir: &Path, tree: &str, system: System, accounts: usize) -> anyhow::Result<()> {
-    let users: String = (0..accounts)
-        .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
-        .collect();
-    fs::write(dir.join(USERS), users)?;
-    fs::write(dir.join(CONFIG), config(dir, tree, system))?;
+pub fn write(dir: &Path, tree: &str, system: System, accounts: usize) -> anyhow::Result<()> {
+    fs::write(dir.join(USERS), passwd_file(accounts))?;
+    fs::write(dir.join(CONFIG), config(dir, tree, system)?)?;
     // Dovecot's unprivileged processes must be able to read these files.
     crate::hosts::tool("chmod", ["-R".as_ref(), "a+rX".as_ref(), dir.as_os_str()]).map(drop)
 }
 
 /// Starts Dovecot with the configuration in `dir`, without waiting for it to become ready.
-pub(crate) fn start(guest: &Guest, dir: &Path, log: &str) -> anyhow::Result<GuestProcess> {
+pub fn start(guest: &Guest, dir: &Path, log: &str) -> anyhow::Result<GuestProcess> {
     anyhow::ensure!(Path::new(BINARY).exists(), "Dovecot not found: install dovecot-imapd and dovecot-lmtpd");
     let config = dir.join(CONFIG).display().to_string();
     guest.start(&[BINARY, "-F", "-c", &config].map(str::to_owned), Path::new("/run"), log)
 }
 
-pub(crate) fn wait_up(address: Ipv4Addr) -> anyhow::Result<()> {
+pub fn wait_up(address: Ipv4Addr) -> anyhow::Result<()> {
     let at = (address, super::load::IMAP).into();
     let mut last = None;
     let up = wait::until(UP_WITHIN, || {
@@ -97,25 +94,23 @@ pub(crate) fn wait_up(address: Ipv4Addr) -> anyhow::Result<()> {
     up.with_context(|| format!("Dovecot did not become ready: {last:?}"))
 }
 
-fn config(dir: &Path, tree: &str, system: System) -> String {
+fn config(dir: &Path, tree: &str, system: System) -> anyhow::Result<String> {
     let (format, options) = match system {
         System::Mdbox | System::Roost => ("mdbox", ""),
         System::Maildir => ("maildir", ""),
         System::MdboxAdvised => ("mdbox", ADVISED),
         System::MaildirAdvised => ("maildir", ADVISED),
     };
-    format!(
-        "base_dir = /run/dovecot\nstate_dir = /run/dovecot\nprotocols = imap lmtp\nlog_path = /dev/stderr\nssl = no\nlisten = *\n\
-         disable_plaintext_auth = no\nmail_max_userip_connections = 0\nauth_failure_delay = 0\n\
-         mail_uid = nobody\nmail_gid = nogroup\nfirst_valid_uid = 1\nfirst_valid_gid = 1\n\
-         mail_location = {format}:{MOUNT_POINT}/{tree}/%d/%n/{format}\n{options}\
-         passdb {{\n  driver = passwd-file\n  args = {users}\n}}\n\
-         userdb {{\n  driver = static\n  args = uid=nobody gid=nogroup home={MOUNT_POINT}/{tree}/%d/%n\n}}\n\
-         namespace inbox {{\n  inbox = yes\n  separator = /\n}}\n\
-         protocol lmtp {{\n  postmaster_address = postmaster@example.org\n  auth_username_format = %u\n}}\n\
-         service imap-login {{\n  inet_listener imaps {{\n    port = 0\n  }}\n}}\n\
-         service lmtp {{\n  inet_listener lmtp {{\n    port = {lmtp}\n  }}\n}}\n",
-        users = dir.join(USERS).display(),
-        lmtp = super::load::LMTP,
-    )
+
+    let home = format!("{MOUNT_POINT}/{tree}/%d/%n");
+    let setup = Setup {
+        version: Version::V2_3,
+        place: Place::OwnHost,
+        state: Path::new("/run/dovecot"),
+        users: &dir.join(USERS),
+        userdb: Userdb::Static,
+        home: &home,
+        ports: &[("imap", super::load::IMAP), ("lmtp", super::load::LMTP)],
+    };
+    Ok(format!("{}mail_location = {format}:{home}/{format}\n{options}", setup.config()?))
 }

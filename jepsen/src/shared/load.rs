@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use testkit::client::imap::Imap;
+use testkit::client::lmtp::Lmtp;
+use testkit::client::{Failure, Result};
 
-use crate::client::imap::Imap;
-use crate::client::lmtp::Lmtp;
-use crate::client::{Failure, Result};
 use crate::external::equals_ignoring_trace;
 use crate::rng::SeedRng;
 use crate::server::{password, user};

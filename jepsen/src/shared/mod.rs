@@ -10,7 +10,7 @@
 //! - A message's token determines whether it is expunged or flagged, so a loss cannot be mistaken for an
 //!   expunge.
 
-pub(crate) mod dovecot;
+pub mod dovecot;
 mod load;
 mod tally;
 

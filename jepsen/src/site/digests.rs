@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use testkit::wait;
 
 use super::Site;
 use crate::hosts::HostNumber;
 use crate::server::user;
-use crate::wait;
 
 const CHECKED: &str = "roost_replication_checked_total";
 const DIFFERING: &str = "roost_replication_differing_total";

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use testkit::client::{Failure, Result};
+use testkit::wait;
+
 use super::clients::SiteClients;
-use crate::client::{Failure, Result};
 use crate::history::{MailboxView, ObservedMessage, Op, Outcome};
-use crate::wait;
 use crate::workload::kill::reader::all_mailboxes;
 
 const READER: u32 = 0;

@@ -4,13 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use testkit::process::chown_to_server;
+use testkit::roost::{TOKEN, create_ca, issue_certificate, run_as};
 
 use super::Options;
 use super::node::Node;
-use crate::hosts::{HostNumber, tool};
+use crate::hosts::HostNumber;
 use crate::server::edge::Edge;
-use crate::server::{TOKEN, password, roost_binary, unprivileged, user};
+use crate::server::{passwd_file, roost_binary};
 
 pub(super) const IMAP: u16 = 143;
 pub(super) const POP3: u16 = 110;
@@ -32,20 +33,14 @@ pub(super) fn mail(dir: &Path, site: HostNumber) -> PathBuf {
     dir.join(format!("mail-{}", letter(site)))
 }
 
-/// Changes the owner of a path to the user that nodes run as.
-pub(crate) fn chown_to_server(path: &Path) -> anyhow::Result<()> {
-    let Some(owner) = unprivileged()? else { return Ok(()) };
-    nix::unistd::chown(path, Some(owner.uid), Some(owner.gid))
-        .with_context(|| format!("chown {}", path.display()))
-}
-
 /// Writes the users, certificates and configuration, and creates the mail roots.
 pub(super) fn write(dir: &Path, nodes: &[&Node], options: &Options, mail_keys: &str) -> anyhow::Result<()> {
-    let users: String = (0..super::uid_replies::accounts(options).end)
-        .map(|account| format!("{}:{{PLAIN}}{}::::::\n", user(account), password(account)))
-        .collect();
-    fs::write(dir.join("users"), users)?;
-    certificates(dir, nodes)?;
+    fs::write(dir.join("users"), passwd_file(super::uid_replies::accounts(options).end))?;
+    create_ca(&roost_binary()?, &dir.join("pki"))?;
+    for node in nodes {
+        let site = letter(node.site).to_string();
+        issue_certificate(&roost_binary()?, &dir.join("pki"), &site, node.number.into(), node.address())?;
+    }
     for path in [dir.to_owned(), dir.join("users")] {
         chown_to_server(&path)?;
     }
@@ -68,7 +63,7 @@ fn config(
     mail_keys: &str,
 ) -> anyhow::Result<String> {
     let Options { lease, observe, sites, format, .. } = options;
-    let run_as = if unprivileged()?.is_some() { "run_as = \"nobody\"\n" } else { "" };
+    let run_as = run_as();
     let (id, name, address) = (node.number, node.name(), node.address());
     let (site, here) = (letter(node.site), dir.display());
     Ok(format!(
@@ -122,20 +117,4 @@ fn replication_config(dir: &Path, own: HostNumber, nodes: &[&Node], sites: HostN
     });
     let others: String = others.collect();
     if others.is_empty() { others } else { format!("[replication]\nslot = {own}\n{others}") }
-}
-
-fn certificates(dir: &Path, nodes: &[&Node]) -> anyhow::Result<()> {
-    let (roost, pki) = (roost_binary()?.display().to_string(), dir.join("pki"));
-    let pki = pki.to_str().context("the path of the run is not UTF-8")?;
-    tool(&roost, ["cluster", "pki", "init", pki])?;
-    for node in nodes {
-        let (site, id) = (letter(node.site).to_string(), node.number.to_string());
-        let address = node.address().to_string();
-        let to = ["--site", &site, "--node", &id, "--address", &address, pki];
-        tool(&roost, ["cluster", "pki", "issue"].into_iter().chain(to))?;
-    }
-    for entry in fs::read_dir(pki)? {
-        chown_to_server(&entry?.path())?;
-    }
-    chown_to_server(Path::new(pki))
 }

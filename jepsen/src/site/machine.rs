@@ -1,23 +1,22 @@
 //! The machine that a node runs on: a host made of namespaces, or a guest that mounts its mail over NFS.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self};
 use std::net::Ipv4Addr;
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
+use testkit::process::{ServerProcess, chown_to_server};
+use testkit::wait;
 
-use super::layout::chown_to_server;
 use crate::external::{ProgramOutput, run_with};
 use crate::hosts::{self, HostNumber, disk::Disk};
 use crate::lab::{DISK, GuestProcess, Lab, MOUNT_POINT};
 use crate::server::roost_binary;
-use crate::wait;
 
 /// Candidate paths of libfaketime. It fakes only the wall clock, so leases still use the kernel's clocks.
 const FAKETIME: [&str; 3] = [
@@ -78,25 +77,24 @@ impl Host {
         self.dir.join("clock")
     }
 
-    fn start(&self, words: &[String], log: &Path) -> anyhow::Result<Child> {
-        let log = OpenOptions::new().create(true).append(true).open(log)?;
+    fn start(&self, config: &Path, log: &Path) -> anyhow::Result<ServerProcess> {
         let mut command = hosts::command(self.number, self.clock_ahead_s, &self.roost);
-        command.args(words).stdout(log.try_clone()?).stderr(log).process_group(0).current_dir(&self.dir);
+        command.current_dir(&self.dir);
         if let Some(library) = faketime() {
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.clock());
             command.env("FAKETIME_CACHE_DURATION", "1");
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("DONT_FAKE_MONOTONIC", "1");
         }
-        let child = command.spawn().context("cannot start the node")?;
-        self.disk.add_process(child.id())?;
-        Ok(child)
+        let process = testkit::roost::serve(&mut command, config, log)?;
+        self.disk.add_process(process.pid())?;
+        Ok(process)
     }
 }
 
 /// The process of a node.
 #[derive(Debug)]
 pub(super) enum Process {
-    Local(Child),
+    Local(ServerProcess),
     InGuest(GuestProcess),
 }
 
@@ -140,15 +138,16 @@ impl NodeMachine {
         }
     }
 
-    /// Starts `roost WORDS` without waiting for it.
-    pub(super) fn start(&self, words: &[String]) -> anyhow::Result<Process> {
+    /// Starts the node without waiting for it.
+    pub(super) fn start(&self, config: &Path) -> anyhow::Result<Process> {
         match self {
-            Self::Host(host) => Ok(Process::Local(host.start(words, &self.log())?)),
+            Self::Host(host) => Ok(Process::Local(host.start(config, &self.log())?)),
             Self::Guest(number, lab) => {
                 // A guest does not inherit the harness's environment.
                 let planted = std::env::var(SEEDED).ok().map(|bug| format!("{SEEDED}={bug}"));
                 let program = [Some("env".to_owned()), planted, Some(roost_binary()?.display().to_string())];
-                let words: Vec<String> = program.into_iter().flatten().chain(words.iter().cloned()).collect();
+                let serve = ["serve".to_owned(), "--config".to_owned(), config.display().to_string()];
+                let words: Vec<String> = program.into_iter().flatten().chain(serve).collect();
                 let running = lab.client(*number)?.start(&words, Path::new("/run"), &log_of(*number));
                 Ok(Process::InGuest(running.context("cannot start the node")?))
             }
@@ -164,9 +163,8 @@ impl NodeMachine {
 
     pub(super) fn signal(&self, process: &Process, signal: Signal) {
         match (self, process) {
-            (_, Process::Local(child)) => {
-                let process = i32::try_from(child.id()).ok();
-                let _gone = process.map(|process| kill(Pid::from_raw(process), signal));
+            (_, Process::Local(process)) => {
+                let _gone = process.signal(signal);
             }
             (Self::Guest(number, lab), Process::InGuest(running)) => {
                 let line = format!("kill -{} -{}", signal as i32, running.pid());
@@ -207,14 +205,14 @@ fn log_of(guest: HostNumber) -> String {
 impl Process {
     pub(super) fn poll_exit(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         match self {
-            Self::Local(child) => Ok(child.try_wait()?),
+            Self::Local(process) => process.poll_exit(),
             Self::InGuest(running) => Ok(running.exit_status()),
         }
     }
 
     /// Waits for the process to exit after SIGKILL.
     pub(super) fn reap(mut self) {
-        let gone = wait::until(KILL_TIMEOUT, || match self.poll_exit() {
+        let gone = wait::promptly(KILL_TIMEOUT, || match self.poll_exit() {
             Ok(ended) => ended,
             Err(_) => Some(ExitStatus::from_raw(0)),
         });

@@ -39,6 +39,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
+use testkit::wait;
 
 use crate::history::{Fault, Op, Outcome, Phase, Recorder};
 use crate::hosts::disk::Disk;
@@ -50,11 +51,9 @@ use crate::rng::SeedRng;
 use crate::server::edge::Edge;
 use crate::server::roost_binary;
 use crate::storage::RunStorage;
-use crate::wait;
 use clients::{NodeEndpoints, SiteClients};
 use node::Node;
 
-pub(crate) use layout::chown_to_server;
 pub use run::{Report, run};
 
 /// Delay before the supervisor restarts a node that has exited.
@@ -364,7 +363,7 @@ impl Site {
         self.dir.path()
     }
 
-    pub(crate) fn lab(&self) -> anyhow::Result<&Lab> {
+    pub fn lab(&self) -> anyhow::Result<&Lab> {
         self.lab.as_deref().context("this site has no file server")
     }
 

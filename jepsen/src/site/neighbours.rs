@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use testkit::client::imap::Imap;
+use testkit::process::chown_to_server;
+use testkit::wait;
 
 use super::{Options, Site, final_read, lease_seconds};
 use crate::checker;
-use crate::client::imap::Imap;
 use crate::external::{find, with_lf};
 use crate::history::{Op, Outcome, UidLocation};
 use crate::lab::{self, Guest, MOUNT_POINT};
-use crate::wait;
 use crate::workload::kill::message::{compose, token_of};
 
 /// `mail.observe`, which the site's configuration leaves at its default.
@@ -150,7 +151,7 @@ impl<'a> NeighbourHost<'a> {
             format!("MAILDIR=/tmp\nORGMAIL=/tmp/orgmail\nLOGFILE=/tmp/procmail.log\nDEFAULT={maildir}/\n");
         fs::write(dir.join("procmailrc"), rules)?;
         for path in [dir.clone(), dir.join("procmailrc")] {
-            super::chown_to_server(&path)?;
+            chown_to_server(&path)?;
         }
         Ok(Self { guest, dir, maildir })
     }
@@ -191,7 +192,7 @@ impl<'a> NeighbourHost<'a> {
             maildir = self.maildir
         );
         fs::write(&rc, settings)?;
-        super::chown_to_server(&rc)?;
+        chown_to_server(&rc)?;
         let line = format!(
             "HOME=/tmp TERM=xterm LANG=C.UTF-8 script -qec 'neomutt -n -F {} -f {}' /dev/null",
             rc.display(),
@@ -225,7 +226,7 @@ impl<'a> Watchers<'a> {
         let mut times = Vec::new();
         for (node, imap, uidvalidity) in &mut self.sessions {
             let mut failed = None;
-            let shown = wait::until(OBSERVE + SLACK, || {
+            let shown = wait::promptly(OBSERVE + SLACK, || {
                 let at = recorder.now_us();
                 let looked = imap
                     .command("NOOP")

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::Value;
+use testkit::wait;
 
 use super::clients::NodeEndpoints;
 use super::{Options, Site};
 use crate::checker::uidvalidity::LINKED;
 use crate::history::{Op, Outcome, Phase};
 use crate::rng::SeedRng;
-use crate::wait;
 
 const ACCOUNTS: usize = 24;
 /// This many accounts are created without a pause, before the first fault. The rest are spread over the run.

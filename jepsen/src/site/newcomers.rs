@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
+use testkit::client::lmtp::Lmtp;
 
 use super::{Options, Site, lease_seconds};
 use crate::checker;
-use crate::client::lmtp::Lmtp;
 use crate::lab;
 use crate::rng::SeedRng;
 

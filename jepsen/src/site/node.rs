@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
+use testkit::process::{chown_to_server, tail_of};
+use testkit::roost::is_ready;
+use testkit::wait;
 
-use super::layout::{HTTP, IMAP, LMTP, POP3, chown_to_server, name};
+use super::layout::{HTTP, IMAP, LMTP, POP3, name};
 use super::machine::{Host, NodeAdminCli, NodeMachine, Process};
 use crate::hosts::{HostNumber, disk::Disk};
 use crate::lab::Lab;
-use crate::server::{is_ready, tail_of};
-use crate::wait;
 
 pub use super::machine::faketime;
 
@@ -147,8 +148,7 @@ impl Node {
         if self.is_running() {
             return Ok(());
         }
-        let config = self.config().display().to_string();
-        self.process = Some(self.place.start(&["serve".to_owned(), "--config".to_owned(), config])?);
+        self.process = Some(self.place.start(&self.config())?);
         self.paused = false;
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Node {
         let served = self.is_ready();
         self.signal(Signal::SIGTERM);
         let Some(mut process) = self.process.take() else { return Ok(()) };
-        let ended = wait::until(STOP_TIMEOUT, || process.poll_exit().transpose());
+        let ended = wait::promptly(STOP_TIMEOUT, || process.poll_exit().transpose());
         let Some(status) = ended.transpose()? else {
             self.place.signal(&process, Signal::SIGKILL);
             process.reap();

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use testkit::client::lmtp::Lmtp;
+use testkit::wait;
 
 use super::Site;
-use crate::client::lmtp::Lmtp;
-use crate::wait;
 
 /// A node writes pages only while 256 MiB stay free on its state disk.
 pub(super) const DISK_BYTES: u64 = 512 << 20;

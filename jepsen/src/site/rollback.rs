@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
+use testkit::client::Failure;
+use testkit::wait;
 
 use super::{Options, Site, lease_seconds};
-use crate::client::Failure;
 use crate::history::MailboxView;
 use crate::hosts::tool;
 use crate::lab::{self, Export};
 use crate::rng::SeedRng;
 use crate::server::user;
-use crate::wait;
 use crate::workload::kill::reader::all_mailboxes;
 
 /// A node tolerates a stale view for 65 seconds before it declares a loss. The rest allows for startup and
@@ -265,7 +265,7 @@ impl Site {
         &self,
         account: usize,
         tokens: &BTreeSet<String>,
-    ) -> crate::client::Result<Option<AccountVerdict>> {
+    ) -> testkit::client::Result<Option<AccountVerdict>> {
         let mut refused = None;
         for (endpoints, node) in self.arena.endpoints.iter().zip(1..) {
             match endpoints.imap(account, TIMEOUT).and_then(all_mailboxes) {
@@ -294,7 +294,7 @@ fn check_complete(
     node: u8,
     tokens: &BTreeSet<String>,
     mailboxes: &[MailboxView],
-) -> crate::client::Result<()> {
+) -> testkit::client::Result<()> {
     let messages = || mailboxes.iter().flat_map(|mailbox| &mailbox.messages);
     let shown: BTreeSet<String> = messages().map(|message| message.token.clone()).collect();
     let lost: Vec<&String> = tokens.difference(&shown).collect();

@@ -6,16 +6,18 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use testkit::client::Failure;
+use testkit::wait;
+
 use super::{MAILDIR, Options, Site, SiteWorkload, digests, final_read, new_accounts, paged, uid_replies};
 use crate::checker::idle::{SETTLE_TIME, notify_limit};
 use crate::checker::{self, Violation};
-use crate::client::Failure;
 use crate::history::{Entry, Op, Outcome, Phase, to_edn};
 use crate::hosts::HostNumber;
 use crate::lab::Version;
 use crate::nemesis::{self, EpisodeCounts, Kind, Testbed};
 use crate::server::user;
-use crate::{timeline, wait};
+use crate::timeline;
 
 /// After the faults are healed, every node must acknowledge a delivery to every account within this time
 /// (J7).

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
+use testkit::wait;
 
 use super::{Options, Site, commands};
 use crate::hosts::HostNumber;
 use crate::rng::SeedRng;
 use crate::server::user;
-use crate::wait;
 
 /// A delivery that takes longer than this fails the test.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -114,7 +114,7 @@ impl Site {
         for account in 0..accounts {
             self.deliver(1, account, &format!("{scenario:?}-{round}-before-{account}"))?;
         }
-        let owned = wait::until(READY_TIMEOUT, || {
+        let owned = wait::promptly(READY_TIMEOUT, || {
             let mut owned: BTreeMap<HostNumber, Vec<usize>> = BTreeMap::new();
             for account in 0..accounts {
                 owned.entry(self.owner(account)?).or_default().push(account);
@@ -173,7 +173,7 @@ impl Site {
     fn deliver(&self, through: HostNumber, account: usize, token: &str) -> anyhow::Result<()> {
         let endpoints = self.arena.endpoints.get(usize::from(through) - 1).context("no such node")?;
         let mut attempt = 0;
-        let delivered = wait::until(TIMEOUT, || {
+        let delivered = wait::promptly(TIMEOUT, || {
             attempt += 1;
             self.arena.deliver_one(endpoints, account, &format!("{token}-{attempt}"), TIMEOUT).then_some(())
         });

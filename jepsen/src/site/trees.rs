@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use testkit::wait;
 
 use super::{Options, Site};
 use crate::lab::{self, DISK, Guest, GuestProcess, MOUNT_POINT};
 use crate::server::{roost_binary, user};
-use crate::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const CONFIG: &str = "/run/other.toml";

@@ -6,11 +6,12 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use testkit::client::imap::{Imap, UidPlusId};
+use testkit::client::{Failure, Result};
+use testkit::wait;
+
 use super::clients::NodeEndpoints;
 use super::{Options, Site, new_accounts};
-use crate::client::imap::{Imap, UidPlusId};
-use crate::client::{Failure, Result};
-use crate::wait;
 
 const UID_WAIT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(60);

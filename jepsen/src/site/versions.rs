@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use testkit::wait;
 
 use super::{Options, Site, SiteWorkload, digests, lease_seconds};
 use crate::checker;
 use crate::hosts::HostNumber;
 use crate::nemesis::{self, Kind};
 use crate::server::roost_binary;
-use crate::{timeline, wait};
+use crate::timeline;
 
 /// Time allowed for a restarted node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,8 +9,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-
-use crate::wait;
+use testkit::wait;
 
 /// Time allowed to detect each bug.
 const FOUND_WITHIN: Duration = Duration::from_secs(600);

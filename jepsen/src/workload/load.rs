@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use testkit::client::imap::Imap;
+use testkit::client::imap_value::Untagged;
+use testkit::client::{Failure, Result};
+use testkit::wait;
 
-use crate::client::imap::Imap;
-use crate::client::imap_value::Untagged;
-use crate::client::{Failure, Result};
 use crate::corpus;
 use crate::server::{Ports, Server, Setup, open_files, raise_file_limit, resident_kib};
-use crate::wait;
 
 /// Idle sessions per user. The server's limit is 50.
 const PER_USER: usize = 25;

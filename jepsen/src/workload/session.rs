@@ -1,7 +1,7 @@
 //! One round of typical mail client commands, which is the mixed load in all comparisons.
 
-use crate::client::imap::Imap;
-use crate::client::{Failure, Result};
+use testkit::client::imap::Imap;
+use testkit::client::{Failure, Result};
 
 /// The number of commands per round.
 pub const COMMANDS: usize = 9;

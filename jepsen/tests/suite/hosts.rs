@@ -12,8 +12,7 @@ pub(crate) fn run(missing: Option<MissingPrerequisite>, arguments: &[&str]) -> a
     // schedules by cost.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     match (missing, Kind::Roost.missing()) {
-        (Some(why @ MissingPrerequisite::Privilege(_)), _) => testkit::skip_unsupported(&why.to_string()),
-        (Some(why @ MissingPrerequisite::Tool(..)), _) => testkit::skip(&why.to_string()),
+        (Some(missing), _) => missing.skip_test(),
         (None, Some(why)) => testkit::skip(&why),
         (None, None) => {
             let _alone = ONE_AT_A_TIME.lock();

@@ -1,7 +1,6 @@
 //! Black-box tests of real `roost` processes, linked as one program.
 
 mod clients;
-mod compare_sites;
 mod garbage;
 mod hosts;
 mod kill;

@@ -1,10 +1,13 @@
 //! `quirks.hidden_capabilities` on a node and on an edge, and what `roost config import` puts there.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use super::node::{ADA, ChildGuard, Node, ROOST, connect_tcp, eventually, run, write_file};
-use super::old_server::{ImapAddr, Session};
+use testkit::roost::{has_logged_ready, run_as, serve};
+use testkit::socket::Endpoint;
+
+use super::node::{ADA, Node, ROOST, connect_tcp, run, write_file};
+use super::old_server::Session;
 use super::pair::{addresses, pki, site_config};
 
 fn hide(node: &mut Node, names: &[impl std::fmt::Debug]) {
@@ -12,7 +15,7 @@ fn hide(node: &mut Node, names: &[impl std::fmt::Debug]) {
 }
 
 fn session(node: &Node) -> Session {
-    Session::login(&ImapAddr::Unix(node.path("run/imap")))
+    Session::login(&Endpoint::Unix(node.path("run/imap")))
 }
 
 /// The capabilities that are hidden after the import of these Dovecot settings.
@@ -86,17 +89,15 @@ fn an_edge_hides_its_own_list_and_that_of_the_full_node() {
 
     run(&["cluster", "pki", "issue", pki.path().to_str().unwrap(), "--edge", "--site=a", "--node=1"], b"")
         .ok();
-    let run_as = if nix::unistd::geteuid().is_root() { "run_as = 'nobody'" } else { "" };
+    let run_as = run_as();
     let text = format!(
         "[node]\nrole = 'edge'\n{run_as}\n[listen]\nimap = '{imap}'\n[quirks]\nhidden_capabilities = ['IDLE', 'NOTIFY']\n\
          [cluster.tls]\nca = 'ca.pem'\ncertificate = 'a-edge-1.pem'\nkey = 'a-edge-1.key'\n\
          [[cluster.member]]\nid = 1\npeer = '{peer}'\n"
     );
-    let mut command = Command::new(ROOST);
-    command.args(["serve", "--until-stdin-ends", "--config", &write_file(pki.path(), "edge.toml", &text)]);
-    command.stdin(Stdio::piped()).stderr(std::fs::File::create(node.path("edge.log")).unwrap());
-    let _edge = ChildGuard(command.spawn().unwrap());
-    eventually("the edge is ready", || node.read("edge.log").contains(" ready ").then_some(()));
+    let config = write_file(pki.path(), "edge.toml", &text);
+    let mut edge = serve(&mut Command::new(ROOST), Path::new(&config), &node.path("edge.log")).unwrap();
+    edge.wait_until(has_logged_ready).unwrap();
 
     let offered = connect_tcp(imap).command(&format!("a CAPABILITY\r\nb LOGIN {ADA} secret"), "b ");
     assert!(offered.contains("UIDPLUS"), "{offered}");

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use testkit::socket::Endpoint;
+
 use super::mta::Mta;
 use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::{ImapAddr, Session};
+use super::old_server::Session;
 use super::pair::pair;
 
 const SENDER: &str = "shop@example.com";
@@ -46,7 +48,7 @@ fn deliver(node: &Node, from: &str, to: &[&str], message: &str) {
 
 /// The messages in one of Ada's mailboxes.
 fn stored(node: &Node, mailbox: &str) -> Vec<String> {
-    let mut client = Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA);
+    let mut client = Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA);
     client.request(&format!("EXAMINE {mailbox}"));
     let fetched = client.request("UID FETCH 1:* BODY.PEEK[]");
     let literal = |rest: &str| {

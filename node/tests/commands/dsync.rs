@@ -5,23 +5,25 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use testkit::proxy::{AtByteLimit, Proxy};
+use testkit::socket::Endpoint;
 
 use super::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually, write_file};
 use super::nodes::{Nodes, user};
-use super::old_server::{AtByteLimit, Dovecot, ImapAddr, Mailbox, Session, TestProxy, account, has_tool};
+use super::old_server::{Dovecot, Mailbox, Session, account, has_tool, source_url};
 use super::pair::{Pair, addresses, pair, pki, site_config};
 
 pub(crate) const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
 impl Node {
-    pub(crate) fn imap(&self) -> ImapAddr {
-        ImapAddr::Unix(self.path("run/imap"))
+    pub(crate) fn imap(&self) -> Endpoint {
+        Endpoint::Unix(self.path("run/imap"))
     }
 
     /// Runs `roost dsync` for Ada, with the password in a file.
-    pub(crate) fn dsync(&self, what: &str, gate: &TestProxy, more: &[&str]) -> CliOutput {
+    pub(crate) fn dsync(&self, what: &str, gate: &Proxy, more: &[&str]) -> CliOutput {
         let password = write_file(&self.path("."), "password", "secret\n");
-        let source = gate.source();
+        let source = source_url(gate);
         let words = ["dsync", what, "--with", &source, "--password-file", &password, ADA];
         self.roost(&[&words[..], more].concat())
     }
@@ -36,7 +38,7 @@ pub(crate) fn letter(number: u32) -> String {
 }
 
 /// Creates realistic mail: UID gaps, flags, keywords, empty mailboxes, and names with umlauts or a wildcard.
-pub(crate) fn fill(address: &ImapAddr, prefix: &str, separator: char) {
+pub(crate) fn fill(address: &Endpoint, prefix: &str, separator: char) {
     let mut session = Session::login(address);
     for (number, flags) in
         [(1, "\\Seen"), (2, ""), (3, "\\Flagged work"), (4, "\\Answered \\Seen $Forwarded")]
@@ -64,7 +66,7 @@ pub(crate) fn counts(report: &Value) -> [u64; 3] {
 fn an_account_migrates_from_dovecot_while_both_servers_are_in_use() {
     let Some(old) = Dovecot::start() else { return };
     fill(&old.imap(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
 
     let plan = node.dsync("plan", &gate, &[]).ok();
     assert!(plan.contains("INBOX: 3 new") && plan.contains("same UIDs"), "{plan}");
@@ -127,7 +129,7 @@ fn an_account_moves_from_another_roost_without_what_others_share_with_it() {
     });
     there.retain(|name, _| !name.ends_with("/Plans"));
     let node = Node::start();
-    let gate = TestProxy::to(old.imap());
+    let gate = Proxy::to(old.imap());
     let report = node.dsync("sync", &gate, &["--json"]).json();
     assert_eq!(counts(&report), [4, 0, 0], "{report}");
     assert_eq!(node.account(), there);
@@ -140,9 +142,9 @@ fn an_account_that_cannot_be_read_holds_up_none_that_comes_after_it() {
     for user in [ADA, GRACE] {
         old.save(user, "INBOX", &letter(1));
     }
-    let gate = TestProxy::to(old.imap());
+    let gate = Proxy::to(old.imap());
     let of_grace = write_file(&node.path("."), "password", "hopper\n");
-    let source = format!("imap://{{user}}@127.0.0.1:{}", gate.port);
+    let source = format!("imap://{{user}}@127.0.0.1:{}", gate.port());
     let words = ["dsync", "sync", "-A", "--with", &source, "--password-file", &of_grace];
     let why = node.roost(&words).fails(77);
     assert!(why.contains(ADA) && !why.contains(GRACE), "{why}");
@@ -157,25 +159,25 @@ fn a_migration_resumes_after_a_disconnect_and_a_crash() {
     for number in 0..350 {
         session.append("INBOX", "\\Seen", DATE, &format!("{}{long}", letter(number)));
     }
-    let (mut node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (mut node, gate) = (Node::start(), Proxy::to(old.imap()));
     let messages =
         |node: &Node| node.roost(&["fetch", ADA, "uid", "all"]).ok().matches("uid: ").count() as u64;
 
     // The connection breaks and the run reconnects. Then the proxy stalls the run, and the node is killed.
-    gate.after(300_000, AtByteLimit::Cut);
-    gate.after(1_400_000, AtByteLimit::Hold);
+    gate.after(300_000, AtByteLimit::Close);
+    gate.after(1_400_000, AtByteLimit::Cut);
     let password = write_file(&node.path("."), "password", "secret\n");
     let mut child = Command::new(ROOST)
         .arg("--socket")
         .arg(node.path("run/admin"))
-        .args(["dsync", "sync", "--with", &gate.source(), "--password-file", &password, ADA])
+        .args(["dsync", "sync", "--with", &source_url(&gate), "--password-file", &password, ADA])
         .stdin(Stdio::null())
         .spawn()
         .unwrap();
     eventually("something has come", || (messages(&node) > 0).then_some(()));
     node.kill();
     assert!(!child.wait().unwrap().success());
-    gate.resume();
+    gate.heal();
     node.start_again();
     let before = messages(&node);
     assert!((1..350).contains(&before), "{before}");
@@ -189,7 +191,7 @@ fn a_client_that_changes_servers_has_nothing_to_transfer() {
     const MBSYNC: &str = "/usr/bin/mbsync";
     let Some(old) = Dovecot::start().filter(|_| has_tool(MBSYNC)) else { return };
     fill(&old.imap(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     node.dsync("sync", &gate, &[]).ok();
     let directory = tempfile::tempdir().unwrap();
     let at = directory.path().to_str().unwrap();
@@ -215,11 +217,11 @@ fn a_client_that_changes_servers_has_nothing_to_transfer() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    mbsync(gate.port);
+    mbsync(gate.port());
     let first = files();
     assert_eq!(first.len(), 3, "{first:?}");
-    let new = TestProxy::to(node.imap());
-    mbsync(new.port);
+    let new = Proxy::to(node.imap());
+    mbsync(new.port());
     assert_eq!(files(), first, "the same files");
     assert!(new.server_bytes() < 4000, "{} octets for nothing", new.server_bytes());
 }
@@ -232,9 +234,9 @@ fn an_unusable_source_is_refused_with_advice() {
     };
     assert!(dsync("a", &[]).fails(64).contains("name another one"), "its own site");
     assert!(dsync("elsewhere", &[]).fails(64).contains("imaps://"));
-    let refused = TestProxy::to(node.imap());
+    let refused = Proxy::to(node.imap());
     let password = write_file(&node.path("."), "wrong", "wrong\n");
-    let why = dsync(&refused.source(), &["--password-file", &password]).fails(77);
+    let why = dsync(&source_url(&refused), &["--password-file", &password]).fails(77);
     assert!(why.contains(ADA) && why.contains("127.0.0.1"), "{why}");
     assert!(!node.log().contains("wrong"), "no password is logged");
     let nobody = ["dsync", "sync", "--with", "imap://x", "--password-file", &password, "nobody@example.org"];
@@ -245,7 +247,7 @@ fn an_unusable_source_is_refused_with_advice() {
 fn a_sync_from_a_local_store_can_be_continued_over_imap() {
     let Some(old) = Dovecot::start() else { return };
     fill(&old.imap(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     let store = old.path("mail/ada");
     let words = ["dsync", "sync", "--remember-as", "old", "--json", "--with", store.to_str().unwrap(), ADA];
     let report = node.roost(&words).json();
@@ -317,11 +319,13 @@ fn mbox_messages_without_uids_are_recognized_after_others_are_deleted() {
 }
 
 /// Returns the runbook's `roost dsync` commands, rewritten for the server behind `gate`.
-fn runbook_commands(node: &Node, gate: &TestProxy) -> Vec<String> {
+fn runbook_commands(node: &Node, gate: &Proxy) -> Vec<String> {
     let password = write_file(&node.path("."), "mover", "moving\n");
     let here = |line: &str| {
-        let line = line
-            .replace("imaps://{user}@old-a.example.org", &format!("imap://{{user}}@127.0.0.1:{}", gate.port));
+        let line = line.replace(
+            "imaps://{user}@old-a.example.org",
+            &format!("imap://{{user}}@127.0.0.1:{}", gate.port()),
+        );
         line.replace("/etc/roost/mover", &password).replace('\'', "")
     };
     let runbook = std::fs::read_to_string(RUNBOOK).unwrap();
@@ -339,7 +343,7 @@ fn run_command_line(node: &Node, command: &str) -> String {
 fn the_runbook_migrates_all_users_and_can_be_reversed() {
     let Some(old) = Dovecot::start() else { return };
     fill(&old.imap(), "INBOX.", '.');
-    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     let commands = runbook_commands(&node, &gate);
     assert_eq!(commands.len(), 3, "{commands:?}");
     for command in commands {
@@ -349,7 +353,7 @@ fn the_runbook_migrates_all_users_and_can_be_reversed() {
     assert_eq!(node.account(), account(&old.imap()));
 
     node.save(ADA, "INBOX", &letter(8));
-    let new = TestProxy::to(node.imap());
+    let new = Proxy::to(node.imap());
     let runbook = std::fs::read_to_string(RUNBOOK).unwrap();
     let back = runbook.lines().skip_while(|line| !line.contains("doveadm -o imapc_host")).take(2);
     let back: String = back.map(|line| line.trim().trim_end_matches('\\')).collect();
@@ -358,7 +362,7 @@ fn the_runbook_migrates_all_users_and_can_be_reversed() {
         .unwrap()
         .replace("roost.example.org", "127.0.0.1")
         .replace("=...", "=secret");
-    let back = back.replace("imapc_ssl=starttls", &format!("imapc_port={}", new.port));
+    let back = back.replace("imapc_ssl=starttls", &format!("imapc_port={}", new.port()));
     let words = back.split_whitespace().map(|word| if word == "''" { "" } else { word });
     old.doveadm(&words.collect::<Vec<_>>());
     let inbox = &account(&old.imap())["INBOX"];
@@ -386,7 +390,7 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
     // Steps 2 to 4: a single Roost site replaces one Dovecot, while users stay on the other.
     drop(old_b);
     let mut a = Node::start();
-    let gate = TestProxy::to(old_a.imap());
+    let gate = Proxy::to(old_a.imap());
     let commands = runbook_commands(&a, &gate);
     commands.iter().for_each(|command| _ = run_command_line(&a, command));
     assert_eq!(a.account(), before);
@@ -428,13 +432,13 @@ fn a_pair_of_dovecots_becomes_a_pair_of_sites_one_side_at_a_time() {
 #[test]
 fn dsync_runs_on_each_accounts_owner_whichever_node_receives_the_command() {
     let Some(old) = Dovecot::start() else { return };
-    let gate = TestProxy::to(old.imap());
+    let gate = Proxy::to(old.imap());
     let nodes = Nodes::start(3);
     for number in 0..3 {
         Session::login_as(&old.imap(), &user(number)).append("INBOX", "", DATE, &letter(number as u32));
     }
     let password = write_file(&nodes.path("."), "password", "secret\n");
-    let source = format!("imap://{{user}}@127.0.0.1:{}", gate.port);
+    let source = format!("imap://{{user}}@127.0.0.1:{}", gate.port());
     let words = ["dsync", "sync", "-A", "--json", "--with", &source, "--password-file", &password];
     for (node, new) in [(1, 1), (2, 0)] {
         let output = nodes.roost(node, &words).json();
@@ -448,7 +452,7 @@ fn dsync_runs_on_each_accounts_owner_whichever_node_receives_the_command() {
 fn mail_imported_at_one_site_replicates_and_is_not_imported_again() {
     let Some(old) = Dovecot::start() else { return };
     fill(&old.imap(), "INBOX.", '.');
-    let gate = TestProxy::to(old.imap());
+    let gate = Proxy::to(old.imap());
     let sites = pair([("", ""), ("", "")]);
     assert_eq!(counts(&sites.a.dsync("sync", &gate, &["--json"]).json()), [4, 0, 0]);
     let there = account(&old.imap());

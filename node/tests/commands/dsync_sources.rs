@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use testkit::proxy::Proxy;
+
 use super::dsync::{DATE, letter};
 use super::node::{ADA, CliOutput, Node, write_file};
-use super::old_server::{Dovecot, Session, TestProxy};
+use super::old_server::{Dovecot, Session, source_url};
 use super::scripted_server::ScriptedImapServer;
 
 const LATER: &str = "NO [UNAVAILABLE] Try again later";
@@ -261,10 +263,10 @@ fn a_very_long_backoff_ends_the_run_as_a_temporary_failure() {
 fn a_token_from_a_file_logs_in_by_xoauth2() {
     let Some(old) = Dovecot::start_with("auth_mechanisms = plain xoauth2\n") else { return };
     Session::login(&old.imap()).append("INBOX", "", DATE, &letter(1));
-    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     let sync = |token: &str| {
         let token = write_file(&node.path("."), "token", token);
-        node.roost(&["dsync", "sync", "--with", &gate.source(), "--token-file", &token, ADA])
+        node.roost(&["dsync", "sync", "--with", &source_url(&gate), "--token-file", &token, ADA])
     };
     sync("\u{feff}secret \r\n").ok();
     assert_eq!(node.inbox_count(ADA), 1);
@@ -281,7 +283,7 @@ fn mailboxes_with_unpaired_brackets_come_from_dovecot() {
         session.append(name, "a[b", DATE, &letter(1));
     }
     let node = Node::start();
-    node.dsync("sync", &TestProxy::to(old.imap()), &[]).ok();
+    node.dsync("sync", &Proxy::to(old.imap()), &[]).ok();
     for name in ["to[do", "x]y["] {
         assert_eq!(node.account()[name].messages[&1].flags, ["a[b"]);
     }

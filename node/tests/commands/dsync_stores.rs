@@ -6,11 +6,12 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
+use testkit::proxy::Proxy;
 
 use super::dsync::{DATE, counts, fill, letter};
 use super::legacy_stores::with_sample;
 use super::node::{ADA, CliOutput, GRACE, Node, eventually};
-use super::old_server::{Session, TestProxy};
+use super::old_server::Session;
 
 impl Node {
     /// Runs `roost dsync` with a local path as the source.
@@ -41,7 +42,7 @@ fn save_dates_are_imported_from_both_stores_and_servers() {
     assert!(expected.len() > 50, "{expected:?}");
     node.dsync_path("sync", &old.path("mail/example.org/ada/mdbox"), GRACE, &[]).ok();
     assert_eq!(saved(&node.roost(&["dump", GRACE]).json()), expected, "the store's index has it");
-    node.dsync("sync", &TestProxy::to(old.imap()), &[]).ok();
+    node.dsync("sync", &Proxy::to(old.imap()), &[]).ok();
     assert_eq!(saved(&node.roost(&["dump", ADA]).json()), expected, "SAVEDATE (RFC 8514) tells it");
 }
 
@@ -114,7 +115,7 @@ fn throttle_limits_the_read_rate_from_servers_and_stores() {
     for number in 0..30 {
         session.append("INBOX", "", DATE, &format!("{}{text}", letter(number)));
     }
-    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     let timed = |run: &dyn Fn() -> CliOutput| {
         let started = Instant::now();
         let ran = run();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -551,12 +551,7 @@ fn fetch_all(client: &mut SocketClient) -> usize {
 
 /// Returns the `roost_heals_total` lines of `/metrics`.
 fn counters(node: &Node) -> Vec<String> {
-    let log = node.log();
-    let line = log.lines().find(|line| line.contains("protocol=admin_http")).unwrap();
-    let mut stream = std::net::TcpStream::connect(line.split("address=").nth(1).unwrap().trim()).unwrap();
-    write!(stream, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let mut page = String::new();
-    stream.read_to_string(&mut page).unwrap();
+    let page = node.http_get("/metrics");
     page.lines().filter(|line| line.starts_with("roost_heals_total")).map(str::to_owned).collect()
 }
 

@@ -6,11 +6,13 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use testkit::socket::Endpoint;
+
 use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::{ImapAddr, Session};
+use super::old_server::Session;
 
 fn ada(node: &Node) -> Session {
-    Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA)
+    Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA)
 }
 
 /// A session that has selected an INBOX with four messages.
@@ -187,7 +189,7 @@ fn flags_names_a_keyword_before_fetch_shows_it() {
 #[test]
 fn appenduid_and_copyuid_are_sent_only_to_users_with_read_access() {
     let node = Node::start();
-    let mut grace = Session::login_with(&ImapAddr::Unix(node.path("run/imap")), GRACE, "hopper");
+    let mut grace = Session::login_with(&Endpoint::Unix(node.path("run/imap")), GRACE, "hopper");
     for (mailbox, rights) in [("Drop", "liswt"), ("Open", "lriswte")] {
         grace.request(&format!("CREATE {mailbox}"));
         grace.request(&format!("SETACL {mailbox} {ADA} {rights}"));
@@ -217,7 +219,7 @@ fn list_shows_the_mailboxes_of_more_than_a_hundred_users() {
     let lines = users.iter().map(String::as_str).chain([ADA]).map(|user| format!("{user}:{{PLAIN}}secret\n"));
     std::fs::write(node.path("users"), lines.collect::<String>()).unwrap();
     for user in &users {
-        Session::login_as(&ImapAddr::Unix(node.path("run/imap")), user)
+        Session::login_as(&Endpoint::Unix(node.path("run/imap")), user)
             .request(&format!("SETACL INBOX {ADA} lr"));
     }
     let mut client = ada(&node);

@@ -1,6 +1,5 @@
 //! Setting up a node: `config check`, socket permissions, and a node that is not ready yet.
 
-use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -15,11 +14,8 @@ fn check(node: &Node) -> CliOutput {
 }
 
 fn readyz(address: SocketAddr) -> String {
-    let (mut stream, mut answer) = (eventually("HTTP", || TcpStream::connect(address).ok()), String::new());
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    eventually("HTTP", || TcpStream::connect(address).ok());
+    testkit::http::get(address, "/readyz", None, TIMEOUT).unwrap()
 }
 
 fn mode(path: &Path) -> u32 {

@@ -37,7 +37,7 @@ fn the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_c
     };
     let mut lags: Vec<Duration> = (1..=MESSAGES).map(lag).collect();
     lags.sort_unstable();
-    // `jepsen compare-sites` measures the 99th percentile.
+    // `bench compare-sites` measures the 99th percentile.
     let p90 = lags[MESSAGES * 9 / 10 - 1];
     testkit::time_limit("replication lag, 90th percentile", p90, Duration::from_secs(1));
 

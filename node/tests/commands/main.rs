@@ -54,6 +54,7 @@ mod managesieve;
 mod mass_removal;
 mod messages;
 mod metric_types;
+mod modes;
 #[path = "../mta/mod.rs"]
 mod mta;
 mod mta_auth;

@@ -14,11 +14,12 @@ use rpc::PeerIdentity;
 use rpc::replication::{PIECE_BYTES_MAX, Receipt, ReplicationCall, ReplicationFrame, StreamOpening};
 use rpc::tls::{NodeTls, Pems};
 use serde_json::json;
+use testkit::proxy::Proxy;
 
 use super::clock::FakeWallClock;
 use super::dsync::{DATE, counts, letter};
 use super::node::{ADA, Node, eventually};
-use super::old_server::{Session, TestProxy, number_after};
+use super::old_server::{Session, number_after};
 use super::pair::{addresses, pki, site_config};
 
 const GUARDED: &str = "a peer site's state was not merged because it would remove local messages";
@@ -169,7 +170,7 @@ fn a_mass_removal_inferred_from_a_peer_waits_for_operator_confirmation() {
 fn a_mass_removal_at_a_dsync_source_waits_for_operator_confirmation() {
     let (old, node) = (Node::start(), Node::start());
     let mut there = with_papers(&old);
-    let gate = TestProxy::to(old.imap());
+    let gate = Proxy::to(old.imap());
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [129, 0, 0]);
     expunge(&mut there, 101);
     for what in ["sync", "mirror"] {

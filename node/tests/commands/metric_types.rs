@@ -1,6 +1,5 @@
 //! `/metrics` exposes totals as counters and durations as histograms.
 
-use std::io::{Read as _, Write as _};
 use std::path::Path;
 
 use super::node::{ADA, Node, eventually};
@@ -10,16 +9,6 @@ use super::old_server::Session;
 fn start() -> Node {
     let listen = "admin_http = [\"127.0.0.1:0\"]\n".to_owned();
     Node::start_with(Path::new("mail"), &[String::new(), listen, String::new()])
-}
-
-fn metrics(node: &Node) -> String {
-    let log = node.log();
-    let line = log.lines().find(|line| line.contains("protocol=admin_http")).unwrap();
-    let mut stream = std::net::TcpStream::connect(line.split("address=").nth(1).unwrap().trim()).unwrap();
-    write!(stream, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let mut page = String::new();
-    stream.read_to_string(&mut page).unwrap();
-    page
 }
 
 #[track_caller]
@@ -58,7 +47,7 @@ fn a_sessions_bytes_and_command_latencies_are_counted() {
     session.request("NOOP");
     // A command is counted before the next one is read.
     session.request("NOOP");
-    let page = metrics(&node);
+    let page = node.http_get("/metrics");
     let of_imap = |series: &str| value(&page, &format!("{series}{{protocol=\"imap\"}}"));
     let sent = format!("x LOGIN {ADA} secret\r\nx NOOP\r\nx NOOP\r\n");
     assert_eq!(of_imap("sessions_received_bytes_total"), sent.len() as f64);

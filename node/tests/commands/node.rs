@@ -6,12 +6,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::process::ServerProcess;
+use testkit::roost::{admin_http, has_logged_ready, run_as, serve, with_file_limit};
+use testkit::{http, wait};
 
 pub(crate) const ROOST: &str = env!("CARGO_BIN_EXE_roost");
 pub(crate) const ADA: &str = "ada@example.org";
@@ -19,18 +22,8 @@ pub(crate) const GRACE: &str = "grace@example.org";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until the callback returns a value. Panics after `TIMEOUT`.
-pub(crate) fn eventually<T>(what: &str, mut inspect: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = inspect() {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");
-        // Most conditions spawn a process, so back off during a long wait and leave the CPUs to the nodes.
-        std::thread::sleep(
-            (start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(250)),
-        );
-    }
+pub(crate) fn eventually<T>(what: &str, inspect: impl FnMut() -> Option<T>) -> T {
+    wait::until(TIMEOUT, inspect).unwrap_or_else(|| panic!("{what}: not within {TIMEOUT:?}"))
 }
 
 /// Runs `roost` with these arguments and this standard input.
@@ -88,12 +81,13 @@ impl CliOutput {
     }
 }
 
-/// A running node with two users, Ada and Grace. It stops when dropped.
+/// A running node with two users, Ada and Grace. It is killed when dropped.
 pub(crate) struct Node {
+    // The process must end before its directory is deleted.
+    process: ServerProcess,
     directory: TempDir,
     /// `mail.root`, either absolute or relative to the node's directory.
     mail: PathBuf,
-    child: Child,
 }
 
 impl Node {
@@ -122,8 +116,8 @@ impl Node {
         std::fs::create_dir(&sockets).unwrap();
         std::fs::set_permissions(&sockets, std::fs::Permissions::from_mode(0o777)).unwrap();
         std::fs::write(at.join("roost.toml"), Self::config("info", mail, more)).unwrap();
-        let child = Self::serve(at, &[]);
-        let mut node = Self { directory, mail: mail.to_owned(), child };
+        let process = Self::serve(at, &[]);
+        let mut node = Self { process, directory, mail: mail.to_owned() };
         node.wait_until_ready();
         node
     }
@@ -135,56 +129,50 @@ impl Node {
 
     /// Like `start_again`, with extra environment variables.
     pub(crate) fn start_again_with_env(&mut self, environment: &[(&str, &str)]) {
-        self.child = Self::serve(self.directory.path(), environment);
+        self.process = Self::serve(self.directory.path(), environment);
         self.wait_until_ready();
     }
 
     /// Like `start_again`, but from the node's own directory, so that all its paths are relative.
     pub(crate) fn start_again_from_within(&mut self) {
         let at = self.directory.path();
-        self.child = Self::spawn(Command::new(ROOST).current_dir(at), Path::new("roost.toml"), at);
+        self.process = Self::spawn(Command::new(ROOST).current_dir(at), Path::new("roost.toml"), at);
         self.wait_until_ready();
     }
 
     /// Like `start_again`, through a command that executes its further arguments.
     pub(crate) fn start_again_under(&mut self, wrapper: &mut Command) {
         let at = self.directory.path();
-        self.child = Self::spawn(wrapper.arg(ROOST), &at.join("roost.toml"), at);
+        self.process = Self::spawn(wrapper.arg(ROOST), &at.join("roost.toml"), at);
         self.wait_until_ready();
     }
 
-    fn serve(at: &Path, environment: &[(&str, &str)]) -> Child {
-        // Use the soft limit on open files that a shell or systemd sets by default.
-        Self::spawn(Self::limited("-Sn").envs(environment.iter().copied()), &at.join("roost.toml"), at)
-    }
-
-    /// Returns a `roost` command with the open-file limit set to 1024 by this `ulimit` option.
-    fn limited(option: &str) -> Command {
-        let mut command = Command::new("sh");
-        command.args(["-c", &format!("ulimit {option} 1024 && exec \"$0\" \"$@\""), ROOST]);
-        command
+    fn serve(at: &Path, environment: &[(&str, &str)]) -> ServerProcess {
+        Self::spawn(
+            with_file_limit("-Sn").arg(ROOST).envs(environment.iter().copied()),
+            &at.join("roost.toml"),
+            at,
+        )
     }
 
     /// Like `start_again`, with a hard limit of 1024 open files.
     pub(crate) fn start_again_with_few_files(&mut self) {
         let at = self.directory.path();
-        self.child = Self::spawn(&mut Self::limited("-n"), &at.join("roost.toml"), at);
+        self.process = Self::spawn(with_file_limit("-n").arg(ROOST), &at.join("roost.toml"), at);
         self.wait_until_ready();
     }
 
     /// Starts the process again, without waiting until it is ready.
     pub(crate) fn launch(&mut self) {
-        self.child = Self::serve(self.directory.path(), &[]);
+        self.process = Self::serve(self.directory.path(), &[]);
     }
 
     /// Starts a stopped node, and waits until it has tried its user databases.
     pub(crate) fn start_trying_users(&mut self, environment: &[(&str, &str)]) {
-        self.child = Self::serve(self.directory.path(), environment);
-        eventually("the first attempt", || {
-            let log = self.log();
-            assert!(self.child.try_wait().unwrap().is_none(), "{log}");
-            (log.contains(": ready node=") || log.contains("deliveries are deferred")).then_some(())
-        });
+        self.process = Self::serve(self.directory.path(), environment);
+        let has_tried =
+            |node: &ServerProcess| has_logged_ready(node) || node.log().contains("deliveries are deferred");
+        self.process.wait_until(has_tried).unwrap();
     }
 
     /// Stops the node, replaces `old` with `new` in its configuration, and restarts it.
@@ -245,28 +233,17 @@ impl Node {
             .collect()
     }
 
-    fn spawn(command: &mut Command, config: &Path, at: &Path) -> Child {
-        command
-            .args(["serve", "--until-stdin-ends", "--config"])
-            .arg(config)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(std::fs::File::create(at.join("log")).unwrap())
-            .spawn()
-            .unwrap()
+    fn spawn(command: &mut Command, config: &Path, at: &Path) -> ServerProcess {
+        std::fs::write(at.join("log"), "").unwrap();
+        serve(command, config, &at.join("log")).unwrap()
     }
 
     fn wait_until_ready(&mut self) {
-        eventually("ready", || {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                panic!("the node ended: {status}\n{}", self.log());
-            }
-            self.log().contains("ready").then_some(())
-        });
+        self.process.wait_until(has_logged_ready).unwrap();
     }
 
     fn config(level: &str, mail: &Path, [more, listen, rest]: &[String; 3]) -> String {
-        let run_as = if nix::unistd::geteuid().is_root() { "run_as = \"nobody\"\n" } else { "" };
+        let run_as = run_as();
         format!(
             "[node]\nid = 1\nname = \"a1\"\nstate_dir = \"state\"\nadmin_socket = \"run/admin\"\n{run_as}[mail]\n\
              root = {mail:?}\n{more}[listen]\nimap = [\"unix:run/imap\"]\nlmtp = [\"unix:run/lmtp\"]\npop3 = [\"unix:run/pop3\"]\nmanagesieve = [\"unix:run/managesieve\"]\n{listen}\
@@ -317,35 +294,31 @@ impl Node {
         SocketClient::new(stream)
     }
 
+    /// Fetches a path from `admin_http`, and returns the response with its status line.
+    pub(crate) fn http_get(&self, path: &str) -> String {
+        http::get(admin_http(&self.log()).unwrap(), path, None, TIMEOUT).unwrap()
+    }
+
     /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.process.kill().unwrap();
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.pid()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(i32::try_from(self.child.id()).unwrap()), signal).unwrap();
+        self.process.signal(signal).unwrap();
     }
 
     pub(crate) fn stop(&mut self) -> std::process::ExitStatus {
-        drop(self.child.stdin.take());
-        eventually("stopped", || self.child.try_wait().unwrap())
+        self.process.close_input().unwrap()
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        drop(self.child.stdin.take());
-        let deadline = Instant::now() + TIMEOUT;
-        while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
         if std::thread::panicking() {
             eprintln!("the node's log:\n{}", self.log());
         }

@@ -1,24 +1,29 @@
 //! Fixture: a site of real processes that share one mail tree. A test can start, kill and restart each node.
 
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::process::ServerProcess;
+use testkit::roost::{admin_http, create_ca, has_logged_ready, issue_certificate, run_as, serve};
+use testkit::{http, wait};
 
 use super::node::{CliOutput, ROOST, SocketClient, TIMEOUT, eventually, run};
 
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
 
-/// The nodes of a site. They stop when this is dropped.
+/// The nodes of a site. They are killed when this is dropped.
 pub(crate) struct Nodes {
+    // The processes must end before their directory is deleted.
+    running: Vec<Option<ServerProcess>>,
     directory: TempDir,
     /// Peer addresses, indexed by node ID minus one.
     peers: Vec<String>,
-    running: Vec<Option<Child>>,
 }
 
 pub(crate) fn user(number: usize) -> String {
@@ -35,19 +40,12 @@ impl Nodes {
         let line = |number| format!("{}:{{PLAIN}}secret::::::\n", user(number));
         std::fs::write(at.join("users"), (0..users).map(line).collect::<String>()).unwrap();
         let peers: Vec<String> = (0..known).map(|_| testkit::reserve_port().to_string()).collect();
-        let pki = at.join("pki");
-        let pki = pki.to_str().unwrap();
-        run(&["cluster", "pki", "init", pki], b"").ok();
-        open_to_all(Path::new(pki));
+        create_ca(Path::new(ROOST), &at.join("pki")).unwrap();
         let nodes = Self { running: (0..known).map(|_| None).collect(), peers, directory };
         for id in 1..=known {
             nodes.issue(id);
             let of = if id <= members { members } else { known };
             nodes.configure(id, of, "");
-        }
-        for path in std::fs::read_dir(pki).unwrap() {
-            let path = path.unwrap().path();
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o644)).unwrap();
         }
         nodes
     }
@@ -73,22 +71,7 @@ impl Nodes {
             // The file does not exist the first time.
             let _ = std::fs::remove_file(pki.join(format!("a-{id}.{end}")));
         }
-        let words = [
-            "cluster",
-            "pki",
-            "issue",
-            pki.to_str().unwrap(),
-            "--site",
-            "a",
-            "--address",
-            "127.0.0.1",
-            "--node",
-        ];
-        run(&[&words[..], &[&id.to_string()]].concat(), b"").ok();
-        for end in ["pem", "key"] {
-            let all = std::fs::Permissions::from_mode(0o644);
-            std::fs::set_permissions(pki.join(format!("a-{id}.{end}")), all).unwrap();
-        }
+        issue_certificate(Path::new(ROOST), &pki, "a", id, Ipv4Addr::LOCALHOST).unwrap();
     }
 
     /// Writes a node's configuration, listing the first `members` nodes as members.
@@ -98,7 +81,7 @@ impl Nodes {
             std::fs::create_dir_all(directory).unwrap();
             open_to_all(directory);
         }
-        let run_as = if nix::unistd::geteuid().is_root() { "run_as = \"nobody\"\n" } else { "" };
+        let run_as = run_as();
         let member =
             |(id, peer): (usize, &String)| format!("[[cluster.member]]\nid = {id}\npeer = \"{peer}\"\n");
         let members: String = (1..).zip(&self.peers).take(members).map(member).collect();
@@ -136,7 +119,7 @@ impl Nodes {
     }
 
     pub(crate) fn pid(&self, id: usize) -> u32 {
-        self.running[id - 1].as_ref().unwrap().id()
+        self.running[id - 1].as_ref().unwrap().pid()
     }
 
     pub(crate) fn log(&self, id: usize) -> String {
@@ -145,50 +128,30 @@ impl Nodes {
 
     /// Starts a node's process without waiting until it is ready.
     pub(crate) fn launch(&mut self, id: usize) {
-        let log = std::fs::File::create(self.node(id).join("log")).unwrap();
-        let child = Command::new(ROOST)
-            .args(["serve", "--until-stdin-ends", "--config"])
-            .arg(self.node(id).join("roost.toml"))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.running[id - 1] = Some(child);
+        let log = self.node(id).join("log");
+        std::fs::write(&log, "").unwrap();
+        self.running[id - 1] =
+            Some(serve(&mut Command::new(ROOST), &self.node(id).join("roost.toml"), &log).unwrap());
     }
 
     #[track_caller]
     pub(crate) fn wait_ready(&mut self, id: usize) {
-        eventually(&format!("node {id} is ready"), || {
-            let ended = self.running[id - 1].as_mut().unwrap().try_wait().unwrap();
-            assert!(ended.is_none(), "node {id} ended: {ended:?}\n{}", self.log(id));
-            self.log(id).contains(" ready ").then_some(())
-        });
+        self.running[id - 1].as_mut().unwrap().wait_until(has_logged_ready).unwrap();
     }
 
     pub(crate) fn kill(&mut self, id: usize) {
-        let mut child = self.running[id - 1].take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.running[id - 1].take().unwrap().kill().unwrap();
     }
 
     pub(crate) fn stop(&mut self, id: usize) {
-        let mut child = self.running[id - 1].take().unwrap();
-        drop(child.stdin.take());
-        eventually("stopped", || child.try_wait().unwrap());
+        self.running[id - 1].take().unwrap().close_input().unwrap();
     }
 
     /// Runs a command on a node, retrying after temporary failures. On a busy machine there can briefly be no
     /// leader, or an account can be moving.
     pub(crate) fn roost(&self, id: usize, words: &[&str]) -> CliOutput {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let ran = self.roost_once(id, words);
-            if ran.code != 75 || Instant::now() > deadline {
-                return ran;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let settled = wait::until(TIMEOUT, || Some(self.roost_once(id, words)).filter(|ran| ran.code != 75));
+        settled.unwrap_or_else(|| self.roost_once(id, words))
     }
 
     pub(crate) fn roost_once(&self, id: usize, words: &[&str]) -> CliOutput {
@@ -240,15 +203,7 @@ impl Nodes {
 
     /// Fetches a path from `admin_http`, and returns the response with its status line.
     pub(crate) fn http_get(&self, id: usize, path: &str) -> String {
-        use std::io::{Read as _, Write as _};
-        let log = self.log(id);
-        let line = log.lines().find(|line| line.contains("protocol=admin_http")).unwrap();
-        let address = line.split("address=").nth(1).unwrap().trim();
-        let mut stream = std::net::TcpStream::connect(address).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        http::get(admin_http(&self.log(id)).unwrap(), path, None, TIMEOUT).unwrap()
     }
 }
 
@@ -258,17 +213,6 @@ fn open_to_all(path: &Path) {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        for child in self.running.iter_mut().flatten() {
-            drop(child.stdin.take());
-        }
-        let deadline = Instant::now() + Duration::from_secs(5);
-        for child in self.running.iter_mut().flatten() {
-            while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
-                std::thread::sleep(Duration::from_millis(10));
-            }
-            let _ = child.kill();
-            let _ = child.wait();
-        }
         if std::thread::panicking() {
             for id in 1..=self.peers.len() {
                 eprintln!("the log of node {id}:\n{}", self.log(id));

@@ -1,13 +1,15 @@
 //! A QRESYNC client that switches between sites.
 
+use testkit::socket::Endpoint;
+
 use super::node::{ADA, Node, eventually};
-use super::old_server::{ImapAddr, Session, between, number_after};
+use super::old_server::{Session, between, number_after};
 use super::pair::{Pair, pair, three_sites};
 
 const MESSAGES: usize = 30;
 
 fn session(site: &Node) -> Session {
-    let mut session = Session::login_as(&ImapAddr::Unix(site.path("run/imap")), ADA);
+    let mut session = Session::login_as(&Endpoint::Unix(site.path("run/imap")), ADA);
     session.request("ENABLE QRESYNC");
     session
 }

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
+use testkit::dovecot::Version;
+use testkit::process::mail_user;
+use testkit::proxy::Proxy;
+use testkit::socket::Endpoint;
 
 use super::dsync::DATE;
 use super::node::{ADA, CliOutput, Node};
-use super::old_server::{
-    Dovecot, ImapAddr, Mailbox, Session, TestProxy, Version, account, between, has_tool, mail_user,
-};
+use super::old_server::{Dovecot, Mailbox, Session, account, between, has_tool};
 use super::release::with_store;
 
 const MBSYNC: &str = "/usr/bin/mbsync";
@@ -136,6 +138,7 @@ fn recommended_settings(version: Version, output: &str) -> String {
 #[track_caller]
 fn assert_clean_log(dovecot: &Dovecot) {
     let log = std::fs::read_to_string(dovecot.path("log")).unwrap();
+    assert!(log.contains(" imap-login: Info: "), "the log has another format: {log}");
     assert!(!log.lines().any(|line| line.contains(" imap(") && !line.contains("Info: ")), "{log}");
 }
 
@@ -185,7 +188,7 @@ struct MbsyncView {
 impl Client {
     /// Appends, flags and expunges mail, and then runs mbsync. Returns the resulting view and the
     /// HIGHESTMODSEQ of INBOX.
-    fn change_and_sync(&self, address: &ImapAddr) -> (MbsyncView, u64) {
+    fn change_and_sync(&self, address: &Endpoint) -> (MbsyncView, u64) {
         let before = files(self.directory.path()).len();
         let mut session = Session::login(address);
         for mailbox in self.mailboxes {
@@ -206,20 +209,20 @@ impl Client {
         (known, highest_modseq(address))
     }
 
-    fn assert_unchanged(&self, address: &ImapAddr, (known, modseq): &(MbsyncView, u64), when: &str) {
+    fn assert_unchanged(&self, address: &Endpoint, (known, modseq): &(MbsyncView, u64), when: &str) {
         assert_eq!(self.view(address), *known, "{when}");
         assert!(highest_modseq(address) >= *modseq, "{when}");
         self.sync(address);
         assert_eq!(self.view(address), *known, "{when}, mbsync moved something");
     }
 
-    fn sync(&self, address: &ImapAddr) {
-        let (root, gate) = (self.directory.path(), TestProxy::to(address.clone()));
+    fn sync(&self, address: &Endpoint) {
+        let (root, gate) = (self.directory.path(), Proxy::to(address.clone()));
         let config = format!(
             "FSync no\n\nIMAPAccount far\nHost 127.0.0.1\nPort {port}\nUser {ADA}\nPass secret\nSSLType None\nAuthMechs LOGIN\n\n\
              IMAPStore far\nAccount far\n\nMaildirStore near\nPath {root}/\nInbox {root}/INBOX\nSubFolders Verbatim\n\n\
              Channel all\nFar :far:\nNear :near:\nPatterns *\nCreate Both\nExpunge Both\nSync All\nSyncState *\n",
-            port = gate.port,
+            port = gate.port(),
             root = root.display(),
         );
         std::fs::write(root.join(".mbsyncrc"), config).unwrap();
@@ -230,7 +233,7 @@ impl Client {
         assert!(ran.code == 0 && !format!("{ran:?}").contains("change of UIDVALIDITY"), "{ran:?}");
     }
 
-    fn view(&self, address: &ImapAddr) -> MbsyncView {
+    fn view(&self, address: &Endpoint) -> MbsyncView {
         let mailboxes = account(address);
         let mut session = Session::login(address);
         let mut names = |command: &str, with: &str| {
@@ -243,7 +246,7 @@ impl Client {
     }
 }
 
-fn highest_modseq(address: &ImapAddr) -> u64 {
+fn highest_modseq(address: &Endpoint) -> u64 {
     let status = Session::login(address).request("STATUS INBOX (HIGHESTMODSEQ)");
     between(&status, "(HIGHESTMODSEQ ", ")").parse().unwrap()
 }

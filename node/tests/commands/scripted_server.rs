@@ -6,12 +6,13 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use testkit::proxy::Proxy;
+use testkit::socket::Endpoint;
 
 use super::dsync::DATE;
-use super::old_server::{ImapAddr, TestProxy};
 
 pub(crate) struct ScriptedImapServer {
-    pub(crate) gate: TestProxy,
+    pub(crate) gate: Proxy,
     script: Arc<Mutex<Script>>,
 }
 
@@ -43,7 +44,7 @@ impl ScriptedImapServer {
     /// Starts a server with these folders and message numbers. UIDs start at 1.
     pub(crate) fn start(folders: &[(&str, &[u32])]) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let gate = TestProxy::to(ImapAddr::Tcp(listener.local_addr().unwrap()));
+        let gate = Proxy::to(Endpoint::Tcp(listener.local_addr().unwrap()));
         let script = Arc::new(Mutex::new(Script { namespace: r#"(("" "/")) NIL NIL"#, ..Script::default() }));
         let server = Self { gate, script: Arc::clone(&script) };
         folders.iter().for_each(|(name, messages)| server.create(name, messages));

@@ -1,16 +1,18 @@
 //! Shared mailboxes: on one node, between accounts with different owners, and across two sites.
 
+use testkit::socket::Endpoint;
+
 use crate::node::{ADA, GRACE, Node, eventually};
 use crate::nodes::{Nodes, user};
-use crate::old_server::{ImapAddr, Session};
+use crate::old_server::Session;
 use crate::pair::pair;
 
 fn ada(node: &Node) -> Session {
-    Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA)
+    Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA)
 }
 
 fn grace(node: &Node) -> Session {
-    Session::login_with(&ImapAddr::Unix(node.path("run/imap")), GRACE, "hopper")
+    Session::login_with(&Endpoint::Unix(node.path("run/imap")), GRACE, "hopper")
 }
 
 const PLANS: &str = "shared/grace@example.org/Plans";
@@ -71,7 +73,7 @@ fn mailboxes_are_shared_among_accounts_of_different_nodes() {
     let nodes = Nodes::start(12);
     let owner = |number: usize| nodes.owner(1, &user(number));
     let session = |node: usize, number: usize| {
-        Session::login_as(&ImapAddr::Unix(nodes.path(&format!("a{node}/run/imap"))), &user(number))
+        Session::login_as(&Endpoint::Unix(nodes.path(&format!("a{node}/run/imap"))), &user(number))
     };
     for number in 0..12 {
         session(1, number).request("CREATE Plans");

@@ -1,8 +1,10 @@
 //! The operator's Sieve scripts: where they come from, the programs that they run, and IMAP events.
 
+use testkit::socket::Endpoint;
+
 use super::mta::Mta;
 use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::{ImapAddr, Session};
+use super::old_server::Session;
 use super::pair::pair;
 use super::user_databases::deliver;
 
@@ -12,7 +14,7 @@ const DIRECTORIES: &str = "[sieve]\npipe_dir = \"bin\"\nfilter_dir = \"bin\"\nex
 const RECORD: &str = "#!/bin/sh\necho \"$1 $USER$SECRET $(grep Subject | tr -d '\\r')\" >> @DIR@/run/calls\n";
 
 fn session(node: &Node) -> Session {
-    let mut session = Session::login(&ImapAddr::Unix(node.path("run/imap")));
+    let mut session = Session::login(&Endpoint::Unix(node.path("run/imap")));
     session.request("SELECT INBOX");
     session
 }

@@ -10,9 +10,11 @@ use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use testkit::process::mail_user;
+use testkit::socket::Endpoint;
 
 use super::node::{ADA, ChildGuard, GRACE, Node, eventually};
-use super::old_server::{ImapAddr, Session, mail_user};
+use super::old_server::Session;
 
 const SYLLABLES: &str = "an ber Con DE fix gra 42 ö É e\u{301} ß ﬁ İ при Вет 東 京 会議 が 한 글 Ａ 🙂 . - @";
 
@@ -21,7 +23,7 @@ fn start(search: &str) -> Node {
 }
 
 fn session(node: &Node) -> Session {
-    let mut client = Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA);
+    let mut client = Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA);
     client.request("SELECT INBOX");
     client
 }
@@ -254,10 +256,11 @@ fn opensearch_agrees_with_a_scan() {
             )
             .is_ok_and(|(status, _)| status == 200)
     };
-    while !send("GET", "/_cluster/health?wait_for_status=yellow") {
+    let is_up = testkit::wait::until(Duration::from_secs(30 * 60), || {
         assert_eq!(server.0.try_wait().unwrap(), None);
-        std::thread::sleep(Duration::from_millis(500));
-    }
+        send("GET", "/_cluster/health?wait_for_status=yellow").then_some(())
+    });
+    is_up.expect("OpenSearch did not start");
     let mut node = start(&format!("engine = \"opensearch\"\nurl = \"http://{http}\""));
     node.save(GRACE, "INBOX", "Subject: private\r\n\r\nconfidential\r\n");
     // A cold server can miss the timeout of its first searches.

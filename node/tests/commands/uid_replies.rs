@@ -3,8 +3,10 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use testkit::socket::Endpoint;
+
 use super::node::{ADA, CliOutput, Node, eventually};
-use super::old_server::{ImapAddr, Session, between, has_tool};
+use super::old_server::{Session, between, has_tool};
 use super::pair::{Pair, pair};
 
 /// A site waits this long for the home.
@@ -41,7 +43,7 @@ fn literal(subject: &str) -> String {
 fn append_copy_move_and_replace_report_their_uids_in_order() {
     let sites = pair([("", ""); 2]);
     in_new_mailbox(&sites, |name| {
-        let mut client = Session::login(&ImapAddr::Unix(sites.b.path("run/imap")));
+        let mut client = Session::login(&Endpoint::Unix(sites.b.path("run/imap")));
         let selected = client.request(&format!("SELECT {name}"));
         let validity = between(&selected, "[UIDVALIDITY ", "]");
         for (command, code, uids) in [

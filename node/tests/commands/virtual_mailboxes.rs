@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use testkit::socket::Endpoint;
 
 use super::node::{ADA, Node, eventually};
-use super::old_server::{ImapAddr, Session, between, number_after};
+use super::old_server::{Session, between, number_after};
 use super::pair::{Pair, pair};
 
 const FLAGGED: &str =
     "[[mail.virtual]]\nname = \"Flagged\"\nmailboxes = [\"*\", \"-Trash\"]\nsearch = \"FLAGGED\"";
 
 fn session(node: &Node) -> Session {
-    Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA)
+    Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA)
 }
 
 fn append(client: &mut Session, mailbox: &str, subject: u32) {

@@ -7,9 +7,10 @@ use axum::http::{HeaderMap, StatusCode};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use parking_lot::Mutex;
 use serde_json::Value;
+use testkit::socket::Endpoint;
 
 use super::node::{ADA, Node, eventually};
-use super::old_server::{ImapAddr, Session};
+use super::old_server::Session;
 use super::pair::{Pair, pair};
 
 type Received = Vec<(u16, Value)>;
@@ -81,7 +82,7 @@ fn each_kind_of_change_is_posted_in_order() {
             + "[quota]\nrules = [\"*:messages=2\"]\n",
     );
     node.save(ADA, "INBOX", "Message-ID: <1@example.org>\r\nFrom: \"Q\" <q@example.org>\r\nSubject: =?utf-8?q?caf=C3=A9?=\r\n\r\n");
-    let mut client = Session::login_as(&ImapAddr::Unix(node.path("run/imap")), ADA);
+    let mut client = Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA);
     for command in [
         "SELECT INBOX",
         "CREATE A",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use auth::UserName;
 use config::{Config, Member};
@@ -312,11 +312,7 @@ pub(crate) fn connect(address: SocketAddr) -> Client {
 
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < TIMEOUT, "{what} did not come");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    assert!(testkit::wait::promptly(TIMEOUT, || holds().then_some(())).is_some(), "{what} did not come");
 }
 
 pub(crate) fn message(subject: &str, octets: usize) -> String {

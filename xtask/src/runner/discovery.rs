@@ -14,7 +14,7 @@ const BUILD: &str = "build --workspace --profile test --tests --example lock_nod
 
 /// Name prefixes of the tests in each lane. The first match counts, and any other test is a server test.
 const LANES: [(&str, Lane); 22] = [
-    ("jepsen/suite::compare_sites::", Lane::Cluster),
+    ("bench/quick::both_pairs_", Lane::Cluster),
     ("jepsen/suite::load::", Lane::Cluster),
     ("jepsen/suite::nfs::", Lane::Cluster),
     ("jepsen/suite::site::", Lane::Cluster),

@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
+use testkit::client::imap::{Imap, Reply};
+use testkit::client::imap_value::{Fetched, Value};
+use testkit::client::{Failure, Result};
+
 use super::{FINAL_READ_TIMEOUT, SiteClients, Worker};
-use crate::client::imap::{Imap, Reply};
-use crate::client::imap_value::{Fetched, Value};
-use crate::client::{Failure, Result};
 use crate::history::{Op, Outcome, UidLocation};
 use crate::server::user;
 use crate::workload::kill::message::token_of;

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use testkit::client::imap::Imap;
+use testkit::client::imap_value::{Kind, Untagged};
+use testkit::client::{Failure, Result};
+use testkit::wait;
+
 use super::{SiteClients, Worker};
-use crate::client::imap::Imap;
-use crate::client::imap_value::{Kind, Untagged};
-use crate::client::{Failure, Result};
 use crate::history::{IdleSessionEvent, Op, Outcome};
-use crate::wait;
 use crate::workload::kill::message::token_of;
 
 /// A node that does not respond within this time is considered unreachable.

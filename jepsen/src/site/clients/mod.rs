@@ -18,18 +18,18 @@ use std::thread::Scope;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use testkit::client::imap::{Imap, Selected};
+use testkit::client::lmtp::Lmtp;
+use testkit::client::pop3::{FROZEN, Pop3};
+use testkit::client::{Failure, Result};
+use testkit::wait;
 
 use self::caching::InboxCache;
 use super::SiteWorkload;
 use super::node::Node;
-use crate::client::imap::{Imap, Selected};
-use crate::client::lmtp::Lmtp;
-use crate::client::pop3::{FROZEN, Pop3};
-use crate::client::{Failure, Result};
 use crate::history::{Op, Outcome, Recorder, SECOND_SITE, UidLocation};
 use crate::rng::SeedRng;
 use crate::server::{password, user};
-use crate::wait;
 use crate::workload::kill::message::{compose, token_of};
 
 /// Readers fetch this many of the newest UIDs.

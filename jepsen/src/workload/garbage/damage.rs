@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use testkit::client::Failure;
+use testkit::wait;
 
 use super::{GarbageFixture, VICTIM};
-use crate::client::Failure;
 use crate::corpus;
 use crate::rng::SeedRng;
 use crate::server::Kind;
-use crate::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use testkit::client::Result;
 
-use crate::client::Result;
 use crate::corpus;
 use crate::server::{Kind, Ports, Server, Setup, password, user};
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use testkit::client::imap::Imap;
+use testkit::client::{Failure, Wire, printable_prefix};
 
 use super::{GarbageFixture, VICTIM, login_line};
-use crate::client::imap::Imap;
-use crate::client::{Failure, Wire, printable_prefix};
 use crate::server::user;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -182,7 +182,7 @@ pub(super) fn bad_names(scene: &mut GarbageFixture) -> anyhow::Result<()> {
     let broken = ["~/evil", "&", "&&", "&AAA-x&", "&2D0-", "a\u{1}b", "\u{fffd}", ""];
     let mut imap = scene.server.imap(VICTIM)?;
     for name in never {
-        let quoted = crate::client::imap::quoted(name);
+        let quoted = testkit::client::imap::quoted(name);
         for command in
             [format!("CREATE {quoted}"), format!("RENAME INBOX {quoted}"), format!("SELECT {quoted}")]
         {
@@ -193,7 +193,7 @@ pub(super) fn bad_names(scene: &mut GarbageFixture) -> anyhow::Result<()> {
         ensure!(matches!(answer, Err(Failure::Refused(_))), "APPEND to {name} was answered {answer:?}");
     }
     for name in broken {
-        let answer = imap.command(&format!("CREATE {}", crate::client::imap::quoted(name)));
+        let answer = imap.command(&format!("CREATE {}", testkit::client::imap::quoted(name)));
         ensure!(
             matches!(answer, Ok(_) | Err(Failure::Refused(_))),
             "CREATE {name:?} was answered {answer:?}"

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use nix::mount::{MntFlags, MsFlags};
+use testkit::client::{Failure, Wire};
+use testkit::wait;
 
 use super::damage::maildir;
 use super::{GarbageFixture, VICTIM};
-use crate::client::{Failure, Wire};
 use crate::external::run;
 use crate::rng::SeedRng;
 use crate::server::{Kind, Setup, open_files, resident_kib, unprivileged};
-use crate::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough space for the journal and some messages of 100 KiB.

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::Scope;
 
 use parking_lot::Mutex;
+use testkit::client::imap::{Imap, UidPlusId};
+use testkit::client::lmtp::Lmtp;
+use testkit::client::{Failure, Result};
 
 use super::ACCOUNTS;
 use super::message::{compose, token_of};
-use crate::client::imap::{Imap, UidPlusId};
-use crate::client::lmtp::Lmtp;
-use crate::client::{Failure, Result};
 use crate::history::{MailboxView, Op, Outcome, Recorder, UidLocation};
 use crate::rng::SeedRng;
 use crate::server::{Ports, user};

@@ -16,12 +16,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use testkit::wait;
 
 use crate::history::{Entry, Op, Outcome, Recorder, to_edn, to_json};
 use crate::rng::SeedRng;
 use crate::server::{Format, Kind, Server, Setup};
 use crate::storage::RunStorage;
-use crate::{checker, timeline, wait};
+use crate::{checker, timeline};
 use clients::KillClients;
 
 /// Accounts under load.
@@ -106,7 +107,7 @@ fn one_round(
     arena.stopping.store(false, Ordering::Release);
     std::thread::scope(|scope| -> anyhow::Result<()> {
         arena.spawn(scope, options.seed, round);
-        let _enough = wait::until(ROUND_MAX, || (arena.acknowledged() >= told).then_some(()));
+        let _enough = wait::promptly(ROUND_MAX, || (arena.acknowledged() >= told).then_some(()));
         if round % 3 == 1 {
             storage.interrupt();
         }

@@ -1,9 +1,10 @@
 //! Reads a whole account over IMAP and POP3 while no other client is active.
 
+use testkit::client::imap::Imap;
+use testkit::client::{Failure, Result};
+
 use super::clients::KillClients;
 use super::message::{compose, token_of};
-use crate::client::imap::Imap;
-use crate::client::{Failure, Result};
 use crate::external::equals_ignoring_trace;
 use crate::history::{MailboxView, ObservedMessage, Op, Outcome};
 

@@ -116,7 +116,7 @@ impl<'a> Client<'a> {
     pub(super) fn read_all(mut self, node: usize, timeout: Duration) -> Result<(), String> {
         self.node = node;
         for subkey in 0..SUBKEYS {
-            let answered = crate::wait::until(timeout, || self.read(subkey).then_some(()));
+            let answered = testkit::wait::promptly(timeout, || self.read(subkey).then_some(()));
             answered.ok_or_else(|| format!("bucket {}: no read within {timeout:?}", self.bucket))?;
         }
         Ok(())
@@ -127,7 +127,7 @@ impl<'a> Client<'a> {
     /// Each attempt uses the next node. A grant can succeed after its client has timed out and left, and no
     /// client then releases the bucket at that node.
     pub(super) fn grant_and_witness(mut self, timeout: Duration) -> Result<(), String> {
-        let done = crate::wait::until(timeout, || {
+        let done = testkit::wait::promptly(timeout, || {
             (self.epoch, self.line) = (None, None);
             self.node = (self.node + 1) % self.arena.addresses.len();
             self.grant();

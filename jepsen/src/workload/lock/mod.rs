@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
+use testkit::wait;
 
 use crate::checker::{self, Violation};
 use crate::history::lock::LockOp;
 use crate::history::{Entry, Fault, Outcome, Phase, Recorder, to_edn, to_json};
 use crate::rng::SeedRng;
 use crate::timeline;
-use crate::wait;
 use clients::{Client, LockClients};
 use node::{NODES, Site};
 

@@ -1,21 +1,20 @@
 //! Runs three voter processes with links that can be cut. On separate hosts the links are the simulated
-//! network, and on loopback each is a [`PartitionProxy`].
+//! network, and on loopback each is a [`Proxy`].
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs::{self};
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
+use testkit::process::{ServerProcess, tail_of};
+use testkit::proxy::Proxy;
+use testkit::socket::Endpoint;
 
 use crate::hosts::{self, network::Network};
-use crate::proxy::PartitionProxy;
-use crate::server::tail_of;
 
 pub(super) const NODES: [u8; 3] = [1, 2, 3];
 /// The client port on a separate host. A peer connects to this port plus its own node number.
@@ -42,14 +41,14 @@ pub(super) struct Node {
     program: PathBuf,
     arguments: Vec<String>,
     log: PathBuf,
-    child: Option<Child>,
+    process: Option<ServerProcess>,
     on_host: bool,
 }
 
 /// The links between the voters.
 enum VoterLinks {
     /// One proxy for each (from, to) pair.
-    Proxies(BTreeMap<(u8, u8), PartitionProxy>),
+    Proxies(BTreeMap<(u8, u8), Proxy>),
     Network(Network),
 }
 
@@ -71,11 +70,11 @@ fn pairs() -> impl Iterator<Item = (u8, u8)> {
 }
 
 impl VoterAddresses {
-    fn with_proxies(ways: &mut BTreeMap<(u8, u8), PartitionProxy>) -> anyhow::Result<Self> {
+    fn with_proxies(ways: &mut BTreeMap<(u8, u8), Proxy>) -> Self {
         let (mut peers, mut reached, mut clients) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for pair in pairs() {
             let endpoint = testkit::reserve_port();
-            let proxy = PartitionProxy::open(testkit::reserve_port(), endpoint)?;
+            let proxy = Proxy::to(Endpoint::Tcp(endpoint));
             peers.insert(pair, endpoint);
             reached.insert(pair, proxy.address());
             ways.insert(pair, proxy);
@@ -83,7 +82,7 @@ impl VoterAddresses {
         for node in NODES {
             clients.insert(node, testkit::reserve_port());
         }
-        Ok(Self { peers, reached, clients })
+        Self { peers, reached, clients }
     }
 
     fn on_hosts() -> Self {
@@ -103,8 +102,7 @@ impl Site {
     ) -> anyhow::Result<Self> {
         let program = binary()?;
         let mut ways = BTreeMap::new();
-        let map =
-            if on_hosts { VoterAddresses::on_hosts() } else { VoterAddresses::with_proxies(&mut ways)? };
+        let map = if on_hosts { VoterAddresses::on_hosts() } else { VoterAddresses::with_proxies(&mut ways) };
         let joined = if on_hosts { VoterLinks::Network(hosts::make(3)?) } else { VoterLinks::Proxies(ways) };
         let mut nodes = Vec::new();
         for (number, address) in map.clients {
@@ -120,7 +118,7 @@ impl Site {
             arguments.extend(bug.map(|bug| format!("bug:{bug}")));
             let log = dir.join(format!("node{number}.log"));
             let program = program.clone();
-            nodes.push(Node { number, address, program, arguments, log, child: None, on_host: on_hosts });
+            nodes.push(Node { number, address, program, arguments, log, process: None, on_host: on_hosts });
         }
         Ok(Self { nodes, joined })
     }
@@ -154,22 +152,20 @@ impl Site {
 
 impl Node {
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
-        if self.child.is_some() {
+        if self.process.is_some() {
             return Ok(());
         }
-        let log = OpenOptions::new().create(true).append(true).open(&self.log)?;
         let mut command = match self.on_host {
             true => hosts::command(self.number, 0, &self.program),
             false => Command::new(&self.program),
         };
-        command.args(&self.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.child = Some(command.process_group(0).spawn().context("cannot start lock_node")?);
+        self.process = Some(ServerProcess::spawn(command.args(&self.arguments), &self.log)?);
         Ok(())
     }
 
     /// Returns an error if the process has exited unexpectedly.
     pub(super) fn alive(&mut self) -> anyhow::Result<()> {
-        if let Some(status) = self.child.as_mut().map(Child::try_wait).transpose()?.flatten() {
+        if let Some(status) = self.process.as_mut().map(ServerProcess::poll_exit).transpose()?.flatten() {
             bail!("node {} exited unexpectedly, {status}", self.number);
         }
         Ok(())
@@ -177,20 +173,12 @@ impl Node {
 
     /// Sends SIGKILL and waits for the process to exit.
     pub(super) fn kill(&mut self) {
-        self.signal(Signal::SIGKILL);
-        if let Some(mut child) = self.child.take() {
-            let _reaped = child.wait();
-        }
+        self.process = None;
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        let process = self.child.as_ref().and_then(|child| i32::try_from(child.id()).ok());
-        let _gone = process.map(|process| kill(Pid::from_raw(process), signal));
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
+        if let Some(process) = &self.process {
+            let _gone = process.signal(signal);
+        }
     }
 }

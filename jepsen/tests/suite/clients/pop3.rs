@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use jepsen::client::printable_prefix;
 use jepsen::corpus::{self, Kind};
 use jepsen::external::{ProgramOutput, run_with, server_for, unprivileged_command, with_lf};
 use jepsen::server::{Server, Setup, password, user};
+use testkit::client::printable_prefix;
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// The corpus size. getmail, which forks for each message, retrieves about a third of it.

@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jepsen::client::Failure;
-use jepsen::client::lmtp::Lmtp;
 use jepsen::corpus;
 use jepsen::external::{equals_ignoring_trace, find, run_with, server_for};
 use jepsen::server::{Server, Setup, password, user};
-use jepsen::wait;
+use testkit::client::Failure;
+use testkit::client::lmtp::Lmtp;
+use testkit::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(240);

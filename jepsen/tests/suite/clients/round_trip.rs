@@ -1,9 +1,9 @@
 //! Round-trips the corpus with this crate's clients: in over LMTP and APPEND, and out over IMAP and POP3.
 
-use jepsen::client::Failure;
 use jepsen::corpus;
 use jepsen::external::{equals_ignoring_trace, is_roost, server_for};
 use jepsen::server::{Setup, user};
+use testkit::client::Failure;
 
 const SEED: u64 = 2;
 

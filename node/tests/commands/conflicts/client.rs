@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
-use crate::old_server::{ImapAddr, Session, between, number_after};
+use testkit::socket::Endpoint;
+
+use crate::old_server::{Session, between, number_after};
 
 /// A client's cached view of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl Client {
     /// meanwhile.
     pub(super) fn resync(
         &mut self,
-        address: &ImapAddr,
+        address: &Endpoint,
         user: &str,
         sightings: &mut ObservedUids,
     ) -> Result<(), String> {
@@ -137,7 +139,7 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn begin(address: &ImapAddr, user: &str) -> Self {
+    pub(super) fn begin(address: &Endpoint, user: &str) -> Self {
         let mut watcher = Self { session: Session::login_as(address, user), uids: Vec::new() };
         assert!(watcher.run("SELECT INBOX") && watcher.poll());
         watcher

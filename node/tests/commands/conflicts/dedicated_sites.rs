@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 
+use testkit::socket::Endpoint;
+
 use super::client::{Account, Client, ObservedUids};
 use crate::node::{ADA, GRACE, Node, eventually};
-use crate::old_server::{ImapAddr, Session, number_after};
+use crate::old_server::{Session, number_after};
 use crate::pair::{Pair, pair, three_sites};
 use crate::rollback::inbox;
 
 const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
-fn imap(site: &Node) -> ImapAddr {
-    ImapAddr::Unix(site.path("run/imap"))
+fn imap(site: &Node) -> Endpoint {
+    Endpoint::Unix(site.path("run/imap"))
 }
 
 fn session(site: &Node) -> Session {

@@ -26,9 +26,11 @@
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use testkit::proxy::Proxy;
+
 use crate::dsync::{DATE, counts, letter};
 use crate::node::{CliOutput, Node, eventually};
-use crate::old_server::{Dovecot, Session, TestProxy};
+use crate::old_server::{Dovecot, Session};
 use crate::pair::{Pair, pair};
 
 #[test]
@@ -70,7 +72,7 @@ fn keywords_and_save_dates_are_restored_at_a_site_that_lost_them_and_by_dsync() 
     eventually("what is saved now has another date", || (now_s() > saved_s).then_some(()));
     a.start_again();
     a.wait_for_peers(true);
-    elsewhere.dsync("sync", &TestProxy::to(b.imap()), &[]).ok();
+    elsewhere.dsync("sync", &Proxy::to(b.imap()), &[]).ok();
     assert_eq!(elsewhere.account(), before);
     eventually("site a has them again", || (a.account() == before).then_some(()));
 }
@@ -85,7 +87,7 @@ fn inbox_prefixes_and_differing_separators_of_a_source_make_the_same_mailboxes_h
         there.append(name, "", DATE, &letter(number));
     }
     there.request("SUBSCRIBE INBOX.Work.2019.Q1");
-    let (node, gate) = (Node::start(), TestProxy::to(old.imap()));
+    let (node, gate) = (Node::start(), Proxy::to(old.imap()));
     assert_eq!(counts(&node.dsync("sync", &gate, &["--json"]).json()), [3, 0, 0]);
     assert_eq!(counts(&node.dsync("mirror", &gate, &["--json"]).json()), [0, 0, 0], "they are known again");
 

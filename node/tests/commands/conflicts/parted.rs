@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use testkit::socket::Endpoint;
+
 use super::play::{ConflictScenario, Row};
 use super::{mailboxes, messages};
 use crate::node::{Node, eventually};
-use crate::old_server::{ImapAddr, Session, number_after};
+use crate::old_server::{Session, number_after};
 use crate::pair::pair;
 
 /// A user whose mail reveals when a site has stopped waiting for its peer to assign UIDs.
@@ -79,7 +81,7 @@ fn run_phase(
 
 /// Partitions the sites, and waits until each assigns UIDs on its own.
 fn partition(sites: [&Node; 2]) {
-    let mut sessions = sites.map(|site| Session::login_as(&ImapAddr::Unix(site.path("run/imap")), PROBE));
+    let mut sessions = sites.map(|site| Session::login_as(&Endpoint::Unix(site.path("run/imap")), PROBE));
     eventually("both sites know the home of the probe mailbox", || {
         let plan = sites[0].roost(&["dsync", "plan", "--json", "--with", "b", PROBE]);
         (plan.code == 0 && plan.json()["same"] == true).then_some(())

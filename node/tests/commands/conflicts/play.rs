@@ -1,10 +1,12 @@
 //! Runs one conflict row with a dedicated user.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use testkit::socket::Endpoint;
 
 use super::client::{Account, Client, ObservedUids, Watcher};
 use crate::node::{Node, TIMEOUT, eventually};
-use crate::old_server::{ImapAddr, Session};
+use crate::old_server::Session;
 
 const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 
@@ -143,8 +145,8 @@ impl ConflictScenario {
 
     /// Waits until both sites show the same account, which must match `wanted` if that is given.
     fn converge(&mut self, sites: [&Node; 2], wanted: Option<&str>) -> Account {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+        let mut last = None;
+        let converged = testkit::wait::until_every(Duration::from_millis(50), TIMEOUT, || {
             self.watchers.retain_mut(Watcher::poll);
             let [a, b] = sites.map(|site| {
                 let mut client = Client::new(false);
@@ -154,15 +156,17 @@ impl ConflictScenario {
                 && a == b
                 && wanted.is_none_or(|wanted| a.to_string() == wanted)
             {
-                return a.clone();
+                return Some(a.clone());
             }
-            if Instant::now() > deadline {
-                let (a, b) = (a.unwrap(), b.unwrap());
-                let (only_a, only_b) = (a.difference(&b), b.difference(&a));
-                panic!("wanted {wanted:?}\nat a {a}\nat b {b}\nonly at a {only_a:?}\nonly at b {only_b:?}");
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            last = Some([a, b]);
+            None
+        });
+
+        converged.unwrap_or_else(|| {
+            let [a, b] = last.unwrap().map(Result::unwrap);
+            let (only_a, only_b) = (a.difference(&b), b.difference(&a));
+            panic!("wanted {wanted:?}\nat a {a}\nat b {b}\nonly at a {only_a:?}\nonly at b {only_b:?}");
+        })
     }
 
     fn session(&self, site: &Node) -> Session {
@@ -189,6 +193,6 @@ impl ConflictScenario {
     }
 }
 
-fn imap(site: &Node) -> ImapAddr {
-    ImapAddr::Unix(site.path("run/imap"))
+fn imap(site: &Node) -> Endpoint {
+    Endpoint::Unix(site.path("run/imap"))
 }

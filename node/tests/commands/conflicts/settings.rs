@@ -1,9 +1,11 @@
 //! Conflict rows for ACLs and metadata (over IMAP) and Sieve scripts (over ManageSieve) that are changed
 //! during a partition.
 
+use testkit::socket::Endpoint;
+
 use crate::managesieve::Client;
 use crate::node::{ADA, Node, eventually};
-use crate::old_server::{ImapAddr, Session};
+use crate::old_server::Session;
 use crate::pair::{Pair, pair};
 
 /// Starts two sites and waits until they are connected.
@@ -23,7 +25,7 @@ fn reconnect(Pair { b, .. }: &Pair) {
 }
 
 fn imap(site: &Node) -> Session {
-    Session::login_as(&ImapAddr::Unix(site.path("run/imap")), ADA)
+    Session::login_as(&Endpoint::Unix(site.path("run/imap")), ADA)
 }
 
 fn scripts(site: &Node) -> Client {

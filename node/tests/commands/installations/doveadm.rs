@@ -2,9 +2,11 @@
 
 use std::process::Command;
 
+use testkit::socket::Endpoint;
+
 use super::fixture::Installation;
 use crate::node::{ADA, CliOutput, GRACE, ROOST};
-use crate::old_server::{ImapAddr, Session};
+use crate::old_server::Session;
 
 /// They leave the store as they found it.
 const CALLS: &str = "quota recalc -u ADA; quota get -u ADA; -f flow quota get -A; -f tab quota get -u ADA; \
@@ -61,7 +63,7 @@ fn a_subscribed_share_is_still_listed_and_readable() {
         .replace("Shared.%%u.", "Shared/%%u/");
     let Some(mut site) = Installation::start(&files, None) else { return };
     site.session().request(&format!("SETACL Junk {GRACE} lr"));
-    let (address, name) = (ImapAddr::Tcp(site.imap), format!("Shared/{ADA}/Junk"));
+    let (address, name) = (Endpoint::Tcp(site.imap), format!("Shared/{ADA}/Junk"));
     Session::login_as(&address, GRACE).request(&format!("SUBSCRIBE {name}"));
     site.switch(&[]);
     let mut grace = Session::login_as(&address, GRACE);

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use testkit::databases::{DB_PASSWORD, DatabaseProcess};
+use testkit::socket::Endpoint;
 
 use crate::node::{ADA, ChildGuard, CliOutput, Node, connect_tcp, eventually, has_root, run};
-use crate::old_server::{ImapAddr, Session, account, between, has_tool};
+use crate::old_server::{Session, account, between, has_tool};
 use crate::pair::{addresses, pki};
 
 pub(super) struct Installation {
@@ -194,7 +195,7 @@ impl Installation {
     }
 
     pub(super) fn session(&self) -> Session {
-        Session::login(&ImapAddr::Tcp(self.imap))
+        Session::login(&Endpoint::Tcp(self.imap))
     }
 
     pub(super) fn learns_spam(&self) {
@@ -231,7 +232,7 @@ impl Installation {
 
     /// Messages, UIDs, flags, subscriptions with their separator, and scripts.
     fn view(&self) -> impl PartialEq + std::fmt::Debug + use<> {
-        let mut mail = account(&ImapAddr::Tcp(self.imap));
+        let mut mail = account(&Endpoint::Tcp(self.imap));
         // In a Maildir the save date is a file's change time, which a change of flags moves.
         mail.values_mut()
             .flat_map(|mailbox| mailbox.messages.values_mut())

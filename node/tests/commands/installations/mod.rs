@@ -4,9 +4,10 @@ mod doveadm;
 mod fixture;
 
 use testkit::databases::DatabaseProcess;
+use testkit::socket::Endpoint;
 
 use crate::node::{ADA, GRACE, eventually};
-use crate::old_server::{ImapAddr, Session};
+use crate::old_server::Session;
 use crate::quota_reports::policy;
 use fixture::Installation;
 
@@ -46,7 +47,7 @@ fn iredmail() {
         return;
     };
     database.sql("DELETE FROM last_login");
-    let mut master = Session::login_with(&ImapAddr::Tcp(site.imap), &format!("\"{ADA}*admin\""), "key");
+    let mut master = Session::login_with(&Endpoint::Tcp(site.imap), &format!("\"{ADA}*admin\""), "key");
     site.node.roost_with(&["deliver", "-d", ADA, "-m", "New"], b"Subject: piped\n\nhello\n").ok();
     assert!(master.request("LSUB \"\" *").contains("New"));
     site.reports_usage(&database);
@@ -63,7 +64,7 @@ fn ispconfig() {
     let Some(site) = Installation::switched(include_str!("ispconfig.txt"), Some(&database), &[]) else {
         return;
     };
-    assert!(Session::login_as(&ImapAddr::Tcp(site.imap), "web1").request("LIST \"\" *").contains("Lists"));
+    assert!(Session::login_as(&Endpoint::Tcp(site.imap), "web1").request("LIST \"\" *").contains("Lists"));
     site.node.write("vmail/example.org/ada/.panel.sieve", "require \"fileinto\"; fileinto \"Lists\";");
     site.deliver(ADA, "rewritten");
     assert_eq!(site.node.count_in("Lists"), 3);

@@ -39,7 +39,7 @@ fn exchange_with_dovecot(format: &str, compression: &str, key_kind: &str) {
          crypt_global_private_key main {{\n  crypt_private_key_file = {0}/site.key\n}}\n",
         node.path("").display()
     );
-    if let Some(newer) = Dovecot::start_version(crate::old_server::Version::V2_4, &settings) {
+    if let Some(newer) = Dovecot::start_version(testkit::dovecot::Version::V2_4, &settings) {
         assert_eq!(view(&newer.imap()), view(&imap(&node)));
     }
     assert_no_clear_text(&node);

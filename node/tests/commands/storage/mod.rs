@@ -11,8 +11,11 @@ mod wrong_clock;
 
 use std::process::Command;
 
+use testkit::process::mail_user;
+use testkit::socket::Endpoint;
+
 use crate::node::{ADA, CliOutput, Node};
-use crate::old_server::{Dovecot, ImapAddr, Session, account, mail_user};
+use crate::old_server::{Dovecot, Session, account};
 
 const HOME: &str = "mail/example.org/ada";
 const FLAT: &str = "namespace inbox {\n  separator = /\n  prefix =\n}\n";
@@ -21,8 +24,8 @@ fn configure(node: &mut Node, keys: &str) {
     node.restart_with("[mail]\n", &format!("[mail]\n{keys}\n"));
 }
 
-fn imap(node: &Node) -> ImapAddr {
-    ImapAddr::Unix(node.path("run/imap"))
+fn imap(node: &Node) -> Endpoint {
+    Endpoint::Unix(node.path("run/imap"))
 }
 
 fn shell(node: &Node, script: &str) -> String {
@@ -41,7 +44,7 @@ fn copy_home(node: &Node, dovecot: &Dovecot) {
 }
 
 /// Adds small and large messages with the word "marmalade", a copy, and a gap in the UIDs.
-fn fill(address: &ImapAddr) {
+fn fill(address: &Endpoint) {
     let mut client = Session::login(address);
     let _ = client.try_request("CREATE Work");
     for (flags, lines) in [("\\Deleted", 1), ("\\Seen $Work", 3), ("\\Flagged", 20_000)] {
@@ -61,7 +64,7 @@ fn fill(address: &ImapAddr) {
 }
 
 /// A hash of what clients see in each mailbox, without the save dates, which Maildir and mbox do not store.
-fn view(address: &ImapAddr) -> Vec<(String, usize, model::ContentId)> {
+fn view(address: &Endpoint) -> Vec<(String, usize, model::ContentId)> {
     let describe = |(name, mut mailbox): (String, crate::old_server::Mailbox)| {
         mailbox.messages.values_mut().for_each(|message| message.saved = 0);
         let text = format!("{mailbox:?}");

@@ -71,7 +71,9 @@ fn a_message_costs_one_put_and_one_get_and_an_outage_loses_nothing() {
 
 #[test]
 fn mail_moves_to_the_bucket_and_back() {
-    let Some((mut node, server, _)) = start("format = \"mdbox\"\nalternative = \"objects\"") else { return };
+    let Some((mut node, server, _proxy)) = start("format = \"mdbox\"\nalternative = \"objects\"") else {
+        return;
+    };
     fill(&imap(&node));
     let (before, keys) = (view(&imap(&node)), encryption_keys(&node.path("site"), P256));
     configure(&mut node, &keys);
@@ -91,7 +93,9 @@ fn mail_moves_to_the_bucket_and_back() {
 
 #[test]
 fn a_volume_from_before_a_conversion_uses_and_keeps_the_new_objects() {
-    let Some((mut node, server, _)) = start("format = \"objects\"\nobjects.cache = \"0\"") else { return };
+    let Some((mut node, server, _proxy)) = start("format = \"objects\"\nobjects.cache = \"0\"") else {
+        return;
+    };
     fill(&imap(&node));
     let before = view(&imap(&node));
     back_up(&mut node);
@@ -114,7 +118,9 @@ fn a_volume_from_before_a_conversion_uses_and_keeps_the_new_objects() {
 
 #[test]
 fn the_object_of_a_later_copy_is_kept_while_the_original_is_missing() {
-    let Some((mut node, server, _)) = start("format = \"objects\"\nobjects.cache = \"0\"") else { return };
+    let Some((mut node, server, _proxy)) = start("format = \"objects\"\nobjects.cache = \"0\"") else {
+        return;
+    };
     node.save(ADA, "INBOX", "Subject: only\r\n\r\n");
     back_up(&mut node);
 
@@ -175,7 +181,7 @@ fn a_service_may_have_a_self_signed_certificate() {
 
 #[test]
 fn a_restored_site_takes_in_the_objects_that_arrived_after_its_backup() {
-    let Some((mut node, _server, _)) = start("format = \"objects\"") else { return };
+    let Some((mut node, _server, _proxy)) = start("format = \"objects\"") else { return };
     node.deliver_to(ADA, "earlier");
     back_up(&mut node);
     node.deliver_to(ADA, "later");

@@ -9,7 +9,7 @@ use crate::node::{GRACE, ROOST, eventually};
 use crate::pair::{Pair, pair};
 
 /// Lists each mailbox with the numbers of its letters, as in `Bills: 3; INBOX: 1 2`.
-fn contents(address: &ImapAddr) -> String {
+fn contents(address: &Endpoint) -> String {
     let mailboxes = account(address).into_iter().map(|(name, mailbox)| {
         let texts = mailbox.messages.values().map(|message| &message.text);
         let mut numbers: Vec<_> =
@@ -20,7 +20,7 @@ fn contents(address: &ImapAddr) -> String {
     mailboxes.collect::<Vec<_>>().join("; ")
 }
 
-fn commands(address: &ImapAddr, lines: &[&str]) {
+fn commands(address: &Endpoint, lines: &[&str]) {
     let mut session = Session::login(address);
     for line in lines.iter().chain(&["LOGOUT"]) {
         session.request(line);
@@ -28,7 +28,7 @@ fn commands(address: &ImapAddr, lines: &[&str]) {
 }
 
 /// All letters have the same date and size.
-fn add(address: &ImapAddr, mailbox: &str, numbers: &[u32]) {
+fn add(address: &Endpoint, mailbox: &str, numbers: &[u32]) {
     let mut session = Session::login(address);
     let _ = session.try_request(&format!("CREATE {mailbox}"));
     for number in numbers {

@@ -14,9 +14,9 @@
 //! | I7 equal operation sets give equal states | `convergence` | `model`: `histories`, `pairs`; `account`: `tests::sites` |
 //! | I8 expunged mail stays expunged | `gone_stays_gone` | `account`: `tests::sites`; `cluster-tests`: `nothing_from_nowhere` |
 //! | I9 dots have no gaps | `dots_without_gaps` | `model`: `version` |
-//! | I10 replication lag is bounded | | `node`: `lag`; measured by `jepsen compare-sites` |
-//! | I11 a failing account does not delay others | | `node`: `pair`, `policy` |
-//! | I12 a peer's changes are applied only if policy allows | | `node`: `sites::policy`, `pair`, `policy` |
+//! | I10 replication lag is bounded | | `node`: `lag`; measured by `bench compare-sites` |
+//! | I11 a failing account does not delay others | | `node`: `modes`, `policy` |
+//! | I12 a peer's changes are applied only if policy allows | | `node`: `sites::policy`, `modes`, `policy` |
 //! | I13 least privilege | `least_privilege` | |
 //!
 //! For each check here, `exhaustive::mutants` has a seeded bug that the check catches on its own.
@@ -69,7 +69,7 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     (
         "I11",
         "an_account_that_one_site_cannot_open_holds_up_no_other",
-        include_str!("../../../../../../node/tests/commands/pair.rs"),
+        include_str!("../../../../../../node/tests/commands/modes.rs"),
     ),
     (
         "I11",
@@ -84,7 +84,7 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     (
         "I12",
         "nothing_is_taken_from_a_site_that_is_not_configured",
-        include_str!("../../../../../../node/tests/commands/pair.rs"),
+        include_str!("../../../../../../node/tests/commands/modes.rs"),
     ),
     (
         "I12",

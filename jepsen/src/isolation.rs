@@ -1,0 +1,50 @@
+//! Runs a command's work in private namespaces, after checking that this machine can provide them.
+
+use std::process::ExitCode;
+
+use crate::hosts::{self, MissingPrerequisite, in_namespaces, rerun_in_namespaces};
+use crate::lab;
+
+/// Exit code for a run that was skipped for lack of privileges.
+const SKIPPED: u8 = 77;
+
+/// The machines that a run creates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Machines {
+    Hosts,
+    /// Each guest runs this program as `PROGRAM agent ADDRESS`, which must call [`lab::agent::serve`].
+    Guests,
+}
+
+impl Machines {
+    /// Re-executes this program in private namespaces, where the same call runs `work`.
+    pub fn run(self, work: impl FnOnce() -> anyhow::Result<ExitCode>) -> anyhow::Result<ExitCode> {
+        if in_namespaces() {
+            return work();
+        }
+
+        let missing = match self {
+            Self::Hosts => hosts::missing(),
+            Self::Guests => lab::missing(),
+        };
+        match missing {
+            None if self == Self::Guests => lab::fetch()?,
+            None => {}
+            Some(why @ MissingPrerequisite::Privilege(_)) => {
+                eprintln!("SKIPPED: {why}");
+                return Ok(ExitCode::from(SKIPPED));
+            }
+            Some(why @ MissingPrerequisite::Tool(..)) => return Err(why.into()),
+        }
+
+        Ok(if rerun_in_namespaces()?.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    /// Like [`Self::run`], for work that returns a report to print.
+    pub fn report(self, work: impl FnOnce() -> anyhow::Result<String>) -> anyhow::Result<ExitCode> {
+        self.run(|| {
+            println!("{}", work()?.trim_end());
+            Ok(ExitCode::SUCCESS)
+        })
+    }
+}

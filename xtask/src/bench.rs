@@ -25,8 +25,8 @@ const TIMED: [&str; 14] = [
     "roost/proxying::hangs::",
     "roost/proxying::moves::the_median_planned_move",
     "roost/proxying::stops::",
-    "roost/commands::lag::",
-    "roost/commands::modes::semi_prefer_",
+    "roost/commands::sites::lag::",
+    "roost/commands::sites::modes::semi_prefer_",
 ];
 
 pub(crate) fn run(root: &Path, options: &[&str]) -> Result<()> {

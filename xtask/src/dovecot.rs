@@ -22,7 +22,7 @@ const SUITE: &str = "trixie";
 const PACKAGES: [&str; 6] =
     ["dovecot-imapd", "dovecot-lmtpd", "dovecot-managesieved", "dovecot-pgsql", "dovecot-ldap", "util-linux"];
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// The directory under `target` where `node/tests/commands/old_server.rs` expects the tree.
+/// The directory under `target` where `node/tests/commands/fixtures/old_server.rs` expects the tree.
 const UNPACKED: &str = "dovecot-2.4";
 
 /// Does nothing unless run as root on Debian, because only root can start this Dovecot. Without it, the tests

@@ -20,11 +20,11 @@ const VARYING: [&str; 11] = [
     "jepsen/suite::lock::",
     "locking/lib::",
     "locking/site::schedule::",
-    "roost/commands::faults::",
+    "roost/commands::recovery::faults::",
     "roost/commands::installations::",
-    "roost/commands::killed::",
-    "roost/commands::text_index::",
-    "roost/commands::virtual_mailboxes::",
+    "roost/commands::migration::killed::",
+    "roost/commands::clients::text_index::",
+    "roost/commands::clients::virtual_mailboxes::",
     "rpc/suite::garbage::",
 ];
 

@@ -1,8 +1,8 @@
 //! `roost account list`, `delete` and `rename`.
 
-use super::node::{ADA, GRACE, Node, eventually};
-use super::nodes::{Nodes, user};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::pair::{Pair, pair};
 
 const HOME: &str = "mail/example.org/ada";
 const LOVELACE: &str = "lovelace@example.org";

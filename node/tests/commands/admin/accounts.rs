@@ -1,6 +1,6 @@
 //! Account-level commands (`mailbox`, `dump`, `verify`, `journal`) and the selection of users.
 
-use super::node::{ADA, GRACE, Node, run};
+use crate::fixtures::node::{ADA, GRACE, Node, run};
 
 const MESSAGE: &str = "Subject: one\r\n\r\nbody\r\n";
 

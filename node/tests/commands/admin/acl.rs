@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::node::{ADA, Node, eventually};
+use crate::fixtures::node::{ADA, Node, eventually};
 
 const OWNER: &str = "lookup read write-seen write insert post create delete write-deleted expunge admin";
 

@@ -1,6 +1,6 @@
 //! Every command has help text and a man page, and invalid arguments give exit code 64.
 
-use super::node::run;
+use crate::fixtures::node::run;
 
 const COMMANDS: &[&[&str]] = &[
     &["demo"],

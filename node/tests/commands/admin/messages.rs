@@ -1,7 +1,7 @@
 //! Message commands (save, search, fetch, flags, move and expunge), and their consistency with LMTP, IMAP and
 //! POP3.
 
-use super::node::{ADA, Node};
+use crate::fixtures::node::{ADA, Node};
 
 const LETTER: &str = "From: Grace <grace@example.org>\r\nSubject: =?utf-8?q?Gr=C3=BC=C3=9Fe?= from\r\n afar\r\n\
                       Date: Tue, 24 Nov 2026 04:40:00 +0100\r\n\r\nfirst line\r\nsecond line";

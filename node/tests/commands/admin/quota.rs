@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::node::{ADA, GRACE, Node};
+use crate::fixtures::node::{ADA, GRACE, Node};
 
 /// Rewrites the passwd-file with these extra fields for Ada.
 fn set_ada_fields(node: &Node, fields: &str) {

@@ -2,10 +2,10 @@
 
 use testkit::databases::DatabaseProcess;
 
-use super::node::{ADA, Node, SocketClient, eventually};
-use super::nodes::{Nodes, user};
-use super::pair::pair;
-use super::user_databases::{deliver, login};
+use crate::fixtures::node::{ADA, Node, SocketClient, eventually};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::pair::pair;
+use crate::user_databases::{deliver, login};
 
 pub(crate) fn policy(client: &mut SocketClient, state: &str, recipient: &str, size: u32) -> String {
     client.send(

@@ -1,6 +1,6 @@
 //! `roost who`, `kick`, `auth test` and `stats`.
 
-use super::node::{ADA, Node, eventually};
+use crate::fixtures::node::{ADA, Node, eventually};
 
 #[test]
 fn a_session_is_listed_and_can_be_ended() {

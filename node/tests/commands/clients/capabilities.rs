@@ -6,9 +6,9 @@ use std::process::Command;
 use testkit::roost::{has_logged_ready, run_as, serve};
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, Node, ROOST, connect_tcp, run, write_file};
-use super::old_server::Session;
-use super::pair::{addresses, pki, site_config};
+use crate::fixtures::node::{ADA, Node, ROOST, connect_tcp, run, write_file};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::{addresses, pki, site_config};
 
 fn hide(node: &mut Node, names: &[impl std::fmt::Debug]) {
     node.restart_with("[quirks]", &format!("[quirks]\nhidden_capabilities = {names:?}"));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nix::sys::signal::Signal;
 use rustls::pki_types::CertificateDer;
 
-use super::node::{ADA, Node, TIMEOUT, eventually};
+use crate::fixtures::node::{ADA, Node, TIMEOUT, eventually};
 
 fn first_line(address: SocketAddr) -> (TcpStream, String) {
     let (stream, mut line) = (TcpStream::connect(address).unwrap(), String::new());

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::Session;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::old_server::Session;
 
 fn ada(node: &Node) -> Session {
     Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA)
@@ -233,7 +233,9 @@ fn list_shows_the_mailboxes_of_more_than_a_hundred_users() {
 
 #[test]
 fn extensions_answer_as_dovecot_does() {
-    let (Some(dovecot), node) = (super::old_server::Dovecot::start(), Node::start()) else { return };
+    let (Some(dovecot), node) = (crate::fixtures::old_server::Dovecot::start(), Node::start()) else {
+        return;
+    };
     let mut clients = [Session::login(&dovecot.imap()), ada(&node)];
     let encoded = "Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n\
         one =3D t=\r\nwo\r\n--b\r\nContent-Type: message/rfc822\r\n\r\nSubject: inner\r\n\

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use super::node::{ADA, ChildGuard, GRACE, Node, connect_tcp, write_file};
-use super::old_server::has_tool;
-use super::pair::{addresses, pki};
+use crate::fixtures::node::{ADA, ChildGuard, GRACE, Node, connect_tcp, write_file};
+use crate::fixtures::old_server::has_tool;
+use crate::fixtures::pair::{addresses, pki};
 
 const HAPROXY: &str = "/usr/sbin/haproxy";
 

@@ -2,10 +2,10 @@
 
 use testkit::socket::Endpoint;
 
-use crate::node::{ADA, GRACE, Node, eventually};
-use crate::nodes::{Nodes, user};
-use crate::old_server::Session;
-use crate::pair::pair;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::pair;
 
 fn ada(node: &Node) -> Session {
     Session::login_as(&Endpoint::Unix(node.path("run/imap")), ADA)

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::mta::Mta;
-use super::node::{ADA, Node, SocketClient};
+use crate::fixtures::node::{ADA, Node, SocketClient};
+use crate::mta::Mta;
 
 /// An IMAP session with INBOX selected, on its own node.
 struct Inbox {

@@ -13,8 +13,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use testkit::process::mail_user;
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, ChildGuard, GRACE, Node, eventually};
-use super::old_server::Session;
+use crate::fixtures::node::{ADA, ChildGuard, GRACE, Node, eventually};
+use crate::fixtures::old_server::Session;
 
 const SYLLABLES: &str = "an ber Con DE fix gra 42 ö É e\u{301} ß ﬁ İ при Вет 東 京 会議 が 한 글 Ａ 🙂 . - @";
 

@@ -6,9 +6,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, Node, eventually};
-use super::old_server::{Session, between, number_after};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::old_server::{Session, between, number_after};
+use crate::fixtures::pair::{Pair, pair};
 
 const FLAGGED: &str =
     "[[mail.virtual]]\nname = \"Flagged\"\nmailboxes = [\"*\", \"-Trash\"]\nsearch = \"FLAGGED\"";

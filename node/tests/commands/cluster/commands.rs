@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::node::eventually;
-use super::nodes::{LEASE, Nodes, user};
+use crate::fixtures::node::eventually;
+use crate::fixtures::nodes::{LEASE, Nodes, user};
 
 const USERS: usize = 6;
 /// Long enough that, even on a slow machine, only waiting for the lease to expire could take this long.

@@ -5,8 +5,8 @@ use std::io::{Read as _, Write as _};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::demo::{Demo, converse, is_alive};
-use super::node::{eventually, run};
+use crate::fixtures::node::{eventually, run};
+use crate::setup::demo::{Demo, converse, is_alive};
 
 const NODES: [usize; 3] = [0, 1, 2];
 

@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use super::node::{SocketClient, eventually};
-use super::nodes::{Nodes, user};
+use crate::fixtures::node::{SocketClient, eventually};
+use crate::fixtures::nodes::{Nodes, user};
 
 const CLIENTS: usize = 2;
 

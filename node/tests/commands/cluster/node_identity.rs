@@ -14,8 +14,8 @@
 //! | two nodes with the same ID | here, `locking/tests/site/identity.rs` |
 //! | a node configured with another site's mail tree | here |
 
-use super::node::{CliOutput, run};
-use super::nodes::Nodes;
+use crate::fixtures::node::{CliOutput, run};
+use crate::fixtures::nodes::Nodes;
 
 /// Runs `roost serve` with a modified copy of node 1's configuration and separate sockets. The process is
 /// expected to exit.

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::node::{ADA, CliOutput, Node, ROOST, eventually, run};
-use super::nodes::{Nodes, user};
+use crate::fixtures::node::{ADA, CliOutput, Node, ROOST, eventually, run};
+use crate::fixtures::nodes::{Nodes, user};
 
 /// Starts a node that must refuse to serve, and returns its log.
 #[track_caller]

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::node::{eventually, run};
-use super::nodes::{Nodes, user};
+use crate::fixtures::node::{eventually, run};
+use crate::fixtures::nodes::{Nodes, user};
 
 const USERS: usize = 4;
 
-fn rebuild(nodes: &Nodes, id: usize) -> super::node::CliOutput {
+fn rebuild(nodes: &Nodes, id: usize) -> crate::fixtures::node::CliOutput {
     let config = nodes.path(&format!("a{id}/roost.toml"));
     run(&["cluster", "rebuild", "--config", config.to_str().unwrap()], b"")
 }

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::nodes::{Nodes, user};
+use crate::fixtures::nodes::{Nodes, user};
 
 fn save(nodes: &Nodes, number: usize) {
     nodes.roost_with(1, &["save", &user(number)], b"Subject: acknowledged\r\n\r\n").ok();

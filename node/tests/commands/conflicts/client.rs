@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 
 use testkit::socket::Endpoint;
 
-use crate::old_server::{Session, between, number_after};
+use crate::fixtures::old_server::{Session, between, number_after};
 
 /// A client's cached view of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use std::path::Path;
 use testkit::socket::Endpoint;
 
 use super::client::{Account, Client, ObservedUids};
-use crate::node::{ADA, GRACE, Node, eventually};
-use crate::old_server::{Session, number_after};
-use crate::pair::{Pair, pair, three_sites};
-use crate::rollback::inbox;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::old_server::{Session, number_after};
+use crate::fixtures::pair::{Pair, pair, three_sites};
+use crate::sites::rollback::inbox;
 
 const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 

@@ -28,10 +28,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use testkit::proxy::Proxy;
 
-use crate::dsync::{DATE, counts, letter};
-use crate::node::{CliOutput, Node, eventually};
-use crate::old_server::{Dovecot, Session};
-use crate::pair::{Pair, pair};
+use crate::fixtures::node::{CliOutput, Node, eventually};
+use crate::fixtures::old_server::{Dovecot, Session};
+use crate::fixtures::pair::{Pair, pair};
+use crate::migration::dsync::{DATE, counts, letter};
 
 #[test]
 fn every_listed_case_names_an_existing_test() {

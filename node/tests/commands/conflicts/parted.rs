@@ -7,9 +7,9 @@ use testkit::socket::Endpoint;
 
 use super::play::{ConflictScenario, Row};
 use super::{mailboxes, messages};
-use crate::node::{Node, eventually};
-use crate::old_server::{Session, number_after};
-use crate::pair::pair;
+use crate::fixtures::node::{Node, eventually};
+use crate::fixtures::old_server::{Session, number_after};
+use crate::fixtures::pair::pair;
 
 /// A user whose mail reveals when a site has stopped waiting for its peer to assign UIDs.
 const PROBE: &str = "probe@example.org";

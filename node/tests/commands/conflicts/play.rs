@@ -5,8 +5,8 @@ use std::time::Duration;
 use testkit::socket::Endpoint;
 
 use super::client::{Account, Client, ObservedUids, Watcher};
-use crate::node::{Node, TIMEOUT, eventually};
-use crate::old_server::Session;
+use crate::fixtures::node::{Node, TIMEOUT, eventually};
+use crate::fixtures::old_server::Session;
 
 const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 

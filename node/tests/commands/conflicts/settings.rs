@@ -3,10 +3,10 @@
 
 use testkit::socket::Endpoint;
 
-use crate::managesieve::Client;
-use crate::node::{ADA, Node, eventually};
-use crate::old_server::Session;
-use crate::pair::{Pair, pair};
+use crate::delivery::managesieve::Client;
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::{Pair, pair};
 
 /// Starts two sites and waits until they are connected.
 fn connected_pair() -> Pair {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::killed::files;
+use crate::migration::killed::files;
 
 mod targets;
 

@@ -1,7 +1,7 @@
 //! `roost deliver`, and delivery to the mailbox that an address's detail names.
 
-use super::node::{ADA, CliOutput, Node, run};
-use super::nodes::{Nodes, user};
+use crate::fixtures::node::{ADA, CliOutput, Node, run};
+use crate::fixtures::nodes::{Nodes, user};
 
 fn deliver(node: &Node, words: &[&str], message: &str) -> CliOutput {
     node.roost_with(&[&["deliver", "-d"], words].concat(), message.as_bytes())

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use super::mta::Mta;
-use super::node::{ADA, Node, SocketClient, eventually};
-use super::pair::pair;
+use crate::fixtures::node::{ADA, Node, SocketClient, eventually};
+use crate::fixtures::pair::pair;
+use crate::mta::Mta;
 
 fn put(node: &Node, script: &str) {
     node.roost_with(&["sieve", "put", ADA, "rules", "--activate"], script.as_bytes()).ok();

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use testkit::socket::Endpoint;
 
-use super::mta::Mta;
-use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::Session;
-use super::pair::pair;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::pair;
+use crate::mta::Mta;
 
 const SENDER: &str = "shop@example.com";
 

@@ -7,9 +7,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use super::node::{ADA, Node, TIMEOUT, eventually, write_file};
+use crate::fixtures::node::{ADA, Node, TIMEOUT, eventually, write_file};
 
-const GUIDE: &str = include_str!("../../../docs/setup/first-node.md");
+const GUIDE: &str = include_str!("../../../../docs/setup/first-node.md");
 const MASTER_CF: &str = "/usr/share/postfix/master.cf.dist";
 /// `ada@example.org` and `secret` in base64, first separately and then as one PLAIN response.
 const USER: &str = "YWRhQGV4YW1wbGUub3Jn";
@@ -82,7 +82,7 @@ fn the_documented_postfix_works_in_debians_chroot() {
     if !nix::unistd::geteuid().is_root() || !Path::new(MASTER_CF).exists() {
         return testkit::skip("Postfix, or root to start it, is missing");
     }
-    let (mut node, [address, policy]) = (Node::start(), super::pair::addresses());
+    let (mut node, [address, policy]) = (Node::start(), crate::fixtures::pair::addresses());
     node.edit_config(
         "[listen]\n",
         &format!("[quota]\nmessages = 2\n[listen]\nquota_policy = \"{policy}\"\n"),
@@ -114,9 +114,9 @@ fn the_documented_postfix_works_in_debians_chroot() {
     check_mta(&node, address);
 
     // Switch to the documented pipe transport. The mail user may be unable to reach the build directory.
-    std::fs::copy(super::node::ROOST, node.path("roost")).unwrap();
+    std::fs::copy(crate::fixtures::node::ROOST, node.path("roost")).unwrap();
     let program = format!("{} --config {}", node.path("roost").display(), node.path("roost.toml").display());
-    let (_, pipe) = include_str!("../../../docs/reference/protocols.md")
+    let (_, pipe) = include_str!("../../../../docs/reference/protocols.md")
         .split_once("# /etc/postfix/master.cf\n")
         .unwrap();
     let pipe =

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::node::{ADA, GRACE, Node, SocketClient, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, SocketClient, eventually};
 
 /// A logged-in ManageSieve client.
 pub(crate) struct Client(SocketClient);

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::node::{ADA, Node};
-use crate::old_server::has_tool;
+use crate::fixtures::node::{ADA, Node};
+use crate::fixtures::old_server::has_tool;
 
 fn node() -> Node {
     let listen = "sasl = [\"unix:run/sasl\"]\n".to_owned();

@@ -2,11 +2,11 @@
 
 use testkit::socket::Endpoint;
 
-use super::mta::Mta;
-use super::node::{ADA, GRACE, Node, eventually};
-use super::old_server::Session;
-use super::pair::pair;
-use super::user_databases::deliver;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::pair;
+use crate::mta::Mta;
+use crate::user_databases::deliver;
 
 const REQUIRE: &str = r#"require ["vnd.dovecot.pipe", "vnd.dovecot.filter", "vnd.dovecot.execute", "copy", "fileinto",
     "variables", "duplicate", "imapsieve", "environment"];"#;

@@ -5,8 +5,8 @@ use std::process::Command;
 use testkit::socket::Endpoint;
 
 use super::fixture::Installation;
-use crate::node::{ADA, CliOutput, GRACE, ROOST};
-use crate::old_server::Session;
+use crate::fixtures::node::{ADA, CliOutput, GRACE, ROOST};
+use crate::fixtures::old_server::Session;
 
 /// They leave the store as they found it.
 const CALLS: &str = "quota recalc -u ADA; quota get -u ADA; -f flow quota get -A; -f tab quota get -u ADA; \

@@ -9,9 +9,9 @@ use std::process::{Command, Stdio};
 use testkit::databases::{DB_PASSWORD, DatabaseProcess};
 use testkit::socket::Endpoint;
 
-use crate::node::{ADA, ChildGuard, CliOutput, Node, connect_tcp, eventually, has_root, run};
-use crate::old_server::{Session, account, between, has_tool};
-use crate::pair::{addresses, pki};
+use crate::fixtures::node::{ADA, ChildGuard, CliOutput, Node, connect_tcp, eventually, has_root, run};
+use crate::fixtures::old_server::{Session, account, between, has_tool};
+use crate::fixtures::pair::{addresses, pki};
 
 pub(super) struct Installation {
     dovecot: Option<ChildGuard>,

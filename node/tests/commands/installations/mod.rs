@@ -6,9 +6,9 @@ mod fixture;
 use testkit::databases::DatabaseProcess;
 use testkit::socket::Endpoint;
 
-use crate::node::{ADA, GRACE, eventually};
-use crate::old_server::Session;
-use crate::quota_reports::policy;
+use crate::admin::quota_reports::policy;
+use crate::fixtures::node::{ADA, GRACE, eventually};
+use crate::fixtures::old_server::Session;
 use fixture::Installation;
 
 #[test]

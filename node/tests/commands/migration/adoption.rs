@@ -8,9 +8,9 @@ use rpc::admin::{AdminClient, Event};
 use serde_json::Value;
 
 use super::legacy_stores::{assert_matches_sample, unpack_sample, with_sample};
-use super::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually};
-use super::pair::{Pair, pair};
 use super::release::OfflineDoveadm;
+use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
 const HOME: &str = "mail/example.org/ada";
 const MESSAGE: &str = "Subject: new\r\n\r\nnew\r\n";

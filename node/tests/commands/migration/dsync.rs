@@ -8,10 +8,10 @@ use serde_json::Value;
 use testkit::proxy::{AtByteLimit, Proxy};
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually, write_file};
-use super::nodes::{Nodes, user};
-use super::old_server::{Dovecot, Mailbox, Session, account, has_tool, source_url};
-use super::pair::{Pair, addresses, pair, pki, site_config};
+use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, ROOST, eventually, write_file};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::old_server::{Dovecot, Mailbox, Session, account, has_tool, source_url};
+use crate::fixtures::pair::{Pair, addresses, pair, pki, site_config};
 
 pub(crate) const DATE: &str = "17-Jul-2019 02:44:25 -0700";
 

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use testkit::proxy::Proxy;
 
 use super::dsync::{DATE, letter};
-use super::node::{ADA, CliOutput, Node, write_file};
-use super::old_server::{Dovecot, Session, source_url};
-use super::scripted_server::ScriptedImapServer;
+use crate::fixtures::node::{ADA, CliOutput, Node, write_file};
+use crate::fixtures::old_server::{Dovecot, Session, source_url};
+use crate::fixtures::scripted_server::ScriptedImapServer;
 
 const LATER: &str = "NO [UNAVAILABLE] Try again later";
 const ALL_MAIL: &str = "[Google Mail]/Alle Nachrichten";

@@ -10,8 +10,8 @@ use testkit::proxy::Proxy;
 
 use super::dsync::{DATE, counts, fill, letter};
 use super::legacy_stores::with_sample;
-use super::node::{ADA, CliOutput, GRACE, Node, eventually};
-use super::old_server::Session;
+use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, eventually};
+use crate::fixtures::old_server::Session;
 
 impl Node {
     /// Runs `roost dsync` with a local path as the source.

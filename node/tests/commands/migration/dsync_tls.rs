@@ -7,8 +7,8 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use super::dsync::{counts, letter};
-use super::node::{ADA, CliOutput, Node, run, write_file};
-use super::pair::{addresses, pki};
+use crate::fixtures::node::{ADA, CliOutput, Node, run, write_file};
+use crate::fixtures::pair::{addresses, pki};
 
 /// A source server with a certificate for one address, signed by a private CA.
 struct TlsTestSource {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::legacy_stores::{messages, unpack_sample};
-use super::node::{ADA, GRACE, Node, ROOST};
+use crate::fixtures::node::{ADA, GRACE, Node, ROOST};
 
 /// Sample names, each with the directory name of its store.
 pub(crate) const STORES: [(&str, &str); 3] = [("maildir", "Maildir"), ("mdbox", "mdbox"), ("sdbox", "sdbox")];

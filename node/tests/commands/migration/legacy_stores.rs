@@ -7,9 +7,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::node::{ADA, GRACE, Node, SocketClient, eventually};
-use super::old_server::Session;
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, GRACE, Node, SocketClient, eventually};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::{Pair, pair};
 
 /// Starts a node with this sample as Ada's home. Returns the node and the sample's expected dump.
 pub(crate) fn with_sample(sample: &str) -> (Node, Value) {

@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::legacy_stores::{messages, with_sample};
-use super::node::{ADA, GRACE, Node};
+use crate::fixtures::node::{ADA, GRACE, Node};
 
 const DOVEADM: &str = "/usr/bin/doveadm";
 const FORMATS: [&str; 3] = ["maildir", "mdbox", "sdbox"];

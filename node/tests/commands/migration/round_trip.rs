@@ -12,9 +12,9 @@ use testkit::proxy::Proxy;
 use testkit::socket::Endpoint;
 
 use super::dsync::DATE;
-use super::node::{ADA, CliOutput, Node};
-use super::old_server::{Dovecot, Mailbox, Session, account, between, has_tool};
 use super::release::with_store;
+use crate::fixtures::node::{ADA, CliOutput, Node};
+use crate::fixtures::old_server::{Dovecot, Mailbox, Session, account, between, has_tool};
 
 const MBSYNC: &str = "/usr/bin/mbsync";
 /// Configuration that marks `Sent` as special-use, in each server's syntax.

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::{curl, installed, output};
-use crate::node::{ADA, GRACE, Node};
+use crate::fixtures::node::{ADA, GRACE, Node};
 use crate::user_databases::{deliver, login};
 
 const ADMIN: &str = "admin-token";

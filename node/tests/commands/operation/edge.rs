@@ -10,8 +10,8 @@ use rpc::peer::{Channels, EdgeDialer};
 use rpc::relay::{Login, RelayOpen, proxy_session};
 
 use super::{curl, has_landlock};
-use crate::demo::Demo;
-use crate::node::{ADA, connect_tcp, eventually, run};
+use crate::fixtures::node::{ADA, connect_tcp, eventually, run};
+use crate::setup::demo::Demo;
 
 fn edge<'a>(demo: &'a Demo, key: &str) -> &'a str {
     demo.value["sites"][0]["edges"][0][key].as_str().unwrap()

@@ -1,6 +1,6 @@
 //! Lua hooks and user databases, including the examples in `docs/features/lua.md`.
 
-use crate::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::user_databases::{deliver, login};
 
 fn example(number: usize) -> &'static str {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::node::{ADA, Node, eventually};
-use super::nodes::{Nodes, user};
-use super::old_server::Session;
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::old_server::Session;
 
 fn start() -> Node {
     let listen = "admin_http = [\"127.0.0.1:0\"]\n".to_owned();

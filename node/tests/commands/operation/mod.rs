@@ -1,17 +1,19 @@
-//! Edges, the sandbox, Lua, the management API and monitoring.
+//! Edges, the sandbox, Lua, the management API, webhooks and monitoring.
 
 mod api;
 mod edge;
 mod lua;
+mod metric_types;
 mod monitoring;
 mod sandbox;
 mod secret_files;
 mod verdict;
+mod webhooks;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::node::{CliOutput, ROOST};
+use crate::fixtures::node::{CliOutput, ROOST};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 

@@ -6,9 +6,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{ROOT, certificate, curl, installed, output};
-use crate::demo::Demo;
-use crate::node::{ADA, Node, eventually, run};
-use crate::old_server::has_tool;
+use crate::fixtures::node::{ADA, Node, eventually, run};
+use crate::fixtures::old_server::has_tool;
+use crate::setup::demo::Demo;
 use crate::user_databases::deliver;
 
 /// The page after its script has refreshed it.

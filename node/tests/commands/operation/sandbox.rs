@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::{has_landlock, output};
-use crate::node::{ADA, GRACE, Node, has_root};
+use crate::fixtures::node::{ADA, GRACE, Node, has_root};
 use crate::user_databases::{deliver, login};
 
 #[test]

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::certificate;
-use crate::node::{Node, eventually, has_root};
+use crate::fixtures::node::{Node, eventually, has_root};
 
 fn set_mode(node: &Node, name: &str, mode: u32) {
     std::fs::set_permissions(node.path(name), std::fs::Permissions::from_mode(mode)).unwrap();

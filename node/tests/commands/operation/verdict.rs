@@ -6,12 +6,12 @@ use testkit::databases::{DB_PASSWORD, DatabaseProcess};
 use testkit::storage::bucket_keys;
 
 use super::curl;
-use crate::clock::FakeWallClock;
-use crate::dsync::{DATE, letter};
-use crate::node::{ADA, GRACE, Node, eventually};
-use crate::nodes::Nodes;
-use crate::old_server::Session;
-use crate::pair::{Pair, pair, peer_config};
+use crate::fixtures::clock::FakeWallClock;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::nodes::Nodes;
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::{Pair, pair, peer_config};
+use crate::migration::dsync::{DATE, letter};
 use crate::user_databases::login;
 
 const WELL: i32 = 0;

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, Node, eventually};
-use super::old_server::Session;
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::{Pair, pair};
 
 type Received = Vec<(u16, Value)>;
 

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 
 fn message(subject: &str) -> String {
     format!("Subject: {subject}\r\n\r\nbody\r\n")

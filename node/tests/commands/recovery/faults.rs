@@ -18,12 +18,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
-use super::clock;
-use super::dbox::start;
-use super::killed::{STORES, account, files, without_guids};
-use super::legacy_stores::{messages, unpack_sample};
-use super::node::{ADA, GRACE, Node, eventually};
-use super::traced::{self, Fault, SyscallStep, Traced};
+use crate::fixtures::clock;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::traced::{self, Fault, SyscallStep, Traced};
+use crate::migration::killed::{STORES, account, files, without_guids};
+use crate::migration::legacy_stores::{messages, unpack_sample};
+use crate::storage::dbox::start;
 
 const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Torn, Fault::NoSpace, Fault::Io];
 /// Maximum number of steps tried in one round.

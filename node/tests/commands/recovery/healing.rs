@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use super::legacy_stores::{messages, unpack_sample};
-use super::node::{ADA, Node, ROOST, SocketClient, eventually};
+use crate::fixtures::node::{ADA, Node, ROOST, SocketClient, eventually};
+use crate::migration::legacy_stores::{messages, unpack_sample};
 
 const HOME: &str = "mail/example.org/ada";
 const UIDLIST: &str = "Maildir/dovecot-uidlist";

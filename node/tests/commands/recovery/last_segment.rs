@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::node::{ADA, Node};
+use crate::fixtures::node::{ADA, Node};
 
 #[test]
 fn an_account_opens_from_its_checkpoint_with_one_log_line() {

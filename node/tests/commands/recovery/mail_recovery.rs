@@ -7,8 +7,8 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::node::{ADA, Node, SocketClient, eventually};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, SocketClient, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
 const MESSAGES: usize = 300;
 

@@ -1,6 +1,6 @@
 //! Configuration reload, and the commands that need no running node: `config`, `pw` and `cluster pki`.
 
-use super::node::{Node, run, write_file};
+use crate::fixtures::node::{Node, run, write_file};
 
 #[test]
 fn config_errors_are_reported_with_file_line_and_a_suggestion() {

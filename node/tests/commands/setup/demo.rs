@@ -8,15 +8,15 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::node::{ROOST, TIMEOUT, eventually, run};
+use crate::fixtures::node::{ROOST, TIMEOUT, eventually, run};
 
-pub(super) struct Demo {
+pub(crate) struct Demo {
     child: Child,
-    pub(super) value: Value,
+    pub(crate) value: Value,
 }
 
 impl Demo {
-    pub(super) fn start(words: &[&str]) -> Self {
+    pub(crate) fn start(words: &[&str]) -> Self {
         let mut child =
             Command::new(ROOST).args(["demo", "--json"]).args(words).stdout(Stdio::piped()).spawn().unwrap();
         let stdout = BufReader::new(child.stdout.as_mut().unwrap());
@@ -43,20 +43,20 @@ impl Demo {
     }
 
     /// Returns a node's field from `demo.json`. Site and node are zero-based indexes.
-    pub(super) fn field(&self, (site, node): (usize, usize), key: &str) -> Value {
+    pub(crate) fn field(&self, (site, node): (usize, usize), key: &str) -> Value {
         self.value["sites"][site]["nodes"][node][key].clone()
     }
 
     /// Returns the process ID of a node of site a, by zero-based index.
-    pub(super) fn pid(&self, node: usize) -> u64 {
+    pub(crate) fn pid(&self, node: usize) -> u64 {
         self.value["sites"][0]["nodes"][node]["pid"].as_u64().unwrap()
     }
 
-    pub(super) fn config(&self, node: usize) -> &str {
+    pub(crate) fn config(&self, node: usize) -> &str {
         self.value["sites"][0]["nodes"][node]["config"].as_str().unwrap()
     }
 
-    pub(super) fn login(&self, account: usize) -> (&str, &str) {
+    pub(crate) fn login(&self, account: usize) -> (&str, &str) {
         let account = &self.value["accounts"][account];
         (account["user"].as_str().unwrap(), account["password"].as_str().unwrap())
     }
@@ -65,7 +65,7 @@ impl Demo {
         self.connect_to(0, protocol)
     }
 
-    pub(super) fn connect_to(&self, node: usize, protocol: &str) -> TcpStream {
+    pub(crate) fn connect_to(&self, node: usize, protocol: &str) -> TcpStream {
         let address = self.value["sites"][0]["nodes"][node][protocol].as_str();
         let stream =
             TcpStream::connect(address.unwrap_or_else(|| panic!("{protocol} in {}", self.value))).unwrap();
@@ -93,7 +93,7 @@ impl Drop for Demo {
 }
 
 /// Sends all lines, and returns everything received until the server closes the connection.
-pub(super) fn converse(mut stream: TcpStream, lines: &[&str]) -> String {
+pub(crate) fn converse(mut stream: TcpStream, lines: &[&str]) -> String {
     let text: String = lines.iter().map(|line| format!("{line}\r\n")).collect();
     stream.write_all(text.as_bytes()).unwrap();
     let mut answer = String::new();
@@ -101,7 +101,7 @@ pub(super) fn converse(mut stream: TcpStream, lines: &[&str]) -> String {
     answer
 }
 
-pub(super) fn is_alive(pid: u64) -> bool {
+pub(crate) fn is_alive(pid: u64) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     !stat.is_empty() && !stat.contains(") Z ")
 }

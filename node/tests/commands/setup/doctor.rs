@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use super::node::{CliOutput, Node, ROOST, eventually, run};
+use crate::fixtures::node::{CliOutput, Node, ROOST, eventually, run};
 
 #[test]
 fn doctor_describes_a_directory_and_leaves_it_unchanged() {

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use super::node::{ADA, CliOutput, Node, TIMEOUT, eventually, run, write_file};
-use super::pair::{addresses, pki};
+use crate::fixtures::node::{ADA, CliOutput, Node, TIMEOUT, eventually, run, write_file};
+use crate::fixtures::pair::{addresses, pki};
 
 fn check(node: &Node) -> CliOutput {
     run(&["--config", node.path("roost.toml").to_str().unwrap(), "config", "check"], b"")

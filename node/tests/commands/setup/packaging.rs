@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::node::{ADA, ChildGuard, CliOutput, Node, ROOST, connect_tcp, has_root};
-use super::old_server::{between, has_tool};
-use super::pair::addresses;
-use super::user_databases::{deliver, login};
+use crate::fixtures::node::{ADA, ChildGuard, CliOutput, Node, ROOST, connect_tcp, has_root};
+use crate::fixtures::old_server::{between, has_tool};
+use crate::fixtures::pair::addresses;
+use crate::user_databases::{deliver, login};
 
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
 

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use super::clock::FakeWallClock;
 use super::lag_status::replicate_without_body;
-use super::node::{ADA, Node, eventually};
-use super::pair::{Pair, pair};
+use crate::fixtures::clock::FakeWallClock;
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
-const WATCHING: &str = include_str!("../../../docs/operate/watching-two-sites.md");
+const WATCHING: &str = include_str!("../../../../docs/operate/watching-two-sites.md");
 const HOUR: Duration = Duration::from_secs(3600);
 
 impl Node {

@@ -6,8 +6,8 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::thread;
 
-use super::node::{ADA, GRACE, Node, eventually};
-use super::pair::{addresses, peer_config, pki, site_config};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::pair::{addresses, peer_config, pki, site_config};
 
 const MIB: usize = 1 << 20;
 

@@ -8,8 +8,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::demo::{Demo, converse};
-use super::node::{ADA, GRACE, eventually, run};
+use crate::fixtures::node::{ADA, GRACE, eventually, run};
+use crate::setup::demo::{Demo, converse};
 
 /// Zero-based site and node indexes of a demo node.
 type DemoNodeIndex = (usize, usize);

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::node::{ADA, Node, eventually};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
 impl Node {
     pub(crate) fn conflicts(&self) -> Vec<Value> {

@@ -7,8 +7,8 @@ use std::sync::Barrier;
 
 use tempfile::TempDir;
 
-use super::node::{Node, SocketClient, eventually};
-use super::pair::{addresses, pki, site_config};
+use crate::fixtures::node::{Node, SocketClient, eventually};
+use crate::fixtures::pair::{addresses, pki, site_config};
 
 const USERS: usize = 12;
 const MAILBOXES: [&str; 3] = ["INBOX", "Drafts", "Lists/Rust"];

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::node::{ADA, Node, eventually};
-use super::old_server::{Session, number_after};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::old_server::{Session, number_after};
+use crate::fixtures::pair::{Pair, pair};
 
 const MESSAGES: usize = 100;
 const CUT_MESSAGES: usize = 200;

@@ -1,7 +1,7 @@
 //! Status, metrics and log lines for a peer site that is behind, or whose lag is not yet known.
 
-use super::node::{ADA, GRACE, Node, eventually};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
 const LATE: &str = "a peer site is more than a minute behind";
 const CAUGHT_UP: &str = "another site has caught up";

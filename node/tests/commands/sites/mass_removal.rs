@@ -16,11 +16,11 @@ use rpc::tls::{NodeTls, Pems};
 use serde_json::json;
 use testkit::proxy::Proxy;
 
-use super::clock::FakeWallClock;
-use super::dsync::{DATE, counts, letter};
-use super::node::{ADA, Node, eventually};
-use super::old_server::{Session, number_after};
-use super::pair::{addresses, pki, site_config};
+use crate::fixtures::clock::FakeWallClock;
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::old_server::{Session, number_after};
+use crate::fixtures::pair::{addresses, pki, site_config};
+use crate::migration::dsync::{DATE, counts, letter};
 
 const GUARDED: &str = "a peer site's state was not merged because it would remove local messages";
 const BURST: &str = "many messages were removed within five minutes";

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::node::{ADA, GRACE, Node, SocketClient, eventually};
-use super::pair::{Pair, addresses, pair, pki, site_config, three_sites};
+use crate::fixtures::node::{ADA, GRACE, Node, SocketClient, eventually};
+use crate::fixtures::pair::{Pair, addresses, pair, pki, site_config, three_sites};
 
 impl Node {
     fn deliver(&self, queue_id: &str) -> String {

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::node::{ADA, GRACE, Node, eventually};
-use super::pair::{Pair, addresses, pair, pki, site_config};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::pair::{Pair, addresses, pair, pki, site_config};
 
 #[test]
 fn accounts_excluded_from_replication_stay_local_and_do_not_wait_for_the_peer() {

@@ -1,9 +1,9 @@
 //! Two synchronized sites stay quiet. A replicated change is not echoed back, and causes no further change.
 
-use super::dsync::{DATE, letter};
-use super::node::{ADA, Node, eventually};
-use super::old_server::Session;
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::{Pair, pair};
+use crate::migration::dsync::{DATE, letter};
 
 /// Number of heartbeats to wait for, at two per second. That is longer than a site waits for its peer to
 /// assign a UID, or before it retries a stream.

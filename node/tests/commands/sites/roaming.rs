@@ -2,9 +2,9 @@
 
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, Node, eventually};
-use super::old_server::{Session, between, number_after};
-use super::pair::{Pair, pair, three_sites};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::old_server::{Session, between, number_after};
+use crate::fixtures::pair::{Pair, pair, three_sites};
 
 const MESSAGES: usize = 30;
 

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use super::node::{ADA, Node, eventually};
-use super::pair::{Pair, pair, three_sites};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::pair::{Pair, pair, three_sites};
 
 const DIRECTORIES: [&str; 2] = ["mail", "state"];
 

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Instant;
 
-use super::node::{ADA, CliOutput, GRACE, Node, TIMEOUT, eventually};
-use super::old_server::Session;
-use super::pair::{Pair, pair};
 use super::rollback::inbox;
+use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, TIMEOUT, eventually};
+use crate::fixtures::old_server::Session;
+use crate::fixtures::pair::{Pair, pair};
 
 /// Minimum number of messages acknowledged before the site is lost.
 const ACKED_BEFORE_LOSS: usize = 30;

@@ -1,7 +1,7 @@
 //! `roost replication home`: choosing the site that assigns UIDs.
 
-use super::node::{ADA, Node, eventually};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
 fn uids(site: &Node) -> Vec<u64> {
     let found = site.roost(&["fetch", "--json", ADA, "uid", "mailbox", "INBOX"]).json();

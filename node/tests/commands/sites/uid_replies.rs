@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use testkit::socket::Endpoint;
 
-use super::node::{ADA, CliOutput, Node, eventually};
-use super::old_server::{Session, between, has_tool};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, CliOutput, Node, eventually};
+use crate::fixtures::old_server::{Session, between, has_tool};
+use crate::fixtures::pair::{Pair, pair};
 
 /// A site waits this long for the home.
 const UID_WAIT: Duration = Duration::from_secs(1);

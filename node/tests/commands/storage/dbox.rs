@@ -5,9 +5,9 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::clock;
-use super::node::{ADA, Node};
-use super::release::{OfflineDoveadm, assert_same_rows, expected, without};
+use crate::fixtures::clock;
+use crate::fixtures::node::{ADA, Node};
+use crate::migration::release::{OfflineDoveadm, assert_same_rows, expected, without};
 
 pub(crate) fn start(format: &str) -> Node {
     Node::start_with(Path::new("mail"), &[format!("format = {format:?}\n"), String::new(), String::new()])

@@ -3,8 +3,8 @@
 use testkit::storage::{P256, dovecot_encryption, encryption_keys};
 
 use super::*;
-use crate::node::eventually;
-use crate::pair::{Pair, pair};
+use crate::fixtures::node::eventually;
+use crate::fixtures::pair::{Pair, pair};
 
 fn exchange_with_dovecot(format: &str, compression: &str, key_kind: &str) {
     let mut node = Node::start();

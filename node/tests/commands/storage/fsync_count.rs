@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::node::{ADA, GRACE, Node};
-use super::traced::{Traced, is_possible};
+use crate::fixtures::node::{ADA, GRACE, Node};
+use crate::fixtures::traced::{Traced, is_possible};
 
 const DELIVERIES: usize = 4;
 

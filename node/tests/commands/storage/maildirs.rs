@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use model::utf7::encode_utf7;
 
 use super::dbox;
-use super::node::{ADA, GRACE, Node, SocketClient, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, SocketClient, eventually};
 
 const MESSAGE: &str = "Subject: hello\n\nfirst line\nsecond line\n";
 const FILE: &str = "cur/1600000001.M1P1.mx:2,";

@@ -1,9 +1,13 @@
-//! Compression, encryption, object storage, mbox and retention on running nodes.
+//! Mail formats, NFS, compression, encryption, object storage, mbox and retention on running nodes.
 
+pub(crate) mod dbox;
 mod encryption;
+mod fsync_count;
 mod left_out;
+mod maildirs;
 mod mbox;
 mod objects;
+mod on_nfs;
 mod restore;
 mod retention;
 mod vanished_files;
@@ -14,8 +18,8 @@ use std::process::Command;
 use testkit::process::mail_user;
 use testkit::socket::Endpoint;
 
-use crate::node::{ADA, CliOutput, Node};
-use crate::old_server::{Dovecot, Session, account};
+use crate::fixtures::node::{ADA, CliOutput, Node};
+use crate::fixtures::old_server::{Dovecot, Session, account};
 
 const HOME: &str = "mail/example.org/ada";
 const FLAT: &str = "namespace inbox {\n  separator = /\n  prefix =\n}\n";
@@ -65,7 +69,7 @@ fn fill(address: &Endpoint) {
 
 /// A hash of what clients see in each mailbox, without the save dates, which Maildir and mbox do not store.
 fn view(address: &Endpoint) -> Vec<(String, usize, model::ContentId)> {
-    let describe = |(name, mut mailbox): (String, crate::old_server::Mailbox)| {
+    let describe = |(name, mut mailbox): (String, crate::fixtures::old_server::Mailbox)| {
         mailbox.messages.values_mut().for_each(|message| message.saved = 0);
         let text = format!("{mailbox:?}");
         println!("{name}: {text:.700}");

@@ -6,7 +6,7 @@ use testkit::databases::DatabaseProcess;
 use testkit::storage::{P256, RequestCounter, bucket_keys, encryption_keys};
 
 use super::*;
-use crate::node::eventually;
+use crate::fixtures::node::eventually;
 
 /// Longer than a purge waits, and within the clock skew that S3 tolerates.
 const PAST_GRACE: Duration = Duration::from_secs(600);
@@ -105,7 +105,7 @@ fn a_volume_from_before_a_conversion_uses_and_keeps_the_new_objects() {
     node.roost(&["convert", ADA, "--to=objects"]).ok();
     restore(&mut node);
 
-    let Some(clock) = crate::clock::FakeWallClock::attach(&mut node) else { return };
+    let Some(clock) = crate::fixtures::clock::FakeWallClock::attach(&mut node) else { return };
     clock.set_ahead(PAST_GRACE);
     node.roost(&["purge", ADA]).ok();
     assert_eq!(object_count(&node, &server), 3);
@@ -132,7 +132,7 @@ fn the_object_of_a_later_copy_is_kept_while_the_original_is_missing() {
     node.roost(&["convert", ADA, "--to=objects"]).ok();
     restore(&mut node);
 
-    let Some(clock) = crate::clock::FakeWallClock::attach(&mut node) else { return };
+    let Some(clock) = crate::fixtures::clock::FakeWallClock::attach(&mut node) else { return };
     clock.set_ahead(PAST_GRACE);
     node.roost(&["purge", ADA]).ok();
     assert_eq!(object_count(&node, &server), 1);

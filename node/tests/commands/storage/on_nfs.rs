@@ -8,7 +8,7 @@ use std::time::Duration;
 use nfs_compat::sim::{NfsOptions, ServerQuirk};
 use nfs_mount::Server;
 
-use super::node::{ADA, Node, eventually};
+use crate::fixtures::node::{ADA, Node, eventually};
 
 const FROM_B: &[u8] = b"Subject: put there by another host\r\n\r\nthird\r\n";
 

@@ -4,16 +4,16 @@ use testkit::databases::DatabaseProcess;
 use testkit::storage::{P256, bucket_keys, encryption_keys};
 
 use super::*;
-use crate::dsync::{DATE, counts, letter};
-use crate::node::{GRACE, ROOST, eventually};
-use crate::pair::{Pair, pair};
+use crate::fixtures::node::{GRACE, ROOST, eventually};
+use crate::fixtures::pair::{Pair, pair};
+use crate::migration::dsync::{DATE, counts, letter};
 
 /// Lists each mailbox with the numbers of its letters, as in `Bills: 3; INBOX: 1 2`.
 fn contents(address: &Endpoint) -> String {
     let mailboxes = account(address).into_iter().map(|(name, mailbox)| {
         let texts = mailbox.messages.values().map(|message| &message.text);
         let mut numbers: Vec<_> =
-            texts.map(|text| crate::old_server::number_after(text, "letter ")).collect();
+            texts.map(|text| crate::fixtures::old_server::number_after(text, "letter ")).collect();
         numbers.sort_unstable();
         numbers.iter().fold(format!("{name}:"), |line, number| format!("{line} {number}"))
     });

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::*;
-use crate::node::{GRACE, eventually};
-use crate::pair::{Pair, pair};
+use crate::fixtures::node::{GRACE, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
 #[test]
 fn a_hold_binds_both_sites_and_removed_mail_can_be_exported() {

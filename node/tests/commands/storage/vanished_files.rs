@@ -1,8 +1,8 @@
 //! Maildir files that vanish cost neither the other site's copies nor new mail.
 
 use super::*;
-use crate::node::eventually;
-use crate::pair::{Pair, pair};
+use crate::fixtures::node::eventually;
+use crate::fixtures::pair::{Pair, pair};
 
 fn append(node: &Node, subject: &str, count: usize) {
     let mut client = Session::login(&imap(node));

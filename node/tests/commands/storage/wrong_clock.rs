@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::*;
-use crate::clock::{FakeWallClock, library, start_ahead};
-use crate::node::eventually;
-use crate::pair::{Pair, pair};
+use crate::fixtures::clock::{FakeWallClock, library, start_ahead};
+use crate::fixtures::node::eventually;
+use crate::fixtures::pair::{Pair, pair};
 
 const AUTOEXPUNGE: &str = "[[mail.mailbox]]\nname = \"INBOX\"\nautoexpunge = \"14d\"\n";
 const JUMP_HOURS: u32 = 200 * 24;

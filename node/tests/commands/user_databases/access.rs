@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use super::*;
-use crate::node::GRACE;
-use crate::old_server::has_tool;
+use crate::fixtures::node::GRACE;
+use crate::fixtures::old_server::has_tool;
 
 const LIN: &str = "lin@example.org";
 const FILE: &str = "driver = \"passwd-file\"\npath = \"users\"";

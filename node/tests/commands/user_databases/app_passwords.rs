@@ -1,9 +1,9 @@
 //! App passwords on one node, in a site and between sites.
 
 use super::*;
-use crate::node::GRACE;
-use crate::nodes::{Nodes, user};
-use crate::pair::pair;
+use crate::fixtures::node::GRACE;
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::pair::pair;
 
 fn add(node: &Node, words: &[&str]) -> String {
     node.roost(&[&["password", "add", ADA], words].concat()).ok().trim().to_owned()

@@ -1,7 +1,7 @@
 //! Several databases in sequence, the static userdb, PAM, and users in Redis.
 
 use super::*;
-use crate::node::{GRACE, has_root};
+use crate::fixtures::node::{GRACE, has_root};
 
 #[test]
 fn passdbs_can_deny_continue_and_be_limited_to_a_mechanism() {

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use super::*;
-use crate::node::{ChildGuard, GRACE, has_root};
-use crate::old_server::has_tool;
+use crate::fixtures::node::{ChildGuard, GRACE, has_root};
+use crate::fixtures::old_server::has_tool;
 
 const EVERYONE: &str = "SELECT '{PLAIN}secret' AS password";
 
@@ -51,7 +51,7 @@ fn postgresql_keeps_its_time_zone_unless_another_is_set() {
 fn trusts_only_the_named_ca(mut server: DatabaseProcess, scheme: &str, rest: &str) {
     server.renew_certificate("$ISSUED -subj /CN=db -addext subjectAltName=DNS:other.example");
     let mut node = Node::start();
-    std::fs::copy(crate::pair::pki(&[]).path().join("ca.pem"), server.path("own.pem")).unwrap();
+    std::fs::copy(crate::fixtures::pair::pki(&[]).path().join("ca.pem"), server.path("own.pem")).unwrap();
     let keys = sql_keys(&(url(scheme, &server, rest) + &server.path("own.pem")), EVERYONE);
     node.edit_config("driver = \"passwd-file\"\npath = \"users\"", &keys);
 
@@ -188,7 +188,7 @@ fn a_web_service_may_have_a_self_signed_certificate() {
     let get = |pem| {
         let endpoint =
             http_client::HttpEndpoint::new(&format!("https://{address}/page"), &http_client::tls_config(pem));
-        endpoint.unwrap().send(&http_client::HttpRequest::default(), crate::node::TIMEOUT)
+        endpoint.unwrap().send(&http_client::HttpRequest::default(), crate::fixtures::node::TIMEOUT)
     };
     let pem = std::fs::read(directory.path().join("cert")).unwrap();
     assert_eq!(get(Some(&pem)).unwrap(), (200, "hi".to_owned()));

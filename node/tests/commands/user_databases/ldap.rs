@@ -1,7 +1,7 @@
 //! Users in OpenLDAP, with and without a bind as the user.
 
 use super::*;
-use crate::node::GRACE;
+use crate::fixtures::node::GRACE;
 
 fn person(uid: &str, more: &str) -> String {
     format!(

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 
 use super::*;
-use crate::node::GRACE;
+use crate::fixtures::node::GRACE;
 
 fn plain(node: &Node, user: &str, master: &str, password: &str) -> String {
     let response = base64::engine::general_purpose::STANDARD.encode(format!("{user}\0{master}\0{password}"));

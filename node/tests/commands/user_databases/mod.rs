@@ -6,6 +6,8 @@ mod chains;
 mod connections;
 mod ldap;
 mod masters;
+mod passwd_files;
+mod renamed_users;
 mod web;
 
 mod sql;
@@ -14,7 +16,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use testkit::databases::{DB_PASSWORD, DatabaseProcess};
 
-use crate::node::{ADA, CliOutput, Node, eventually, run, write_file};
+use crate::fixtures::node::{ADA, CliOutput, Node, eventually, run, write_file};
 
 /// Replaces the node's passwd-file with a database that the Dovecot file `text` describes. Only the file's
 /// owner can read it.
@@ -82,7 +84,7 @@ fn survives_an_outage(node: &Node, server: &mut DatabaseProcess) {
 /// Replaces the trusted CA with an unrelated one.
 fn refuses_an_untrusted_server(node: &mut Node, server: &DatabaseProcess) {
     node.stop();
-    std::fs::copy(crate::pair::pki(&[]).path().join("ca.pem"), server.path("ca.pem")).unwrap();
+    std::fs::copy(crate::fixtures::pair::pki(&[]).path().join("ca.pem"), server.path("ca.pem")).unwrap();
     node.launch();
     eventually("the reason", || node.log().contains("invalid peer certificate").then_some(()));
     assert_eq!(deliver(node, ADA, "untrusted"), 451);

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::node::{ADA, GRACE, Node, eventually, run};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually, run};
 
 fn node() -> Node {
     let mut node = Node::start();

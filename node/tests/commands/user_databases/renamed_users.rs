@@ -1,7 +1,7 @@
 //! Users who are renamed with `userdb_account`, and new users who get their old names.
 
-use super::node::{ADA, Node, eventually};
-use super::pair::{Pair, pair};
+use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
 
 const LOVELACE: &str = "lovelace@example.org";
 

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use super::*;
-use crate::node::GRACE;
-use crate::old_server::has_tool;
+use crate::fixtures::node::GRACE;
+use crate::fixtures::old_server::has_tool;
 
 const SCHEMA: &str = "CREATE TABLE mailbox (email VARCHAR(80), login VARCHAR(20), hash VARCHAR(200), nets TEXT,
     quota BIGINT DEFAULT 0, enableimapsecured INT DEFAULT 1, enablepop3secured INT DEFAULT 1, enableimaptls INT DEFAULT 1, receives INT DEFAULT 1);
@@ -152,7 +152,7 @@ fn replication_finds_the_accounts_of_a_database_that_cannot_list_users() {
     if !has_tool("/usr/bin/sqlite3") {
         return;
     }
-    let mut sites = crate::pair::pair([("", ""), ("", "")]);
+    let mut sites = crate::fixtures::pair::pair([("", ""), ("", "")]);
     use_sqlite(&mut sites.a);
     use_sqlite(&mut sites.b);
     sites.b.stop();

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::node::GRACE;
+use crate::fixtures::node::GRACE;
 
 struct Provider {
     url: String,

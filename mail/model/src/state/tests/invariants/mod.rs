@@ -64,17 +64,17 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     (
         "I10",
         "the_other_site_is_less_than_a_second_behind_and_has_everything_soon_after_a_cut",
-        include_str!("../../../../../../node/tests/commands/lag.rs"),
+        include_str!("../../../../../../node/tests/commands/sites/lag.rs"),
     ),
     (
         "I11",
         "an_account_that_one_site_cannot_open_holds_up_no_other",
-        include_str!("../../../../../../node/tests/commands/modes.rs"),
+        include_str!("../../../../../../node/tests/commands/sites/modes.rs"),
     ),
     (
         "I11",
         "a_message_that_takes_long_on_a_narrow_link_holds_up_no_other",
-        include_str!("../../../../../../node/tests/commands/policy.rs"),
+        include_str!("../../../../../../node/tests/commands/sites/policy.rs"),
     ),
     (
         "I12",
@@ -84,17 +84,17 @@ static ELSEWHERE: [(&str, &str, &str); 9] = [
     (
         "I12",
         "nothing_is_taken_from_a_site_that_is_not_configured",
-        include_str!("../../../../../../node/tests/commands/modes.rs"),
+        include_str!("../../../../../../node/tests/commands/sites/modes.rs"),
     ),
     (
         "I12",
         "a_site_that_only_gets_mail_changes_nothing_where_it_comes_from",
-        include_str!("../../../../../../node/tests/commands/policy.rs"),
+        include_str!("../../../../../../node/tests/commands/sites/policy.rs"),
     ),
     (
         "I12",
         "what_a_third_site_did_is_taken_only_from_who_may_pass_it_on",
-        include_str!("../../../../../../node/tests/commands/policy.rs"),
+        include_str!("../../../../../../node/tests/commands/sites/policy.rs"),
     ),
 ];
 

@@ -1,0 +1,9 @@
+//! Several nodes in one site: membership, ownership, handover and failover.
+
+mod commands;
+mod failover;
+mod handover;
+mod node_identity;
+mod one_tree;
+mod rebuild;
+mod share_volume;

@@ -1,0 +1,9 @@
+//! Mail from MTAs, and the Sieve scripts that filter it.
+
+mod deliver_command;
+mod filters;
+mod lmtp;
+mod mail_servers;
+pub(crate) mod managesieve;
+mod mta_auth;
+mod sieve_programs;

@@ -1,0 +1,11 @@
+//! Moving mail between Roost and other servers: adoption, release and `roost dsync`.
+
+mod adoption;
+pub(crate) mod dsync;
+mod dsync_sources;
+mod dsync_stores;
+mod dsync_tls;
+pub(crate) mod killed;
+pub(crate) mod legacy_stores;
+pub(crate) mod release;
+mod round_trip;

@@ -1,0 +1,7 @@
+//! Crashes, I/O errors, and lost or damaged files.
+
+mod accept_loss;
+mod faults;
+mod healing;
+mod last_segment;
+mod mail_recovery;

@@ -1,0 +1,18 @@
+//! Replication between sites.
+
+mod alarms;
+mod bodies;
+mod clustered;
+mod conflict_reports;
+mod first_use;
+mod lag;
+mod lag_status;
+mod mass_removal;
+mod modes;
+mod policy;
+mod quiescence;
+mod roaming;
+pub(crate) mod rollback;
+mod runbook;
+mod uid_home;
+mod uid_replies;

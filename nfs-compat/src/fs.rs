@@ -71,13 +71,15 @@ pub trait Fs: Send + Sync + 'static {
     /// with.
     fn sync_new(&self, file: &dyn File) -> Result<()> {
         file.sync()?;
-        file.path().parent().map_or(Ok(()), |directory| self.sync_dir(directory))
+        let Some(directory) = file.path().parent() else { return Ok(()) };
+        self.sync_dir(directory)
     }
 
     /// Makes a written file durable together with `name`, a hard link to it that was just created.
     fn sync_linked(&self, file: &dyn File, name: &Path) -> Result<()> {
         file.sync()?;
-        name.parent().map_or(Ok(()), |directory| self.sync_dir(directory))
+        let Some(directory) = name.parent() else { return Ok(()) };
+        self.sync_dir(directory)
     }
 
     /// Reads a whole file, at most `limit` bytes of it.
@@ -109,7 +111,9 @@ pub trait Fs: Send + Sync + 'static {
                 Ok(()) | Err(_) => {}
             }
         }
-        match parent.map_or(Ok(()), |parent| self.sync_dir(parent)) {
+
+        let Some(parent) = parent else { return Ok(()) };
+        match self.sync_dir(parent) {
             // If this process cannot open the parent, the parent's owner created the entry.
             Err(error) if error.kind == ErrorKind::NotPermitted => Ok(()),
             synced => synced,

@@ -23,7 +23,9 @@ pub(crate) trait Put {
     }
 
     fn put_some(&mut self, path: &str, value: Option<impl Into<Value>>) {
-        value.into_iter().for_each(|value| self.put(path, value));
+        if let Some(value) = value {
+            self.put(path, value);
+        }
     }
 
     /// Appends to an array, unless it has the value.

@@ -81,6 +81,7 @@ fn field(name: &str) -> Option<Field> {
     if let Some(section) = lower.strip_prefix("body.") {
         return parse_section(section);
     }
+
     let (base, written) = match lower.strip_suffix(".unixtime") {
         Some(base) => (base, FetchDateFormat::UnixTime),
         None => (lower.as_str(), FetchDateFormat::ForEyes),
@@ -94,6 +95,7 @@ fn field(name: &str) -> Option<Field> {
     if let Some(moment) = moment {
         return Some(Field::Date(moment, written));
     }
+
     Some(match lower.as_str() {
         "user" => Field::User,
         "mailbox" => Field::Mailbox,
@@ -243,6 +245,7 @@ impl FetchSource<'_> {
         if let Some(header) = described.header(Fields::named([name])) {
             return Ok(header);
         }
+
         let span = described.header_span();
         let mut octets = Vec::new();
         while (octets.len() as u64) < span.len {

@@ -24,8 +24,12 @@ pub(crate) fn describe(op: &Op) -> (&'static str, Fields) {
         }
         Op::Flags { entries, set, clear } => {
             let mut fields = vec![("entries", list(entries))];
-            fields.extend((!set.is_empty()).then(|| ("set", list(set))));
-            fields.extend((!clear.is_empty()).then(|| ("clear", list(clear))));
+            if !set.is_empty() {
+                fields.push(("set", list(set)));
+            }
+            if !clear.is_empty() {
+                fields.push(("clear", list(clear)));
+            }
             ("flags", fields)
         }
         Op::AssignUid { uids } => (

@@ -43,9 +43,11 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
         report.errors.push("the node would serve nothing: add a listener to [listen]".to_owned());
     }
     report.check_sockets(config, &fs);
+
     descriptors::raise_limit();
     let shortage = FileLimit::current().shortage(config.limits.connections);
     report.warnings.extend(shortage.map(|(what, change)| format!("in this shell, {what}: {change}")));
+
     let keys = Arc::new(KeyFiles::copy(config));
     // When started as root, the node creates these directories if they are missing and changes their owner if
     // they are empty.
@@ -55,15 +57,18 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
         Ok(entries) => !entries.is_empty() || !privileges::is_root(),
         Err(error) => !error.is_not_found(),
     });
+
     let setting = config.node.run_as.as_deref();
     let run_as = setting.map(privileges::look_up).transpose().and_then(|_| privileges::run_as(setting));
-    report.record_error(
-        "",
-        run_as.and_then(|run_as| run_as.map_or(Ok(()), privileges::RunAs::drop_privileges)),
-    );
+    let dropped = run_as.and_then(|run_as| match run_as {
+        Some(run_as) => run_as.drop_privileges(),
+        None => Ok(()),
+    });
+    report.record_error("", dropped);
     for (key, path) in directories {
         report.check_path(key, path, EntryKind::Directory, AccessFlags::W_OK | AccessFlags::X_OK);
     }
+
     let certificates = options::tls(config, &options::node_name(config));
     report.record_error(
         "tls: ",
@@ -72,21 +77,21 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     if config.cluster.tls.certificate.is_some() {
         report.record_error("cluster.tls: ", peer_listener::tls(config, &fs, &keys).map(drop));
     }
+
     report.record_error("", GlobalScripts::read(&config.sieve, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", run_scripts::options(config).map(drop));
     report.record_error("", options::quotas(config).map(drop));
     report.record_error("", crate::server::http::access::load_tokens(config, &keys).map(drop));
     report.record_error("", search_options::search_engine(config, &keys, Arc::new(DiskFs::new())).map(drop));
     report.record_error("", search_options::webhooks(config, &keys).map(drop));
+
     let encoding = storage_options::encoding(config, &keys);
-    report.warnings.extend(
-        encoding
-            .iter()
-            .filter(|encoding| !encoding.can_read_back())
-            .map(|_| storage_options::UNREADABLE.to_owned()),
-    );
+    if encoding.as_ref().is_ok_and(|encoding| !encoding.can_read_back()) {
+        report.warnings.push(storage_options::UNREADABLE.to_owned());
+    }
     report.record_error("", encoding.map(drop));
     report.record_error("", storage_options::bucket(config, &keys).map(drop));
+
     for dict in config.dict.iter() {
         report.record_error("", options::dict(dict, &keys).map(drop));
     }
@@ -122,7 +127,9 @@ impl PreflightReport {
             self.record_error(&format!("listen.{name}: "), sockets::owner(listener).map(drop));
             if let Endpoint::Unix(path) = &listener.address {
                 paths.push((format!("listen.{name}"), path));
-                created.push(path.parent().filter(|_| listener.create_directory));
+                if listener.create_directory {
+                    created.push(path.parent());
+                }
             }
         }
 
@@ -143,6 +150,7 @@ impl PreflightReport {
     fn check_users(&mut self, config: &Config, fs: &dyn Fs, keys: &Arc<KeyFiles>) {
         let scripts = databases::script_options(config, keys, &Default::default());
         self.record_error("", databases::hook_script(config, &scripts).map(drop));
+
         let mut weak = BTreeMap::<&str, usize>::new();
         let auth::Options { passdbs, masters, userdbs, .. } = config.auth.options([0; 32]);
         for (database, _) in passdbs.iter().chain(&masters).chain(&userdbs) {
@@ -153,23 +161,25 @@ impl PreflightReport {
         for file in config.auth.userdb.iter().filter_map(|userdb| userdb.path.as_ref()) {
             self.check_path("auth.userdb", file, EntryKind::File, AccessFlags::R_OK);
         }
+
         for (passdb, _) in passdbs.into_iter().chain(masters) {
             let PassdbOptions::PasswdFile(file) = passdb else { continue };
             match PasswdFile::audit(&file, config.auth.default_realm.as_deref(), fs) {
                 Ok(audit) => {
-                    self.warnings
-                        .extend((audit.users == 0).then(|| format!("{} has no users", file.path.display())));
+                    if audit.users == 0 {
+                        self.warnings.push(format!("{} has no users", file.path.display()));
+                    }
                     self.warnings.extend(audit.warnings);
                     self.users += audit.users;
                     self.locked_out += audit.locked_out;
-                    audit
-                        .weak
-                        .into_iter()
-                        .for_each(|(scheme, count)| *weak.entry(scheme).or_default() += count);
+                    for (scheme, count) in audit.weak {
+                        *weak.entry(scheme).or_default() += count;
+                    }
                 }
                 Err(error) => self.errors.push(format!("auth.passdb: {error}")),
             }
         }
+
         let users = self.users;
         let locked_out = self.locked_out;
         if locked_out > 0 {
@@ -177,6 +187,7 @@ impl PreflightReport {
                 "{locked_out} of {users} users cannot log in because of a mistake in their line"
             ));
         }
+
         self.weak_hashes = weak.values().sum();
         if self.weak_hashes > 0 {
             let schemes: Vec<String> =

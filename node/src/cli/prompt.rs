@@ -19,12 +19,14 @@ pub(crate) fn password(question: &str) -> Result<String, AdminError> {
         write!(stderr, "{question}")?;
         stderr.flush()?;
     }
+
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
     if hidden.is_some() {
         eprint_line("");
     }
     drop(hidden);
+
     if read? == 0 {
         return Err(AdminError::usage("no password was given"));
     }

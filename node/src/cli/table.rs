@@ -7,6 +7,7 @@ pub(crate) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
         cells.chain([heading[column].chars().count()]).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..N).map(width).collect();
+
     let mut text = String::new();
     let heading = heading.map(str::to_owned);
     for row in std::iter::once(&heading).chain(rows) {

@@ -52,6 +52,7 @@ pub async fn serve(
             return;
         }
     };
+
     let shutdown = async move {
         // The sender is dropped only when the node stops, so an error also means shutdown.
         let _ = ended.wait_for(|ended| *ended).await;

@@ -87,7 +87,9 @@ pub(crate) async fn delete(
 
         let (aside, roots) = set_aside(&*fs, &closed, (alternative, mboxes), at_us)?;
         if let Some(bucket) = bucket {
-if late == LateMail::Some && let Some(directory) = aside.directories.first() {
+            if late == LateMail::Some
+                && let Some(directory) = aside.directories.first()
+            {
                 for name in &objects {
                     let stored = Body::new(bucket.open(name, false)?, true).read_all(usize::MAX)?;
                     nfs_compat::publish(&*fs, directory, name, &stored)?;
@@ -110,7 +112,9 @@ if late == LateMail::Some && let Some(directory) = aside.directories.first() {
 
         aside.remove(&*fs).map_err(|error| AccountAdminError::FilesRemain { error })?;
         // `remove_dir` leaves a directory that still holds other files.
-for root in &roots { let _ = fs.remove_dir(root); }
+        for root in &roots {
+            let _ = fs.remove_dir(root);
+        }
         Ok::<(), AccountAdminError>(())
     });
 

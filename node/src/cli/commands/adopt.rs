@@ -62,12 +62,14 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
         place.configured_store(context.running.config.mail.location.as_ref(), record.user.as_str());
     let home = place.home;
     let configured = configured.map_err(|error| AdminError::usage(error.to_string()))?;
+
     let fs = Arc::clone(&context.running.fs);
     let path = args.path.clone();
     let place = home.clone();
     let read = services.threads.run_command(move || inspect_store(&*fs, &place, &path, configured)).await?;
     let InspectedStore { kind, store, quota, is_served, is_in_place } = read?;
     let Some(kind) = kind else { return mbox(context, args, &store).await };
+
     if !args.dry_run && !is_served {
         if !is_in_place {
             let to = home.join(name(kind));
@@ -85,6 +87,7 @@ pub(crate) async fn run(context: &Context, args: &AdoptArgs) -> Result<Exit, Adm
         // Rescan to resume an adoption that a read error interrupted, even if the account is already open.
         context.open(&record).await?.account.rescan().await?;
     }
+
     let (text, value) = describe(name(kind), &store, quota, args.dry_run, is_served);
     context.respond(text, value).await
 }
@@ -99,12 +102,14 @@ pub(crate) fn dry_run_offline(args: &AdoptArgs, globals: &Globals) -> Result<Exi
     } else {
         path.parent().unwrap_or(&path)
     };
+
     let location =
         crate::server::load_config(&globals.config_file()).ok().and_then(|config| config.mail.location);
     let configured = AccountLocation { home: home.to_owned(), mail: None, sieve: None }
         .configured_store(location.as_ref(), &args.user)
         .ok()
         .flatten();
+
     let InspectedStore { kind, store, quota, is_served, .. } = inspect_store(&fs, home, &path, configured)?;
     let (text, value) = describe(kind.map_or("mbox", name), &store, quota, true, is_served);
     print_line(if globals.json { format!("{value:#}") } else { text.trim_end().to_owned() });
@@ -181,6 +186,7 @@ fn inspect_store(
         Err(error) if error.is_not_found() => return Err(nothing()),
         there => there.map_err(failed)?.kind == EntryKind::File,
     };
+
     let configured = configured.filter(|configured| is_same(fs, &configured.root, path));
     let found = match &configured {
         _ if is_file => None,
@@ -192,6 +198,7 @@ fn inspect_store(
             dovecot::read_mbox(fs, path, &time::local_to_unix).map_err(failed)?.ok_or_else(nothing)?;
         return Ok(InspectedStore { kind: None, store, quota: None, is_served: false, is_in_place: false });
     };
+
     let attachments = path.with_file_name("attachments");
     found.attachments = fs.exists(&attachments).map_err(failed)?.then_some(attachments);
     let mut store = dovecot::read(fs, &found).map_err(failed)?;
@@ -199,6 +206,7 @@ fn inspect_store(
         store.damage.push(error.into());
         None
     });
+
     let is_served = fs.exists(&Home::recognise(fs, home).map_err(failed)?.journal()).map_err(failed)?;
     let is_own =
         ["", "Maildir", "mdbox", "sdbox", "mail"].iter().any(|name| is_same(fs, &home.join(name), path));
@@ -237,6 +245,7 @@ fn text(store: &LegacyStore) -> String {
             [count, validity, mailbox.uid_next.to_string(), mailbox.name.to_string()]
         })
         .collect();
+
     let mut text = table(["MESSAGES", "UIDVALIDITY", "UIDNEXT", "MAILBOX"], &rows);
     for damage in &store.damage {
         text.push_str(&format!("damaged: {damage}\n"));

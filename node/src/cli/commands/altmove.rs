@@ -60,6 +60,7 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, A
         })
     });
     let before = before.transpose()?;
+
     let many = chosen.many;
     let turn = |record: UserRecord| {
         async move {
@@ -70,6 +71,7 @@ pub(crate) async fn run(context: &Context, args: &AltmoveArgs) -> Result<Exit, A
                 let direction = move_direction(context, &record, before).await?;
                 move_files(context, record, direction, many).await?
             };
+
             match moved {
                 Some(moved) => Ok(Some(summarize(&user, &moved, args.reverse))),
                 None if many => Ok(None),
@@ -104,8 +106,10 @@ async fn move_direction(
             "there is no alternative storage: set mail.alternative",
         ));
     };
+
     let home = services.homes.home_below(&alternative, record);
     let home = home.map_err(|error| AdminError::usage(error.to_string()))?;
+
     let fs = Arc::clone(&context.running.fs);
     let root = config.mail.root.clone();
     let site = config.cluster.site.clone();
@@ -125,11 +129,13 @@ async fn move_files(
     let one = context.open(&record).await?;
     // Marks the account as in use for the duration of the move.
     let _session = one.account.activity.join();
+
     // Take the snapshot before the reader, because the account may be reopened in between.
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;
     let plan = move || altmove::plan(&snapshot, &reader, &direction, Now { unix_us: time::unix_us() });
     let Some(mut moving) = threads.run_command(plan).await?.map_err(failed)? else { return Ok(None) };
+
     let total = moving.remaining();
     while moving.remaining() > 0 {
         moving = threads.run_background(move || move_batch(moving)).await?.map_err(failed)?;
@@ -184,6 +190,7 @@ fn summarize(
             "{user}: {file} stays, a message in it is damaged: see `roost verify {user}`\n"
         ));
     }
+
     let exit = if damaged.is_empty() { Exit::Ok } else { Exit::Error(ErrorKind::Data) };
     UserOutcome { text, value: json!({ "files": files, "bytes": bytes, "damaged": damaged }), exit }
 }

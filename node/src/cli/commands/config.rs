@@ -71,6 +71,7 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminErr
         Ok(config) => preflight::examine(&config),
         Err(errors) => PreflightReport { errors, ..PreflightReport::default() },
     };
+
     let ok = errors.is_empty();
     if globals.json {
         let value = json!({
@@ -78,8 +79,12 @@ pub(crate) fn check(args: &FileArgs, globals: &Globals) -> Result<Exit, AdminErr
         });
         print_line(format_args!("{value:#}"));
     } else {
-        errors.iter().for_each(eprint_line);
-        warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
+        for error in &errors {
+            eprint_line(error);
+        }
+        for warning in &warnings {
+            eprint_line(format_args!("warning: {warning}"));
+        }
         if ok {
             print_line(format_args!("{}: ok", file.display()));
         }
@@ -92,6 +97,7 @@ pub(crate) fn show(args: &ShowArgs, globals: &Globals) -> Result<Exit, AdminErro
     let file = args.file.clone().unwrap_or_else(|| globals.config_file());
     let config = if args.defaults { Ok(Config::default()) } else { load_config(&file) };
     let config = config.map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
+
     let text = config::show(&config, args.defaults);
     if json {
         let table: Value = toml::from_str(&text).map_err(|error| {
@@ -123,7 +129,10 @@ pub(crate) fn import(args: &ImportArgs, json: bool) -> Result<Exit, AdminError> 
     } else {
         std::io::Write::write_all(&mut std::io::stdout(), toml.as_bytes())?;
     }
-    findings.iter().filter(|finding| finding.impact != Impact::NotNeeded).for_each(eprint_line);
+
+    for finding in findings.iter().filter(|finding| finding.impact != Impact::NotNeeded) {
+        eprint_line(finding);
+    }
     Ok(if findings.iter().any(|finding| finding.impact == Impact::Unsupported) {
         Exit::Error(ErrorKind::CheckFailed)
     } else {
@@ -146,6 +155,7 @@ fn reload_text(reloaded: &reload::Reloaded) -> String {
     for file in &reloaded.stale_files {
         text.push_str(&format!("{file}\n"));
     }
+
     if text.is_empty() {
         text.push_str("nothing has changed; users and certificates are read again by themselves\n");
     }

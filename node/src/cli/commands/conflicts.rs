@@ -22,6 +22,7 @@ pub(crate) async fn run(context: &Context, args: &ConflictsArgs) -> Result<Exit,
     let lists = one.account.recall_notes(CONFLICTS_PREFIX.to_owned()).await?.reply;
     let mut all: Vec<ConflictRecord> = lists.values().flat_map(|list| decode(list)).collect();
     all.sort_by_key(|conflict| conflict.unix_ms);
+
     let site = |site| context.running.replicator.site_name(site);
     let line = |conflict: &ConflictRecord| {
         let moment = format::text(i64::try_from(conflict.unix_ms / 1000).unwrap_or(i64::MAX));

@@ -89,12 +89,14 @@ pub(super) async fn convert(
             "converted mail could not be read: add the private key of public_key to mail.encryption.private_keys",
         ));
     }
+
     let _alone = one
         .account
         .importing
         .try_lock()
         .map_err(|_| AdminError::try_again("another conversion or import of this account is running"))?;
     let _session = one.account.activity.join();
+
     loop {
         let started = crate::time::now();
         let progress = one.account.convert(wanted).await?;
@@ -102,6 +104,7 @@ pub(super) async fn convert(
         if progress.is_finished {
             return Ok(progress);
         }
+
         // A batch runs on the account's own thread, whose priority must stay high.
         if context.running.services.shares.is_contended(one.account.id) {
             tokio::time::sleep(started.elapsed()).await;
@@ -123,6 +126,7 @@ fn summarize(user: &str, progress: ConversionProgress) -> UserOutcome {
             "{user}: {unknown_files} files in the old Maildir are not in the account: store them with `roost save`\n"
         );
     }
+
     let exit =
         if unreadable.is_empty() && unknown_files == 0 { Exit::Ok } else { Exit::Error(ErrorKind::Data) };
     UserOutcome {

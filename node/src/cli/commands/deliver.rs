@@ -60,6 +60,7 @@ pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, A
         RecipientRefused::UnknownUser | RecipientRefused::BadAddress => AdminError::no_user(&args.user),
         RecipientRefused::Unavailable(why) => AdminError::try_again(why),
     })?;
+
     let mut head = read_head(context).await?;
     let from_line = take_from_line(&mut head);
     let fields = &head[..header::header_len(&head)];
@@ -68,6 +69,7 @@ pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, A
             .next()
             .map(|field| String::from_utf8_lossy(&field.unfolded(FIELD_BYTES_MAX)).into_owned())
     };
+
     let sender = args.sender.clone().or(from_line).or_else(|| field(b"Return-Path"));
     let envelope = Envelope {
         // MTAs pass the null sender under this name.
@@ -77,28 +79,28 @@ pub(crate) async fn run(context: &Context, args: &DeliverArgs) -> Result<Exit, A
         ),
         message_id: field(b"Message-ID").unwrap_or_default().into(),
     };
+
     let typed = args.mailbox.as_deref().unwrap_or_default();
     let mailbox =
         MailboxName::new(&services.names.resolve_script_name(typed)).unwrap_or_else(|_| MailboxName::inbox());
     // Postfix passes the detail only in -m, so two recipients of one message can differ in nothing else.
     let destination = format!("{}{typed}", envelope.recipient.to_lowercase());
     let delivery = message::received::queue_id(fields).map(|id| DeliveryKey::derive(&id, &destination));
+
     let body = Arc::new(crate::admin::messages::receive(context, head, ErrorKind::NotPermitted).await?);
     let messages = vec![NewMessage { body, flags: Vec::new(), internal_date: None }];
     let ignores_quota = args.overrides.iter().any(|setting| {
         ["noenforcing", "quota_enforce=no"].iter().any(|word| setting.contains(word))
             || setting == "plugin/quota="
     });
+
     services.record_login(&record, "lda");
     let append = Append { mailbox, create: true, messages, delivery, ignores_quota };
-    Deliverer::new(&services).deliver("lda", record, append, envelope).await.map(|()| Exit::Ok).map_err(
-        |reply| {
-            AdminError::new(
-                if reply.code >= 500 { ErrorKind::NotPermitted } else { ErrorKind::TryAgain },
-                reply.text,
-            )
-        },
-    )
+    match Deliverer::new(&services).deliver("lda", record, append, envelope).await {
+        Ok(()) => Ok(Exit::Ok),
+        Err(reply) if reply.code >= 500 => Err(AdminError::new(ErrorKind::NotPermitted, reply.text)),
+        Err(reply) => Err(AdminError::try_again(reply.text)),
+    }
 }
 
 async fn read_head(context: &Context) -> Result<Vec<u8>, AdminError> {

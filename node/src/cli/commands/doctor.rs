@@ -47,6 +47,7 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
     let as_json = globals.json;
     let name = format!("{:016x}", rand::rng().random::<u64>());
     let mut report = startup_check::run_probe(&fs, &args.path, &name, true);
+
     descriptors::raise_limit();
     let config = crate::server::load_config(&globals.config_file()).unwrap_or_default();
     let limits = &config.limits;
@@ -59,6 +60,7 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
             change,
         ));
     }
+
     let mut late = None;
     if let Some(token) = &args.with {
         check_token(token)?;
@@ -66,6 +68,7 @@ pub(crate) fn run(args: &DoctorArgs, globals: &crate::cli::Globals) -> Result<Ex
             late = Some(compare(&fs, args, token, &name, &mut report)?);
         }
     }
+
     let is_fit = report.refused().next().is_none();
     if as_json {
         let mut value = value(&args.path, is_fit, &report, late.as_ref());
@@ -97,6 +100,7 @@ fn compare(
     let clock = || SystemTime::UNIX_EPOCH + Duration::from_micros(time::unix_us());
     let mut party = TwoNodeProbe::new(&args.path, Path::new(startup_check::PROBE_DIR), token, name, clock());
     party.begin(fs, clock())?;
+
     let until = time::now() + Duration::from_secs(args.wait);
     eprint_line(format_args!("waiting for the other node: run `roost doctor PATH --with {token}` on it"));
     let mut was_alone = true;
@@ -105,6 +109,7 @@ fn compare(
             ProbeStep::Done(late) => return Ok(late),
             ProbeStep::RetryAfter(wait) => std::thread::sleep(wait),
         }
+
         if was_alone && !party.is_alone() {
             was_alone = false;
             eprint_line("the other node has joined; this takes up to two minutes");
@@ -119,6 +124,7 @@ fn compare(
 fn text(path: &Path, report: &Report, late: Option<&VisibilityDelays>) -> String {
     let mut text =
         format!("{}: {}\n", path.display(), report.mount.as_ref().map_or("?".to_owned(), describe_mount));
+
     let measured = report.measured;
     let mut facts = Vec::new();
     if let Some(ahead) = measured.clock_ahead_ms {
@@ -139,6 +145,7 @@ fn text(path: &Path, report: &Report, late: Option<&VisibilityDelays>) -> String
     if !facts.is_empty() {
         text.push_str(&format!("{}\n", facts.join(", ")));
     }
+
     for (what, late) in late.into_iter().flatten() {
         let seen = late.map_or("never".to_owned(), |late| format!("{:.1} s", late.as_secs_f64()));
         text.push_str(&format!("seen here after {seen:>7}: {what}\n"));

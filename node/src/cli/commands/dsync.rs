@@ -297,6 +297,7 @@ fn describe_plan(site: &str, plan: &PeerSyncPlan, level: &SyncBacklog) -> String
         Ok(sides) => sides,
         Err(why) => return format!("what users would see of that is not known: site {site}: {why}\n"),
     };
+
     let side = |title: String, SitePlan { refused, report }: &SitePlan, pending: usize| {
         let mut lines = String::new();
         if let Some(why) = refused {
@@ -312,6 +313,7 @@ fn describe_plan(site: &str, plan: &PeerSyncPlan, level: &SyncBacklog) -> String
         }
         format!("{title}:\n{}", lines.lines().map(|line| format!("    {line}\n")).collect::<String>())
     };
+
     side("here".into(), here, level.awaited_here)
         + &side(format!("at site {site}"), there, level.awaited_there)
 }

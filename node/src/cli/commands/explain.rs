@@ -37,12 +37,14 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
     if let Some(message) = &args.message {
         return explain_message::run(context, &args.user, message).await;
     }
+
     let record = context.find_user(&args.user).await?;
     let running = &context.running;
     let id = account_id(&record.account);
     let directory = running.services.homes.home(&record);
     let directory = directory.map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
     let user = record.user.as_str().to_owned();
+
     // Continue if the account fails to open, since that is when this command is needed most.
     let (snapshot, closed) = match running.services.open_for_command(&record).await {
         Ok(account) => (account.snapshot(), None),
@@ -53,9 +55,11 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
     let witness = lock::witness(running, id).await?;
     let witnessed = witness.map(|witness| witness.witnessed.lsn);
     let takeovers = running.services.registry.takeovers(id);
+
     let fs = std::sync::Arc::clone(&running.fs);
     let home = directory.clone();
     let files = running.services.threads.run_command(move || files(&*fs, &home)).await??;
+
     let mut text = format!(
         "user {user}\naccount {id}\nbucket {}\nowner {} (node {} of site {})\nepoch {}\nsession {}\nwitness {}\n\
          sessions {}\nhome {}\n",
@@ -91,6 +95,7 @@ pub(crate) async fn run(context: &Context, args: &ExplainArgs) -> Result<Exit, A
     for (name, bytes) in &files {
         text.push_str(&format!("file {name} {bytes} bytes\n"));
     }
+
     let value = json!({
         "user": user, "account": id.to_string(), "bucket": id.bucket(), "owner": running.name,
         "owner_id": running.config.node.id, "site": running.config.cluster.site, "epoch": epoch,
@@ -127,6 +132,7 @@ fn files(fs: &dyn Fs, directory: &Path) -> Result<Vec<(String, u64)>, AdminError
             }
         }
     }
+
     files.sort();
     Ok(files)
 }

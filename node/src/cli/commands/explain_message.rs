@@ -69,6 +69,7 @@ fn text(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
         format!("created {} by site {}, operation {by}", format_stamp(created), site(by.rid().site())),
         format!("bytes {bytes}, {} octets, {}", state.header.size, state.header.base),
     ];
+
     for tag in &state.tags {
         let name = mailbox_name(found, tag.mailbox);
         let uid = tag.uid.map_or_else(
@@ -83,6 +84,7 @@ fn text(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> String {
         let dot = tag.dot;
         lines.push(format!("placed in {name} {when} by site {by}, operation {dot}: {uid}{hidden}{least}"));
     }
+
     for (tag, by) in &state.removed {
         lines.push(format!(
             "taken from where {tag} had put it by site {}, operation {by}",
@@ -146,6 +148,7 @@ fn value(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> Value {
         | MessageVisibility::Early
         | MessageVisibility::UidPending => (None, None, None),
     };
+
     let places = state.tags.iter().map(|tag| {
         json!({
             "mailbox": mailbox_name(found, tag.mailbox), "mailbox_id": tag.mailbox.to_string(),
@@ -160,6 +163,7 @@ fn value(found: &Explanation, site: &dyn Fn(SiteId) -> String) -> Value {
         })
     });
     let removed = state.removed.iter().map(|(tag, dot)| json!({ "placed": tag.to_string(), "by": by(*dot) }));
+
     json!({
         "entry": entry.to_string(), "guid": state.header.message.to_string(), "visible": uid.is_some(),
         "why": visibility(found, site), "mailbox": mailbox, "uid": uid, "modseq": modseq, "bytes_here": has_bytes,

@@ -57,11 +57,13 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
     let query = ParsedQuery::parse(&args.query, time::unix_s())?;
     let one = context.open(&context.find_even_if_removed(&args.user).await?).await?;
     let _session = one.account.activity.join();
+
     let mut found = [search_account(&one, &query).await?, Vec::new()];
     if args.retained {
         let ExpungedMail(mailboxes) = one.account.list_all_retained().await?;
         found[1] = search_in(&one, mailboxes.into_iter().collect(), &query).await?;
     }
+
     let fs = Arc::clone(&context.running.fs);
     let reader = one.reader()?;
     let to = args.to.clone();
@@ -72,6 +74,7 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
         .threads
         .run_command(move || export(&*fs, &to, &reader, &found, &out))
         .await??;
+
     let dir = args.to.display().to_string();
     tracing::info!(target: replication::AUDIT, user = one.name(), messages, retained = args.retained, dir, "mail exported");
     context
@@ -80,6 +83,7 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
             json!({ "messages": messages, "missing": missing, "dir": dir }),
         )
         .await?;
+
     if missing == 0 {
         Ok(Exit::Ok)
     } else {
@@ -109,6 +113,7 @@ fn export(
             format!("{} is not empty: choose an empty or new directory", to.display()),
         ));
     }
+
     let total: u64 = found.iter().flatten().map(|mailbox| mailbox.messages.len() as u64).sum();
     let mut manifest = String::new();
     let mut sums = String::new();
@@ -129,6 +134,7 @@ fn export(
                     message,
                 )?,
             };
+
             let line = json!({
                 "file": sum.as_ref().map(|_| &file), "sha256": sum, "bytes": message.wire_size, "retained": is_retained,
                 "mailbox": mailbox.name.as_str(), "uidvalidity": mailbox.view.uid_validity.get(), "uid": message.uid.get(),
@@ -140,6 +146,7 @@ fn export(
             out.progress(written, total, "messages", "export")?;
         }
     }
+
     nfs_compat::publish(fs, to, "manifest.jsonl", manifest.as_bytes())?;
     nfs_compat::publish(fs, to, "SHA256SUMS", sums.as_bytes())?;
     Ok((written, total - written))
@@ -155,6 +162,7 @@ fn write_message(
     if store::format::examine(&body, 0)?.content != message.content.id() {
         return Ok(None);
     }
+
     let file = fs.create(path)?;
     let mut hash = Sha256::new();
     for offset in (0..message.wire_size).step_by(COPY_BYTES) {

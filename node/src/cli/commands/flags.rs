@@ -54,6 +54,7 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
         FlagsCommand::Remove(args) => (FlagEdit::Remove, args),
         FlagsCommand::Replace(args) => (FlagEdit::Replace, args),
     };
+
     let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
     let Some((flags, query)) = chosen.rest.split_first() else {
         return Err(AdminError::usage("specify FLAGS, such as '\\Seen Work'"));
@@ -62,6 +63,7 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
     if flags.is_empty() && edit != FlagEdit::Replace {
         return Err(AdminError::usage("specify FLAGS, such as '\\Seen Work'"));
     }
+
     let typed = ParsedQuery::parse(query, time::unix_s())?;
     for_each_account(context, chosen, |one| {
         let typed = typed.clone();

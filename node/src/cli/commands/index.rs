@@ -54,6 +54,7 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
             "there is no text index, because search.engine is \"none\"",
         ));
     }
+
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
     for_each_account(context, chosen, |one| {
         async move {
@@ -69,6 +70,7 @@ async fn text(context: &Context, args: &IndexArgs) -> Result<Exit, AdminError> {
                     format!("{unreadable} messages cannot be read, and are not indexed; run `roost verify`"),
                 ));
             }
+
             Ok(UserOutput {
                 text: format!("text index complete: {messages} messages, {indexed} added"),
                 value: json!({ "messages": messages, "indexed": indexed }),

@@ -105,6 +105,7 @@ fn print(
         Err(_) if !fs.exists(&directory)? => None,
         show => Some(show.map_err(damaged)?),
     };
+
     let mut exit = Exit::Ok;
     let mut text = String::new();
     let mut lines = 0;
@@ -122,6 +123,7 @@ fn print(
         if position.zip(from).is_some_and(|(position, from)| position < from) {
             continue;
         }
+
         if json {
             text.push_str(&format!("{separator}\n  {}", value(&shown)));
             separator = ",";
@@ -133,6 +135,7 @@ fn print(
             out.print(std::mem::take(&mut text))?;
         }
     }
+
     if json {
         text.push_str(if separator == "[" { "[]\n" } else { "\n]\n" });
     }

@@ -49,6 +49,7 @@ async fn show_bucket(
     let mut text = format!("bucket {bucket} {}\n", status_text(running, &status));
     let mut value = value(running, &status);
     value["bucket"] = json!(bucket);
+
     if let Some(account) = account {
         let witness = witness(running, account).await?;
         text.push_str(&format!("account {account}\nwitness {}\n", witness_text(witness.as_ref())));
@@ -70,6 +71,7 @@ async fn show_all(context: &Context) -> Result<Exit, AdminError> {
         }
     }
     runs.retain(|(_, _, status)| status.epoch.is_some());
+
     let mut text = String::new();
     let mut values = Vec::new();
     for (first, last, status) in &runs {
@@ -77,7 +79,8 @@ async fn show_all(context: &Context) -> Result<Exit, AdminError> {
             if first == last { format!("bucket {first}") } else { format!("buckets {first} to {last}") };
         text.push_str(&format!("{buckets} {}\n", status_text(running, status)));
         let mut value = value(running, status);
-        (value["bucket"], value["last"]) = (json!(first), json!(last));
+        value["bucket"] = json!(first);
+        value["last"] = json!(last);
         values.push(value);
     }
     context.respond(text, json!(values)).await
@@ -96,6 +99,7 @@ pub(crate) fn status_text(running: &NodeContext, status: &BucketStatus) -> Strin
         dash(status.epoch.map(|epoch| epoch.to_string())),
         dash(status.session.map(|session| session.to_string())),
     );
+
     if status.owner.is_none() && status.session.is_some() {
         text.push_str(" (over)");
     }

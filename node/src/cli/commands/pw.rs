@@ -33,6 +33,7 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, AdminError> {
         print_line(if json { json!({ "verified": true }).to_string() } else { format!("{hash} (verified)") });
         return Ok(Exit::Ok);
     }
+
     let names = || Scheme::all().map(Scheme::name).collect::<Vec<_>>();
     if args.scheme.eq_ignore_ascii_case("list") {
         if json {
@@ -42,6 +43,7 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, AdminError> {
         }
         return Ok(Exit::Ok);
     }
+
     let Some(scheme) = Scheme::from_name(args.scheme.trim_matches(['{', '}'])) else {
         let advice = format!("unknown scheme {}; expected one of {}", args.scheme, names().join(", "));
         return Err(AdminError::usage(advice));
@@ -50,6 +52,7 @@ pub(crate) fn run(args: &PwArgs, json: bool) -> Result<Exit, AdminError> {
         Some(password) => password.clone(),
         None => ask_twice()?,
     };
+
     let hash = scheme::hash(scheme, &password).map_err(|error| AdminError::usage(error.to_string()))?;
     if json {
         print_line(format_args!("{:#}", json!({ "hash": hash })));

@@ -87,6 +87,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
         let message = format!("choose a directory outside of the account's own home {}", home.display());
         return Err(AdminError::usage(message));
     }
+
     let one = context.open(&record).await?;
     let snapshot = one.snapshot()?;
     let reader = one.reader()?;
@@ -95,6 +96,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
             format!("{} messages are still waiting for their UIDs from another site", snapshot.pending_uids);
         return Err(AdminError::try_again(message));
     }
+
     let fs = Arc::clone(&context.running.fs);
     let root = args.dir.clone();
     let to = args.to.into();
@@ -110,6 +112,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
     let out = context.blocking();
     let (left_out, ReleaseDetails { needs_fs_layout, active_script }) =
         services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
+
     let mailboxes = views(&snapshot).count();
     let messages = snapshot.messages.saturating_sub(left_out.expunged + left_out.lost.len() as u64);
     let format = args.format();
@@ -121,6 +124,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
             Some((name.as_str(), entry.view.as_ref().and(entry.special_use)?.as_str()))
         })
         .collect();
+
     let mbox_options = [":DIRNAME=", ", mailbox_directory_name = "].map(|key| format!("{key}{MBOX_FILE}"));
     let (option, setting, why) = if needs_fs_layout && args.to == Format::Mbox {
         (
@@ -137,6 +141,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
     } else {
         ("", "", "")
     };
+
     let scripts = (!snapshot.scripts.all.is_empty()).then(|| args.dir.join(SCRIPTS));
     let text = format!(
         "{messages} messages in {mailboxes} mailboxes are in {dir} now.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
@@ -155,6 +160,7 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
     if left_out.lost.is_empty() {
         return Ok(said);
     }
+
     let count = left_out.lost.len();
     let mut lost = left_out.lost;
     if count > LISTED_MAX {
@@ -188,6 +194,7 @@ fn special_uses(uses: &[(&str, &str)]) -> String {
         let named = if head == name { String::new() } else { format!("    name = \"{value}\"\n") };
         format!("  mailbox \"{head}\" {{\n{named}    special_use = {purpose}\n  }}\n")
     };
+
     let blocks: String = uses.iter().map(block).collect();
     if blocks.is_empty() {
         return blocks;
@@ -260,6 +267,7 @@ fn write_contents(
     let mut done = 0;
     let mut used = (0, 0);
     let snapshot = &all.snapshot;
+
     for (name, view) in views(snapshot) {
         let orders = snapshot.metadata.legacy.pop3_orders(view);
         let mut mailbox = release.mailbox(&export_mailbox(snapshot, name, view, !orders.is_empty()))?;
@@ -275,6 +283,7 @@ fn write_contents(
                 Err(ReadError::Gone) => left_out.lost.push(format!("{name}, UID {}", message.uid)),
                 Err(error) => return Err(unreadable(name, &message, error)),
             }
+
             done += 1;
             if done % PROGRESS_EVERY == 0 {
                 out.progress(done, snapshot.messages, "messages", "release")?;
@@ -282,6 +291,7 @@ fn write_contents(
         }
         mailbox.finish()?;
     }
+
     let quota = snapshot.quota.current();
     if quota.is_limited() {
         release.quota(
@@ -289,6 +299,7 @@ fn write_contents(
             used,
         )?;
     }
+
     let mut written = ReleaseDetails { needs_fs_layout: release.needs_fs_layout(), active_script: None };
     for script in &snapshot.scripts.all {
         let called = release.script(&script.name, &script.text)?;
@@ -296,6 +307,7 @@ fn write_contents(
             written.active_script = Some(called);
         }
     }
+
     let subscriptions: Vec<MailboxName> = snapshot.subscriptions.iter().cloned().collect();
     release.finish(&subscriptions)?;
     Ok((left_out, written))

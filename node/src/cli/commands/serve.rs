@@ -28,6 +28,7 @@ pub(crate) fn run(args: &ServeArgs, globals: &Globals) -> Result<Exit, AdminErro
     let config =
         load_config(&file).map_err(|errors| AdminError::new(ErrorKind::Config, errors.join("\n")))?;
     logging::start(config.log.level, config.log.format);
+
     let watcher = args.until_stdin_ends.then_some(stop_with_parent as fn());
     match crate::process::run(config, file, watcher, &crate::cli::handler::AdminCommands) {
         Ok(()) => Ok(Exit::Ok),

@@ -16,6 +16,7 @@ pub(crate) struct StatsArgs {}
 pub(crate) async fn run(context: &Context) -> Result<Exit, AdminError> {
     let facts = context.running.status_rows();
     let metrics = parse_metrics(&context.running.metrics_text());
+
     let mut text = String::new();
     for (name, value) in &facts {
         text.push_str(&format!("{name:24} {value}\n"));
@@ -32,6 +33,7 @@ pub(crate) async fn run(context: &Context) -> Result<Exit, AdminError> {
             text.push_str(&format!("{:48} {}\n", format!("{name} {labels}").trim_end(), value.text(name)));
         }
     }
+
     let facts: serde_json::Map<_, _> = facts.into_iter().map(|(name, value)| (name, json!(value))).collect();
     let series = |series: &BTreeMap<String, SeriesValue>| -> serde_json::Map<String, Value> {
         series.iter().map(|(labels, value)| (labels.clone(), value.json())).collect()
@@ -82,6 +84,7 @@ fn readable(number: f64, name: &str) -> String {
         };
         return format!("{scaled:.1} {unit}");
     }
+
     if name.ends_with("_bytes") && number >= 1024.0 {
         let power = ((number.log2() / 10.0).floor() as usize).min(4);
         let unit = ["B", "KiB", "MiB", "GiB", "TiB"][power];
@@ -103,6 +106,7 @@ fn parse_metrics(text: &str) -> BTreeMap<String, BTreeMap<String, SeriesValue>> 
         if name.ends_with("_bucket") {
             continue;
         }
+
         let spread = name.strip_suffix("_sum").map(|name| (name, true));
         match spread.or_else(|| name.strip_suffix("_count").map(|name| (name, false))) {
             Some((name, is_sum)) => {

@@ -41,6 +41,7 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Adm
     let Some(view) = snapshot.by_name(&name).and_then(|entry| entry.view.as_ref()) else {
         return Err(AdminError::no_mailbox(name.as_str()));
     };
+
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for message in view.iter() {
         let uid = message.uid.get();
@@ -53,6 +54,7 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Adm
         if first == last { first.to_string() } else { format!("{first}:{last}") }
     };
     let uids = runs.iter().map(run).collect::<Vec<_>>().join(",");
+
     let home = home(context, &one, view).await?;
     let numbered = home.as_ref().map_or_else(String::new, |(site, up_to)| {
         format!(
@@ -67,6 +69,7 @@ pub(crate) async fn show(context: &Context, args: &ShowArgs) -> Result<Exit, Adm
         view.highest_modseq,
         view.len()
     );
+
     let value = json!({
         "mailbox": name.as_str(), "id": view.id.to_string(), "uidvalidity": view.uid_validity.get(),
         "uidnext": view.uid_next.get(), "highestmodseq": view.highest_modseq.0, "messages": view.len(), "uids": uids,

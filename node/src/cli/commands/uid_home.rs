@@ -36,6 +36,7 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Admi
     let [name] = &chosen.rest[..] else {
         return Err(AdminError::usage("specify the SITE that should assign UIDs to new messages"));
     };
+
     let replicator = &context.running.replicator;
     let name = name.clone();
     let Some(to) = replicator.slot_of(&name) else {
@@ -45,6 +46,7 @@ pub(crate) async fn run(context: &Context, args: &HomeArgs) -> Result<Exit, Admi
         let why = format!("site {name} may not be home here (replication.site.may)");
         return Err(AdminError::usage(why));
     }
+
     for_each_account(context, chosen, |one| {
         let name = name.clone();
         async move {

@@ -61,8 +61,11 @@ async fn restore_messages(
     let found = search_in(one, expunged(context, one).await?, typed).await?;
     let snapshot = one.snapshot()?;
     let is_there = |name: &MailboxName| snapshot.by_name(name).is_some_and(|entry| entry.view.is_some());
-    let names = into.iter().chain(found.iter().map(|found| &found.name).filter(|_| into.is_none()));
-    let gone: Vec<_> = names.filter(|name| !is_there(name)).map(MailboxName::as_str).collect();
+    let names = match &into {
+        Some(into) => vec![into],
+        None => found.iter().map(|found| &found.name).collect(),
+    };
+    let gone: Vec<_> = names.into_iter().filter(|name| !is_there(name)).map(MailboxName::as_str).collect();
     if !gone.is_empty() {
         let why = format!(
             "nothing was restored: there is no mailbox {}; choose another one with --into",
@@ -70,6 +73,7 @@ async fn restore_messages(
         );
         return Err(AdminError::new(ErrorKind::NotFound, why));
     }
+
     let mut back = 0;
     for found in &found {
         let entries: Vec<EntryId> = found.messages.iter().map(|message| message.entry).collect();

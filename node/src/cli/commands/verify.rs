@@ -120,6 +120,7 @@ async fn write_state(
         let directory = file.parent().unwrap_or(&home);
         publish(&*fs, directory, &file.file_name().unwrap_or_default().to_string_lossy(), text.as_bytes())
     };
+
     if let Err(error) = context.running.services.threads.run_command(write).await? {
         // Not fatal: the next run reads the account again.
         tracing::debug!(%error, "cannot update the verification state file");
@@ -135,6 +136,7 @@ async fn verify(
 ) -> Result<Option<Verified>, AdminError> {
     let home = context.running.services.homes.home(&record);
     let home = home.map_err(|error| AdminError::usage(error.to_string()))?;
+
     let mut from = None;
     if let Some(since) = since {
         let sound = read_state(context, &home, Home::last_verified).await?;
@@ -145,8 +147,10 @@ async fn verify(
         let bookmark = VerifyProgress::parse(&read_state(context, &home, Home::verify_progress).await?);
         from = bookmark.filter(|bookmark| bookmark.began_unix_s >= since);
     }
+
     let one = context.open(&record).await?;
     let verified = scan_and_repair(context, (&one, &home), args, from).await?;
+
     let sound = verified.problems.iter().all(is_healed).then(|| format!("{}\n", time::unix_s()));
     write_state(context, &home, Home::last_verified, sound).await?;
     write_state(context, &home, Home::verify_progress, None).await?;
@@ -163,6 +167,7 @@ async fn scan_and_repair(
     if !args.repair || first.problems.is_empty() {
         return Ok(first);
     }
+
     fetch_again(one, &first.problems).await?;
     one.account.rebuild_index().await?;
     let mut second = scan(context, (one, home), args, None).await?;
@@ -184,6 +189,7 @@ async fn scan(
     if let Some(bookmark) = from {
         check.resume_from(bookmark);
     }
+
     let bytes_per_s = args.throttle.map(|kib| kib.saturating_mul(1024));
     let mut pace = bytes_per_s.map(ReadThrottle::new);
     let at_a_time = bytes_per_s.map_or(READ_BYTES, |bytes| bytes.clamp(1, READ_BYTES));
@@ -196,6 +202,7 @@ async fn scan(
         };
         let more;
         (check, more) = context.running.services.threads.run_background(read).await?;
+
         if more && time::now() >= noted + SAVE_INTERVAL {
             noted = time::now();
             write_state(context, home, Home::verify_progress, Some(check.progress().to_string())).await?;
@@ -204,6 +211,7 @@ async fn scan(
         if args.user.is_some() {
             context.progress(done, total, "messages", "verify").await?;
         }
+
         if !more {
             break;
         }
@@ -211,6 +219,7 @@ async fn scan(
             pace.consume(check.bytes() - before).await;
         }
     }
+
     let shown = one.account.snapshot().ok_or_else(|| AdminError::try_again("the account was closed"))?;
     Ok(context.running.services.threads.run_command(move || check.finish(&shown)).await?)
 }
@@ -221,6 +230,7 @@ async fn fetch_again(one: &OpenAccount, problems: &[Problem]) -> Result<(), Admi
     if damaged.is_empty() {
         return Ok(());
     }
+
     let count = |lost: MissingBodyCounts| lost.values().sum::<u64>();
     let mut left = count(one.account.repair_bodies(damaged).await?);
     let mut until = time::now() + FETCH_TIMEOUT;
@@ -259,6 +269,7 @@ fn text(user: &str, verified: &Verified) -> String {
     let Verified { mailboxes, messages, bytes, read_before, problems } = verified;
     let (healed, wrong): (Vec<_>, Vec<_>) = problems.iter().partition(|problem| is_healed(problem));
     let state = if wrong.is_empty() { "sound" } else { "DAMAGED" };
+
     let mut text =
         format!("{user}: {state}: {messages} messages in {mailboxes} mailboxes, {bytes} bytes read\n");
     if *read_before > 0 {

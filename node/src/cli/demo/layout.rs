@@ -111,6 +111,7 @@ impl NodeLayout {
             let message = format!("{} is too long for a socket: name a shorter --dir", socket.display());
             return Err(AdminError::new(ErrorKind::CannotCreate, message));
         }
+
         let mut take = |liked: u16, step: u16| ports.reserve(liked + site.ports + step * (u16::from(id) - 1));
         Ok(Self {
             site: site.name,
@@ -120,9 +121,9 @@ impl NodeLayout {
             imap: take(11143, 100)?,
             imaps: take(11993, 100)?,
             pop3: take(11110, 100)?,
-            lmtp: (!is_edge).then(|| take(11024, 100)).transpose()?,
+            lmtp: if is_edge { None } else { Some(take(11024, 100)?) },
             admin_http: take(11080, 100)?,
-            peer: (!is_edge).then(|| take(17001, 1)).transpose()?,
+            peer: if is_edge { None } else { Some(take(17001, 1)?) },
         })
     }
 
@@ -144,11 +145,13 @@ impl NodeLayout {
         let run_as = if as_root { format!("run_as = \"{RUN_AS}\"\n") } else { String::new() };
         let node = self.directory(demo);
         let pki = self.pki(demo);
+
         let member = |member: &Self| {
             Some(format!("[[cluster.member]]\nid = {}\npeer = \"{}\"\n", member.id, member.peer?))
         };
         let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.site == self.site);
         let own: String = own.into_iter().filter_map(member).collect();
+
         let slot = SITES.iter().find(|site| site.name == self.site).map_or(0, |site| site.slot);
         let other = |site: &Site| {
             let peers: Vec<_> = others
@@ -162,6 +165,7 @@ impl NodeLayout {
             )
         };
         let others: String = SITES.iter().filter(|site| site.name != self.site).map(other).collect();
+
         let (role, full) = match self.lmtp.zip(self.peer) {
             None => ("role = \"edge\"".to_owned(), String::new()),
             Some((lmtp, peer)) => (
@@ -179,6 +183,7 @@ impl NodeLayout {
                 ),
             ),
         };
+
         format!(
             "# Written by roost demo.\n\n[node]\nid = {id}\nname = \"{name}\"\n{role}\n{run_as}\n\
              [cluster]\nsite = \"{site}\"\nlease = \"{LEASE_S}s\"\n\n\
@@ -208,6 +213,7 @@ fn write_certificates(fs: &dyn Fs, demo: &Path, nodes: &[NodeLayout]) -> Result<
     fs.create_dir_all(&demo.join(PKI)).map_err(cannot_create)?;
     let failed = |error: pki::PkiError| AdminError::new(ErrorKind::Software, error.to_string());
     let ca = pki::make_ca().map_err(failed)?;
+
     for node @ NodeLayout { site, id, .. } in nodes {
         let write = |name: String, text: &str| {
             publish::publish(fs, &node.pki(demo), &name, text.as_bytes()).map(drop).map_err(cannot_create)

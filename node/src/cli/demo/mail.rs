@@ -45,6 +45,7 @@ async fn deliver(address: &str, ada: &str, grace: &str) -> Result<Vec<String>, A
     client.expect("220").await?;
     client.say("LHLO demo.example.org").await?;
     client.expect("250").await?;
+
     let mut lines = Vec::new();
     for (from, recipients, message) in messages(ada, grace) {
         client.say(&format!("MAIL FROM:<{from}>")).await?;
@@ -53,6 +54,7 @@ async fn deliver(address: &str, ada: &str, grace: &str) -> Result<Vec<String>, A
             client.say(&format!("RCPT TO:<{recipient}>")).await?;
             client.expect("250").await?;
         }
+
         client.say("DATA").await?;
         client.expect("354").await?;
         client.say(&format!("{message}\r\n.")).await?;
@@ -62,6 +64,7 @@ async fn deliver(address: &str, ada: &str, grace: &str) -> Result<Vec<String>, A
             lines.push(format!("LMTP  for {recipient}: {answer}"));
         }
     }
+
     client.say("QUIT").await?;
     Ok(lines)
 }
@@ -78,6 +81,7 @@ fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
              Subject: {subject}\nDate: {date}\nMessage-ID: <{id:016x}@demo.example.org>\nMIME-Version: 1.0\n"
         )
     };
+
     let plain = format!(
         "{}Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\nDear Grace,\n\nthis came in by \
          LMTP and was read back by IMAP. Grüße!\n\nAda",
@@ -93,6 +97,7 @@ fn messages(ada: &str, grace: &str) -> Vec<(String, Vec<String>, String)> {
         "{}Content-Type: text/plain; charset=us-ascii\n\nOne delivery, two recipients, a reply for each.",
         head(grace, &format!("{ada}>, <{grace}"), "To both of us")
     );
+
     let message = |from: &str, recipients: &[&str], text: String| {
         let recipients = recipients.iter().map(|recipient| (*recipient).to_owned()).collect();
         (from.to_owned(), recipients, text.replace('\n', "\r\n"))
@@ -112,10 +117,12 @@ async fn by_imap(address: &str, account: &Account, there: &str) -> Result<Vec<St
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     client.command("b", "EXAMINE INBOX").await?;
     let fetched =
         client.command("c", "FETCH 1:* (UID RFC822.SIZE BODY.PEEK[HEADER.FIELDS (FROM SUBJECT)])").await?;
     client.command("d", "LOGOUT").await?;
+
     let mut lines = vec![format!("IMAP  {user} has in INBOX at site b:")];
     let mut facts = String::new();
     let mut from = String::new();
@@ -139,11 +146,13 @@ async fn by_pop3(address: &str, account: &Account) -> Result<Vec<String>, AdminE
     client.expect("+OK").await?;
     client.say(&format!("PASS {password}")).await?;
     client.expect("+OK").await?;
+
     client.say("STAT").await?;
     let stat = client.expect("+OK").await?;
     let count = stat.split(' ').nth(1).unwrap_or("0").to_owned();
     client.say(&format!("RETR {count}")).await?;
     client.expect("+OK").await?;
+
     let mut lines = vec![format!("POP3  {user} has {count}; the last one:")];
     loop {
         let line = client.line().await?;
@@ -153,6 +162,7 @@ async fn by_pop3(address: &str, account: &Account) -> Result<Vec<String>, AdminE
         // Undo dot-stuffing (RFC 1939 §3).
         lines.push(format!("      | {}", line.strip_prefix('.').unwrap_or(&line)));
     }
+
     client.say("QUIT").await?;
     client.expect("+OK").await?;
     Ok(lines)

@@ -82,6 +82,7 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, AdminError> {
             "Starting site a, an edge and three nodes over one mail tree, and site b, one node with a tree of its own.",
         );
     }
+
     let (layout, mut nodes) = tokio::select! {
         started = start(directory) => started?,
         () = stop.wait() => return Ok(Exit::Ok),
@@ -90,6 +91,7 @@ async fn demo(directory: &Directory, json: bool) -> Result<Exit, AdminError> {
         failure = stay_up(&layout, &mut nodes, directory, json) => Err(failure),
         () = stop.wait() => Ok(Exit::Ok),
     };
+
     if !json {
         print_line("\nStopping.");
     }
@@ -109,6 +111,7 @@ async fn start(directory: &Directory) -> Result<(Layout, Vec<Node>), AdminError>
         layout.release_ports();
         let nodes: Result<Vec<Node>, AdminError> = layout.nodes.iter().map(Node::start).collect();
         let mut nodes = nodes?;
+
         let ready = futures::future::try_join_all(nodes.iter_mut().map(Node::wait_until_ready)).await;
         match ready {
             Err(_) if starts < STARTS_MAX && nodes.iter().any(Node::hit_port_conflict) => {
@@ -157,6 +160,7 @@ async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool
     let (edges, addresses): (Vec<_>, Vec<_>) =
         nodes.iter().map(|node| node.addresses.clone()).partition(|node| node.peer.is_empty());
     let lines = mail::show(&addresses, &layout.accounts).await?;
+
     let of = |site: &layout::Site| Site {
         name: site.name,
         edges: edges.iter().filter(|edge| edge.site == site.name).cloned().collect(),
@@ -167,10 +171,13 @@ async fn show(layout: &Layout, nodes: &[Node], directory: &Directory, json: bool
     let text = text.map_err(|error| AdminError::new(ErrorKind::Software, error.to_string()))?;
     let published = nfs_compat::publish::publish(&DiskFs::new(), &directory.path, DEMO_JSON, text.as_bytes());
     published.map_err(cannot_create)?;
+
     if json {
         print_line(text);
     } else {
-        lines.iter().for_each(print_line);
+        for line in &lines {
+            print_line(line);
+        }
         print_line(connection_details(&demo, directory));
     }
     Ok(())
@@ -191,10 +198,12 @@ fn connection_details(demo: &Demo, directory: &Directory) -> String {
     {
         text.push_str(&format!("\nSite {site}, edge, process {pid}\n  IMAP   {imap} (STARTTLS), {imaps} (TLS)\n  POP3   {pop3} (STLS)\n"));
     }
+
     text.push_str("\nUsers\n");
     for Account { user, password } in &demo.accounts {
         text.push_str(&format!("  {user}  password {password}\n"));
     }
+
     if let [a, b] = &demo.sites[..]
         && let Some(node) = b.nodes.first()
     {
@@ -204,6 +213,7 @@ fn connection_details(demo: &Demo, directory: &Directory) -> String {
             a.name
         ));
     }
+
     let path = directory.path.display();
     text.push_str(&format!(
         "\nThe TLS certificate is self-made: clients must be told to accept it.\n\
@@ -247,6 +257,7 @@ impl Directory {
             fs.create_dir(&path).map_err(cannot_create)?;
             return Ok(Self { path, temporary: !args.keep });
         };
+
         fs.create_dir_all(directory).map_err(cannot_create)?;
         let path = std::path::absolute(directory)?;
         let empty = fs.read_dir(&path).map_err(cannot_create)?.is_empty();
@@ -258,6 +269,7 @@ impl Directory {
                 format!("{} is neither empty nor from an earlier demo: choose another --dir", path.display());
             return Err(AdminError::new(ErrorKind::CannotCreate, message));
         }
+
         // Remove an earlier run's demo.json, so that a waiting script does not take it as a sign of
         // readiness.
         match fs.unlink(&path.join(DEMO_JSON)) {

@@ -30,6 +30,7 @@ pub(crate) fn listen(
             handshakes: JoinSet::new(),
         };
         let address = listener.local_addr();
+
         let mut ended = ended.clone();
         // axum passes the client's address on only from its own listener types.
         let server = axum::serve(
@@ -43,6 +44,7 @@ pub(crate) fn listen(
         );
         address
     };
+
     sockets.into_iter().map(start).collect()
 }
 
@@ -66,6 +68,7 @@ impl Listener for HttpListener {
                     Ok(Err(_)) | Err(_) => continue,
                 },
             };
+
             let mut stream = Stream::Tcp(socket);
             let Some(tls) = self.tls.clone() else { return (stream, remote) };
             self.handshakes.spawn(async move {

@@ -129,6 +129,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Admin
     let services = &context.running.services;
     let user = record.user.as_str().to_owned();
     services.homes.home(&record).map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
+
     let failed = |why| AdminError::try_again(format!("{user}: {why}"));
     let account = services.unopened(&record).await.map_err(failed)?;
     let Some(lack) = account
@@ -138,6 +139,7 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Admin
     else {
         return accept_missing_bodies(context, record, args.yes).await;
     };
+
     let mut text = describe_loss(&user, &lack);
     let mut value = json!({ "user": user, "missing": value(&lack.missing), "accepted": lack.accepted });
     if lack.accepted {
@@ -149,7 +151,10 @@ async fn accept_loss(context: &Context, args: &AcceptArgs) -> Result<Exit, Admin
         text.push_str(&format!("{user}: goes on with {messages} messages in {mailboxes} mailboxes\n"));
         value["messages"] = json!(messages);
     }
-    if let Some(wait) = lack.retry_time_left.filter(|_| args.yes) {
+
+    if args.yes
+        && let Some(wait) = lack.retry_time_left
+    {
         context.out.print(text).await?;
         return Err(AdminError::try_again(format!(
             "{user}: nothing was changed: repeat the command in {} s",
@@ -164,6 +169,7 @@ async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool)
     let user = record.user.as_str().to_owned();
     let one = context.open(&record).await?;
     one.account.rescan().await?;
+
     let damaged = one.account.review_legacy_damage(yes).await?;
     let lost = if yes {
         one.account.expunge_missing_bodies().await?
@@ -174,16 +180,19 @@ async fn accept_missing_bodies(context: &Context, record: UserRecord, yes: bool)
         let text = format!("{user}: nothing is missing, and nothing was changed\n");
         return context.respond(text, json!({ "user": user, "missing": null, "accepted": false })).await;
     }
+
     let what = if yes { "are removed, at all sites" } else { "would be removed, at all sites" };
     let line = |(name, count): (&MailboxName, &u64)| {
         format!("{user}: {count} messages of mailbox {name} are without their files, and {what}\n")
     };
     let by_name: BTreeMap<_, _> = lost.iter().map(|(name, count)| (name.as_str(), count)).collect();
+
     let named = if yes { "are not named any more" } else { "would not be named any more" };
     let former = damaged.iter().map(|(name, count)| {
         format!("{user}: {count} messages of mailbox {name} were gone or cut when the store was taken over, and {named}\n")
     });
     let before: BTreeMap<_, _> = damaged.iter().map(|(name, count)| (name.as_str(), count)).collect();
+
     let value =
         json!({ "user": user, "missing": null, "without_files": by_name, "spoilt": before, "accepted": yes });
     context.respond(lost.iter().map(line).chain(former).collect::<String>(), value).await
@@ -212,12 +221,14 @@ fn describe_loss(user: &str, lack: &LossStatus) -> String {
         },
     );
     let mut text = format!("{user}: {counts}\n{user}: the volume shows less: {found}\n");
+
     if let Some(wait) = lack.retry_time_left {
         text.push_str(&format!(
             "{user}: this may be an old view: the node looks again for {} s before it counts as lost\n",
             seconds(wait)
         ));
     }
+
     text.push_str(&format!(
         "{user}: the journal proves what happened up to record {proven_lsn}: {messages} messages in {mailboxes} mailboxes, \
          {without_bytes} of them without their bytes\n{user}: {unnamed} message files are in no record, and would be new \

@@ -22,12 +22,14 @@ pub(super) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, Admi
     let record = context.find_user(&args.user).await?;
     let bucket = account_id(&record.account).bucket();
     check_destination(locking, to)?;
+
     let started = time::now();
     let from = owner(locking.placement(bucket));
     if from != Some(to) {
         hand_over(locking, bucket, to, started + MOVE_MAX).await?;
     }
     let ms = started.elapsed().as_millis() as u64;
+
     let user = record.user.as_str();
     let text = match from {
         Some(from) if from == to => format!("{user} is at node {to} already\n"),
@@ -68,6 +70,7 @@ async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant
     // requested and whether the map has shown it.
     let mut asked = false;
     let mut seen = false;
+
     loop {
         map.borrow_and_update();
         match locking.placement(bucket) {
@@ -90,6 +93,7 @@ async fn hand_over(locking: &Locking, bucket: Bucket, to: NodeId, until: Instant
                 }
             }
         }
+
         if tokio::time::timeout_at(until.into(), map.changed()).await.is_err() {
             return Err(cancel_handover(locking, bucket, to).await);
         }

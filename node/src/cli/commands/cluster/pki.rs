@@ -67,6 +67,7 @@ fn init(fs: &dyn Fs, args: &InitArgs, json: bool) -> Result<Exit, AdminError> {
     fs.create_dir_all(directory).map_err(|error| cannot_create(&error))?;
     let pair = pki::make_ca().map_err(|error| failure(&error))?;
     write(fs, directory, CA, CA_KEY, &pair)?;
+
     let ca = directory.join(CA);
     let key = directory.join(CA_KEY);
     if json {
@@ -88,10 +89,12 @@ fn issue(fs: &dyn Fs, args: &IssueArgs, json: bool) -> Result<Exit, AdminError> 
     };
     let identity = PeerIdentity::new(&args.site, args.node, args.edge);
     let pair = pki::issue(&ca, &identity, &args.addresses).map_err(|error| failure(&error))?;
+
     let out = args.out.as_ref().unwrap_or(&args.directory);
     fs.create_dir_all(out).map_err(|error| cannot_create(&error))?;
     let name = |kind: &str| format!("{}-{}.{kind}", identity.site.replace('/', "-"), identity.node);
     write(fs, out, &name("pem"), &name("key"), &pair)?;
+
     let certificate = out.join(name("pem"));
     let key = out.join(name("key"));
     if json {

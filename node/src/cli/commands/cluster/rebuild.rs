@@ -13,6 +13,7 @@ pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, AdminError> 
     let mut report = |line: String| eprint_line(line);
     let rebuilt = crate::server::rebuild_cluster::run(&config, &mut report)
         .map_err(|error| AdminError::new(ErrorKind::Software, format!("{error:#}")))?;
+
     for (home, why) in &rebuilt.skipped {
         eprint_line(format_args!("skipped {}: {why}", home.display()));
     }
@@ -36,5 +37,6 @@ pub(crate) fn run(globals: &Globals, as_json: bool) -> Result<Exit, AdminError> 
             )
         });
     }
+
     Ok(if skipped > 0 { Exit::Error(ErrorKind::Data) } else { Exit::Ok })
 }

@@ -86,7 +86,7 @@ impl DecodedBody {
         })
     }
 
-    /// Opens a range by its magic. Without a `size`, it is decompressed once to measure it, and is taken verbatim if that fails.
+    /// Opens a range by its magic. Without a `size`, it is decompressed once to measure it, and is taken verbatim if it is no valid stream.
     pub(crate) fn of_encoded(
         file: Arc<dyn File>,
         (offset, length): (u64, u64),
@@ -110,10 +110,10 @@ impl DecodedBody {
             && let Some(size) = match size {
                 // Dovecot may write a stream that is exactly as long as its message.
                 Some(size) if size == length => {
-                    unpacked_size(&stored, packing, size).filter(|found| *found == size)
+                    unpacked_size(&stored, packing, size)?.filter(|found| *found == size)
                 }
                 Some(size) => Some(size),
-                None => unpacked_size(&stored, packing, UNKNOWN_BYTES_MAX),
+                None => unpacked_size(&stored, packing, UNKNOWN_BYTES_MAX)?,
             }
         {
             form.compression = Some(packing);
@@ -274,16 +274,20 @@ fn unpack(stored: &StoredRange, packing: CompressionFormat) -> Result<Decompress
     Ok(Decompressor { stream, at: 0 })
 }
 
-/// Returns the decompressed size, or `None` if the body does not decompress.
-fn unpacked_size(stored: &StoredRange, packing: CompressionFormat, limit: u64) -> Option<u64> {
-    let mut unpacked = unpack(stored, packing).ok()?;
-    let mut skipped = vec![0; SKIP_BYTES];
-    while unpacked.read(&mut skipped, stored).ok()? > 0 {
-        if unpacked.at > limit {
-            return None;
-        }
+/// Returns the decompressed size, or `None` if the body does not decompress within `limit` bytes.
+fn unpacked_size(stored: &StoredRange, packing: CompressionFormat, limit: u64) -> Result<Option<u64>> {
+    let measured = packing
+        .decompress(Stream { stored: stored.clone(), at: 0 })
+        .and_then(|stream| std::io::copy(&mut stream.take(limit.saturating_add(1)), &mut std::io::sink()));
+
+    match measured {
+        Ok(size) => Ok((size <= limit).then_some(size)),
+        // `Stream` wraps the errors of the file, which say nothing about its contents.
+        Err(error) => match error.downcast::<Error>() {
+            Ok(unreadable) => Err(unreadable),
+            Err(_) => Ok(None),
+        },
     }
-    Some(unpacked.at)
 }
 
 /// The error for stored bytes that do not form the message.

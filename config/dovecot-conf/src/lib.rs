@@ -94,7 +94,9 @@ impl Block {
             .collect();
         for (word, value) in self.take_pairs(key) {
             list.retain(|known| *known != word);
-            list.extend((!value.eq_ignore_ascii_case("no")).then_some(word));
+            if !value.eq_ignore_ascii_case("no") {
+                list.push(word);
+            }
         }
         list
     }

@@ -20,7 +20,9 @@ impl AddressPart {
     pub(crate) fn read(checker: &Checker, a: &mut Arguments<'_>) -> Result<Self, SieveError> {
         let mut parts = Vec::new();
         for (tag, part) in [("all", Self::All), ("localpart", Self::Local), ("domain", Self::Domain)] {
-            parts.extend(a.tag(tag).then_some(part));
+            if a.tag(tag) {
+                parts.push(part);
+            }
         }
         for (tag, part) in [("user", Self::User), ("detail", Self::Detail)] {
             if a.tag(tag) {

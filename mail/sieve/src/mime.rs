@@ -72,7 +72,9 @@ impl MimeOption {
         for (tag, aspect) in
             [("type", Self::Type), ("subtype", Self::Subtype), ("contenttype", Self::ContentType)]
         {
-            aspects.extend(a.tag(tag).then_some(aspect));
+            if a.tag(tag) {
+                aspects.push(aspect);
+            }
         }
         if let Some(names) = a.tag_texts("param")? {
             aspects.push(Self::Parameters(checker.texts(&names, a.line)?));

@@ -108,7 +108,9 @@ fn append_fields(append: &Append) -> Fields {
     fields.extend(uid_field(*uid));
     fields.push(("bytes", header.size.to_string()));
     fields.push(("file", header.base.to_string()));
-    fields.extend((!flags.is_empty()).then(|| ("flags", list::<&Flag>(flags))));
+    if !flags.is_empty() {
+        fields.push(("flags", list::<&Flag>(flags)));
+    }
     fields.extend(header.delivery.map(|key| ("delivery", format!("{:016x}", key.0))));
     fields
 }

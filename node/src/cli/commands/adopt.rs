@@ -49,7 +49,9 @@ impl AdoptArgs {
     pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
         let mut words =
             vec!["adopt".to_owned(), format!("--user={}", self.user), absolute_argument(&self.path)?];
-        words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
+        if self.dry_run {
+            words.push("--dry-run".to_owned());
+        }
         Ok(words)
     }
 }

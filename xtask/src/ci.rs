@@ -99,7 +99,7 @@ fn checks(root: &Path) -> Vec<Job> {
     let docs =
         Job::cargo(root, "docs", &format!("doc --workspace --no-deps --document-private-items {documented}"))
             .with("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
-    vec![Job::cargo(root, "clippy", CLIPPY), docs, Job::cargo(root, "doc tests", "test --workspace --doc")]
+    vec![Job::cargo(root, "clippy", CLIPPY), docs]
 }
 
 fn step<T>(name: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {

@@ -61,6 +61,8 @@ pub(crate) fn run(root: &Path, minutes: u64) -> Result<()> {
             let lint =
                 "clippy --workspace --lib --bins --examples --features roost/seeded-bugs -- -D warnings";
             jobs.push(Job::cargo(root, "clippy with planted bugs", lint));
+            // The comments have no examples to run, and looking for them takes too long for the gate.
+            jobs.push(Job::cargo(root, "doc tests", "test --workspace --doc"));
         }
         let not_started = runner::run(root, jobs, Limits::soak(deadline), |outcome| report.add(outcome))?;
         println!("=== round {round} ended after {} s", start.elapsed().as_secs());

@@ -48,8 +48,19 @@ impl AdminContext {
         operation: &O,
     ) -> Result<O::Reply, AdminError> {
         let call = forwarded_call(wire::for_user(operation, &user.name)?);
+        if is_local(&self.running, &user.record) {
+            return operation.run(self, user).await;
+        }
+
         match begin(&self.running, &user.record, &call).await? {
-            CommandPlacement::Local => operation.run(self, user).await,
+            CommandPlacement::Local => {
+                // The user may have been renamed during the wait for an owner.
+                let current = self.target(&user.name, O::LOOKUP).await?;
+                if current.record.account != user.record.account {
+                    return Err(AdminError::try_again("the name has passed to another account meanwhile"));
+                }
+                operation.run(self, &current).await
+            }
             CommandPlacement::At(_, started) => {
                 wire::decode(&wire::collect(started.run(self.take_input().await)).await?)
             }

@@ -22,7 +22,7 @@ use super::output::{Context, Output};
 use super::select_users::SelectedUsers;
 use crate::admin::routing::CommandPlacement;
 use crate::admin::users::OpenAccount;
-use crate::admin::{AccountOperation, AdminError, routing};
+use crate::admin::{AccountOperation, AdminError, ErrorKind, routing};
 
 /// How the output of the steps is combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) enum OutputShape {
     Plain,
     /// A JSON array.
     List,
-    /// A JSON object with an entry for each user whose step succeeds.
+    /// A JSON object with an entry for each user whose step succeeds. If several nodes take part, errors get one too.
     Map,
     /// A JSON object with each user's reply or error.
     MapWithErrors,
@@ -110,16 +110,28 @@ pub(crate) async fn for_each_user(
     let mut exit = Exit::Ok;
     for (done, record) in (1..).zip(users) {
         let user = record.user.to_string();
-        let ended =
-            if forwards { step_at_owner(context, record, output, step).await } else { step(record).await };
+        let ended = if is_spread {
+            step_with_fresh_record(context, &user, output, step).await
+        } else if forwards {
+            step_at_owner(context, record, output, step).await
+        } else {
+            step(record).await
+        };
 
         match ended {
+            // Another node rejects the arguments, and would do so for each of its users.
+            Ok(usage @ Exit::Error(ErrorKind::Usage)) => {
+                exit = usage;
+                break;
+            }
             Ok(ended) => exit = exit.and(ended),
             Err(error) if !many => return Err(error),
             Err(error) => {
                 let error = error.for_user(&user);
                 context.warn(&error).await?;
-                if output.shape == OutputShape::MapWithErrors {
+                if output.shape == OutputShape::MapWithErrors
+                    || (is_spread && output.shape == OutputShape::Map)
+                {
                     let entry = output.merger.lock().error_entry(&user, &error);
                     output.print(entry.unwrap_or_default()).await?;
                 }
@@ -137,6 +149,17 @@ pub(crate) async fn for_each_user(
         output.print(end).await?;
     }
     Ok(exit)
+}
+
+/// Looks the user up again, as another node does for its steps. The user may have been renamed or removed meanwhile.
+async fn step_with_fresh_record(
+    context: &Context,
+    user: &str,
+    output: &MergedOutput,
+    step: Step<'_, '_, Exit>,
+) -> Result<Exit, AdminError> {
+    let record = context.find_user(user).await?;
+    step_at_owner(context, record, output, step).await
 }
 
 async fn step_at_owner(

@@ -163,6 +163,8 @@ pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exi
     let chosen = resolve_users(context, &source.whom, source.user.as_slice(), UserPosition::First).await?;
     let many = chosen.many;
 
+    // Skipped mail sets the exit code only if no account failed, because a script must repeat those.
+    let skipped = &parking_lot::Mutex::new(Exit::Ok);
     let step = |record| {
         async move {
             let one = context.open(&record).await?;
@@ -171,16 +173,18 @@ pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exi
             }
 
             let report = copy(context, &one, command).await?;
+            if exit_of(&report) != Exit::Ok {
+                *skipped.lock() = exit_of(&report);
+            }
+
             let heading = if many { format!("{}\n", one.name()) } else { String::new() };
-            Ok(Some(UserOutcome {
-                text: heading + &report.text(),
-                value: json!(report),
-                exit: exit_of(&report),
-            }))
+            Ok(Some(UserOutcome { text: heading + &report.text(), value: json!(report), exit: Exit::Ok }))
         }
         .boxed()
     };
-    report_each_user(context, chosen, None, &step).await
+
+    let exit = report_each_user(context, chosen, None, &step).await?;
+    Ok(exit.and(*skipped.lock()))
 }
 
 /// Returns the site name if `--with` names a peer site.

@@ -2,13 +2,15 @@
 
 use clap::Args;
 
-use crate::admin::AdminError;
 use crate::admin::messages::ExpungeMessages;
+use crate::admin::query::ParsedQuery;
+use crate::admin::{AdminError, routing};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::per_user::run_for_each;
 use crate::cli::select_users::{UserAndQuery, UserPosition, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::time;
 
 /// Expunge matching messages, regardless of their flags
 #[derive(Debug, Args)]
@@ -29,8 +31,12 @@ impl ExpungeArgs {
 pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, AdminError> {
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
     let expunge = ExpungeMessages { query: chosen.rest.clone() };
-    // This error would repeat for every user.
-    expunge.checked_query()?;
+    // These errors would repeat for every user. Only an owner's clock matters.
+    if chosen.users.iter().all(|record| routing::is_local(&context.running, record)) {
+        expunge.checked_query()?;
+    } else {
+        ParsedQuery::parse(&expunge.query, time::unix_s())?;
+    }
 
     run_for_each(context, chosen, &expunge, |reply| format!("{} expunged", reply.expunged)).await
 }

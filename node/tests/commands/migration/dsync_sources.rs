@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use testkit::proxy::Proxy;
 
 use super::dsync::{DATE, letter};
-use crate::fixtures::node::{ADA, CliOutput, Node, write_file};
+use crate::fixtures::node::{ADA, CliOutput, Node, eventually, run, write_file};
+use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::{Dovecot, Session, source_url};
 use crate::fixtures::scripted_server::ScriptedImapServer;
 
@@ -287,4 +288,53 @@ fn mailboxes_with_unpaired_brackets_come_from_dovecot() {
     for name in ["to[do", "x]y["] {
         assert_eq!(node.account()[name].messages[&1].flags, ["a[b"]);
     }
+}
+
+#[test]
+fn a_failed_account_sets_the_exit_code_although_an_earlier_one_was_incomplete() {
+    let old = ScriptedImapServer::start(&[("INBOX", &[]), ("Bills", &[1])]);
+    let mut has_skipped = false;
+    old.hook(move |command, _| {
+        if command.contains("STATUS \"Bills\"") {
+            has_skipped = true;
+            return Some(LATER.to_owned());
+        }
+        (has_skipped && command.contains("NAMESPACE")).then(|| "NO Internal error".to_owned())
+    });
+
+    let node = Node::start();
+    let password = write_file(&node.path("."), "password", "secret\n");
+    let source = format!("imap://{}", old.gate.address());
+    let ran = node.roost(&["dsync", "sync", "-A", "--with", &source, "--password-file", &password]);
+
+    assert!(ran.stdout.contains("Bills: left out"), "{ran:?}");
+    assert_eq!(ran.code, 77, "{ran:?}");
+}
+
+#[test]
+fn a_run_across_nodes_skips_a_user_who_is_removed_meanwhile() {
+    let nodes = Nodes::start(2);
+    nodes.roost(1, &["cluster", "move", &user(0), "a2"]).ok();
+    nodes.roost(1, &["cluster", "move", &user(1), "a1"]).ok();
+
+    // The first user's turn removes the second, and waits until node 1 has noticed.
+    let old = ScriptedImapServer::start(&[("INBOX", &[1])]);
+    let socket = nodes.path("a1/run/admin");
+    let mut users = Some(nodes.path("users"));
+    old.hook(move |_, _| {
+        std::fs::write(users.take()?, format!("{}:{{PLAIN}}secret::::::\n", user(0))).unwrap();
+        eventually("the user is unknown", || {
+            let ran = run(&["--socket", socket.to_str().unwrap(), "quota", "get", &user(1)], b"");
+            (ran.code == 67).then_some(())
+        });
+        None
+    });
+
+    let password = write_file(&nodes.path("."), "password", "secret\n");
+    let source = format!("imap://{}", old.gate.address());
+    let ran = nodes
+        .roost_once(1, &["dsync", "sync", "-A", "--json", "--with", &source, "--password-file", &password]);
+
+    let replies: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert_eq!(replies[user(1)]["exit"], 67, "{ran:?}");
 }

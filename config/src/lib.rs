@@ -40,7 +40,7 @@ pub use sections::{
 pub use user_path::UserPath;
 pub use value::{
     ApiScope, Compression, DatabaseUrl, DeliveryHeader, DictDriver, Direction, Driver, Durability, Endpoint,
-    EventKind, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, NodeRole, Plaintext,
-    Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator, Service,
-    SiteRole, Size, TlsVersion, VirtualPurpose,
+    EventKind, ImapCause, ImapWorkaround, LogFormat, LogLevel, MailFormat, Mechanism, MissingHome, NodeRole,
+    Plaintext, Pop3Workaround, Purpose, QuotaResource, ReplicationMode, ScoreType, SearchEngine, Separator,
+    Service, SiteRole, Size, TlsVersion, VirtualPurpose,
 };

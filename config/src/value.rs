@@ -412,6 +412,10 @@ choices! {
     }
 }
 choices! {
+    /// What the removal of a home means.
+    MissingHome { Offline = "offline", Delete = "delete" }
+}
+choices! {
     /// A header field that delivery can add.
     DeliveryHeader { ReturnPath = "Return-Path", DeliveredTo = "Delivered-To", Received = "Received" }
 }

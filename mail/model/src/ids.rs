@@ -93,7 +93,7 @@ macro_rules! opaque_id {
 }
 
 opaque_id!(
-    /// Identifies an account permanently. It survives a rename of the user.
+    /// Identifies an account. It survives a rename. After a deletion, the next generation has the same id.
     AccountId, 16
 );
 opaque_id!(

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::AccountId;
@@ -15,7 +16,8 @@ use crate::AccountId;
 /// The maximum length of a mail address (RFC 5321 §4.5.3.1), with some margin.
 pub const USER_BYTES_MAX: usize = 320;
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
 pub struct UserName(Arc<str>);
 
 /// Why a string is not a valid user name.
@@ -70,6 +72,14 @@ impl UserName {
 
     pub fn domain(&self) -> Option<&str> {
         self.0.split_once('@').map(|(_, domain)| domain)
+    }
+}
+
+impl TryFrom<String> for UserName {
+    type Error = UserNameError;
+
+    fn try_from(text: String) -> Result<Self, UserNameError> {
+        Self::parse(&text, None)
     }
 }
 

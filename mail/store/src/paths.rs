@@ -7,13 +7,14 @@
 //! ROOT/.roost/alternative     the alternative volume that mail was last moved to
 //! ALTERNATIVE/.roost/site     the site that owns the alternative volume
 //! ROOT/.roost/stores/         accounts' claims on stores outside homes (path built by the node)
-//! ROOT/.roost/renamed/        the account of each renamed user
-//! ROOT/.roost/deleted/        each deleted account's deletion time, and the sites not yet notified
+//! ROOT/.roost/catalog/        the account catalog
+//! ROOT/.roost/renamed/        the catalog's renames, for release 0.2.0; likewise deleted/
 //! ROOT/.roost/holds/          a copy of each legal hold
 //! HOME/Maildir/               a Maildir store (or HOME itself, if that is a Maildir)
 //! HOME/mdbox/, HOME/sdbox/    an mdbox or sdbox store
 //! HOME/mdbox.roost/           new mail next to an adopted mdbox; likewise sdbox.roost/
 //! HOME/objects/               the subscriptions and markers of an account in object storage
+//! HOME/.roost/account         a copy of the catalog entry (path built by `catalog`)
 //! HOME/.roost/converted       the marker of an account that has changed its format
 //! HOME/.roost/j/              journal segments
 //! HOME/.roost/c/              checkpoints
@@ -214,7 +215,11 @@ pub fn superblock(root: &Path) -> PathBuf {
     root.join(".roost").join("volume")
 }
 
-/// The directory of the users whom no user database can list.
+pub fn catalog(root: &Path) -> PathBuf {
+    root.join(".roost").join("catalog")
+}
+
+/// Where release 0.2.0 recorded the users whom no user database can list.
 pub fn recorded_users(root: &Path) -> PathBuf {
     root.join(".roost").join("users")
 }

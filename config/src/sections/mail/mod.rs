@@ -14,7 +14,7 @@ use crate::check::{are_nested, check_duration};
 use crate::file::Reader;
 use crate::location::MailLocation;
 use crate::section::{Tables, section};
-use crate::value::{Compression, Durability, MailFormat, Value};
+use crate::value::{Compression, Durability, MailFormat, MissingHome, Value};
 
 pub use mailbox::Mailbox;
 pub use objects::Objects;
@@ -48,6 +48,9 @@ section! {
         /// With "fsync", an acknowledged change is on stable storage. With "relaxed", it may be lost if the
         /// machine crashes.
         durability: Durability = Durability::Fsync,
+        /// What happens when an account's home has been removed. With "offline", the account waits for a repair
+        /// or a deletion. With "delete", it is deleted, and the peer sites keep their copies for mail.hold.
+        missing_home: MissingHome = MissingHome::Offline,
         /// How soon idle clients are notified of changes that other programs make to their selected Maildir.
         /// With "0s", changes are detected only when the client asks, so idle sessions put no load on the
         /// file server.

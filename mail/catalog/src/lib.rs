@@ -1,0 +1,21 @@
+//! The account catalog: which accounts exist, what they are called, and where this site stores them.
+//!
+//! An [`AccountRecord`] replicates. An [`Entry`] adds what is true only at this site. Both only grow, and merging
+//! is commutative, associative and idempotent. Any node may therefore write them, and an old copy is harmless.
+
+pub mod coding;
+mod entry;
+pub mod home_copy;
+mod record;
+mod row;
+mod sorted_index;
+mod store;
+mod table;
+
+pub use entry::{Entry, Placement};
+pub use record::{
+    AccountRecord, AccountRef, Creation, Deletion, DeletionCause, Generation, Naming, NamingCause,
+    with_suffix,
+};
+pub use store::Catalog;
+pub use table::{NameConflict, SHARDS, Table};

@@ -1,0 +1,183 @@
+//! The replicated record of an account, and its merge rule.
+//!
+//! The types are stored and sent with bincode, so their fields and variants must keep their order.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use model::user::{UserName, UserNameError, account_id};
+use model::{AccountId, Dot, SiteId};
+use serde::{Deserialize, Serialize};
+
+/// Tells apart the successive accounts that have one id. It is the time of the preceding deletion in UNIX
+/// microseconds, or 0 for the first.
+pub type Generation = u64;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountRecord {
+    /// The name that the id is derived from. It never changes.
+    pub key: UserName,
+    /// The latest generation that any site has stored.
+    pub created: Option<Creation>,
+    /// The last one is in force. Without any, the account is called by its key.
+    pub namings: BTreeSet<Naming>,
+    pub deletions: BTreeSet<Deletion>,
+    /// The greatest UIDVALIDITY of the deleted generations, which the next one must exceed.
+    pub uid_validity: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Creation {
+    pub generation: Generation,
+    pub at_us: u64,
+}
+
+/// One generation of one account.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AccountRef {
+    pub key: UserName,
+    pub generation: Generation,
+}
+
+/// A claim to a name. The generation sorts first, so that a late rename cannot name the next generation.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Naming {
+    pub generation: Generation,
+    /// Of several accounts that claim a name, the latest gets it.
+    pub at_us: u64,
+    pub name: UserName,
+    pub cause: NamingCause,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum NamingCause {
+    /// A note of release 0.2.0 had this name. The rename was made at `at_us` or earlier.
+    Imported,
+    /// The deleted generation had this name.
+    Inherited,
+    /// Another account's rename freed this name.
+    Successor,
+    /// The account lost its name to another.
+    Displaced,
+    Renamed {
+        from: UserName,
+        /// The key of the account that `from` leads to afterwards.
+        successor: UserName,
+        /// Where the new name led before. Mail that any site has put there belongs to the renamed user.
+        replaces: AccountRef,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Deletion {
+    /// Also the generation that follows.
+    pub at_us: u64,
+    pub of: Generation,
+    /// The deleting site, if it is known.
+    pub site: Option<SiteId>,
+    /// The last operation of each replica that the deleting site had. `None` if it could not open the account.
+    pub seen: Option<Vec<Dot>>,
+    pub cause: DeletionCause,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DeletionCause {
+    Command,
+    MissingHome,
+    /// The mail goes to another account.
+    Merged {
+        into: AccountRef,
+    },
+}
+
+/// Returns `LOCAL~SUFFIX@DOMAIN`, the form of the names that Roost makes up.
+pub fn with_suffix(name: &UserName, suffix: &str) -> Result<UserName, UserNameError> {
+    UserName::parse(&format!("{}~{suffix}", name.local()), name.domain())
+}
+
+impl AccountRecord {
+    /// A record that says nothing yet.
+    pub fn new(key: UserName) -> Self {
+        Self { key, created: None, namings: BTreeSet::new(), deletions: BTreeSet::new(), uid_validity: 0 }
+    }
+
+    pub fn id(&self) -> AccountId {
+        account_id(&self.key)
+    }
+
+    pub fn generation(&self) -> Generation {
+        self.deletions.last().map_or(0, |deletion| deletion.at_us)
+    }
+
+    pub fn current(&self) -> AccountRef {
+        AccountRef { key: self.key.clone(), generation: self.generation() }
+    }
+
+    /// Whether any site has stored the current generation.
+    pub fn exists(&self) -> bool {
+        self.created.is_some_and(|created| created.generation >= self.generation())
+    }
+
+    pub fn name(&self) -> &UserName {
+        self.namings.last().map_or(&self.key, |naming| &naming.name)
+    }
+
+    /// The time of the claim to [`Self::name`]. It is 0 unless a rename gave or freed that name.
+    pub fn named_at_us(&self) -> u64 {
+        self.namings.last().map_or(0, |naming| naming.at_us)
+    }
+
+    /// Records that the current generation is stored.
+    pub fn create(&mut self, now_us: u64) {
+        if !self.exists() {
+            self.created = Some(Creation { generation: self.generation(), at_us: now_us });
+        }
+    }
+
+    /// Ends the current generation. The name stays with the next one.
+    pub fn delete(
+        &mut self,
+        now_us: u64,
+        site: Option<SiteId>,
+        seen: Option<Vec<Dot>>,
+        cause: DeletionCause,
+    ) {
+        let of = self.generation();
+        let at_us = now_us.max(of.saturating_add(1));
+        self.deletions.insert(Deletion { at_us, of, site, seen, cause });
+        self.claim(self.name().clone(), self.named_at_us(), NamingCause::Inherited);
+    }
+
+    /// Adds a naming to the current generation.
+    pub fn claim(&mut self, name: UserName, at_us: u64, cause: NamingCause) {
+        self.namings.insert(Naming { generation: self.generation(), at_us, name, cause });
+    }
+
+    /// The key for the next user of `from`. Two sites that make the same rename get the same key.
+    pub fn successor_key(&self, from: &UserName) -> Result<UserName, UserNameError> {
+        let history = format!("{} {} {}", self.key, self.generation(), self.named_at_us());
+        with_suffix(from, &blake3::hash(history.as_bytes()).to_hex()[..10])
+    }
+
+    /// Merges another record of the same key.
+    pub fn merge(&mut self, other: Self) {
+        let creations = self.created.into_iter().chain(other.created);
+        self.created = creations.max_by_key(|created| (created.generation, Reverse(created.at_us)));
+        self.namings.extend(other.namings);
+        self.deletions.extend(other.deletions);
+        self.uid_validity = self.uid_validity.max(other.uid_validity);
+    }
+
+    /// The records for the names that this account has freed. They are derived, so that a rename is one change.
+    pub(crate) fn successors(&self) -> Vec<Self> {
+        let mut records = Vec::new();
+        for naming in &self.namings {
+            if let NamingCause::Renamed { from, successor, .. } = &naming.cause {
+                let mut record = Self::new(successor.clone());
+                record.claim(from.clone(), naming.at_us, NamingCause::Successor);
+                records.push(record);
+            }
+        }
+        records
+    }
+}

@@ -1,0 +1,194 @@
+//! Keeps the catalog on the mail volume, as a directory of immutable files that are named by their contents.
+//!
+//! The catalog is the merge of all the files. No file is ever changed, so NFS caching can only delay an entry, and
+//! a node that has lost its lease can only repeat one.
+//!
+//! Invariants:
+//! - An entry is durable before it is visible.
+//! - A file is removed only after its entries are durable in another.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use nfs_compat::{Error, Fs, Result, publish};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tokio::sync::watch;
+
+use crate::coding::{self, DecodeError};
+use crate::{Entry, Table};
+
+const SUFFIX: &str = ".entries";
+/// Small files are combined once there are more than this.
+const SMALL_FILES_MAX: usize = 32;
+/// A file with this many entries is not small. This bounds the cost of combining files, and of reading one.
+const FULL_FILE_ENTRIES: usize = 4096;
+const FILE_BYTES_MAX: u64 = 1 << 30;
+/// How often the directory is listed again because another node has combined files meanwhile.
+const LISTINGS_MAX: usize = 8;
+
+pub struct Catalog {
+    fs: Arc<dyn Fs>,
+    directory: PathBuf,
+    table: RwLock<Table>,
+    /// The files that the table includes, with their numbers of entries. Locked while files are read.
+    files: Mutex<BTreeMap<String, usize>>,
+    changes: watch::Sender<()>,
+    has_found_damage: AtomicBool,
+}
+
+impl Catalog {
+    /// Reads all files. Blocking.
+    pub fn open(fs: Arc<dyn Fs>, directory: PathBuf) -> Result<Self> {
+        let catalog = Self {
+            fs,
+            directory,
+            table: RwLock::default(),
+            files: Mutex::default(),
+            changes: watch::Sender::new(()),
+            has_found_damage: AtomicBool::new(false),
+        };
+        catalog.refresh()?;
+        Ok(catalog)
+    }
+
+    /// The entries in memory. Drop the guard before any I/O and before a write.
+    pub fn read(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read_recursive()
+    }
+
+    /// Signals each change of the table.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Whether a damaged file was found since the last call, so that entries may be missing.
+    pub fn take_damage(&self) -> bool {
+        self.has_found_damage.swap(false, Ordering::AcqRel)
+    }
+
+    /// Durably merges the entries. They become visible together. Blocking.
+    pub fn write(&self, entries: impl IntoIterator<Item = Entry>) -> Result<()> {
+        let changed: Vec<Entry> = entries.into_iter().filter_map(|entry| self.read().merged(entry)).collect();
+        let mut written = Vec::new();
+        for chunk in changed.chunks(FULL_FILE_ENTRIES) {
+            written.push((self.write_file(chunk)?, chunk.len()));
+        }
+
+        self.include(changed);
+        self.files.lock().extend(written);
+        Ok(())
+    }
+
+    /// Merges entries that are durable elsewhere, for when the volume cannot be written.
+    pub fn include(&self, entries: Vec<Entry>) {
+        let mut table = self.table.write();
+        let mut has_changed = false;
+        for entry in entries {
+            has_changed |= table.merge(entry);
+        }
+        drop(table);
+
+        if has_changed {
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Reads what other nodes have written. Blocking.
+    pub fn refresh(&self) -> Result<()> {
+        let mut files = self.files.lock();
+        for _ in 1..LISTINGS_MAX {
+            match self.read_new_files(&mut files) {
+                Err(error) if error.is_not_found() => {}
+                result => return result,
+            }
+        }
+        self.read_new_files(&mut files)
+    }
+
+    fn read_new_files(&self, files: &mut BTreeMap<String, usize>) -> Result<()> {
+        self.fs.revalidate(&self.directory)?;
+        let listed = match self.fs.read_dir(&self.directory) {
+            Err(error) if error.is_not_found() => Vec::new(),
+            listed => listed?,
+        };
+
+        let mut present = BTreeMap::new();
+        let names = listed.into_iter().filter_map(|entry| entry.name.into_string().ok());
+        for name in names.filter(|name| name.ends_with(SUFFIX)) {
+            if !files.contains_key(&name) {
+                let entries = self.read_file(&name)?;
+                files.insert(name.clone(), entries.len());
+                self.include(entries);
+            }
+            present.insert(name.clone(), files[&name]);
+        }
+        *files = present;
+        Ok(())
+    }
+
+    /// A damaged file has no entries.
+    fn read_file(&self, name: &str) -> Result<Vec<Entry>> {
+        let path = self.directory.join(name);
+        match coding::decode(&self.fs.read(&path, FILE_BYTES_MAX)?) {
+            Ok(entries) => Ok(entries),
+            Err(error @ DecodeError::Newer(_)) => {
+                Err(Error::new("read", &path, std::io::Error::other(error)))
+            }
+            Err(DecodeError::Damaged) => {
+                tracing::error!(file = %path.display(), "a catalog file is damaged; its entries are rebuilt from the homes and the peer sites");
+                self.has_found_damage.store(true, Ordering::Release);
+                // If this fails, the next start only reports the file again.
+                let _ = self.fs.rename(&path, &path.with_extension("damaged"));
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    fn write_file(&self, entries: &[Entry]) -> Result<String> {
+        let bytes = coding::encode(entries).map_err(|error| Error::new("write", &self.directory, error))?;
+        let name = format!("{}{SUFFIX}", &blake3::hash(&bytes).to_hex()[..32]);
+        match publish(&*self.fs, &self.directory, &name, &bytes) {
+            Err(error) if error.is_not_found() => self.fs.create_dir_all(&self.directory)?,
+            published => return published.map(|()| name),
+        }
+        publish(&*self.fs, &self.directory, &name, &bytes).map(|()| name)
+    }
+
+    /// Combines the small files, if there are many. Any node may do so at any time. Blocking.
+    pub fn compact(&self) -> Result<()> {
+        let mut small = self.files.lock().clone();
+        small.retain(|_, entries| *entries < FULL_FILE_ENTRIES);
+        if small.len() <= SMALL_FILES_MAX {
+            return Ok(());
+        }
+
+        let mut combined = Table::default();
+        for name in small.keys() {
+            let entries = match self.read_file(name) {
+                // Another node is ahead.
+                Err(error) if error.is_not_found() => return self.refresh(),
+                entries => entries?,
+            };
+            for entry in entries {
+                combined.merge(entry);
+            }
+        }
+
+        // A fixed order gives equal contents one name, so two nodes cannot remove each other's result.
+        let mut entries: Vec<Entry> = combined.entries().collect();
+        entries.sort_by(|one, other| one.record.key.cmp(&other.record.key));
+        let kept = self.write_file(&entries)?;
+        small.remove(&kept);
+        self.files.lock().insert(kept, entries.len());
+
+        for name in small.keys() {
+            match self.fs.unlink(&self.directory.join(name)) {
+                Err(error) if !error.is_not_found() => return Err(error),
+                Ok(()) | Err(_) => self.files.lock().remove(name),
+            };
+        }
+        Ok(())
+    }
+}

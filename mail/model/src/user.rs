@@ -111,6 +111,21 @@ pub fn account_id(name: &UserName) -> AccountId {
     AccountId::derive(FEDERATION, name.as_str(), 0)
 }
 
+/// Follows the local part in the name of an account that has the mail which a deletion spared.
+pub const KEPT_MARK: &str = "~kept-";
+/// Follows the local part in the name of the temporary copy of an account whose home was removed.
+pub const REMOVED_MARK: &str = "~removed-";
+
+/// The user whose mail a kept account or a temporary copy has, and whose rules therefore apply to it. Any other
+/// name is returned as it is.
+pub fn original_name(user: &str) -> Cow<'_, str> {
+    let (local, domain) = user.split_at(user.find('@').unwrap_or(user.len()));
+    match [KEPT_MARK, REMOVED_MARK].iter().filter_map(|mark| local.find(mark)).min() {
+        Some(end) => format!("{}{domain}", &local[..end]).into(),
+        None => user.into(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

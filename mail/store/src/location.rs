@@ -107,7 +107,7 @@ impl ConfiguredLocation {
 /// Claims the store for `account`. Returns false if another account has it, such as a user with the same
 /// local part or a previous holder of the name.
 pub fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Result<bool> {
-    let name = blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex();
+    let name = claim_name(root);
     let text = format!("{account}\n");
     fs.create_dir_all(claims)?;
     let file = claims.join(name.as_str());
@@ -123,6 +123,11 @@ pub fn claim(fs: &dyn Fs, claims: &Path, root: &Path, account: AccountId) -> Res
         tracing::warn!(%account, %store, %claim, "mail.location names the store of another account; this account starts without it");
     }
     Ok(is_ours)
+}
+
+/// The name of the file that holds the claim to a store.
+pub fn claim_name(root: &Path) -> String {
+    blake3::hash(root.as_os_str().as_encoded_bytes()).to_string()
 }
 
 fn text(home: &Path, at: &Location) -> String {

@@ -10,6 +10,9 @@
 //! ROOT/.roost/catalog/        the account catalog
 //! ROOT/.roost/renamed/        the catalog's renames, for release 0.2.0; likewise deleted/
 //! ROOT/.roost/holds/          a copy of each legal hold
+//! ROOT/.roost/removals/       the progress of deletions
+//! ROOT/.roost/transfers/      mail on its way from a deleted account to another
+//! ROOT/.roost/aside/          files of deleted accounts that could not be read
 //! HOME/Maildir/               a Maildir store (or HOME itself, if that is a Maildir)
 //! HOME/mdbox/, HOME/sdbox/    an mdbox or sdbox store
 //! HOME/mdbox.roost/           new mail next to an adopted mdbox; likewise sdbox.roost/
@@ -234,4 +237,16 @@ pub fn deleted(root: &Path) -> PathBuf {
 
 pub fn holds(root: &Path) -> PathBuf {
     root.join(".roost").join("holds")
+}
+
+pub fn removals(root: &Path) -> PathBuf {
+    root.join(".roost").join("removals")
+}
+
+pub fn transfers(root: &Path) -> PathBuf {
+    root.join(".roost").join("transfers")
+}
+
+pub fn aside(root: &Path) -> PathBuf {
+    root.join(".roost").join("aside")
 }

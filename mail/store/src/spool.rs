@@ -418,7 +418,11 @@ impl Spool {
         let mut path = self.directory.clone();
         path.set_file_name(node.to_string());
         path.push(name);
+        self.in_file(path, size, wire_size, content)
+    }
 
+    /// Refers to a durable link to a spool file, which the caller removes. Does no I/O.
+    pub fn in_file(&self, path: PathBuf, size: u64, wire_size: u64, content: ContentId) -> Spooled {
         Spooled {
             fs: Arc::clone(&self.fs),
             removal: None,

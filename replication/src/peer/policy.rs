@@ -31,7 +31,7 @@ impl PeerPolicy {
     }
 
     fn shares(&self, user: &str) -> bool {
-        self.users.iter().any(|pattern| wildcard::matches(pattern, user))
+        self.users.iter().any(|pattern| wildcard::matches(pattern, &model::user::original_name(user)))
     }
 
     pub(crate) fn sends_any(&self) -> bool {

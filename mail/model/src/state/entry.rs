@@ -146,7 +146,7 @@ impl Entry {
     }
 
     /// The stamp and dot of the append that created the entry.
-    pub(super) fn creation(&self) -> (Stamp, Dot) {
+    pub fn creation(&self) -> (Stamp, Dot) {
         (self.created, self.creation)
     }
 

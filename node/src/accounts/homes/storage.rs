@@ -26,9 +26,12 @@ pub struct SiteStorage {
 impl SiteStorage {
     pub fn retention_of(&self, user: &str) -> Duration {
         let applies = |rule: &&config::Retention| {
-            rule.users
-                .iter()
-                .any(|pattern| model::wildcard::matches(&pattern.trim().to_lowercase(), &user.to_lowercase()))
+            rule.users.iter().any(|pattern| {
+                model::wildcard::matches(
+                    &pattern.trim().to_lowercase(),
+                    &model::user::original_name(user).to_lowercase(),
+                )
+            })
         };
         self.retention.iter().filter(applies).map(|rule| rule.keep.0).max().unwrap_or_default()
     }

@@ -28,7 +28,7 @@ impl Owner {
                 })
     }
 
-    pub(crate) fn deletion_obstacle(&self, now: Now) -> Option<&'static str> {
+    pub fn deletion_obstacle(&self, now: Now) -> Option<&'static str> {
         if self.legal_hold().is_some() {
             return Some("it is under a legal hold; see `roost hold list`");
         }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use model::ContentId;
 use nfs_compat::{Error, File, Fs, Result, publish, publish_new};
 
-use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier};
+use super::tiers::{ALTERNATIVE_FILE, NOTE_BYTES_MAX, StorageTier, StorageTiers};
 use super::writer::temporary_name;
 use super::{BaseTarget, Dbox};
 use crate::dovecot::BodyExtent;
@@ -305,6 +305,19 @@ impl Dbox {
                 self.fs.read(&directory.join(MARK), NOTE_BYTES_MAX)
             }
         }
+    }
+}
+
+/// The directory that the store at `root` has recorded on the alternative volume, if it has one.
+pub fn recorded_alternative(fs: &Arc<dyn Fs>, root: &Path) -> Result<Option<PathBuf>> {
+    StorageTiers::new(Arc::clone(fs), root.to_owned()).alternative()
+}
+
+/// The marker that pairs a store with its directory on the alternative volume.
+pub fn marker(fs: &dyn Fs, directory: &Path) -> Result<Option<Vec<u8>>> {
+    match fs.read(&directory.join(MARK), NOTE_BYTES_MAX) {
+        Err(error) if error.is_not_found() => Ok(None),
+        marker => marker.map(Some),
     }
 }
 

@@ -308,6 +308,7 @@ impl SimOpener {
                 .collect(),
             cache: None,
             // Odd-numbered nodes page state out to disk, as for a large account.
+            users: Arc::new(account::snapshot::user_history::UnchangedUsers),
             trusted_time: std::convert::identity,
             paging: (process.node % 2 == 1).then(|| {
                 PagingOptions::page_everything(

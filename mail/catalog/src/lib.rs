@@ -6,6 +6,7 @@
 pub mod coding;
 mod entry;
 pub mod home_copy;
+mod name_history;
 mod record;
 mod row;
 mod sorted_index;

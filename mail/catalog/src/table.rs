@@ -6,6 +6,7 @@ use std::path::Path;
 use model::AccountId;
 use model::user::{UserName, account_id};
 
+use crate::name_history::FreedNames;
 use crate::row::{Row, home_hash};
 use crate::sorted_index::SortedIndex;
 use crate::{AccountRecord, AccountRef, Entry, NamingCause, coding, with_suffix};
@@ -23,6 +24,7 @@ pub struct Table {
     /// For each name that a rename has given or freed, the times and keys of the claims to it.
     claims: BTreeMap<UserName, BTreeSet<(u64, UserName)>>,
     names_version: u64,
+    pub(crate) freed: FreedNames,
     pending: BTreeSet<AccountId>,
     digests: [u64; SHARDS],
 }
@@ -45,6 +47,7 @@ impl Default for Table {
             by_home: SortedIndex::new(Row::home),
             claims: BTreeMap::new(),
             names_version: 0,
+            freed: FreedNames::default(),
             pending: BTreeSet::new(),
             digests: [0; SHARDS],
         }
@@ -197,6 +200,7 @@ impl Table {
         };
 
         self.index(row, &entry);
+        self.freed.add(&entry.record);
         self.replace_claim(claimed, &entry.record);
         for successor in entry.record.successors() {
             self.merge(successor.into());

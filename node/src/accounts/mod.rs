@@ -384,6 +384,7 @@ impl Account {
             configured: shared.configured.clone(),
             cache: Some(cache),
             paging: Some(paging),
+            users: Arc::new(account::snapshot::user_history::UnchangedUsers),
             trusted_time: time::trusted::limit,
         })
     }

@@ -414,6 +414,7 @@ impl Owner {
         debug_assert!(self.log.lsn() >= self.snapshot.lsn, "a snapshot never goes back (J6)");
 
         self.sync_keywords();
+        self.image.view_builder.follow(&self.image.state, &self.setup.users);
         let at = (self.setup.fencing.epoch, self.log.lsn());
         self.snapshot = self.image.view_builder.snapshot(&self.image.state, at, self.log.modseq());
         self.setup.messages.store(self.snapshot.messages, std::sync::atomic::Ordering::Relaxed);

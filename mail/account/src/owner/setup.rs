@@ -17,6 +17,7 @@ use crate::owner::state::paging::PagingOptions;
 use crate::reader::cache::FieldCache;
 use crate::snapshot::quota::QuotaLimits;
 use crate::snapshot::uidl::UidlFormat;
+use crate::snapshot::user_history::UserHistory;
 
 /// Default maximum number of mailboxes in an account.
 pub const MAILBOXES_DEFAULT: u32 = 10_000;
@@ -162,6 +163,7 @@ pub struct Setup {
     pub user: String,
     pub site: SiteId,
     pub sites: Arc<dyn PeerTopology>,
+    pub users: Arc<dyn UserHistory>,
     pub rollback: Arc<RollbackState>,
     /// This node's number.
     pub node: u8,

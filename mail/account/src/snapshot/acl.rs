@@ -1,8 +1,23 @@
 //! The access control lists of an account's mailboxes, as readers see them (RFC 4314).
 
+use std::collections::BTreeMap;
+
 use model::rights::{AccessList, AclPrincipal, Right};
 use model::{AccountState, MailboxId};
 use rpds::RedBlackTreeMapSync;
+
+use crate::snapshot::user_history::{UserHistory, shown_identifier};
+
+/// A mailbox's ACL under its users' present names. A user who has entries under several names gets their union.
+pub(crate) fn shown_list(state: &AccountState, users: &dyn UserHistory, mailbox: MailboxId) -> AccessList {
+    let mut shown: BTreeMap<String, String> = BTreeMap::new();
+    for (stored, letters) in state.mailbox(mailbox).into_iter().flat_map(|known| known.acl()) {
+        if let Some(identifier) = shown_identifier(users, stored) {
+            shown.entry(identifier).or_default().push_str(&letters);
+        }
+    }
+    shown.iter().map(|(identifier, letters)| (identifier.as_str(), letters.clone())).collect()
+}
 
 /// A snapshot of the ACLs of all mailboxes that have one.
 #[derive(Clone, Debug, Default)]
@@ -10,8 +25,8 @@ pub struct AccessLists(RedBlackTreeMapSync<MailboxId, AccessList>);
 
 impl AccessLists {
     /// Reloads one mailbox's ACL from the state.
-    pub(crate) fn update(&mut self, state: &AccountState, mailbox: MailboxId) {
-        let list: AccessList = state.mailbox(mailbox).into_iter().flat_map(|known| known.acl()).collect();
+    pub(crate) fn update(&mut self, state: &AccountState, users: &dyn UserHistory, mailbox: MailboxId) {
+        let list = shown_list(state, users, mailbox);
         if list.is_empty() {
             self.0.remove_mut(&mailbox);
         } else {

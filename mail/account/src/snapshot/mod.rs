@@ -16,6 +16,7 @@ pub mod quota;
 pub mod scripts;
 pub mod sieve_history;
 pub mod uidl;
+pub mod user_history;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

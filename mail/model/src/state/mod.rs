@@ -445,7 +445,16 @@ impl AccountState {
 
     /// The subscribed names, including those of mailboxes that do not exist.
     pub fn subscriptions(&self) -> impl Iterator<Item = &str> {
-        self.facts.subscriptions.iter().filter(|(_, on)| *on.get()).map(|(name, _)| name.as_str())
+        self.stamped_subscriptions().map(|(name, _)| name)
+    }
+
+    /// The subscribed names, each with the time of its subscription.
+    pub fn stamped_subscriptions(&self) -> impl Iterator<Item = (&str, Stamp)> {
+        self.facts
+            .subscriptions
+            .iter()
+            .filter(|(_, on)| *on.get())
+            .map(|(name, on)| (name.as_str(), on.stamp()))
     }
 
     pub fn is_subscribed(&self, name: &str) -> bool {

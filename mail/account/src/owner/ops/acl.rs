@@ -5,6 +5,7 @@
 //! - An ACL follows its mailbox through renames. A new mailbox starts with a copy of its parent's ACL.
 //! - If two sites set one identifier's rights concurrently, the result grants no more than each of them did
 //!   (conflict table row 33; `model::state`).
+//! - An entry follows its user, and not the name ([`crate::snapshot::user_history`]).
 //! - This module does not authorize the caller. The session has already done so (`session::imap::access`).
 
 use std::collections::BTreeMap;
@@ -17,6 +18,8 @@ use crate::api::acl::{Grant, GrantRefused, IDENTIFIER_BYTES_MAX, IDENTIFIERS_MAX
 use crate::api::now::Now;
 use crate::api::{Refused, Reply};
 use crate::owner::Owner;
+use crate::snapshot::acl::shown_list;
+use crate::snapshot::user_history::{shown_identifier, stored_identifier};
 
 pub use model::rights::RightsUpdate;
 
@@ -29,19 +32,20 @@ impl Owner {
             return Ok(Reply::Done);
         }
 
-        let mut known = self.granted(mailbox);
+        let shown = shown_list(&self.image.state, &*self.setup.users, mailbox);
+        let mut known: BTreeMap<&str, Rights> = shown.iter().collect();
         let mut changed = BTreeMap::new();
         for Grant { identifier, change, rights } in grants {
             if !is_identifier(identifier) {
                 return Err(Refused::Access(GrantRefused::BadIdentifier(identifier.clone())));
             }
-            let before = known.get(identifier).copied().unwrap_or_default();
+            let before = known.get(identifier.as_str()).copied().unwrap_or_default();
             let after = match change {
                 RightsUpdate::Replace => *rights,
                 RightsUpdate::Add => before | *rights,
                 RightsUpdate::Remove => before.without(*rights),
             };
-            known.insert(identifier.clone(), after);
+            known.insert(identifier, after);
             changed.insert(identifier, after);
         }
 
@@ -51,8 +55,12 @@ impl Owner {
         }
 
         let stamp = self.stamp(now);
+        let mut entries = self.entries_by_shown(mailbox);
         for (identifier, rights) in changed {
-            self.issue_rights(stamp, mailbox, identifier, rights);
+            let new = || vec![stored_identifier(&*self.setup.users, identifier)];
+            for stored in entries.remove(identifier).unwrap_or_else(new) {
+                self.issue_rights(stamp, mailbox, &stored, rights);
+            }
         }
         Ok(Reply::Done)
     }
@@ -70,7 +78,7 @@ impl Owner {
         }
     }
 
-    /// Adopts the ACL that a legacy server had for this mailbox.
+    /// Adopts the ACL that a legacy server had for this mailbox. Its names stand for their first users.
     pub(crate) fn adopt_access(&mut self, now: Now, mailbox: MailboxId, former: &LegacyAcl) {
         for damage in &former.damage {
             let file = damage.file.as_ref().map_or_else(|| self.setup.home.home().to_owned(), Into::into);
@@ -101,6 +109,18 @@ impl Owner {
         }
     }
 
+    /// The stored identifiers behind each one that clients see.
+    fn entries_by_shown(&self, mailbox: MailboxId) -> BTreeMap<String, Vec<String>> {
+        let mut entries: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for stored in self.granted(mailbox).into_keys() {
+            if let Some(shown) = shown_identifier(&*self.setup.users, &stored) {
+                entries.entry(shown).or_default().push(stored);
+            }
+        }
+        entries
+    }
+
+    /// The rights of each stored identifier.
     fn granted(&self, mailbox: MailboxId) -> BTreeMap<String, Rights> {
         let known = self.image.state.mailbox(mailbox);
         let list: AccessList = known.into_iter().flat_map(|known| known.acl()).collect();

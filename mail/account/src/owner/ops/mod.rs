@@ -11,6 +11,7 @@ pub(crate) mod flags;
 pub(crate) mod limits;
 pub(crate) mod mailboxes;
 pub mod metadata;
+mod other_users;
 pub mod retained_messages;
 pub mod retention;
 pub mod scripts;

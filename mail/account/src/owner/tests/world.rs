@@ -196,6 +196,7 @@ impl World {
             quota: Arc::clone(&self.quota),
             configured: self.configured.clone(),
             cache: None,
+            users: Arc::new(crate::snapshot::user_history::UnchangedUsers),
             trusted_time: std::convert::identity,
             paging: Some(self.paging.clone()),
         })

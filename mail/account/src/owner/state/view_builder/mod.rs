@@ -25,6 +25,7 @@ use crate::owner::state::pending::{LateUid, PendingMessages};
 use crate::owner::state::writeback_queue::{FileInMailbox, WritebackQueue};
 use crate::snapshot::chunks::{Edits, MessageList, is_unseen};
 use crate::snapshot::quota::{QuotaAmount, QuotaLimits};
+use crate::snapshot::user_history::{UnchangedUsers, UserHistory};
 use crate::snapshot::{MailboxView, Mailboxes, MessageView, Vanished};
 use names::MailboxIndex;
 pub(crate) use names::NamedMailbox;
@@ -58,6 +59,9 @@ pub(crate) struct ViewBuilder {
     notes: Option<AuxiliaryData>,
     /// Mailboxes whose `notes` a record has changed. `None` stands for the account itself.
     stale_notes: BTreeSet<Option<MailboxId>>,
+    users: Arc<dyn UserHistory>,
+    /// The version of `users` that the access lists reflect.
+    users_version: u64,
     /// Interned keyword sets.
     keyword_sets: HashSet<Arc<[Keyword]>>,
     used_bytes: u64,
@@ -116,6 +120,8 @@ impl ViewBuilder {
             subscriptions: None,
             notes: None,
             stale_notes: BTreeSet::new(),
+            users: Arc::new(UnchangedUsers),
+            users_version: 0,
             keyword_sets: HashSet::new(),
             used_bytes: 0,
             messages: 0,

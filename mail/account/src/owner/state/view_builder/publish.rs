@@ -13,6 +13,7 @@ use crate::snapshot::acl::AccessLists;
 use crate::snapshot::metadata::Metadata;
 use crate::snapshot::quota::QuotaAmount;
 use crate::snapshot::scripts::Scripts;
+use crate::snapshot::user_history::UserHistory;
 use crate::snapshot::{MailboxEntry, Snapshot, VisibleVersion};
 
 /// User data other than mail.
@@ -67,6 +68,20 @@ impl ViewBuilder {
         self.notes = None;
         self.subscriptions = None;
         self.unpublished.extend(self.drafts.keys());
+    }
+
+    /// Marks the ACLs as changed if a user was renamed or deleted. Returns whether it marked any.
+    pub(crate) fn follow(&mut self, state: &AccountState, users: &Arc<dyn UserHistory>) -> bool {
+        let version = users.version();
+        if version == self.users_version {
+            return false;
+        }
+
+        self.users = Arc::clone(users);
+        self.users_version = version;
+        let shared = state.mailboxes().filter(|(_, mailbox)| mailbox.acl().next().is_some());
+        self.stale_notes.extend(shared.map(|(id, _)| Some(id)));
+        !self.stale_notes.is_empty()
     }
 
     pub(crate) fn subscriptions(&mut self, state: &AccountState) -> &Arc<BTreeSet<MailboxName>> {
@@ -176,7 +191,7 @@ impl ViewBuilder {
             AuxiliaryData { metadata: Arc::default(), scripts: Arc::default(), access: Arc::default() }
         });
         for of in stale {
-            notes.update(state, of);
+            notes.update(state, &*self.users, of);
         }
         notes.clone()
     }
@@ -184,10 +199,10 @@ impl ViewBuilder {
 
 impl AuxiliaryData {
     /// Reloads the data of one mailbox, or of the account if `of` is `None`.
-    fn update(&mut self, state: &AccountState, of: Option<MailboxId>) {
+    fn update(&mut self, state: &AccountState, users: &dyn UserHistory, of: Option<MailboxId>) {
         Arc::make_mut(&mut self.metadata).update(state, of);
         match of {
-            Some(mailbox) => Arc::make_mut(&mut self.access).update(state, mailbox),
+            Some(mailbox) => Arc::make_mut(&mut self.access).update(state, users, mailbox),
             None => self.scripts = Arc::new(Scripts::of(state)),
         }
     }

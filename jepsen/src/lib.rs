@@ -23,6 +23,7 @@ pub mod hosts;
 pub mod isolation;
 pub mod lab;
 pub mod nemesis;
+pub mod operator;
 pub mod rng;
 pub mod server;
 pub mod shared;

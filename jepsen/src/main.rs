@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode};
 use clap::{Parser, Subcommand, ValueEnum};
 use jepsen::isolation::Machines;
 use jepsen::lab;
+use jepsen::operator;
 use jepsen::server::{Kind, Setup};
 use jepsen::shared;
 use jepsen::site::{self, neighbours, newcomers, rollback, takeover, trees, versions};
@@ -121,6 +122,11 @@ enum Workload {
         #[arg(long)]
         list: Option<PathBuf>,
     },
+    /// Administer two sites at random under load, and check that no mail is lost or shown to the wrong person
+    Operator {
+        #[command(flatten)]
+        options: operator::Options,
+    },
     /// Make the file server lose synced data, and check that each account is intact or raises an alarm
     Rollback {
         #[command(flatten)]
@@ -196,6 +202,7 @@ fn main() -> anyhow::Result<ExitCode> {
             let options = site::Options { nfs: Some(vers), ..options };
             return site(&options, slices, list.as_deref());
         }
+        Workload::Operator { options } => operator::run(&options)?,
         Workload::Rollback { options } => return Machines::Guests.report(|| rollback::run(&options)),
         Workload::Neighbours { options } => return Machines::Guests.report(|| neighbours::run(&options)),
         Workload::Trees { options } => {

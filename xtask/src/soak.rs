@@ -14,10 +14,11 @@ use crate::{ci, release, seeds};
 const MINUTES_MAX: u64 = 7 * 24 * 60;
 /// Name prefixes of the server tests that have a seed or a size, and of the switches from Dovecot. The other
 /// server tests do the same on every run.
-const VARYING: [&str; 11] = [
+const VARYING: [&str; 12] = [
     "jepsen/suite::clients::",
     "jepsen/suite::kill::",
     "jepsen/suite::lock::",
+    "jepsen/suite::operator::",
     "locking/lib::",
     "locking/site::schedule::",
     "roost/commands::recovery::faults::",

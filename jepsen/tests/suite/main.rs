@@ -7,6 +7,7 @@ mod kill;
 mod load;
 mod lock;
 mod nfs;
+mod operator;
 mod power;
 mod site;
 mod versions;

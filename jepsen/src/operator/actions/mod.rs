@@ -1,0 +1,115 @@
+//! What the operator can do.
+//!
+//! To add an action, write a function that follows the manual, and give it a row in [`ACTIONS`]. It must tell the model
+//! before it removes mail or grants access. An action that only moves data needs no check of its own, because the next
+//! audit reads everything.
+
+mod access;
+mod holds;
+mod outages;
+mod recovery;
+mod storage;
+mod users;
+
+use anyhow::{Result, bail};
+
+use super::run::{Outage, Run};
+pub(super) use outages::end_outage;
+pub(super) use recovery::Backup;
+
+const FIRST_PEOPLE: usize = 3;
+const DRAWS_MAX: usize = 1_000;
+
+pub(super) enum Step {
+    Taken,
+    /// Nothing was done, so another action is drawn.
+    NotApplicable,
+}
+
+/// The state of the sites in which an action is drawn.
+#[derive(Clone, Copy)]
+enum When {
+    Always,
+    Connected,
+    Parted,
+    Cut,
+}
+
+pub(super) struct Action {
+    pub(super) name: &'static str,
+    weight: usize,
+    when: When,
+    take: fn(&mut Run) -> Result<Step>,
+}
+
+pub(super) const ACTIONS: &[Action] = &[
+    Action { name: "add", weight: 3, when: When::Always, take: users::add },
+    Action { name: "recreate", weight: 12, when: When::Always, take: users::recreate },
+    Action { name: "alias", weight: 2, when: When::Always, take: users::alias },
+    Action { name: "rename", weight: 5, when: When::Always, take: users::rename },
+    Action { name: "leave", weight: 2, when: When::Always, take: users::leave },
+    Action { name: "delete", weight: 5, when: When::Always, take: users::delete },
+    Action { name: "delete-home", weight: 1, when: When::Connected, take: users::delete_with_home },
+    Action { name: "app-password", weight: 2, when: When::Always, take: access::add_app_password },
+    Action { name: "share", weight: 2, when: When::Always, take: access::share },
+    Action { name: "hold", weight: 3, when: When::Always, take: holds::set },
+    Action { name: "release", weight: 2, when: When::Always, take: holds::release },
+    Action { name: "delete-held", weight: 1, when: When::Always, take: holds::try_deletion },
+    Action { name: "hold-and-delete", weight: 3, when: When::Cut, take: holds::cross_with_deletion },
+    Action { name: "convert", weight: 2, when: When::Always, take: storage::convert },
+    Action { name: "altmove", weight: 2, when: When::Always, take: storage::altmove },
+    Action { name: "purge", weight: 1, when: When::Always, take: storage::purge },
+    Action { name: "replace-key", weight: 2, when: When::Connected, take: storage::replace_key },
+    Action { name: "back-up", weight: 4, when: When::Connected, take: recovery::back_up },
+    Action { name: "restore-site", weight: 4, when: When::Connected, take: recovery::restore_site },
+    Action { name: "reset-site", weight: 2, when: When::Connected, take: recovery::reset_site },
+    Action { name: "restore-folder", weight: 1, when: When::Connected, take: recovery::restore_folder },
+    Action { name: "repair-home", weight: 1, when: When::Connected, take: recovery::repair_home },
+    Action { name: "cut", weight: 5, when: When::Connected, take: outages::cut },
+    Action { name: "stop", weight: 5, when: When::Connected, take: outages::stop_site },
+    Action { name: "reconnect", weight: 9, when: When::Parted, take: end_outage },
+    Action { name: "kill", weight: 2, when: When::Always, take: outages::kill_node },
+    Action { name: "audit", weight: 2, when: When::Connected, take: audit },
+];
+
+pub(super) fn populate(run: &mut Run) -> Result<()> {
+    for _ in 0..FIRST_PEOPLE {
+        users::add(run)?;
+    }
+    run.audit()
+}
+
+/// Takes a random action, out of those in `only` if it has any.
+pub(super) fn take_one(run: &mut Run, step: u64, only: &[String]) -> Result<()> {
+    let mut lots = Vec::new();
+    for action in ACTIONS {
+        let is_possible = match action.when {
+            When::Always => true,
+            When::Connected => run.outage.is_none(),
+            When::Parted => run.outage.is_some(),
+            When::Cut => run.outage == Some(Outage::Cut),
+        };
+        if is_possible && (only.is_empty() || only.iter().any(|name| name == action.name)) {
+            lots.extend(std::iter::repeat_n(action, action.weight));
+        }
+    }
+
+    for site in &mut run.sites {
+        site.console = run.rng.index(site.nodes.len());
+    }
+
+    for _ in 0..DRAWS_MAX {
+        if let Some(action) = run.rng.pick(&lots)
+            && let Step::Taken = (action.take)(run)?
+        {
+            run.journal.note(format_args!("step {step} is done: {}", action.name));
+            return Ok(());
+        }
+    }
+    bail!("none of the chosen actions is possible in step {step}")
+}
+
+fn audit(run: &mut Run) -> Result<Step> {
+    run.audit()?;
+    Ok(Step::Taken)
+}

@@ -1,0 +1,75 @@
+//! Outages, during which the operator goes on working (`docs/recover/when-a-site-is-lost.md`).
+
+use anyhow::Result;
+use testkit::proxy::Proxy;
+
+use super::Step;
+use crate::operator::clients::Task;
+use crate::operator::run::{Outage, Run};
+use crate::operator::site::{SITE_NAMES, SiteId, other};
+
+pub(super) fn cut(run: &mut Run) -> Result<Step> {
+    run.wait_for_pending_site()?;
+
+    run.journal.note("  cut the link");
+    run.each_link(Proxy::cut);
+    run.model().link_is_cut();
+    run.outage = Some(Outage::Cut);
+    Ok(Step::Taken)
+}
+
+/// Stops a site, and promotes the other if that is a standby.
+pub(super) fn stop_site(run: &mut Run) -> Result<Step> {
+    run.wait_for_pending_site()?;
+
+    let site = run.pick_running_site();
+    run.sites[site].stop()?;
+    run.outage = Some(Outage::Stopped(site));
+
+    let survivor = &run.sites[other(site)];
+    if survivor.settings.is_standby {
+        survivor.roost(&format!("replication promote {}", survivor.name()))?;
+    }
+    Ok(Step::Taken)
+}
+
+pub(in crate::operator) fn end_outage(run: &mut Run) -> Result<Step> {
+    match run.outage.take() {
+        None => return Ok(Step::NotApplicable),
+        Some(Outage::Stopped(site)) => bring_back(run, site)?,
+        Some(Outage::Cut) => {
+            run.journal.note("  heal the link");
+            run.model().link_is_healed();
+            run.each_link(Proxy::heal);
+        }
+    }
+    Ok(Step::Taken)
+}
+
+fn bring_back(run: &mut Run, site: SiteId) -> Result<()> {
+    run.sites[site].start()?;
+
+    // The newest people come first, because the site knows least about them.
+    for person in run.clients.users_at(site).iter().rev() {
+        let task = if run.rng.once_in(2) { Task::Read } else { Task::Deliver };
+        run.clients.visit(site, person, task)?;
+    }
+
+    let survivor = &run.sites[other(site)];
+    if survivor.settings.is_standby {
+        survivor.roost(&format!("dsync sync -A --with {}", SITE_NAMES[site]))?;
+        survivor.roost(&format!("replication demote {}", survivor.name()))?;
+        run.audit()?;
+    }
+    Ok(())
+}
+
+pub(super) fn kill_node(run: &mut Run) -> Result<Step> {
+    run.wait_for_pending_site()?;
+
+    let site = run.pick_running_site();
+    let site = &mut run.sites[site];
+    site.kill(run.rng.index(site.nodes.len()))?;
+    site.start()?;
+    Ok(Step::Taken)
+}

@@ -1,0 +1,141 @@
+//! Backups, restores and repairs (`docs/recover/`).
+//!
+//! Mail that has not replicated is lost with its volume. So data is destroyed only after an audit, while the clients pause.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use super::Step;
+use crate::operator::clients::{FOLDER, Task};
+use crate::operator::run::{Run, Target};
+use crate::operator::site::{SITE_NAMES, Site, SiteId, create_empty, other};
+
+pub(in crate::operator) struct Backup {
+    site: SiteId,
+    /// The oldest encryption key that it needs.
+    first_key: u32,
+}
+
+pub(super) fn back_up(run: &mut Run) -> Result<Step> {
+    if run.backup.is_some() {
+        return Ok(Step::NotApplicable);
+    }
+    run.wait_for_pending_site()?;
+
+    let id = run.pick_running_site();
+    let site = &mut run.sites[id];
+    site.stop()?;
+    site.note("back up the volumes");
+    for volume in volumes_and_bucket(site) {
+        replace_with_copy(&volume.backup, &volume.live)?;
+    }
+    site.start()?;
+
+    run.backup = Some(Backup { site: id, first_key: site.keys.start });
+    Ok(Step::Taken)
+}
+
+pub(super) fn restore_site(run: &mut Run) -> Result<Step> {
+    let Some(backup) = run.backup.take() else { return Ok(Step::NotApplicable) };
+    run.audit_and_pause()?;
+
+    let site = &mut run.sites[backup.site];
+    site.stop()?;
+    site.note("restore the volumes");
+    for volume in volumes_and_bucket(site) {
+        replace_with_copy(&volume.live, &volume.backup)?;
+    }
+    site.keys.start = backup.first_key;
+
+    if site.nodes.len() > 1 {
+        create_empty(&site.dir.join("state"))?;
+        site.roost("cluster rebuild")?;
+    }
+    site.start()?;
+    refill(run, backup.site)
+}
+
+pub(super) fn reset_site(run: &mut Run) -> Result<Step> {
+    run.audit_and_pause()?;
+
+    let id = run.pick_running_site();
+    let site = &mut run.sites[id];
+    site.stop()?;
+    site.note("empty the volumes");
+    site.empty_volumes()?;
+    site.start()?;
+
+    // Unlike a restored site, an empty one defers its clients by itself.
+    run.clients.resume();
+    refill(run, id)
+}
+
+fn refill(run: &mut Run, site: SiteId) -> Result<Step> {
+    if run.rng.once_in(2) {
+        run.sites[other(site)].roost(&format!("dsync sync -A --with {}", SITE_NAMES[site]))?;
+    }
+    run.audit()?;
+    Ok(Step::Taken)
+}
+
+/// Backs up an account, deletes a folder and restores it.
+pub(super) fn restore_folder(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, site }) = run.pick_target(|person| !person.has_left) else {
+        return Ok(Step::NotApplicable);
+    };
+    run.clients.insist(site, &person, Task::Append)?;
+    run.audit_and_pause()?;
+
+    let site = &run.sites[site];
+    let user = person.address();
+    let backup = site.dir.join("account-backup");
+    create_empty(&backup)?;
+    site.roost(&format!("release {user} --to maildir {}", backup.display()))?;
+    site.roost(&format!("mailbox delete {user} {FOLDER}"))?;
+    site.roost(&format!("dsync sync {user} --with {} --mailbox {FOLDER}", backup.display()))?;
+
+    run.audit()?;
+    Ok(Step::Taken)
+}
+
+/// Removes a home by mistake, and refills it from the peer.
+pub(super) fn repair_home(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, site }) = run.pick_target(|_| true) else { return Ok(Step::NotApplicable) };
+    run.audit_and_pause()?;
+
+    run.sites[site].remove_home(&person.address())?;
+    run.clients.resume();
+    run.visit(person.id, &[Task::Deliver])?;
+    run.sites[site].roost(&format!("verify {} --repair", person.address()))?;
+
+    run.audit()?;
+    Ok(Step::Taken)
+}
+
+struct Volume {
+    live: PathBuf,
+    backup: PathBuf,
+}
+
+fn volumes_and_bucket(site: &Site) -> Vec<Volume> {
+    let mut volumes =
+        Vec::from(site.volumes().map(|live| Volume { backup: live.with_extension("backup"), live }));
+    if let Some(bucket) = &site.bucket {
+        volumes
+            .push(Volume { live: bucket.path("data/mail").into(), backup: site.dir.join("bucket.backup") });
+    }
+    volumes
+}
+
+fn replace_with_copy(target: &Path, source: &Path) -> Result<()> {
+    if target.exists() {
+        fs::remove_dir_all(target)?;
+    }
+
+    let status = Command::new("cp").arg("-a").arg(source).arg(target).status()?;
+    ensure!(status.success(), "cannot copy {}", source.display());
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! People come, change their names and go (`docs/features/users.md`).
+//!
+//! The user database changes before or after the command, and mail arrives in between.
+
+use std::fs;
+
+use anyhow::Result;
+use serde_json::Value;
+
+use super::Step;
+use crate::operator::clients::Task;
+use crate::operator::model::{Account, Person, address};
+use crate::operator::names::{FreeName, Leftover};
+use crate::operator::run::{Outage, Run, Target};
+use crate::operator::site::{SiteId, other};
+
+pub(super) fn add(run: &mut Run) -> Result<Step> {
+    let name = run.names.fresh();
+    add_person(run, name, None)
+}
+
+/// Gives a freed name to a new person.
+pub(super) fn recreate(run: &mut Run) -> Result<Step> {
+    match run.names.reuse(|free| free.leftover != Leftover::MailOfRenamedUser) {
+        Some(free) => add_person(run, free.name, free.pending_at),
+        None => Ok(Step::NotApplicable),
+    }
+}
+
+fn add_person(run: &mut Run, name: String, withheld_from: Option<SiteId>) -> Result<Step> {
+    let any_site = run.pick_active_site();
+    let site = withheld_from.map_or(any_site, other);
+    let id = run.model().people.len();
+    let home = home_for(run, &name);
+    let alias = run.rng.once_in(5).then(|| run.names.fresh());
+
+    let what = format!(
+        "add person {id} as {name}, alias {alias:?}, home {home:?}, except at site {withheld_from:?}"
+    );
+    let person = Person { id, name, alias, home, withheld_from, managed_at: Some(site), ..Person::default() };
+    run.edit_users(&what, |people| people.push(person.clone()))?;
+
+    run.clients.insist(site, &person, Task::DeliverToAlias)?;
+    run.visit(id, &[Task::Read, Task::Deliver])?;
+    Ok(Step::Taken)
+}
+
+/// A panel names a home after its user, unless a renamed user still has that one.
+fn home_for(run: &Run, name: &str) -> Option<String> {
+    if !run.has_named_homes {
+        return None;
+    }
+
+    let model = run.model();
+    let mut home = name.to_owned();
+    while model.people.iter().any(|person| person.home.as_ref() == Some(&home) && person.name != name) {
+        home.push('_');
+    }
+    Some(home)
+}
+
+pub(super) fn alias(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, .. }) = run.pick_target(|person| !person.has_left && person.alias.is_none())
+    else {
+        return Ok(Step::NotApplicable);
+    };
+
+    let alias = run.names.fresh();
+    let what = format!("add {alias} as an alias of {}", person.name);
+    run.edit_users(&what, |people| people[person.id].alias = Some(alias))?;
+    run.visit(person.id, &[Task::DeliverToAlias])?;
+    Ok(Step::Taken)
+}
+
+pub(super) fn rename(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, site }) = run.pick_target(|person| !person.has_left) else {
+        return Ok(Step::NotApplicable);
+    };
+
+    let reused = run.names.reuse(|free| free.leftover == Leftover::Nothing && free.pending_at.is_none());
+    let may_move_home = reused.is_none() && person.managed_at.is_none();
+    let name = reused.map_or_else(|| run.names.fresh(), |free| free.name);
+    let home = if run.rng.once_in(3) { person.home.clone() } else { home_for(run, &name) };
+    if run.rng.once_in(2) && may_move_home {
+        move_home(run, &person, home.as_deref())?;
+    }
+
+    let command = format!("account rename {} {}", person.address(), address(&name));
+    if run.rng.once_in(2) {
+        rename_user(run, &person, name, home)?;
+        maybe_deliver(run, &person)?;
+        let reply = run.sites[site].roost(&command)?;
+        free_name(run, &person, site, &reply, Leftover::Nothing);
+    } else {
+        let reply = run.sites[site].roost(&command)?;
+        maybe_deliver(run, &person)?;
+        rename_user(run, &person, name, home)?;
+        run.model().people[person.id].is_merging = true;
+        free_name(run, &person, site, &reply, Leftover::MailOfRenamedUser);
+    }
+
+    run.visit(person.id, &[Task::Read, Task::Deliver])?;
+    Ok(Step::Taken)
+}
+
+fn move_home(run: &Run, person: &Person, to: Option<&str>) -> Result<()> {
+    if let Some((from, to)) = person.home.as_deref().zip(to)
+        && from != to
+    {
+        for site in &run.sites {
+            site.note(&format!("mv {from} {to}"));
+            fs::rename(site.named_home(from), site.named_home(to))?;
+        }
+    }
+    Ok(())
+}
+
+fn rename_user(run: &Run, person: &Person, name: String, home: Option<String>) -> Result<()> {
+    run.edit_users(&format!("rename {} to {name}, home {home:?}", person.name), |people| {
+        let renamed = &mut people[person.id];
+        renamed.former_names.push(person.name.clone());
+        renamed.name = name;
+        renamed.home = home;
+    })?;
+    run.clients.wait_for(person.id)
+}
+
+fn maybe_deliver(run: &mut Run, person: &Person) -> Result<()> {
+    if run.rng.once_in(3) { Ok(()) } else { run.visit(person.id, &[Task::Deliver]) }
+}
+
+/// Removes a user from the database, and keeps the account.
+pub(super) fn leave(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, .. }) = run.pick_target(|person| !person.has_left) else {
+        return Ok(Step::NotApplicable);
+    };
+
+    maybe_deliver(run, &person)?;
+    remove_user(run, &person)?;
+    Ok(Step::Taken)
+}
+
+fn remove_user(run: &Run, person: &Person) -> Result<()> {
+    run.edit_users(&format!("remove {}", person.name), |people| people[person.id].has_left = true)?;
+    run.clients.wait_for(person.id)
+}
+
+pub(super) fn delete(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, site }) = run.pick_target(|person| !person.is_held) else {
+        return Ok(Step::NotApplicable);
+    };
+
+    maybe_deliver(run, &person)?;
+    delete_at(run, &person, site)
+}
+
+/// Deletes a user as a panel does, with `rm -rf`, and runs the command afterwards.
+pub(super) fn delete_with_home(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, site }) =
+        run.pick_target(|person| !person.is_held && person.managed_at.is_none())
+    else {
+        return Ok(Step::NotApplicable);
+    };
+
+    run.sites[site].remove_home(&person.address())?;
+    delete_at(run, &person, site)
+}
+
+pub(super) fn delete_at(run: &mut Run, person: &Person, site: SiteId) -> Result<Step> {
+    if person.has_left || run.rng.once_in(2) {
+        remove_user(run, person)?;
+        delete_account(run, person, site, Leftover::Nothing)?;
+    } else {
+        delete_account(run, person, site, Leftover::MailOfDeletedUser)?;
+        maybe_deliver(run, person)?;
+        remove_user(run, person)?;
+    }
+    Ok(Step::Taken)
+}
+
+fn delete_account(run: &mut Run, person: &Person, site: SiteId, leftover: Leftover) -> Result<()> {
+    run.model().begin_deletion(person.id, site);
+    let reply = run.sites[site].roost(&format!("account delete {} --yes", person.address()))?;
+    run.model().people[person.id].account = Account::Deleted;
+
+    free_name(run, person, site, &reply, leftover);
+    Ok(())
+}
+
+fn free_name(run: &mut Run, person: &Person, site: SiteId, reply: &Value, leftover: Leftover) {
+    let is_pending = reply["pending_sites"].as_array().is_some_and(|sites| !sites.is_empty());
+    run.has_pending_site |= is_pending;
+
+    // A stopped site must ask its peer before it serves the name.
+    let is_stopped = run.outage == Some(Outage::Stopped(other(site)));
+    let pending_at = (is_pending && !is_stopped).then_some(other(site));
+    run.names.freed.push(FreeName { name: person.name.clone(), leftover, pending_at });
+}

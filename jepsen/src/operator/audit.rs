@@ -1,0 +1,223 @@
+//! Compares both sites with the model, while the clients pause.
+//!
+//! As soon as `roost check` is well, the link is cut and every account is exported. Opening an account therefore
+//! cannot fetch what the verdict had overlooked. Mail may still be moving between the accounts of a site, so the audit
+//! is repeated while a message is not with its owner. A wrong verdict or exposed mail ends the run at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use serde_json::Value;
+use testkit::proxy::Proxy;
+use testkit::wait;
+
+use super::clients::{identify, is_refusal};
+use super::model::{Account, MessageId, Model};
+use super::run::{IDLE_USER, Run};
+use super::site::{PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
+
+/// What `roost export --retained` gives for each account of a site.
+struct Exports(BTreeMap<String, BTreeSet<MessageId>>);
+
+impl Exports {
+    fn contains(&self, message: MessageId) -> bool {
+        self.0.values().any(|messages| messages.contains(&message))
+    }
+}
+
+enum Finding {
+    Sound,
+    /// A violation, unless it ends by itself.
+    Unsettled(String),
+}
+
+impl Run {
+    pub(super) fn audit(&mut self) -> Result<()> {
+        self.audit_and_pause()?;
+        self.clients.resume();
+        Ok(())
+    }
+
+    /// Both sites have everything until the clients are resumed.
+    pub(super) fn audit_and_pause(&mut self) -> Result<()> {
+        self.journal.note("  audit");
+        self.clients.pause()?;
+
+        if self.model().people.iter().any(|person| person.withheld_from.is_some()) {
+            settle(|| self.verdicts())?;
+            self.edit_users("no site is pending, so both get all users", |people| {
+                for person in people {
+                    person.withheld_from = None;
+                }
+            })?;
+        }
+        settle(|| self.inspect())?;
+
+        self.model().sites_agree();
+        self.names.sites_agree();
+        self.has_pending_site = false;
+        Ok(())
+    }
+
+    fn verdicts(&self) -> Result<Finding> {
+        // What a site receives can give it something to send, such as a UID.
+        for site in self.sites.iter().chain(&self.sites) {
+            let output = site.attempt("check")?;
+            let health: Value = serde_json::from_slice(&output.stdout)?;
+            if !output.status.success() && !reports_only_kept_accounts(&health) {
+                let problems = health.get("problems").unwrap_or(&health);
+                return Ok(Finding::Unsettled(format!("{} does not become well: {problems}", site.name())));
+            }
+        }
+        Ok(Finding::Sound)
+    }
+
+    fn inspect(&self) -> Result<Finding> {
+        if let unsettled @ Finding::Unsettled(_) = self.verdicts()? {
+            return Ok(unsettled);
+        }
+
+        self.each_link(Proxy::cut);
+        let exports = self.sites.iter().map(|site| self.export_all(site)).collect::<Result<Vec<_>>>();
+        self.each_link(Proxy::heal);
+        let exports = match exports {
+            Ok(exports) => exports,
+            Err(error) => return Ok(Finding::Unsettled(format!("{error:#}"))),
+        };
+
+        for site in SITES {
+            check_privacy(&self.model(), site, &exports[site])?;
+            check_verdict(&self.model(), site, &exports)?;
+        }
+        for site in SITES {
+            if let Some(missing) = find_missing(&self.model(), site, &exports[site]) {
+                return Ok(Finding::Unsettled(missing));
+            }
+            if let unsettled @ Finding::Unsettled(_) = self.read_as_users(site)? {
+                return Ok(unsettled);
+            }
+        }
+        Ok(Finding::Sound)
+    }
+
+    fn export_all(&self, site: &Site) -> Result<Exports> {
+        let listed = list_accounts(site)?;
+        let mut users = listed.clone();
+        let people = self.model().people.clone();
+        users.extend(
+            people.iter().filter(|person| person.account == Account::Live).map(|person| person.address()),
+        );
+
+        let mut exports = BTreeMap::new();
+        for user in users {
+            let is_held = people.iter().any(|person| person.is_held && person.address() == user);
+            let messages = export(site, &user).context(if is_held { "held" } else { "lost" })?;
+            exports.insert(user, messages);
+        }
+
+        ensure!(list_accounts(site)? == listed, "the accounts of {} keep changing", site.name());
+        Ok(Exports(exports))
+    }
+
+    fn read_as_users(&self, site: SiteId) -> Result<Finding> {
+        for person in self.clients.users_at(site) {
+            let lost = |what| format!("lost: at {}, {} cannot read {what}", SITE_NAMES[site], person.name);
+            let found = match self.clients.read(site, &person) {
+                Err(error) if is_refusal(&error) => {
+                    return Ok(Finding::Unsettled(lost(format!("mail: {error}"))));
+                }
+                found => found?,
+            };
+
+            let model = self.model();
+            for (id, message) in model.messages.iter().enumerate() {
+                if message.owner == person.id && message.must_be_readable() && !found.contains(&id) {
+                    return Ok(Finding::Unsettled(lost(model.describe(id))));
+                }
+            }
+        }
+        Ok(Finding::Sound)
+    }
+}
+
+fn settle(inspect: impl Fn() -> Result<Finding>) -> Result<()> {
+    let mut last = String::new();
+    let outcome = wait::until(PATIENCE, || match inspect() {
+        Ok(Finding::Sound) => Some(Ok(())),
+        Ok(Finding::Unsettled(why)) => {
+            last = why;
+            None
+        }
+        Err(violation) => Some(Err(violation)),
+    });
+    outcome.unwrap_or_else(|| Err(anyhow!(last)))
+}
+
+/// The operator leaves kept accounts alone, so that they go through the rest of the run.
+fn reports_only_kept_accounts(health: &Value) -> bool {
+    let is_about_kept =
+        |problem: &Value| problem["next_step"].as_str().is_some_and(|step| step.contains("account merge"));
+    health["problems"].as_array().is_some_and(|problems| problems.iter().all(is_about_kept))
+}
+
+fn list_accounts(site: &Site) -> Result<BTreeSet<String>> {
+    let listed = site.query("account list")?;
+    let users = listed.as_array().into_iter().flatten().filter_map(|account| account["user"].as_str());
+    Ok(users.filter(|user| *user != IDLE_USER).map(str::to_owned).collect())
+}
+
+fn export(site: &Site, user: &str) -> Result<BTreeSet<MessageId>> {
+    let dir = site.dir.join("export");
+    create_empty(&dir)?;
+    site.query(&format!("export --retained --to export {user} all"))?;
+
+    let mut messages = BTreeSet::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "eml") {
+            messages.insert(identify(&fs::read(path)?)?);
+        }
+    }
+    Ok(messages)
+}
+
+fn check_privacy(model: &Model, site: SiteId, exports: &Exports) -> Result<()> {
+    for person in model.people.iter().filter(|person| person.account == Account::Live) {
+        for message in &exports.0[&person.address()] {
+            model.check_access(person.id, site, *message)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_verdict(model: &Model, site: SiteId, exports: &[Exports]) -> Result<()> {
+    for (id, message) in model.messages.iter().enumerate() {
+        if message.must_be_readable() && exports[other(site)].contains(id) {
+            let name = SITE_NAMES[site];
+            ensure!(
+                exports[site].contains(id),
+                "verdict: all is well, but {name} lacks {}",
+                model.describe(id)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Mail that outlives a deletion may be in any listed account: a kept one, or the next one of the name.
+fn find_missing(model: &Model, site: SiteId, exports: &Exports) -> Option<String> {
+    for (id, message) in model.messages.iter().enumerate() {
+        let owner = &model.people[message.owner];
+        let is_found = match owner.account {
+            Account::Live => exports.0[&owner.address()].contains(&id),
+            Account::Deleting | Account::Deleted => exports.contains(id),
+        };
+
+        if !is_found && (message.is_held || message.must_be_readable()) {
+            let check = if message.is_held { "held" } else { "lost" };
+            return Some(format!("{check}: {} does not export {}", SITE_NAMES[site], model.describe(id)));
+        }
+    }
+    None
+}

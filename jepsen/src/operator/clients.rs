@@ -1,0 +1,295 @@
+//! The MTAs and mail clients. One works at each site in the background, and the operator's actions add visits at the
+//! moments that matter.
+//!
+//! A refusal or a broken connection is no violation here. Every message that a client sees is checked against the model.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use parking_lot::Mutex;
+use testkit::client::Failure;
+use testkit::client::imap::{Imap, quoted};
+use testkit::client::lmtp::Lmtp;
+use testkit::wait;
+
+use super::journal::Journal;
+use super::model::{MessageId, Model, Person, PersonId, Progress, address, password};
+use super::site::{PATIENCE, Ports, SITE_NAMES, SITES, SiteId};
+use crate::external::equals_ignoring_trace;
+use crate::rng::SeedRng;
+
+pub(super) const FOLDER: &str = "Projects";
+const THINK_TIME: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Task {
+    Deliver,
+    DeliverToAlias,
+    /// To [`FOLDER`].
+    Append,
+    /// From INBOX to [`FOLDER`].
+    Move,
+    Expunge,
+    Read,
+}
+
+const TASKS: [Task; 7] =
+    [Task::Deliver, Task::Deliver, Task::DeliverToAlias, Task::Append, Task::Move, Task::Expunge, Task::Read];
+
+pub(super) struct Clients {
+    pub(super) model: Mutex<Model>,
+    ports: [Vec<Ports>; 2],
+    connections: AtomicUsize,
+    /// Lock it before `model`.
+    background: Mutex<Background>,
+    journal: Journal,
+}
+
+#[derive(Default)]
+struct Background {
+    is_paused: bool,
+    /// The person for whom each site's client is working.
+    serving: [Option<PersonId>; 2],
+    violation: Option<anyhow::Error>,
+}
+
+impl Clients {
+    /// The background clients work until the result is dropped.
+    pub(super) fn start(seed: u64, ports: [Vec<Ports>; 2], journal: Journal) -> Arc<Self> {
+        let clients = Arc::new(Self {
+            model: Mutex::default(),
+            ports,
+            connections: AtomicUsize::new(0),
+            background: Mutex::default(),
+            journal,
+        });
+
+        for site in SITES {
+            let clients = Arc::downgrade(&clients);
+            let mut rng = SeedRng::substream(seed, 1 + site as u64);
+            std::thread::spawn(move || {
+                while Weak::upgrade(&clients).map(|clients| clients.work(site, &mut rng)).is_some() {
+                    std::thread::sleep(THINK_TIME);
+                }
+            });
+        }
+        clients
+    }
+
+    fn work(&self, site: SiteId, rng: &mut SeedRng) {
+        let mut background = self.background.lock();
+        let users = self.users_at(site);
+        let Some(person) = rng.pick(&users) else { return };
+        if background.is_paused {
+            return;
+        }
+        background.serving[site] = Some(person.id);
+        drop(background);
+
+        let outcome = self.visit(site, person, TASKS[rng.index(TASKS.len())]);
+
+        let mut background = self.background.lock();
+        background.serving[site] = None;
+        if let Err(violation) = outcome {
+            background.violation.get_or_insert(violation);
+        }
+    }
+
+    pub(super) fn users_at(&self, site: SiteId) -> Vec<Person> {
+        self.model.lock().people.iter().filter(|person| person.is_user_at(site)).cloned().collect()
+    }
+
+    /// Fails if a background client has seen a violation.
+    pub(super) fn check(&self) -> Result<()> {
+        self.background.lock().violation.take().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn pause(&self) -> Result<()> {
+        self.background.lock().is_paused = true;
+        self.wait_for_each(|serving| serving.is_none())
+    }
+
+    pub(super) fn resume(&self) {
+        self.background.lock().is_paused = false;
+    }
+
+    /// Waits for the end of the person's current sessions.
+    pub(super) fn wait_for(&self, person: PersonId) -> Result<()> {
+        self.wait_for_each(|serving| serving != Some(person))
+    }
+
+    fn wait_for_each(&self, is_done: impl Fn(Option<PersonId>) -> bool) -> Result<()> {
+        for site in SITES {
+            let done =
+                wait::promptly(PATIENCE, || is_done(self.background.lock().serving[site]).then_some(()));
+            done.with_context(|| format!("a client gets no answer from {}", SITE_NAMES[site]))?;
+        }
+        self.check()
+    }
+
+    /// Tries a task once, and fails only for a violation.
+    pub(super) fn visit(&self, site: SiteId, person: &Person, task: Task) -> Result<()> {
+        match self.perform(site, person, task) {
+            Err(error) if is_refusal(&error) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    /// Repeats a task until it succeeds.
+    pub(super) fn insist(&self, site: SiteId, person: &Person, task: Task) -> Result<()> {
+        let outcome = wait::until(PATIENCE, || match self.perform(site, person, task) {
+            Err(error) if is_refusal(&error) => None,
+            outcome => Some(outcome),
+        });
+        outcome.unwrap_or_else(|| {
+            let last = self.perform(site, person, task);
+            last.with_context(|| format!("{} does not serve {}", SITE_NAMES[site], person.name))
+        })
+    }
+
+    fn perform(&self, site: SiteId, person: &Person, task: Task) -> Result<()> {
+        let outcome = match task {
+            Task::Deliver => self.deliver(site, person.id, &person.name),
+            Task::DeliverToAlias => {
+                self.deliver(site, person.id, person.alias.as_ref().unwrap_or(&person.name))
+            }
+            Task::Append => self.append(site, person),
+            Task::Move => self.move_newest(site, person),
+            Task::Expunge => self.expunge_oldest(site, person),
+            Task::Read => self.read(site, person),
+        };
+
+        let result =
+            outcome.as_ref().map_or_else(|error| format!("{error:#}"), |messages| format!("{messages:?}"));
+        let Person { id, name, .. } = person;
+        self.journal.note(format_args!("{}: person {id} ({name}): {task:?}: {result}", SITE_NAMES[site]));
+        outcome.map(drop)
+    }
+
+    fn next_node(&self, site: SiteId) -> Ports {
+        let nodes = &self.ports[site];
+        nodes[self.connections.fetch_add(1, Ordering::Relaxed) % nodes.len()]
+    }
+
+    fn login(&self, site: SiteId, person: &Person) -> Result<Imap> {
+        Ok(Imap::login(self.next_node(site).imap, &person.address(), &password(person.id), PATIENCE)?)
+    }
+
+    fn deliver(&self, site: SiteId, person: PersonId, name: &str) -> Result<BTreeSet<MessageId>> {
+        let mut lmtp = Lmtp::connect(self.next_node(site).lmtp, PATIENCE)?;
+        let message = self.model.lock().new_message(person, site);
+
+        for reply in lmtp.deliver("sender@example.com", &[&address(name)], text(message).as_bytes())? {
+            reply?;
+        }
+        self.model.lock().messages[message].progress = Progress::Acknowledged;
+        Ok([message].into())
+    }
+
+    fn append(&self, site: SiteId, person: &Person) -> Result<BTreeSet<MessageId>> {
+        let mut imap = self.login(site, person)?;
+        create_folder(&mut imap)?;
+
+        let message = self.model.lock().new_message(person.id, site);
+        imap.append(FOLDER, "", text(message).as_bytes())?;
+        self.model.lock().messages[message].progress = Progress::Acknowledged;
+        Ok([message].into())
+    }
+
+    fn move_newest(&self, site: SiteId, person: &Person) -> Result<BTreeSet<MessageId>> {
+        let mut imap = self.login(site, person)?;
+        create_folder(&mut imap)?;
+        imap.select("INBOX")?;
+
+        let Some((uid, message)) = self.fetch(&mut imap, site, person)?.pop_last() else {
+            return Ok([].into());
+        };
+        imap.uid_move(uid, FOLDER)?;
+        Ok([message].into())
+    }
+
+    fn expunge_oldest(&self, site: SiteId, person: &Person) -> Result<BTreeSet<MessageId>> {
+        let mut imap = self.login(site, person)?;
+        imap.select("INBOX")?;
+
+        let Some((uid, message)) = self.fetch(&mut imap, site, person)?.pop_first() else {
+            return Ok([].into());
+        };
+        imap.command(&format!("UID STORE {uid} +FLAGS.SILENT (\\Deleted)"))?;
+        self.model.lock().messages[message].is_removed = true;
+        imap.command(&format!("UID EXPUNGE {uid}"))?;
+        Ok([message].into())
+    }
+
+    /// Returns the mail in the person's own mailboxes. Also tries the shares and app passwords of other people.
+    pub(super) fn read(&self, site: SiteId, person: &Person) -> Result<BTreeSet<MessageId>> {
+        let mut imap = self.login(site, person)?;
+        let mut found = BTreeSet::new();
+        for mailbox in imap.list()?.iter().filter(|mailbox| !mailbox.starts_with("shared/")) {
+            imap.command(&format!("EXAMINE {}", quoted(mailbox)))?;
+            found.extend(self.fetch(&mut imap, site, person)?.into_values());
+        }
+
+        let people = self.model.lock().people.clone();
+        for stranger in people.iter().filter(|stranger| stranger.id != person.id) {
+            let examine = format!("EXAMINE \"shared/{}/INBOX\"", stranger.address());
+            if !stranger.guests.is_empty() && imap.command(&examine).is_ok() {
+                self.fetch(&mut imap, site, person)?;
+            }
+
+            if let Some(app_password) = &stranger.app_password
+                && stranger.has_had(&person.name)
+                && Imap::login(self.next_node(site).imap, &person.address(), app_password, PATIENCE).is_ok()
+            {
+                let site = SITE_NAMES[site];
+                bail!("exposed: the app password of person {} opens {} at {site}", stranger.id, person.name);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the messages of the selected mailbox by their UIDs.
+    fn fetch(&self, imap: &mut Imap, site: SiteId, reader: &Person) -> Result<BTreeMap<u32, MessageId>> {
+        let mut found = BTreeMap::new();
+        for fetched in imap.uid_fetch("1:*", "(BODY.PEEK[])")? {
+            // A message that another session has just expunged may have no body.
+            if let Some(uid) = fetched.uid()
+                && let Some(body @ [_, ..]) = fetched.body()
+            {
+                let message = identify(body)?;
+                self.model.lock().check_access(reader.id, site, message)?;
+                found.insert(uid, message);
+            }
+        }
+        Ok(found)
+    }
+}
+
+pub(super) fn is_refusal(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(Failure::Refused(_) | Failure::Lost(_)))
+}
+
+fn create_folder(imap: &mut Imap) -> Result<()> {
+    match imap.command(&format!("CREATE {FOLDER}")) {
+        Ok(_) | Err(Failure::Refused(_)) => Ok(()),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+fn text(message: MessageId) -> String {
+    let body = format!("This is message {message}.\r\n").repeat(1 + message % 40);
+    format!("Message-ID: <{message}@example.com>\r\nSubject: {message}\r\n\r\n{body}")
+}
+
+/// Fails unless `stored` is a whole message of this run.
+pub(super) fn identify(stored: &[u8]) -> Result<MessageId> {
+    let content = String::from_utf8_lossy(stored);
+    let message = content.lines().find_map(|line| line.strip_prefix("Subject: ")?.parse().ok());
+    let message = message.context("lost: a message is damaged beyond recognition")?;
+
+    ensure!(equals_ignoring_trace(stored, text(message).as_bytes()), "lost: message {message} is damaged");
+    Ok(message)
+}

@@ -1,0 +1,108 @@
+//! Two sites with clients at work, whose nemesis is an administrator who follows the manual.
+//!
+//! A run takes random [`actions`], and compares the sites with a [`model`] of people and their mail. A violation
+//! starts with the name of its check:
+//! - `lost`: acknowledged mail is readable by its owner, unless the owner or the operator removed it.
+//! - `exposed`: no user ever reads another person's mail.
+//! - `held`: held mail can be exported at each site.
+//! - `verdict`: when `roost check` says that all is well on a quiet system, the other site has everything.
+//!
+//! The seed determines the configuration and the operator's choices, but not what the clients do in between.
+
+mod actions;
+mod audit;
+mod clients;
+mod journal;
+mod model;
+mod names;
+mod run;
+mod settings;
+mod site;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+
+use actions::ACTIONS;
+use journal::Journal;
+use run::Run;
+
+#[derive(Args, Clone, Debug)]
+pub struct Options {
+    /// Start with this seed instead of a fresh one
+    #[arg(long)]
+    pub seed: Option<u64>,
+    /// Take this many actions in a run
+    #[arg(long, default_value_t = 20)]
+    pub steps: u64,
+    /// Run this many times, with consecutive seeds
+    #[arg(long, default_value_t = 1)]
+    pub runs: u64,
+    /// Take only these actions instead of all
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(ACTIONS.iter().map(|action| action.name)))]
+    pub actions: Vec<String>,
+    /// Keep a run's directory even if the run passes
+    #[arg(long)]
+    pub keep: bool,
+}
+
+/// Makes all runs, and prints the result of each.
+pub fn run(options: &Options) -> Result<()> {
+    let first = options.seed.unwrap_or_else(|| RandomState::new().hash_one(()) % 1_000_000_000);
+
+    let mut failed = Vec::new();
+    for seed in first..first.saturating_add(options.runs) {
+        let started = Instant::now();
+        match run_seed(seed, options) {
+            Ok(summary) => {
+                println!("seed={seed} verdict=ok seconds={} {summary}", started.elapsed().as_secs());
+            }
+            Err(error) => {
+                println!("{error:#}\nseed={seed} verdict=FAILED");
+                failed.push(seed);
+            }
+        }
+    }
+
+    ensure!(failed.is_empty(), "these seeds failed: {failed:?}");
+    Ok(())
+}
+
+fn run_seed(seed: u64, options: &Options) -> Result<String> {
+    let mut dir = tempfile::Builder::new().prefix(&format!("jepsen-operator-{seed}-")).tempdir()?;
+    let steps = dir.path().join("steps.log");
+
+    let outcome = operate(seed, options, dir.path(), Journal::create(&steps)?);
+    dir.disable_cleanup(options.keep || outcome.is_err());
+    let Err(error) = outcome else { return outcome };
+
+    let mut replay = format!("cargo run -p jepsen -- operator --seed {seed} --steps {}", options.steps);
+    if !options.actions.is_empty() {
+        replay += &format!(" --actions {}", options.actions.join(","));
+    }
+    let history = std::fs::read_to_string(steps)?;
+    bail!("{history}\n{error:#}\nrun it again: {replay}\nlogs and volumes are in {}", dir.path().display())
+}
+
+fn operate(seed: u64, options: &Options, dir: &Path, journal: Journal) -> Result<String> {
+    let mut run = Run::start(seed, dir, journal)?;
+    actions::populate(&mut run)?;
+
+    for step in 1..=options.steps {
+        actions::take_one(&mut run, step, &options.actions)?;
+        run.clients.check()?;
+    }
+
+    actions::end_outage(&mut run)?;
+    run.audit()?;
+    for site in &mut run.sites {
+        site.check_processes()?;
+    }
+
+    let model = run.model();
+    Ok(format!("people={} messages={}", model.people.len(), model.messages.len()))
+}

@@ -1,0 +1,170 @@
+//! The state of one run, and the operations that the actions are built from.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Result;
+use parking_lot::MutexGuard;
+use testkit::process::chown_to_server;
+use testkit::proxy::Proxy;
+use testkit::roost::create_ca;
+
+use super::actions::Backup;
+use super::clients::{Clients, Task};
+use super::journal::Journal;
+use super::model::{Account, Model, Person, PersonId, address, password};
+use super::names::Names;
+use super::settings::Settings;
+use super::site::{SITES, Site, SiteId, other};
+use crate::rng::SeedRng;
+use crate::server::roost_binary;
+
+/// Never used. A passwd-file without any user counts as an outage.
+pub(super) const IDLE_USER: &str = "postmaster@example.org";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outage {
+    Cut,
+    Stopped(SiteId),
+}
+
+pub(super) struct Run {
+    pub(super) rng: SeedRng,
+    pub(super) has_named_homes: bool,
+    pub(super) clients: Arc<Clients>,
+    pub(super) sites: [Site; 2],
+    pub(super) names: Names,
+    pub(super) outage: Option<Outage>,
+    /// Whether a site may have missed a deletion or a rename.
+    pub(super) has_pending_site: bool,
+    pub(super) backup: Option<Backup>,
+    pub(super) journal: Journal,
+}
+
+/// A person, and the site at which the operator runs a command about them.
+pub(super) struct Target {
+    pub(super) person: Person,
+    pub(super) site: SiteId,
+}
+
+impl Run {
+    pub(super) fn start(seed: u64, dir: &Path, journal: Journal) -> Result<Self> {
+        let mut rng = SeedRng::substream(seed, 0);
+        let settings = Settings::pick(&mut rng);
+        journal.note(format_args!("seed {seed}: {settings:?}"));
+
+        chown_to_server(dir)?;
+        create_ca(&roost_binary()?, &dir.join("pki"))?;
+        let [a, b] = SITES.map(|site| Site::create(site, settings.sites[site], dir, journal.clone()));
+        let sites = [a?, b?];
+        let ports = sites.each_ref().map(|site| site.nodes.iter().map(|node| node.ports).collect());
+
+        let mut run = Self {
+            rng,
+            has_named_homes: settings.has_named_homes,
+            clients: Clients::start(seed, ports, Journal::create(&dir.join("clients.log"))?),
+            sites,
+            names: Names::default(),
+            outage: None,
+            has_pending_site: false,
+            backup: None,
+            journal,
+        };
+        run.edit_users("create it", |_| ())?;
+
+        for site in SITES {
+            let peers = run.sites[other(site)].nodes.iter().map(|node| node.proxy.address().to_string());
+            run.sites[site].peers = peers.collect();
+            run.sites[site].start()?;
+        }
+        Ok(run)
+    }
+
+    pub(super) fn model(&self) -> MutexGuard<'_, Model> {
+        self.clients.model.lock()
+    }
+
+    /// Changes the people, and writes the user databases of both sites.
+    pub(super) fn edit_users(&self, what: &str, edit: impl FnOnce(&mut Vec<Person>)) -> Result<()> {
+        self.journal.note(format_args!("  user database: {what}"));
+        let mut model = self.model();
+        edit(&mut model.people);
+
+        for (id, site) in self.sites.iter().enumerate() {
+            let mut text = format!("{IDLE_USER}:{{PLAIN}}unused::::::\n");
+            for person in model.people.iter().filter(|person| person.is_user_at(id)) {
+                text += &passwd_lines(site, person);
+            }
+            fs::write(site.dir.join("users.new"), text)?;
+            fs::rename(site.dir.join("users.new"), site.dir.join("users"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn each_link(&self, act: fn(&Proxy)) {
+        for node in self.sites.iter().flat_map(|site| &site.nodes) {
+            act(&node.proxy);
+        }
+    }
+
+    /// Whether the site takes mail and changes. A standby is promoted while its peer is stopped.
+    pub(super) fn is_active(&self, site: SiteId) -> bool {
+        match self.outage {
+            Some(Outage::Stopped(stopped)) => site != stopped,
+            Some(Outage::Cut) | None => !self.sites[site].settings.is_standby,
+        }
+    }
+
+    pub(super) fn pick_active_site(&mut self) -> SiteId {
+        let site = self.rng.index(SITES.len());
+        if self.is_active(site) { site } else { other(site) }
+    }
+
+    pub(super) fn pick_running_site(&mut self) -> SiteId {
+        let site = self.rng.index(SITES.len());
+        if self.outage == Some(Outage::Stopped(site)) { other(site) } else { site }
+    }
+
+    /// Picks a person with a live account, and a site that knows of all earlier commands about it.
+    pub(super) fn pick_target(&mut self, is_suitable: impl Fn(&Person) -> bool) -> Option<Target> {
+        let mut people = self.model().people.clone();
+        people.retain(|person| person.account == Account::Live && !person.is_merging && is_suitable(person));
+        people.retain(|person| person.managed_at.is_none_or(|site| self.is_active(site)));
+
+        let person = self.rng.pick(&people)?.clone();
+        let site = person.managed_at.unwrap_or_else(|| self.pick_active_site());
+        self.model().people[person.id].managed_at = Some(site);
+        Some(Target { person, site })
+    }
+
+    /// Tries the tasks at each active site that has the user.
+    pub(super) fn visit(&self, person: PersonId, tasks: &[Task]) -> Result<()> {
+        let person = self.model().people[person].clone();
+        for site in SITES.into_iter().filter(|site| self.is_active(*site) && person.is_user_at(*site)) {
+            tasks.iter().try_for_each(|task| self.clients.visit(site, &person, *task))?;
+        }
+        Ok(())
+    }
+
+    /// Call it before the sites are parted. A site without a peer serves a name by what it knows.
+    pub(super) fn wait_for_pending_site(&mut self) -> Result<()> {
+        if self.has_pending_site && self.outage.is_none() {
+            self.audit()?;
+        }
+        Ok(())
+    }
+}
+
+/// An alias shares the user's home if that is named, and otherwise has a `user` field.
+fn passwd_lines(site: &Site, person: &Person) -> String {
+    let home = person.home.as_ref().map(|home| site.named_home(home)).unwrap_or_default();
+    let columns = format!("{{PLAIN}}{}::::{}:", password(person.id), home.display());
+
+    let mut lines = format!("{}:{columns}:\n", person.address());
+    if let Some(alias) = &person.alias {
+        let fields = if person.home.is_some() { String::new() } else { format!("user={}", person.address()) };
+        lines += &format!("{}:{columns}:{fields}\n", address(alias));
+    }
+    lines
+}

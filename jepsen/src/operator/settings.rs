@@ -1,0 +1,43 @@
+//! The part of the configuration that the seed picks.
+
+use crate::rng::SeedRng;
+
+pub(super) const OBJECTS: &str = "objects";
+pub(super) const FILE_FORMATS: [&str; 3] = ["maildir", "mdbox", "sdbox"];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settings {
+    /// Whether the user database names each home, as a panel's does.
+    pub(super) has_named_homes: bool,
+    pub(super) sites: [SiteSettings; 2],
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SiteSettings {
+    pub(super) nodes: usize,
+    pub(super) format: &'static str,
+    pub(super) is_encrypted: bool,
+    pub(super) is_standby: bool,
+}
+
+impl Settings {
+    pub(super) fn pick(rng: &mut SeedRng) -> Self {
+        let mut sites = [(); 2].map(|()| SiteSettings {
+            nodes: 1,
+            format: FILE_FORMATS[rng.index(FILE_FORMATS.len())],
+            is_encrypted: rng.once_in(2),
+            is_standby: false,
+        });
+
+        if rng.once_in(5) {
+            sites[0].nodes = 3;
+        }
+        sites[1].is_standby = rng.once_in(4);
+
+        let with_bucket = rng.index(sites.len());
+        if rng.once_in(5) && testkit::storage::minio_program().is_some() {
+            sites[with_bucket].format = OBJECTS;
+        }
+        Self { has_named_homes: rng.once_in(2), sites }
+    }
+}

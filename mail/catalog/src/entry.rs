@@ -20,9 +20,9 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Placement {
     pub generation: Generation,
-    /// Counts the changes of the placement.
+    /// Counts the changes of the placement. With 0, the home has no copy of the entry yet.
     pub version: u32,
-    /// The record's [`AccountRecord::named_at_us`] when the account was placed.
+    /// The record's [`AccountRecord::named_at_us`] when this site last carried out a rename.
     pub named_at_us: u64,
     /// The user for whom the account was last opened, if that was not its name: an alias, or one with
     /// `userdb_account`.
@@ -52,7 +52,7 @@ impl Entry {
         self.applied < self.record.generation()
     }
 
-    /// Whether the account was renamed after this site last opened it.
+    /// Whether the home may still have to follow a rename.
     pub fn is_rename_pending(&self) -> bool {
         self.stored().is_some_and(|placement| placement.named_at_us != self.record.named_at_us())
     }

@@ -15,11 +15,11 @@ const ENTRY_AT: usize = 26;
 
 pub(crate) struct Row(Box<[u8]>);
 
-/// Equal for paths that have the same components.
+/// Equal for paths that have the same components. Zero is left for an account that is not stored.
 pub(crate) fn home_hash(home: &Path) -> [u8; 4] {
     let mut hasher = DefaultHasher::new();
     home.hash(&mut hasher);
-    (hasher.finish() as u32).to_le_bytes()
+    (hasher.finish() as u32).max(1).to_le_bytes()
 }
 
 impl Row {

@@ -67,6 +67,11 @@ impl Table {
         self.row_of(id).map(|row| self.unpack(row))
     }
 
+    /// Like [`Entry::stored`], without unpacking the entry.
+    pub fn is_stored(&self, id: AccountId) -> bool {
+        self.row_of(id).is_some_and(|row| self.rows[row as usize].home() != [0; 4])
+    }
+
     /// The entry of this key, or an empty one.
     pub fn entry(&self, key: &UserName) -> Entry {
         self.get(account_id(key)).unwrap_or_else(|| AccountRecord::new(key.clone()).into())
@@ -147,7 +152,7 @@ impl Table {
         now_us: u64,
     ) -> AccountRecord {
         let mut record = self.entry(key).record;
-        let replaced = self.named(to).record;
+        let replaced = self.entry(self.renamed(to).unwrap_or(to)).record;
         let known_us =
             record.named_at_us().max(replaced.named_at_us()).max(self.named(from).record.named_at_us());
 
@@ -163,7 +168,7 @@ impl Table {
             let winner = self.named(name).record;
             for row in self.by_user.matching(&self.rows, name.as_str().as_bytes()) {
                 let loser = self.unpack(row).record;
-                if loser.key != winner.key {
+                if loser.key != winner.key && loser.name() == name {
                     conflicts.extend(resolve(loser, &winner));
                 }
             }

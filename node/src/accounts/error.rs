@@ -34,6 +34,21 @@ pub enum AccountError {
     Busy,
     #[error("the user has just been renamed")]
     Renamed,
+    #[error("the account has just been deleted")]
+    Deleted,
+    #[error("the account catalog is being rebuilt: try again later")]
+    Rebuilding,
+    #[error(
+        "{home} has the files of a deleted account: move them away. `roost dsync sync USER --with DIR` imports them"
+    )]
+    DeletedHome { home: PathBuf },
+    #[error("the account is in {recorded}: move it to {wanted}, or correct the user database")]
+    StoredElsewhere { recorded: PathBuf, wanted: PathBuf },
+    #[error("{home} is the home of another account: see `roost account list`")]
+    HomeTaken { home: PathBuf },
+    /// A deletion or rename that has to come first has failed.
+    #[error("{0}")]
+    Unsettled(String),
     #[error("{home} is the home of another account, {other}: nothing was deleted")]
     ForeignHome { home: PathBuf, other: AccountId },
     #[error("the account's witness cannot be removed: {error}")]
@@ -76,6 +91,8 @@ impl AccountError {
             self,
             Self::DataLost { .. }
                 | Self::Offline { .. }
+                | Self::DeletedHome { .. }
+                | Self::StoredElsewhere { .. }
                 | Self::Home(_)
                 | Self::Journal(_)
                 | Self::Fs(_)

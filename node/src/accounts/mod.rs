@@ -36,6 +36,7 @@ use account::owner::admin::verify::BodyVerifier;
 use account::owner::ops::auto_create::ConfiguredMailbox;
 use account::reader::Reader;
 use account::{Limits, Now, Owner, Refused, Request, Setup, Snapshot};
+use auth::UserName;
 use locking::QuorumStatus;
 use model::{AccountId, Epoch, SiteId};
 use nfs_compat::Fs;
@@ -130,6 +131,9 @@ pub trait EpochSource: Send + Sync {
 /// One account, open or about to be.
 pub struct Account {
     pub id: AccountId,
+    /// The name that the id is derived from.
+    pub key: UserName,
+    generation: AtomicU64,
     pub user: String,
     location: AccountLocation,
     /// The permit to keep files open between batches.
@@ -195,9 +199,11 @@ struct Queue {
 
 impl Account {
     /// Creates the entry for an account that is not open yet.
-    fn closed(registry: &Registry, id: AccountId, user: &str, location: AccountLocation) -> Arc<Self> {
+    fn closed(registry: &Registry, key: &UserName, user: &str, location: AccountLocation) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
-            id,
+            id: model::user::account_id(key),
+            key: key.clone(),
+            generation: AtomicU64::new(registry.shared.directory.catalog.read().entry(key).applied),
             user: user.to_owned(),
             location,
             slot: Mutex::default(),

@@ -62,9 +62,8 @@ async fn change(
     reason: Option<&str>,
 ) -> Result<HoldState, AdminError> {
     let services = &context.running.services;
+    let one = context.open(&user.record).await?;
     let _no_deletion = services.registry.changing.lock().await;
-    // A rename may have given the name another account while this call waited for the lock.
-    let one = context.open(&context.find_even_if_removed(&user.name).await?).await?;
 
     let note =
         reason.map(|reason| format!("{}\n{reason}", time::format::rfc3339(time::unix_s())).into_bytes());

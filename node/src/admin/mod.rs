@@ -9,11 +9,11 @@
 //! - The names of the fields of operations and replies are a released interface, because `wire.rs` sends them.
 //! - A reply's field with `#[serde(skip)]` serves the text output, and is set only where the operation ran.
 
-pub(crate) mod account_changes;
 pub(crate) mod accounts;
 pub(crate) mod acl;
 pub(crate) mod cluster;
 mod context;
+pub(crate) mod deletion;
 mod error;
 pub(crate) mod health;
 pub(crate) mod holds;
@@ -23,6 +23,7 @@ pub(crate) mod messages;
 pub(crate) mod passwords;
 pub(crate) mod query;
 pub(crate) mod quota;
+pub(crate) mod rename;
 pub(crate) mod routing;
 pub(crate) mod scripts;
 pub(crate) mod search;

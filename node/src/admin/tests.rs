@@ -2,14 +2,15 @@
 
 use model::{MailboxName, SpecialUse};
 
-use super::accounts::{DeleteAccount, RenameAccount};
 use super::acl::EffectiveRights;
 use super::cluster::status::GetClusterStatus;
+use super::deletion::DeleteAccount;
 use super::health::CheckSite;
 use super::holds::{ReleaseHold, SetHold};
 use super::mailboxes::{CreateMailboxes, DeleteMailboxes, RenameMailbox, UndeleteMailbox};
 use super::passwords::{AddPassword, PasswordsForLogin, RevokePassword};
 use super::quota::{GetQuota, RecalcQuota};
+use super::rename::RenameAccount;
 use super::sessions::{KickUser, ListSessions};
 use super::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
 use super::{AccountOperation, ErrorKind, wire};

@@ -40,7 +40,6 @@ pub(super) fn open(
     let auth = Authenticator::new(config.auth.options(secret), Arc::clone(fs), directory.clone(), &open);
     let mut auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
     auth.login_hook = hooks.clone().map(Hooks::login_hook);
-    directory.set_recording(!auth.can_list());
     Ok((auth, dicts, hooks))
 }
 

@@ -13,7 +13,6 @@ pub mod databases;
 pub mod edge_service;
 pub mod http;
 mod join_site;
-pub mod journal_scan;
 pub mod options;
 pub mod peer_listener;
 pub mod privileges;
@@ -54,7 +53,7 @@ use tokio::task::JoinHandle;
 
 use crate::accounts::homes::Homes;
 use crate::accounts::homes::caches;
-use crate::accounts::homes::directory::{self, AccountDirectory};
+use crate::accounts::homes::directory::AccountDirectory;
 use crate::accounts::homes::storage::SiteStorage;
 use crate::accounts::quota::reports::UsageReports;
 use crate::accounts::registry::takeovers::TakeOvers;
@@ -355,6 +354,7 @@ fn assemble(
         threads,
         homes: Homes::new(config.mail.root.clone(), config.mail.account_dir.clone()),
         directory,
+        lifecycle: Default::default(),
         sessions: Arc::new(SessionTable::default()),
         shares: crate::budgets::shares::Shares::new(&config.limits, metrics.budget_waits.clone()),
         sessions_per_user_max: config.limits.connections_per_user as usize,
@@ -377,7 +377,7 @@ fn assemble(
         config,
         config_file,
         metrics,
-        services: Arc::new(services),
+        services: services.into_shared(),
         locking,
         node_tls,
         keys,
@@ -453,6 +453,11 @@ fn listen(
         .replication
         .open(ChangeReceiver { replicator: Arc::downgrade(&running.replicator), host: running.clone() });
 
+    tokio::spawn(crate::services::lifecycle::run(
+        Arc::clone(&running.services),
+        running.locking.clone(),
+        ended.clone(),
+    ));
     running.replicator.start(running.clone(), ended);
     tokio::spawn(handover::run(Arc::clone(&running.services), ended.clone()));
     tokio::spawn(drain_idle::run(Arc::clone(&running.services), ended.clone()));
@@ -471,8 +476,6 @@ fn listen(
     tokio::spawn(report::sample(Arc::clone(running), ended.clone()));
 
     if running.balances {
-        let Services { directory, threads, .. } = &*running.services;
-        tokio::spawn(directory::poll_renames(Arc::clone(directory), Arc::clone(threads), ended.clone()));
         let locking = running.locking.clone();
         let metrics = Arc::clone(&running.metrics);
         tokio::spawn(rebalance::run(locking, metrics, ended.clone()));

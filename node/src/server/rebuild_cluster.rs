@@ -20,8 +20,8 @@ use model::{AccountId, Epoch};
 use nfs_compat::lock::{DirectoryLock, LockMode};
 use nfs_compat::{DiskFs, Fs};
 
+use crate::accounts::homes::journal_scan::{self, PROGRESS_EVERY};
 use crate::accounts::witness;
-use crate::server::journal_scan::{self, PROGRESS_EVERY};
 use crate::server::{peer_listener, privileges, sockets};
 use crate::volume::{self, claim};
 

@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,10 +16,8 @@ use rpc::replication::{AccountChange, Receipt};
 use store::volume_io::VolumeIo;
 use tokio::sync::watch;
 
-use super::{NodeContext, journal_scan};
+use super::NodeContext;
 use crate::accounts::{Account, witness};
-use crate::admin::account_changes::deletion;
-use crate::admin::account_changes::rename::Rename;
 use crate::admin::health::CheckSite;
 use crate::admin::{AdminContext, SiteOperation as _};
 use crate::cluster::router::AccountRoute;
@@ -59,10 +56,8 @@ impl Host for NodeContext {
         &self,
         accounts: HashSet<AccountId>,
     ) -> Result<HashMap<AccountId, UserName>, HostError> {
-        let fs = Arc::clone(&self.fs);
-        let root = self.config.mail.root.clone();
-        let search = move || journal_scan::find_names(&*fs, &root, &accounts);
-        Ok(self.services.threads.run_background(search).await??)
+        let table = self.services.directory.catalog.read();
+        Ok(accounts.into_iter().filter_map(|id| Some((id, table.get(id)?.user().clone()))).collect())
     }
 
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool {
@@ -123,31 +118,41 @@ impl SiteOwnership for NodeContext {
 #[async_trait]
 impl AccountLifecycle for NodeContext {
     async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), HostError> {
-        Ok(deletion::delete(&self.services, user, deletion).await?)
+        let mut entry = self.services.directory.catalog.read().entry(&user.account);
+        entry.record.delete(deletion.at_us, None, None, catalog::DeletionCause::Command);
+        self.services.commit(vec![entry]).await?;
+        Ok(self.services.settle(&user.account).await?)
     }
 
     async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), HostError> {
-        Ok(Rename::check(&self.services, user, to).await?.apply(&self.services, successor).await?)
+        let record = self.services.directory.catalog.read().rename(
+            &user.account,
+            [&user.user, &to],
+            successor,
+            time::unix_us(),
+        );
+        self.services.commit(vec![record.into()]).await?;
+        Ok(self.services.settle(&user.account).await?)
     }
 
     async fn deleted_at(&self, account: AccountId) -> Result<u64, HostError> {
-        Ok(deletion::time_of(&self.services, account).await?)
+        Ok(self.services.directory.catalog.read().get(account).map_or(0, |entry| entry.applied))
     }
 
     fn deletion_count(&self) -> u64 {
-        self.services.directory.deletions.load(Ordering::Acquire)
+        0
     }
 
-    async fn queue_deletion(&self, site: String, user: UserRecord, at_us: u64) -> Result<(), HostError> {
-        Ok(deletion::queue_for_site(&self.services, site, user, at_us).await?)
+    async fn queue_deletion(&self, _: String, _: UserRecord, _: u64) -> Result<(), HostError> {
+        Ok(())
     }
 
-    async fn queued_deletions(&self, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, HostError> {
-        Ok(deletion::list_unconfirmed(&self.services, site).await?)
+    async fn queued_deletions(&self, _: &str) -> Result<Vec<(PathBuf, AccountChange)>, HostError> {
+        Ok(Vec::new())
     }
 
-    async fn confirm_deletion(&self, record: PathBuf) -> Result<(), HostError> {
-        Ok(deletion::mark_confirmed(&self.services, record).await?)
+    async fn confirm_deletion(&self, _: PathBuf) -> Result<(), HostError> {
+        Ok(())
     }
 }
 

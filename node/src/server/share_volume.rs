@@ -21,9 +21,9 @@ use nfs_compat::Fs;
 use sd_notify::NotifyState;
 use tokio::runtime::Handle;
 
+use crate::accounts::homes::journal_scan::{self, PROGRESS_EVERY};
 use crate::accounts::witness::RaftWitness;
 use crate::server::NodeContext;
-use crate::server::journal_scan::{self, PROGRESS_EVERY};
 use crate::volume;
 
 /// Extension of systemd's start timeout, requested with each progress message.

@@ -2,6 +2,8 @@
 //!
 //! The layers above add their own methods to [`Services`]. The layers below take only the handles they use.
 
+pub(crate) mod lifecycle;
+
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -42,6 +44,7 @@ pub struct Services {
     pub threads: Arc<IoPool>,
     pub homes: Homes,
     pub directory: Arc<AccountDirectory>,
+    pub(crate) lifecycle: lifecycle::LifecycleState,
     pub sessions: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
     pub shares: Arc<crate::budgets::shares::Shares>,
@@ -129,13 +132,22 @@ pub(crate) const RENAMED: &str = "this account has another name now: log in agai
 impl Services {
     /// Returns the registry entry of a user's account without opening the account.
     pub async fn unopened(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
+        self.wait_for_search(account_id(&record.account)).await?;
+        let settled =
+            self.settle_for(record).await.map_err(|why| AccountError::Unsettled(why.to_string()))?;
+        self.directory.check_name(record.user.as_str(), &record.account)?;
+        self.registered(settled.as_ref().unwrap_or(record)).await
+    }
+
+    /// Like [`Self::unopened`], but leaves a pending deletion or rename as it is.
+    async fn registered(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         let location = self.homes.location(record)?;
         let id = account_id(&record.account);
         let user = record.user.as_str();
         if let Some(before) = self.registry.rename(id, user, &location).await {
             self.sessions.kick(&before, RENAMED);
         }
-        self.registry.get(id, user, location)
+        self.registry.get(&record.account, user, location)
     }
 }
 

@@ -348,7 +348,7 @@ impl Authenticator {
         Ok(self.resolve(move |users| users.find(&Lookup::by_service(user, service))).await?.map(record))
     }
 
-    /// Like [`Self::lookup`], but a user who was removed from the databases gets the default home. Returns
+    /// Like [`Self::lookup`], but a user who was removed from the databases gets the recorded home. Returns
     /// `None` if `user` is not a valid user name.
     pub async fn lookup_or_removed(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
         let Some(lookup) = self.name(user).map(Lookup::internal) else { return Ok(None) };
@@ -359,6 +359,12 @@ impl Authenticator {
             found.map_or_else(|| users.removed_entry(&lookup.user), Ok)
         });
         Ok(Some(record(entry.await?)))
+    }
+
+    /// What the databases say of a name, whatever is in its store.
+    pub async fn unresolved(&self, user: &UserName) -> Result<Option<UserRecord>, Unavailable> {
+        let user = user.clone();
+        Ok(self.resolve(move |users| users.unresolved(&user)).await?.map(record))
     }
 
     /// Returns the canonical form of a user name, with the default realm and the format applied,

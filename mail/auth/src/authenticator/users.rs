@@ -11,7 +11,7 @@ use nfs_compat::Fs;
 use super::{OpenSource, Options, PassdbOptions, StartError};
 use crate::passdb::{
     AccountStorage, Database, DatabaseRules, ExternalDatabase, ListedUser, Lookup, Passdb, PassdbEntry,
-    PasswdFile, Secret, StaticPassdb, StaticUserdb, Unavailable, check_populated,
+    PasswdFile, StaticPassdb, StaticUserdb, Unavailable, check_populated,
 };
 
 /// How many `user=` fields are followed for one name.
@@ -132,10 +132,20 @@ impl UserResolver {
 
     /// Returns the entry of the user to whom the name's account belongs.
     pub(super) fn find(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
-        let user = &lookup.user;
-        let Some((mut owner, mut passdb)) = first_entry(&self.userdbs, lookup)? else {
+        let Some(entry) = self.find_entry(lookup)? else {
             return check_populated(&self.userdbs).map(|()| None);
         };
+        self.storage.resolve(entry, &|name| self.unresolved(name)).map(Some)
+    }
+
+    /// What the databases say of a name, whatever is in its store.
+    pub(super) fn unresolved(&self, name: &UserName) -> Result<Option<PassdbEntry>, Unavailable> {
+        self.find_entry(&Lookup::internal(name.clone()))
+    }
+
+    fn find_entry(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+        let user = &lookup.user;
+        let Some((mut owner, mut passdb)) = first_entry(&self.userdbs, lookup)? else { return Ok(None) };
 
         for _ in 0..ALIASES_MAX {
             let Some(target) = &owner.alias_of else { break };
@@ -151,10 +161,9 @@ impl UserResolver {
         Ok(Some(self.home_owner(passdb, &owner.user)?.unwrap_or(owner)))
     }
 
-    /// Builds an entry, with the default home, for a user who is no longer in any database.
+    /// Builds an entry for a user who is no longer in any database.
     pub(super) fn removed_entry(&self, user: &UserName) -> Result<PassdbEntry, Unavailable> {
-        let account = self.storage.renamed(user).unwrap_or_else(|| user.clone());
-        let entry = PassdbEntry { account, ..PassdbEntry::new(user.clone(), Secret::Never) };
+        let entry = self.storage.departed(user, &|name| self.unresolved(name))?;
         self.check_claim(&entry).map(|()| entry)
     }
 

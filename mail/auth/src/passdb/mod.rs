@@ -86,12 +86,23 @@ impl PassdbEntry {
     }
 }
 
+/// Looks up a name in the user databases, without [`AccountStorage::resolve`].
+pub type FindEntry<'a> = &'a dyn Fn(&UserName) -> Result<Option<PassdbEntry>, Unavailable>;
+
 /// What the user databases need to know about the mail volume.
 pub trait AccountStorage: Send + Sync {
     /// The account that `roost account rename` gave to this user.
     fn renamed(&self, user: &UserName) -> Option<UserName>;
     /// A version number that changes whenever any result of [`Self::renamed`] changes.
     fn rename_version(&self) -> u64;
+    /// The entry of the user whose account is in this entry's store, with the account's real home. Blocking.
+    fn resolve(&self, entry: PassdbEntry, _find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
+        Ok(entry)
+    }
+    /// An entry for a name that no database has, with the home of its account. Blocking.
+    fn departed(&self, user: &UserName, _find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
+        Ok(PassdbEntry::new(user.clone(), Secret::Never))
+    }
     /// The user's home, and the store if a mail location names one. Users for whom both are equal share an account. Does no I/O.
     fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)>;
     /// The index of the user whose account already has a journal in the home that they all share. Blocking.

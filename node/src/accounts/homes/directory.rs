@@ -1,154 +1,206 @@
-//! User information stored on the mail volume: the account of each renamed user, and which user's journal is
-//! in a shared home.
+//! This node's access to the account catalog, for the user databases and the accounts.
 //!
-//! Each renamed user has a file in `ROOT/.roost/renamed` with two lines: the user name and the account name.
-//! Every node keeps all of them in memory, so that a lookup does not wait for the volume. In a multi-node
-//! site, each node reloads them every [`REFRESH`] and before it creates an account.
-//!
-//! If a user database cannot list its users, `ROOT/.roost/users` has a file for each account that was opened,
-//! with the user's name. Replication and `-A` find the accounts there.
+//! The catalog is in memory, so that a lookup does not wait for the volume. In a multi-node site, each node reads
+//! the others' changes every [`REFRESH`], and before it creates an account.
 
-use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use auth::passdb::{AccountStorage, PassdbEntry};
-use auth::{Unavailable, UserName};
+use auth::passdb::{AccountStorage, FindEntry, PassdbEntry};
+use auth::{Unavailable, UserName, UserRecord};
+use catalog::{Catalog, Entry, Placement, home_copy};
 use config::{Config, MailLocation};
 use model::AccountId;
 use model::user::account_id;
-use nfs_compat::{Fs, Metadata};
-use parking_lot::{Mutex, RwLock};
+use nfs_compat::Fs;
+use parking_lot::Mutex;
 use store::paths::Home;
 use store::volume_io::SUSPENDED;
-use tokio::sync::watch;
 
-use crate::accounts::homes::notes::{list_notes, read_note, write_note};
-use crate::accounts::homes::{AccountLocation, Homes};
-use crate::volume::io_pool::IoPool;
+use super::old_notes::OldNotes;
+use super::resolve::Resolver;
+use super::{AccountLocation, Homes};
+use crate::accounts::error::AccountError;
 use crate::volume::monitor::VolumeMonitor;
 
 pub const REFRESH: Duration = Duration::from_secs(3);
 
 pub struct AccountDirectory {
     pub fs: Arc<dyn Fs>,
-    homes: Homes,
-    /// `mail.root` without `..` and symbolic links.
-    real_root: PathBuf,
-    location: Option<MailLocation>,
+    /// Change it with [`Self::commit`].
+    pub catalog: Catalog,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
-    monitor: Arc<VolumeMonitor>,
-    renamed: RwLock<HashMap<UserName, UserName>>,
-    renames: AtomicU64,
-    is_recording: AtomicBool,
-    /// Metadata of the `renamed` directory at the last reload. The lock is held during a reload or an update.
-    seen: Mutex<Option<Metadata>>,
-    /// Counts the deletions at this node.
-    pub deletions: AtomicU64,
+    pub(super) homes: Homes,
+    pub(super) location: Option<MailLocation>,
+    pub(super) monitor: Arc<VolumeMonitor>,
+    /// `mail.root` without `..` and symbolic links.
+    real_root: PathBuf,
+    old_notes: Mutex<OldNotes>,
 }
 
 impl AccountDirectory {
-    /// Loads the renames from the mail volume. Blocking.
+    /// Loads the catalog from the mail volume. Blocking.
     pub fn open(config: &Config, fs: Arc<dyn Fs>, monitor: Arc<VolumeMonitor>) -> nfs_compat::Result<Self> {
-        let homes = Homes::new(config.mail.root.clone(), config.mail.account_dir.clone());
-        let real_root = std::fs::canonicalize(homes.root()).unwrap_or_else(|_| homes.root().to_owned());
-        let location = config.mail.location.clone();
-        let alternative = config.mail.alternative_volume().cloned();
-
+        let root = &config.mail.root;
         let directory = Self {
-            fs,
-            homes,
-            real_root,
-            location,
-            alternative,
+            catalog: Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?,
+            alternative: config.mail.alternative_volume().cloned(),
+            homes: Homes::new(root.clone(), config.mail.account_dir.clone()),
+            location: config.mail.location.clone(),
             monitor,
-            renamed: Default::default(),
-            renames: Default::default(),
-            seen: Default::default(),
-            deletions: Default::default(),
-            is_recording: Default::default(),
+            real_root: std::fs::canonicalize(root).unwrap_or_else(|_| root.clone()),
+            old_notes: Mutex::new(OldNotes::new(Arc::clone(&fs), root)),
+            fs,
         };
         directory.refresh()?;
         Ok(directory)
     }
 
-    /// Reads the renames again if another node has changed them. Blocking.
+    /// Reads the changes of the other nodes. Blocking.
     pub fn refresh(&self) -> nfs_compat::Result<()> {
-        let fs = &*self.fs;
-        let path = store::paths::renamed(self.homes.root());
-        let mut seen = self.seen.lock();
-        fs.revalidate(&path)?;
-        let now = match fs.fresh_dir_metadata(&path) {
-            Err(error) if error.is_not_found() => return Ok(()),
-            now => Some(now?),
-        };
-        if *seen == now {
-            return Ok(());
-        }
+        self.catalog.refresh()?;
 
-        let mut renamed = HashMap::new();
-        for note in list_notes(fs, &path)? {
-            let names: Vec<_> =
-                read_note(fs, &note)?.iter().filter_map(|name| UserName::parse(name, None).ok()).collect();
-            let corrupt =
-                || std::io::Error::other("it must have two lines, the user's name and the account's name");
-            let [user, account] =
-                names.try_into().map_err(|_| nfs_compat::Error::new("read", &note, corrupt()))?;
-            renamed.insert(user, account);
+        let mut notes = self.old_notes.lock();
+        notes.import(&self.catalog)?;
+        match notes.copy_renames(&self.catalog) {
+            Err(error) if error.is_unwritable() => Ok(()),
+            copied => copied,
         }
+    }
 
-        *self.renamed.write() = renamed;
-        self.renames.fetch_add(1, Ordering::AcqRel);
-        *seen = now;
+    /// Adds everything that this site knows of the account. Blocking.
+    pub fn complete(&self, mut entry: Entry) -> nfs_compat::Result<Entry> {
+        entry.merge(self.catalog.read().entry(&entry.record.key));
+        self.old_notes.lock().add_deletion(&mut entry)?;
+        Ok(entry)
+    }
+
+    /// Durably merges entries into the catalog. Blocking.
+    pub fn commit(&self, entries: Vec<Entry>) -> nfs_compat::Result<()> {
+        let entries = entries.into_iter().map(|entry| self.complete(entry)).collect::<Result<Vec<_>, _>>()?;
+        self.catalog.write(entries.iter().cloned())?;
+
+        let mut notes = self.old_notes.lock();
+        for entry in &entries {
+            notes.copy_deletion(entry)?;
+        }
+        notes.copy_renames(&self.catalog)
+    }
+
+    /// Merges an entry that is durable elsewhere, even if the volume cannot be written. Returns the result. Blocking.
+    pub fn recover(&self, entry: Entry) -> nfs_compat::Result<Entry> {
+        let entry = self.complete(entry)?;
+        match self.commit(vec![entry.clone()]) {
+            Err(error) if error.is_unwritable() => self.catalog.include(vec![entry.clone()]),
+            committed => committed?,
+        }
+        Ok(entry)
+    }
+
+    /// Describes an account that `user` has in `home`, with the version of its current placement.
+    pub fn placement(
+        &self,
+        entry: &Entry,
+        user: Option<UserName>,
+        home: &Home,
+        mail: Option<String>,
+    ) -> Placement {
+        let store =
+            home.configured_store().map(|store| store.root.strip_prefix(home.home()).unwrap_or(&store.root));
+        Placement {
+            generation: entry.applied,
+            version: entry.stored().map_or(0, |stored| stored.version),
+            named_at_us: entry.stored().map_or(entry.record.named_at_us(), |stored| stored.named_at_us),
+            alias: user.filter(|user| user != entry.record.name()),
+            home: self.relative(home.home()),
+            store: store.map(Path::to_owned),
+            mail,
+        }
+    }
+
+    /// Records the next version of a placement, in the home and then in the catalog. Only for the owner. Blocking.
+    pub fn place(&self, mut entry: Entry, mut placement: Placement) -> Result<(), AccountError> {
+        let home = self.absolute(&placement.home);
+        placement.version += 1;
+        entry.placement = Some(placement);
+
+        if !home_copy::write(&*self.fs, &home, &entry)? {
+            return Err(AccountError::HomeTaken { home });
+        }
+        Ok(self.commit(vec![entry])?)
+    }
+
+    /// Brings the home's copy up to date, if it has one. Only for the owner. Blocking.
+    pub fn update_copy(&self, entry: &Entry, home: &Path) -> nfs_compat::Result<()> {
+        let copy = home_copy::read(&*self.fs, home)?;
+        if copy.is_some_and(|copy| copy.applied == entry.applied && copy.record != entry.record) {
+            home_copy::write(&*self.fs, home, entry)?;
+        }
         Ok(())
     }
 
-    /// Turns [`Self::record_user`] on or off.
-    pub fn set_recording(&self, is_on: bool) {
-        self.is_recording.store(is_on, Ordering::Release);
+    /// Fails if a rename has given the user another account than `key`.
+    pub fn check_name(&self, user: &str, key: &UserName) -> Result<(), AccountError> {
+        let renamed = UserName::parse(user, None).ok().and_then(|user| self.renamed(&user));
+        if renamed.is_some_and(|renamed| renamed != *key) {
+            return Err(AccountError::Renamed);
+        }
+        Ok(())
     }
 
-    /// Durably records an account's user. The owner calls this before it changes the account. Blocking.
-    pub(in crate::accounts) fn record_user(&self, account: AccountId, user: &str) -> nfs_compat::Result<()> {
-        if !self.is_recording.load(Ordering::Acquire) {
-            return Ok(());
+    /// The account's user and location, as far as the catalog has them.
+    pub fn recorded_user(&self, entry: &Entry) -> UserRecord {
+        UserRecord {
+            user: entry.user().clone(),
+            account: entry.record.key.clone(),
+            home: entry.stored().map(|placement| self.absolute(&placement.home)),
+            mail: entry.stored().and_then(|placement| placement.mail.clone()),
+            extra: Default::default(),
         }
-        let directory = store::paths::recorded_users(self.homes.root());
-        let name = account.to_string();
-        if read_note(&*self.fs, &directory.join(&name))? == [user] {
-            return Ok(());
-        }
-        write_note(&*self.fs, &directory, &name, &[user])
     }
 
-    /// The directory that holds the deletion records.
-    pub fn deleted(&self) -> PathBuf {
-        store::paths::deleted(self.homes.root())
+    /// The accounts that were last seen in a home.
+    pub fn in_home(&self, home: &Path) -> Vec<Entry> {
+        self.catalog.read().in_home(&self.relative(home))
     }
 
-    /// Durably maps each user to an account, in the given order. Blocking.
-    pub(crate) fn assign(&self, accounts: &[(UserName, UserName)]) -> nfs_compat::Result<()> {
-        let path = store::paths::renamed(self.homes.root());
-        let mut seen = self.seen.lock();
-        for (user, account) in accounts {
-            write_note(&*self.fs, &path, &account_id(user).to_string(), &[user.as_str(), account.as_str()])?;
-        }
-        *seen = None;
-        drop(seen);
-        self.refresh()
+    /// The account whose journal is in a home. Blocking.
+    pub fn journal_in(&self, home: &Path) -> Result<Option<AccountId>, journal::ReadError> {
+        journal::account_of(&*self.fs, &Home::journal_in(home))
+    }
+
+    pub fn default_home(&self, key: &UserName) -> Option<PathBuf> {
+        self.homes.home_of(key, key, None).ok()
+    }
+
+    /// A path as the catalog stores it. The user database may reach `mail.root` by its real path.
+    pub fn relative(&self, path: &Path) -> PathBuf {
+        let below = path.strip_prefix(self.homes.root()).or_else(|_| path.strip_prefix(&self.real_root));
+        below.unwrap_or(path).to_owned()
+    }
+
+    pub fn absolute(&self, path: &Path) -> PathBuf {
+        self.homes.root().join(path)
     }
 }
 
 impl AccountStorage for AccountDirectory {
     fn renamed(&self, user: &UserName) -> Option<UserName> {
-        self.renamed.read().get(user).cloned()
+        self.catalog.read().renamed(user).cloned()
     }
 
     fn rename_version(&self) -> u64 {
-        self.renames.load(Ordering::Acquire)
+        self.catalog.read().names_version()
+    }
+
+    fn resolve(&self, entry: PassdbEntry, find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
+        Resolver { directory: self, find }.resolve(entry)
+    }
+
+    fn departed(&self, user: &UserName, find: FindEntry<'_>) -> Result<PassdbEntry, Unavailable> {
+        Resolver { directory: self, find }.departed(user)
     }
 
     fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)> {
@@ -160,25 +212,11 @@ impl AccountStorage for AccountDirectory {
             .map(|configured| configured.root);
         // An explicit default Maildir is equivalent to no location.
         let root = root.filter(|root| *root != location.home && *root != location.home.join("Maildir"));
-        // The user database may reach `mail.root` by a different path than the configuration does.
-        let real = |path: PathBuf| {
-            path.strip_prefix(self.homes.root()).map(|rest| self.real_root.join(rest)).unwrap_or(path)
-        };
-        Some((real(location.home), root.map(real)))
+        Some((self.relative(&location.home), root.map(|root| self.relative(&root))))
     }
 
     fn recorded_users(&self) -> Result<Vec<UserName>, Unavailable> {
-        if self.monitor.is_suspended() {
-            return Err(Unavailable(SUSPENDED.to_owned()));
-        }
-        let read = || -> nfs_compat::Result<Vec<_>> {
-            list_notes(&*self.fs, &store::paths::recorded_users(self.homes.root()))?
-                .iter()
-                .map(|note| read_note(&*self.fs, note))
-                .collect()
-        };
-        let notes = read().map_err(|error| Unavailable(error.to_string()))?;
-        Ok(notes.iter().flatten().filter_map(|name| UserName::parse(name, None).ok()).collect())
+        Ok(self.catalog.read().accounts_after("").map(|entry| entry.user().clone()).collect())
     }
 
     fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {
@@ -188,23 +226,8 @@ impl AccountStorage for AccountDirectory {
         if self.monitor.is_suspended() {
             return Err(Unavailable(SUSPENDED.to_owned()));
         }
-        let account = journal::account_of(&*self.fs, &Home::journal_in(&home));
+        let account = self.journal_in(&self.absolute(&home));
         let account = account.map_err(|error| Unavailable(error.to_string()))?;
         Ok(sharers.iter().position(|entry| Some(account_id(&entry.account)) == account))
-    }
-}
-
-/// Polls for renames made by other nodes until shutdown.
-pub async fn poll_renames(
-    directory: Arc<AccountDirectory>,
-    threads: Arc<IoPool>,
-    mut ended: watch::Receiver<bool>,
-) {
-    while tokio::time::timeout(REFRESH, ended.wait_for(|ended| *ended)).await.is_err() {
-        let directory = Arc::clone(&directory);
-        let done = threads.run_for_site(move || directory.refresh().map_err(|error| error.to_string())).await;
-        if let Err(why) = done.unwrap_or_else(|why| Err(why.to_string())) {
-            tracing::debug!(why, "cannot read the list of renamed users");
-        }
     }
 }

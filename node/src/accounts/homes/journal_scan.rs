@@ -1,12 +1,9 @@
 //! Finds the journals of all accounts in a mail tree, so that missing or outdated witnesses can be rebuilt
-//! from them, and accounts that the user database does not list can be replicated.
+//! from them, and so can the account catalog.
 
-use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use model::AccountId;
-use model::user::{UserName, account_id};
 use nfs_compat::{EntryKind, Fs};
 
 /// Maximum search depth below the mail root.
@@ -22,30 +19,6 @@ pub type JournalVisitor<'a> = &'a mut dyn FnMut(&Path, &Path) -> Result<()>;
 /// Visits every home with a journal below `root`, in name order.
 pub fn for_each(fs: &dyn Fs, root: &Path, visit: JournalVisitor<'_>) -> Result<()> {
     scan_dir(fs, root, DEPTH_MAX, visit)
-}
-
-/// Finds the names of accounts in the paths of their homes. An id is a hash of the name, so a match is certain.
-pub fn find_names(
-    fs: &dyn Fs,
-    root: &Path,
-    accounts: &HashSet<AccountId>,
-) -> Result<HashMap<AccountId, UserName>> {
-    let mut names = HashMap::new();
-    for_each(fs, root, &mut |home, _| {
-        let parts: Vec<&str> = home.iter().filter_map(|part| part.to_str()).collect();
-        for (depth, local) in parts.iter().enumerate() {
-            let addresses = parts[..depth].iter().map(|domain| format!("{local}@{domain}"));
-            for candidate in addresses.chain([(*local).to_owned()]) {
-                if let Ok(name) = UserName::parse(&candidate, None)
-                    && accounts.contains(&account_id(&name))
-                {
-                    names.insert(account_id(&name), name);
-                }
-            }
-        }
-        Ok(())
-    })?;
-    Ok(names)
 }
 
 /// The journal directory of a home.

@@ -6,11 +6,7 @@
 //! - An account that has had mail keeps its store. One that never had any is reinitialized when the location
 //!   names another store.
 
-use account::api::fencing::Volume;
 use account::{Owner, Request, Scan, Setup};
-use auth::UserName;
-use auth::passdb::AccountStorage as _;
-use model::user::account_id;
 use model::{Epoch, Uid};
 use nfs_compat::EntryKind;
 use store::dovecot::{Location, ScriptPaths};
@@ -20,6 +16,7 @@ use store::paths::Home;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::caches;
 use crate::accounts::homes::files::{ROOST_DIRS, SetAside};
+use crate::accounts::homes::placement::HomeState;
 use crate::accounts::{Account, now};
 use crate::time;
 
@@ -27,14 +24,12 @@ impl Account {
     pub(in crate::accounts) fn find_home(&self) -> Result<Home, AccountError> {
         let fs = &*self.shared.fs;
         let mut home = Home::recognise(fs, &self.location.home)?;
-        let is_new = !home.has_journal(fs)?;
-        if is_new {
-            let deleted = super::notes::uid_validity_of(fs, &self.shared.directory.deleted(), self.id);
-            self.rollback_check.known.exceed_uid_validity(deleted?);
+        let state = self.home_state(&home)?;
+        let is_new = state == HomeState::New;
+        let entry = self.checked_entry(&home, state)?;
+        if state != HomeState::Used {
+            self.rollback_check.known.exceed_uid_validity(entry.record.uid_validity);
         }
-
-        self.check_name(is_new)?;
-        self.shared.directory.record_user(self.id, &self.user)?;
 
         match self.configured_location() {
             Ok(Some(configured)) => {
@@ -52,6 +47,7 @@ impl Account {
         }
 
         home.check_mounted(fs)?;
+        self.record_placement(entry, &home, state)?;
         Ok(home)
     }
 
@@ -74,17 +70,8 @@ impl Account {
         self.location.configured_store(self.shared.location.as_ref(), &self.user).map_err(AccountError::from)
     }
 
-    /// Fails if the user was given another account since the lookup, so that no second account is created for a new name.
-    fn check_name(&self, is_new: bool) -> Result<(), AccountError> {
-        let directory = &self.shared.directory;
-        if is_new && self.shared.volume == Volume::Shared {
-            directory.refresh()?;
-        }
-        let renamed = UserName::parse(&self.user, None).ok().and_then(|user| directory.renamed(&user));
-        if renamed.is_some_and(|account| account_id(&account) != self.id) {
-            return Err(AccountError::Renamed);
-        }
-        Ok(())
+    pub fn home(&self) -> &std::path::Path {
+        &self.location.home
     }
 
     /// Whether the account has never had mail and its location now names a different store. Otherwise warns

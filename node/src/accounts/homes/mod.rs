@@ -3,8 +3,12 @@
 pub mod caches;
 pub mod directory;
 pub mod files;
+pub mod journal_scan;
 mod location;
 pub mod notes;
+pub(crate) mod old_notes;
+mod placement;
+mod resolve;
 pub mod storage;
 
 use std::path::{Component, Path, PathBuf};

@@ -1,8 +1,7 @@
-//! Small text files on the mail volume that record deletions and renames of accounts for all nodes.
+//! Small text files on the mail volume that all nodes read.
 
 use std::path::{Path, PathBuf};
 
-use model::AccountId;
 use nfs_compat::Fs;
 
 use crate::accounts::homes::files;
@@ -34,12 +33,4 @@ pub(crate) fn list_notes(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<Ve
     let names =
         files::names(fs, directory)?.into_iter().filter(|name| !nfs_compat::publish::is_temporary(name));
     Ok(names.map(|name| directory.join(name)).collect())
-}
-
-/// The greatest UIDVALIDITY of the deleted accounts with this id; 0 if there were none. Blocking.
-pub fn uid_validity_of(fs: &dyn Fs, notes: &Path, account: AccountId) -> nfs_compat::Result<u32> {
-    Ok(read_note(fs, &notes.join(account.to_string()))?
-        .get(1)
-        .and_then(|line| line.parse().ok())
-        .unwrap_or(0))
 }

@@ -61,6 +61,10 @@ impl Registry {
         })
     }
 
+    pub fn site(&self) -> model::SiteId {
+        self.shared.site
+    }
+
     pub fn limits(&self) -> &Limits {
         &self.shared.limits
     }
@@ -77,19 +81,26 @@ impl Registry {
     /// Returns the account's entry, creating it if needed. Does not open the account.
     pub fn get(
         &self,
-        id: AccountId,
+        key: &auth::UserName,
         user: &str,
         location: AccountLocation,
     ) -> Result<Arc<Account>, AccountError> {
         if self.is_stopping() {
             return Err(AccountError::Stopping);
         }
+
+        let id = model::user::account_id(key);
         let mut accounts = self.open.lock();
         if accounts.moving.contains(&id.bucket()) {
             return Err(AccountError::Moving);
         }
         let entry = accounts.open.entry(id);
-        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, id, user, location))))
+        Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, key, user, location))))
+    }
+
+    /// The user under whose name the account is registered.
+    pub fn user_of(&self, id: AccountId) -> Option<String> {
+        self.open.lock().open.get(&id).map(|account| account.user.clone())
     }
 
     /// The recorded takeovers of this account by this node.

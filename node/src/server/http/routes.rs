@@ -8,9 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::route::{ApiCall, ApiRoute, Page, Paging, delete, get, post};
-use crate::admin::accounts::{AccountEntry, DeleteAccount, ListAccounts, RenameAccount};
+use crate::admin::accounts::{AccountEntry, ListAccounts};
 use crate::admin::cluster::members::{AddNode, DrainNode, MakeLeader, RemoveNode, UndrainNode};
 use crate::admin::cluster::status::GetClusterStatus;
+use crate::admin::deletion::DeleteAccount;
 use crate::admin::health::CheckSite;
 use crate::admin::holds::{LegalHold, ListHolds, ReleaseHold, SetHold};
 use crate::admin::mailboxes::{
@@ -19,6 +20,7 @@ use crate::admin::mailboxes::{
 };
 use crate::admin::passwords::{AddPassword, ListPasswords, PasswordEntry, RevokePassword};
 use crate::admin::quota::{GetQuota, RecalcQuota};
+use crate::admin::rename::RenameAccount;
 use crate::admin::sessions::{KickReply, KickUser, ListSessions, SessionEntry};
 use crate::admin::sites::{
     DemoteSite, GetReplicationStatus, NodePeers, PauseReplication, PromoteSite, ResumeReplication,

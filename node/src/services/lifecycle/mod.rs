@@ -1,36 +1,53 @@
-//! Deletes and renames whole accounts at one site. Replication notifies the peer sites.
+//! Makes this site's files follow the account catalog.
 //!
-//! The node that owns an account makes the change while the account is closed.
+//! A command or a peer site only records a deletion or a rename. The account's owner carries it out, in the
+//! background or when the account is next asked for. Each step can be repeated after a crash.
 
 pub(crate) mod deletion;
+mod rebuild;
 pub(crate) mod rename;
 
-use std::path::PathBuf;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use auth::UserName;
+use auth::{UserName, UserRecord};
+use catalog::Entry;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use locking::Locking;
 use model::AccountId;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
+use super::Services;
+use crate::accounts::error::AccountError;
+use crate::accounts::homes::directory::REFRESH;
 use crate::volume::io_pool::IoPool;
+
+/// Changes of the catalog come in bursts.
+const DEBOUNCE: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub(crate) struct LifecycleState {
+    services: Weak<Services>,
+    /// True once the homes have been searched for accounts that the catalog lacks.
+    is_searched: watch::Sender<bool>,
+    /// The successors whose names were seen in the user database before the renamed user's new name.
+    interim: Mutex<HashSet<UserName>>,
+    /// Why the last attempt at each pending change has failed.
+    pub(crate) failures: Mutex<HashMap<AccountId, String>>,
+}
 
 /// Why an account was not deleted or renamed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AccountAdminError {
     #[error("the account cannot be deleted: {0}")]
     Protected(&'static str),
-    #[error("the deletion record of {account} is corrupt")]
-    CorruptRecord { account: AccountId },
     #[error("the account is deleted, but some of its files remain: {error}")]
     FilesRemain { error: nfs_compat::Error },
-    #[error("{to} is not a user name")]
-    InvalidName { to: UserName },
-    #[error("{to} has an account already. If it is not needed, run `roost account delete {to} --yes` first")]
-    NameInUse { to: UserName },
-    #[error("the home of {to}, {into}, exists already")]
-    HomeExists { to: UserName, into: PathBuf },
-    #[error("the account is not in {from}: move its home to {into} first")]
-    HomeNotFound { from: PathBuf, into: PathBuf },
     #[error(transparent)]
-    Account(#[from] crate::accounts::error::AccountError),
+    Account(#[from] AccountError),
     #[error(transparent)]
     Home(#[from] crate::accounts::homes::HomePathError),
     #[error(transparent)]
@@ -39,6 +56,149 @@ pub(crate) enum AccountAdminError {
     Fs(#[from] nfs_compat::Error),
     #[error(transparent)]
     NotRun(#[from] store::volume_io::NotRun),
+}
+
+impl Services {
+    pub(crate) fn into_shared(mut self) -> Arc<Self> {
+        Arc::new_cyclic(|this| {
+            self.lifecycle.services = this.clone();
+            self
+        })
+    }
+
+    /// Durably merges entries into the catalog.
+    pub(crate) async fn commit(&self, entries: Vec<Entry>) -> Result<(), AccountError> {
+        let directory = Arc::clone(&self.directory);
+        Ok(self.threads.run_for_site(move || directory.commit(entries)).await??)
+    }
+
+    /// Reads what the other nodes have written to the catalog.
+    pub(crate) async fn refresh_catalog(&self) -> Result<(), AccountError> {
+        let directory = Arc::clone(&self.directory);
+        Ok(self.threads.run_for_site(move || directory.refresh()).await??)
+    }
+
+    /// The user and location of an account: from the user database if that leads to it, or else from the catalog.
+    pub(crate) async fn user_of(&self, entry: &Entry) -> Result<UserRecord, auth::Unavailable> {
+        let found = self.auth.lookup_or_removed(entry.user().as_str()).await?;
+        let found = found.filter(|found| found.account == entry.record.key);
+        Ok(found.unwrap_or_else(|| self.directory.recorded_user(entry)))
+    }
+
+    /// Carries out the pending deletion or rename of an account that this node owns. The caller must not hold
+    /// `Registry::changing`.
+    pub(crate) fn settle<'a>(&'a self, key: &'a UserName) -> BoxFuture<'a, Result<(), AccountAdminError>> {
+        async move {
+            let services = self.lifecycle.services.upgrade().ok_or(AccountError::Stopping)?;
+            let key = key.clone();
+            // The work must not stop halfway if the caller leaves.
+            let task = tokio::spawn(async move {
+                let entry = services.directory.catalog.read().entry(&key);
+                if entry.is_deletion_pending() {
+                    services.finish_deletion(&key).await?;
+                } else if entry.is_rename_pending() {
+                    services.finish_rename(&key).await?;
+                }
+                Ok(())
+            });
+            task.await.map_err(AccountError::from)?
+        }
+        .boxed()
+    }
+
+    /// Settles a user's account, and any other that is about to leave the user's home. Returns the user's new record
+    /// if the account may have moved.
+    pub(super) async fn settle_for(
+        &self,
+        user: &UserRecord,
+    ) -> Result<Option<UserRecord>, AccountAdminError> {
+        if self.directory.catalog.read().pending().is_empty() {
+            return Ok(None);
+        }
+
+        for other in self.directory.in_home(&self.homes.home(user)?) {
+            if other.record.key != user.account && !self.is_moving_or_remote(other.record.id()) {
+                self.settle(&other.record.key).await?;
+            }
+        }
+
+        let id = model::user::account_id(&user.account);
+        if !self.directory.catalog.read().pending().contains(&id) {
+            return Ok(None);
+        }
+        self.settle(&user.account).await?;
+        let found = self.auth.lookup_or_removed(user.user.as_str()).await?;
+        Ok(found.filter(|found| found.account == user.account))
+    }
+
+    /// Makes one attempt at all that is pending for this node. Each new failure is logged.
+    pub(crate) async fn settle_all(&self) {
+        if let Err(error) = self.resolve_name_conflicts().await {
+            tracing::debug!(%error, "cannot resolve a conflict of account names; will retry");
+        }
+
+        let mut pending: Vec<Entry> = {
+            let table = self.directory.catalog.read();
+            table.pending().iter().filter_map(|id| table.get(*id)).collect()
+        };
+        pending.retain(|entry| !self.is_moving_or_remote(entry.record.id()));
+        // A deletion can free the home that a renamed account moves to.
+        pending.sort_by_key(|entry| !entry.is_deletion_pending());
+
+        let mut failures = HashMap::new();
+        for entry in pending {
+            let id = entry.record.id();
+            let is_due = entry.is_deletion_pending()
+                || rename::is_recent(&entry)
+                || self.registry.user_of(id).is_some_and(|user| user != entry.user().as_str());
+            if is_due && let Err(error) = self.settle(&entry.record.key).await {
+                let why = format!("{}: {error}", entry.user());
+                if self.lifecycle.failures.lock().get(&id) != Some(&why) {
+                    tracing::warn!(why, "cannot finish the deletion or rename of an account; will retry");
+                }
+                failures.insert(id, why);
+            }
+        }
+        *self.lifecycle.failures.lock() = failures;
+    }
+}
+
+/// Keeps the catalog complete and current, and carries out its changes, until shutdown.
+pub(crate) async fn run(services: Arc<Services>, locking: Locking, mut ended: watch::Receiver<bool>) {
+    tokio::select! {
+        () = rebuild::run(&services, &locking) => {}
+        () = maintain_files(&services, &locking) => {}
+        () = follow_changes(&services) => {}
+        _ = ended.wait_for(|ended| *ended) => {}
+    }
+}
+
+async fn maintain_files(services: &Services, locking: &Locking) {
+    loop {
+        tokio::time::sleep(REFRESH).await;
+
+        let directory = Arc::clone(&services.directory);
+        let is_alone = locking.nodes().len() == 1;
+        let maintained = on_volume(&services.threads, move || {
+            if !is_alone {
+                directory.refresh()?;
+            }
+            directory.catalog.compact()
+        });
+        if let Err(error) = maintained.await {
+            tracing::debug!(%error, "cannot read or compact the account catalog; will retry");
+        }
+    }
+}
+
+async fn follow_changes(services: &Services) {
+    let mut changes = services.directory.catalog.changes();
+    loop {
+        services.settle_all().await;
+        tokio::time::sleep(DEBOUNCE).await;
+        // Ownership and the user database change without a signal.
+        let _ = tokio::time::timeout(REFRESH, changes.changed()).await;
+    }
 }
 
 /// Runs blocking work on the mail volume.

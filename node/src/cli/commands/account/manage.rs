@@ -3,9 +3,9 @@
 use clap::Args;
 
 use crate::admin::AdminError;
-use crate::admin::accounts::{
-    AccountDeleted, AccountEntry, AccountRenamed, DeleteAccount, ListAccounts, RenameAccount,
-};
+use crate::admin::accounts::{AccountEntry, ListAccounts};
+use crate::admin::deletion::{AccountDeleted, DeleteAccount};
+use crate::admin::rename::{AccountRenamed, RenameAccount};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::table::table;
@@ -62,8 +62,15 @@ pub(super) async fn delete(context: &Context, args: DeleteArgs) -> Result<Exit, 
 }
 
 pub(super) async fn rename(context: &Context, args: RenameArgs) -> Result<Exit, AdminError> {
-    let text = |AccountRenamed { user, new_name: to }: &AccountRenamed| {
-        format!("the account of {user} now belongs to {to}; make sure that the user database has {to}\n")
+    let text = |AccountRenamed { user, new_name: to, pending_sites }: &AccountRenamed| {
+        let mut text =
+            format!("the account of {user} now belongs to {to}; make sure that the user database has {to}\n");
+        for site in pending_sites {
+            text += &format!(
+                "site {site} will follow when it can. Until then, do not give {user} to a new user there\n"
+            );
+        }
+        text
     };
     context.on_account(&args.user, RenameAccount { new_name: args.new_name }, text).await
 }

@@ -1,0 +1,114 @@
+//! Enters an account into the catalog when it is opened.
+//!
+//! Invariants:
+//! - A new account is in its home's copy and in the catalog before its first journal record.
+//! - A home that is missing, or that belongs to another account, is neither written nor recorded.
+
+use std::sync::atomic::Ordering;
+
+use account::api::fencing::Volume;
+use auth::UserName;
+use catalog::{Entry, Generation, Placement, home_copy};
+use store::paths::Home;
+
+use crate::accounts::Account;
+use crate::accounts::error::AccountError;
+use crate::time;
+
+/// What an account finds in its home.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HomeState {
+    /// There is a journal, which may be another account's.
+    Used,
+    /// The account has never committed anything at this site.
+    New,
+    /// The account has a witness, but no journal.
+    Missing,
+}
+
+impl Account {
+    /// The generation of the files that this handle has last opened.
+    pub fn generation(&self) -> Generation {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    pub(super) fn home_state(&self, home: &Home) -> Result<HomeState, AccountError> {
+        if home.has_journal(&*self.shared.fs)? {
+            return Ok(HomeState::Used);
+        }
+        Ok(if self.shared.witness.read(self.id)?.is_some() { HomeState::Missing } else { HomeState::New })
+    }
+
+    /// Reads the account's entry, and fails if the lookup that led here is outdated.
+    pub(super) fn checked_entry(&self, home: &Home, state: HomeState) -> Result<Entry, AccountError> {
+        let directory = &self.shared.directory;
+        let known = directory.catalog.read().entry(&self.key);
+        if state == HomeState::Used && known.record.deletions.is_empty() && self.is_recorded(&known, home) {
+            return Ok(known);
+        }
+
+        if self.shared.volume == Volume::Shared {
+            directory.refresh()?;
+        }
+        let copy = home_copy::read(&*self.shared.fs, home.home())?.filter(|copy| copy.record.key == self.key);
+        let on_disk = copy.as_ref().map(|copy| copy.applied);
+        let entry = directory.recover(copy.unwrap_or_else(|| known.clone()))?;
+
+        if on_disk.is_some_and(|generation| generation < entry.applied) {
+            return Err(AccountError::DeletedHome { home: home.home().to_owned() });
+        }
+        if entry.is_deletion_pending() && (state == HomeState::New || !known.is_deletion_pending()) {
+            return Err(AccountError::Deleted);
+        }
+        if !entry.is_deletion_pending() {
+            directory.check_name(&self.user, &self.key)?;
+        }
+
+        if state == HomeState::New
+            && let Some(recorded) = entry.stored().map(|placement| directory.absolute(&placement.home))
+            && directory.journal_in(&recorded)? == Some(self.id)
+        {
+            return Err(AccountError::StoredElsewhere { recorded, wanted: home.home().to_owned() });
+        }
+        Ok(entry)
+    }
+
+    fn placement(&self, entry: &Entry, home: &Home) -> Placement {
+        let user = UserName::parse(&self.user, None).ok();
+        self.shared.directory.placement(entry, user, home, self.location.mail.clone())
+    }
+
+    fn is_recorded(&self, entry: &Entry, home: &Home) -> bool {
+        let placement = self.placement(entry, home);
+        placement.version > 0 && entry.stored() == Some(&placement)
+    }
+
+    /// Records that the account is in `home`.
+    pub(super) fn record_placement(
+        &self,
+        mut entry: Entry,
+        home: &Home,
+        state: HomeState,
+    ) -> Result<(), AccountError> {
+        let directory = &self.shared.directory;
+        self.generation.store(entry.applied, Ordering::Release);
+        let is_needed = match state {
+            HomeState::New => true,
+            HomeState::Missing => false,
+            HomeState::Used if entry.is_deletion_pending() || self.is_recorded(&entry, home) => false,
+            HomeState::Used => directory.journal_in(home.home())?.is_none_or(|id| id == self.id),
+        };
+        if !is_needed {
+            return Ok(());
+        }
+
+        // An account from before the catalog counts as older than all others.
+        entry.record.create(if state == HomeState::New { time::unix_us() } else { 0 });
+        let placement = self.placement(&entry, home);
+        match directory.place(entry, placement) {
+            // Mail stays readable on a volume that is full or read-only.
+            Err(AccountError::Fs(error)) if state == HomeState::Used && error.is_unwritable() => Ok(()),
+            placed => placed,
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Gives an account another name, at all sites.
+
+use std::sync::Arc;
+
+use auth::{UserName, UserRecord};
+use catalog::{AccountRecord, Entry, NamingCause};
+use model::user::account_id;
+use replication::AUDIT;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::accounts::check_changeable;
+use super::users::{TargetUser, UserLookup};
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
+use crate::accounts::homes::directory::REFRESH;
+use crate::services::lifecycle::rename::is_vacant;
+use crate::services::{RENAMED, Services};
+use crate::time;
+
+/// An account of the new name that is older than this is not taken for the renamed user's.
+const EARLY_USE_US: u64 = 7 * 24 * 3600 * 1_000_000;
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RenameAccount {
+    pub(crate) new_name: String,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccountRenamed {
+    pub(crate) user: String,
+    pub(crate) new_name: String,
+    /// The sites that will rename the account as soon as they can.
+    #[serde(default)]
+    pub(crate) pending_sites: Vec<String>,
+}
+
+impl AccountOperation for RenameAccount {
+    type Reply = AccountRenamed;
+    const COMMAND: &str = "account rename";
+    const OPERANDS: &[&str] = &["user", "new_name"];
+    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let running = &context.running;
+        let services = &running.services;
+        let from = services.auth.name(&user.name).ok_or_else(|| AdminError::no_user(&user.name))?;
+        let to = services.auth.name(&self.new_name).filter(|to| *to != from);
+        let to =
+            to.ok_or_else(|| AdminError::usage(format!("{:?} is not a valid new user name", self.new_name)))?;
+
+        services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        let key = &user.record.account;
+        // If the home was moved first, the account is already served under the new name.
+        let is_moved =
+            user.record.user == to && *services.directory.catalog.read().entry(key).record.name() == from;
+        let name = if is_moved { to.to_string() } else { user.name.clone() };
+        check_changeable(context, &TargetUser { name, record: user.record.clone() }).await?;
+
+        let rename = Rename { services, old: &user.record, from: &from, to: &to };
+        rename.enter_into_catalog().await?;
+        rename.record().await?;
+        services.sessions.kick(from.as_str(), RENAMED);
+        tracing::info!(target: AUDIT, user = from.as_str(), to = to.as_str(), account = %account_id(key), "account renamed");
+
+        // The rename is committed, and what fails here is retried.
+        services.settle_all().await;
+        let pending_sites = running.replicator.sharing(from.as_str());
+
+        if running.balances {
+            // The other nodes read the new names within this time.
+            tokio::time::sleep(REFRESH + REFRESH / 2).await;
+        }
+        Ok(AccountRenamed { user: from.to_string(), new_name: to.to_string(), pending_sites })
+    }
+}
+
+struct Rename<'a> {
+    services: &'a Services,
+    old: &'a UserRecord,
+    from: &'a UserName,
+    to: &'a UserName,
+}
+
+impl Rename<'_> {
+    fn entry(&self) -> Entry {
+        self.services.directory.catalog.read().entry(&self.old.account)
+    }
+
+    /// Opens a store that is not in the catalog yet, such as one from Dovecot, so that its home is known.
+    async fn enter_into_catalog(&self) -> Result<(), AdminError> {
+        let services = self.services;
+        services.settle(&self.old.account).await.map_err(AdminError::try_again)?;
+        if self.entry().stored().is_some() {
+            return Ok(());
+        }
+
+        let home = services.homes.home(self.old).map_err(AdminError::try_again)?;
+        let fs = Arc::clone(&services.directory.fs);
+        let is_taken = !services.directory.in_home(&home).is_empty();
+        if !is_taken && !services.threads.run_command(move || is_vacant(&*fs, &home)).await?? {
+            services.open_replica(self.old).await.map_err(AdminError::try_again)?;
+        }
+        Ok(())
+    }
+
+    async fn record(&self) -> Result<(), AdminError> {
+        let Self { services, from, to, .. } = *self;
+        let _one = services.registry.changing.lock().await;
+        let entry = self.entry();
+        let record = &entry.record;
+        services.directory.check_name(from.as_str(), &record.key).map_err(AdminError::try_again)?;
+
+        // Repeating a finished rename must not give the new user the old name's next account.
+        if (record.key.local().contains('~') && !record.exists()) || self.is_repeat(record) {
+            let why = format!("{from} was renamed, and has had no account since");
+            return Err(AdminError::new(ErrorKind::NoUser, why));
+        }
+        self.check_new_name(&entry).await?;
+
+        let successor =
+            |name| record.successor_key(name).map_err(|error| AdminError::usage(error.to_string()));
+        let mut renamed = services.directory.catalog.read().rename(
+            &record.key,
+            [from, to],
+            successor(from)?,
+            time::unix_us(),
+        );
+        // An account that was served under an alias frees its own name too.
+        if ![from, to].contains(&record.name()) {
+            let replaces = record.current();
+            let cause = NamingCause::Renamed {
+                from: record.name().clone(),
+                successor: successor(record.name())?,
+                replaces,
+            };
+            renamed.claim(from.clone(), renamed.named_at_us() - 1, cause);
+        }
+        services.commit(vec![renamed.into()]).await.map_err(AdminError::try_again)
+    }
+
+    /// Whether this rename has been made, and `record` is the successor that it left under the old name.
+    fn is_repeat(&self, record: &AccountRecord) -> bool {
+        let holder = self.services.directory.catalog.read().named(self.to).record;
+        let last = holder.namings.last().map(|naming| &naming.cause);
+        matches!(last, Some(NamingCause::Renamed { successor, .. }) if *successor == record.key)
+    }
+
+    async fn check_new_name(&self, entry: &Entry) -> Result<(), AdminError> {
+        let Self { services, from, to, .. } = *self;
+        let refuse = |why: String| Err(AdminError::new(ErrorKind::CannotCreate, why));
+        let found = services.auth.lookup_or_removed(to.as_str()).await.map_err(AdminError::try_again)?;
+        let Some(new) = found else { return refuse(format!("{to} is not a user name")) };
+        if new.account == entry.record.key {
+            return Ok(());
+        }
+
+        let other = services.directory.catalog.read().entry(&new.account);
+        let has_witness =
+            services.registry.has_witness(other.record.id()).await.map_err(AdminError::try_again)?;
+        if new.user != *to || other.record.exists() || (has_witness && !other.is_deletion_pending()) {
+            let old_user = services.auth.unresolved(from).await.map_err(AdminError::try_again)?;
+            let has_old_user = old_user.is_some_and(|old| old.user == *from);
+            let has_new_user = services.auth.unresolved(to).await.map_err(AdminError::try_again)?.is_some();
+            if !has_old_user
+                && has_new_user
+                && other.record.name() == to
+                && is_early_use(&other.record, &entry.record)
+            {
+                return Ok(());
+            }
+            return refuse(format!(
+                "{to} has an account already. To keep its mail, run `roost account merge {to} {from}` first. If it is \
+                 not needed, run `roost account delete {to} --yes`"
+            ));
+        }
+
+        let Some(into) = new.home.map(|home| services.directory.absolute(&home)) else { return Ok(()) };
+        let directory = Arc::clone(&services.directory);
+        let home = into.clone();
+        let id = entry.record.id();
+        let is_free = move || {
+            directory.journal_in(&home).is_ok_and(|found| found == Some(id))
+                || is_vacant(&*directory.fs, &home).unwrap_or(false)
+        };
+        let stays = entry.stored().is_none_or(|at| into.starts_with(services.directory.absolute(&at.home)));
+        if stays || services.threads.run_command(is_free).await? {
+            return Ok(());
+        }
+        refuse(format!("the home of {to}, {}, exists already", into.display()))
+    }
+}
+
+/// Whether `other` looks like the account that a renamed user got because the user database changed first.
+fn is_early_use(other: &AccountRecord, renamed: &AccountRecord) -> bool {
+    let created_us = |record: &AccountRecord| record.created.map_or(0, |created| created.at_us);
+    let was_renamed =
+        matches!(other.namings.last(), Some(last) if matches!(last.cause, NamingCause::Renamed { .. }));
+    !was_renamed
+        && created_us(other) > created_us(renamed)
+        && time::unix_us().saturating_sub(created_us(other)) < EARLY_USE_US
+}

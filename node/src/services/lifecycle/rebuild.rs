@@ -1,0 +1,200 @@
+//! Finds the accounts that have a witness but no place in the catalog: after an upgrade, after the catalog was
+//! lost or damaged, and while a node of release 0.2.0 creates accounts.
+//!
+//! Invariant: this only adds entries. It neither writes to a home nor opens an account.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use auth::{UserName, UserRecord};
+use catalog::{Creation, Entry, home_copy};
+use locking::Locking;
+use model::AccountId;
+use model::user::account_id;
+use store::paths::Home;
+
+use crate::accounts::error::AccountError;
+use crate::accounts::homes::directory::AccountDirectory;
+use crate::accounts::homes::{journal_scan, old_notes};
+use crate::services::Services;
+
+const INTERVAL: Duration = Duration::from_secs(30);
+/// The number of homes whose entries share one write.
+const BATCH: usize = 1000;
+/// How long a new account waits for the first search.
+const SEARCH_WAIT: Duration = Duration::from_secs(10);
+
+/// What the catalog knows of an account that has no placement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Known {
+    Nothing,
+    Record,
+}
+
+/// Never returns.
+pub(super) async fn run(services: &Services, locking: &Locking) {
+    // A search is repeated only if there is something new to look for.
+    let mut not_found = HashMap::new();
+    loop {
+        let is_damaged = services.directory.catalog.take_damage();
+        let wanted = unplaced(services, locking);
+        if is_damaged || wanted.iter().any(|(id, known)| not_found.get(id) != Some(known)) {
+            match search(services, locking, is_damaged).await {
+                Ok(()) => not_found = wanted,
+                Err(error) => tracing::warn!(%error, "cannot complete the account catalog; will retry"),
+            }
+        }
+
+        services.lifecycle.is_searched.send_replace(true);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl Services {
+    /// An unknown name may belong to a renamed account that the search has yet to find.
+    pub(in crate::services) async fn wait_for_search(&self, id: AccountId) -> Result<(), AccountError> {
+        if *self.lifecycle.is_searched.borrow() || self.registry.has_witness(id).await? {
+            return Ok(());
+        }
+
+        let mut searched = self.lifecycle.is_searched.subscribe();
+        let waited = tokio::time::timeout(SEARCH_WAIT, searched.wait_for(|is_searched| *is_searched)).await;
+        waited.map(drop).map_err(|_| AccountError::Rebuilding)
+    }
+}
+
+fn unplaced(services: &Services, locking: &Locking) -> HashMap<AccountId, Known> {
+    let mut accounts = HashMap::new();
+    for id in locking.known_subkeys().into_iter().map(AccountId::from_bytes) {
+        let table = services.directory.catalog.read();
+        if !table.is_stored(id) {
+            accounts.insert(id, if table.get(id).is_some() { Known::Record } else { Known::Nothing });
+        }
+    }
+    accounts
+}
+
+async fn search(services: &Services, locking: &Locking, is_damaged: bool) -> Result<()> {
+    services.refresh_catalog().await?;
+    let wanted = unplaced(services, locking);
+    if wanted.is_empty() && !is_damaged {
+        return Ok(());
+    }
+
+    let directory = Arc::clone(&services.directory);
+    let root = services.homes.root().to_owned();
+    let read = move || old_notes::recorded_users(&*directory.fs, &root);
+    let mut names = services.threads.run_for_site(read).await??;
+    names.extend(
+        wanted.keys().filter_map(|id| Some(services.directory.catalog.read().get(*id)?.user().clone())),
+    );
+
+    // Without a listing, the tree still has most homes.
+    let listed = services.auth.users().await;
+    let is_unplaced =
+        |key: &UserName| is_damaged || !services.directory.catalog.read().is_stored(account_id(key));
+    names.extend(listed.iter().flatten().filter(|one| is_unplaced(&one.account)).map(|one| one.user.clone()));
+    for batch in names.chunks(BATCH) {
+        search_users(services, batch).await?;
+    }
+
+    if is_damaged || !unplaced(services, locking).is_empty() {
+        let directory = Arc::clone(&services.directory);
+        let root = services.homes.root().to_owned();
+        services.threads.run_for_site(move || search_tree(&directory, &root, names)).await??;
+    }
+
+    let missing = unplaced(services, locking).len();
+    tracing::info!(searched = wanted.len(), missing, "the account catalog was completed from the homes");
+    if missing > 0 {
+        services.auth.check_readable().await?;
+    }
+    Ok(())
+}
+
+async fn search_users(services: &Services, names: &[UserName]) -> Result<()> {
+    let mut users = Vec::new();
+    for name in names {
+        // One broken entry must not hide the others.
+        if let Ok(Some(user)) = services.auth.lookup(name.as_str()).await
+            && let Ok(home) = services.homes.home(&user)
+        {
+            users.push((home, user));
+        }
+    }
+
+    let directory = Arc::clone(&services.directory);
+    let read = move || {
+        let found = users.iter().filter_map(|(home, user)| {
+            identify(&directory, home, Some(user), &|id| {
+                (account_id(&user.account) == id).then(|| user.account.clone())
+            })
+        });
+        directory.commit(found.collect())
+    };
+    Ok(services.threads.run_for_site(read).await??)
+}
+
+/// Blocking.
+fn search_tree(directory: &AccountDirectory, root: &Path, names: Vec<UserName>) -> Result<()> {
+    let keys: HashMap<_, _> = names.into_iter().map(|name| (account_id(&name), name)).collect();
+    let mut found = Vec::new();
+    let scanned = journal_scan::for_each(&*directory.fs, root, &mut |home, _| {
+        if !is_set_aside(home) {
+            let key = |id| keys.get(&id).cloned().or_else(|| name_in_path(home, id));
+            found.extend(identify(directory, home, None, &key));
+        }
+        if found.len() == BATCH {
+            directory.commit(std::mem::take(&mut found))?;
+        }
+        Ok(())
+    });
+
+    directory.commit(found)?;
+    scanned
+}
+
+fn is_set_aside(home: &Path) -> bool {
+    let name = home.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with("roost-deleted-") || name.starts_with("roost-unused-")
+}
+
+/// An id is a hash of the key, so a match is certain.
+fn name_in_path(home: &Path, id: AccountId) -> Option<UserName> {
+    let parts: Vec<&str> = home.iter().filter_map(|part| part.to_str()).collect();
+    let domains = || parts.iter().copied().map(Some).chain([None]);
+    let mut names =
+        parts.iter().flat_map(|local| domains().filter_map(|domain| UserName::parse(local, domain).ok()));
+    names.find(|name| account_id(name) == id)
+}
+
+/// The entry of the account in a home, if it can be read and its key is known. Blocking.
+fn identify(
+    directory: &AccountDirectory,
+    home: &Path,
+    user: Option<&UserRecord>,
+    key_of: &dyn Fn(AccountId) -> Option<UserName>,
+) -> Option<Entry> {
+    if let Some(copy) = home_copy::read(&*directory.fs, home).ok()? {
+        return Some(copy);
+    }
+
+    let id = directory.journal_in(home).ok()??;
+    let known = directory.catalog.read().get(id).map(|entry| entry.record.key);
+    let key = known.or_else(|| key_of(id))?;
+    let mut entry = directory.complete(catalog::AccountRecord::new(key).into()).ok()?;
+    // Look again, because the entry may now be that of the generation after the one that was seen.
+    if entry.stored().is_some() || (entry.applied > 0 && directory.journal_in(home).ok()? != Some(id)) {
+        return None;
+    }
+
+    let user = user.filter(|user| user.account == entry.record.key);
+    let home = Home::recognise(&*directory.fs, home).ok()?;
+    let mail = user.and_then(|user| user.mail.clone());
+    entry.placement = Some(directory.placement(&entry, user.map(|user| user.user.clone()), &home, mail));
+    entry.record.created = Some(Creation { generation: entry.applied, at_us: 0 });
+    Some(entry)
+}

@@ -12,6 +12,8 @@ mod row;
 mod sorted_index;
 mod store;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub use entry::{Entry, Placement};
 pub use record::{

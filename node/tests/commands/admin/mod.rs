@@ -3,8 +3,10 @@
 mod account_changes;
 mod accounts;
 mod acl;
+mod catalog_loss;
 mod help;
 mod messages;
 mod quota;
 pub(crate) mod quota_reports;
+mod renames;
 mod sessions;

@@ -1,0 +1,79 @@
+//! The catalog's files under crashes, damage and several writers.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use nfs_compat::{Fs, SimFs};
+
+use super::stored;
+use crate::{Catalog, home_copy};
+
+const DIRECTORY: &str = "/mail/catalog";
+
+fn open(fs: &Arc<SimFs>) -> Catalog {
+    Catalog::open(fs.clone(), DIRECTORY.into()).unwrap()
+}
+
+fn add(catalog: &Catalog, numbers: std::ops::Range<usize>) {
+    for number in numbers {
+        catalog.write([stored(&format!("user{number}"))]).unwrap();
+    }
+}
+
+fn count(catalog: &Catalog) -> usize {
+    catalog.read().entries().count()
+}
+
+#[test]
+fn a_power_cut_at_any_step_of_a_compaction_loses_no_entry() {
+    for steps in 0.. {
+        let fs = Arc::new(SimFs::new(steps));
+        let catalog = open(&fs);
+        add(&catalog, 0..33);
+
+        fs.stop_after(steps);
+        let compacted = catalog.compact();
+        fs.crash(steps);
+        assert_eq!(count(&open(&fs)), 33, "after {steps} steps");
+        if compacted.is_ok() {
+            return assert!(steps > 33);
+        }
+    }
+}
+
+#[test]
+fn nodes_that_write_and_compact_with_old_views_lose_no_entry() {
+    let fs = Arc::new(SimFs::new(1));
+    let [one, two] = [open(&fs), open(&fs)];
+    add(&one, 0..40);
+    two.refresh().unwrap();
+    add(&two, 40..80);
+
+    one.compact().unwrap();
+    two.compact().unwrap();
+    two.compact().unwrap();
+    one.refresh().unwrap();
+    assert_eq!([count(&one), count(&two), count(&open(&fs))], [80; 3]);
+    assert_eq!(fs.read_dir(DIRECTORY.as_ref()).unwrap().len(), 1);
+}
+
+#[test]
+fn a_damaged_file_is_reported_and_the_others_are_read() {
+    let fs = Arc::new(SimFs::new(1));
+    add(&open(&fs), 0..3);
+    let file = Path::new(DIRECTORY).join(&fs.read_dir(DIRECTORY.as_ref()).unwrap()[0].name);
+    fs.open_write(&file).unwrap().write_at(b"?", 20).unwrap();
+
+    let catalog = open(&fs);
+    assert_eq!(count(&catalog), 2);
+    assert!(catalog.take_damage());
+}
+
+#[test]
+fn a_home_takes_the_copy_of_only_one_account() {
+    let fs = SimFs::new(1);
+    let home = Path::new("/mail/ada");
+    let written = ["ada", "info", "ada"].map(|user| home_copy::write(&fs, home, &stored(user)).unwrap());
+    assert_eq!(written, [true, false, true]);
+    assert_eq!(home_copy::read(&fs, home).unwrap(), Some(stored("ada")));
+}

@@ -1,0 +1,72 @@
+//! What a name leads to after concurrent commands, and the table's indexes.
+
+use super::{commit, create, delete, name, rename, stored};
+use crate::{NameConflict, Table};
+
+#[test]
+fn a_late_rename_does_not_take_the_account_of_the_next_user() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    commit(&mut b, create(&mut a, "ada", 1));
+    delete(&mut a, "ada", 2);
+    let next = create(&mut a, "ada", 3);
+
+    commit(&mut a, rename(&mut b, "ada", "lovelace", 4));
+    assert_ne!(a.named(&name("lovelace")).record.key, next.key);
+}
+
+#[test]
+fn the_same_rename_at_two_sites_is_one_rename() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    commit(&mut b, create(&mut a, "ada", 1));
+    rename(&mut a, "ada", "lovelace", 2);
+    let next = create(&mut a, "ada", 3);
+
+    commit(&mut a, rename(&mut b, "ada", "lovelace", 4));
+    assert_eq!(a.named(&name("ada")).record.key, next.key);
+    assert_eq!(a.name_conflicts(), []);
+}
+
+#[test]
+fn an_early_account_is_merged_only_while_the_name_is_the_renamed_users() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    let ada = create(&mut a, "ada", 1);
+    rename(&mut a, "ada", "lovelace", 2);
+    let early = commit(&mut a, create(&mut b, "lovelace", 3));
+    assert_eq!(a.name_conflicts(), [NameConflict::Merge { from: early.current(), into: ada.current() }]);
+
+    delete(&mut a, "lovelace", 4);
+    assert!(matches!(&a.name_conflicts()[..], [NameConflict::Displace(record)] if record.key == early.key));
+}
+
+#[test]
+fn two_people_who_were_given_one_name_keep_their_accounts_apart() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    let ada = create(&mut a, "ada", 1);
+    create(&mut b, "grace", 1);
+    rename(&mut a, "ada", "boss", 2);
+    commit(&mut a, rename(&mut b, "grace", "boss", 3));
+    assert!(matches!(&a.name_conflicts()[..], [NameConflict::Displace(record)] if record.key == ada.key));
+}
+
+#[test]
+fn many_accounts_are_listed_in_order_and_take_at_most_200_bytes_each() {
+    // Just above a power of two, the vector of rows wastes the most.
+    const ACCOUNTS: usize = 2053;
+    let user = |number: usize| format!("ada.lovelace.{number:06}");
+    let mut table = Table::default();
+    for number in 0..ACCOUNTS {
+        table.merge(stored(&user(number * 997 % ACCOUNTS)));
+    }
+    assert!(table.heap_bytes() <= 200 * ACCOUNTS, "{}", table.heap_bytes() / ACCOUNTS);
+
+    for number in 500..1000 {
+        delete(&mut table, &user(number), 1);
+    }
+    let listed: Vec<_> =
+        table.accounts_after(name(&user(99)).as_str()).map(|entry| entry.record.key).collect();
+    assert_eq!(
+        listed,
+        (100..500).chain(1000..ACCOUNTS).map(|number| name(&user(number))).collect::<Vec<_>>()
+    );
+    assert_eq!(table.in_home(format!("example.org/{}/", user(7)).as_ref()), [stored(&user(7))]);
+}

@@ -1,0 +1,146 @@
+//! A rename, the change of the user database and the move of the home, in every order.
+
+use crate::fixtures::node::{Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
+
+pub(super) fn at(user: &str) -> String {
+    format!("{user}@example.org")
+}
+
+/// Each word is `USER` or `USER=HOME`.
+pub(super) fn set_users(node: &Node, users: &str) {
+    let line = |word: &str| match word.split_once('=') {
+        Some((user, home)) => {
+            format!("{}:{{PLAIN}}x::::{}\n", at(user), node.path("mail").join(home).display())
+        }
+        None => format!("{}:{{PLAIN}}x\n", at(word)),
+    };
+    node.set_users(users.split(' ').map(line).collect::<String>());
+}
+
+#[track_caller]
+pub(super) fn deliver(node: &Node, user: &str, subject: &str) {
+    let reply = node.deliver_to(&at(user), subject);
+    assert!(reply.starts_with("250 "), "{user}: {reply}\n{}", node.log());
+}
+
+#[track_caller]
+pub(super) fn rename(node: &Node, from: &str, to: &str) {
+    node.roost(&["account", "rename", &at(from), &at(to)]).ok();
+}
+
+/// A command can fail temporarily while two accounts are merged.
+fn wait_for_mail(node: &Node, user: &str, subjects: &[&str]) {
+    eventually(&format!("{user} has {subjects:?}"), || {
+        let fetched = node.roost(&["fetch", &at(user), "hdr.subject", "all"]).stdout;
+        subjects.iter().all(|subject| fetched.contains(subject)).then_some(())
+    });
+    assert_eq!(node.inbox_count(&at(user)), subjects.len());
+}
+
+#[test]
+fn the_steps_of_a_rename_work_in_any_order() {
+    let node = Node::start();
+    let orders = [
+        "command users",
+        "users command",
+        "users deliver command",
+        "mv users command",
+        "users mv deliver command",
+        "mv command users",
+        "command mv users",
+    ];
+    for (round, order) in orders.iter().enumerate() {
+        for homes in ["example.org", "named"] {
+            let [old, new] = ["old", "new"].map(|name| format!("{name}{round}{}", &homes[..1]));
+            let entry =
+                |user: &str| if homes == "named" { format!("{user}=named/{user}") } else { user.to_owned() };
+            let home = |user: &str| node.path(&format!("mail/{homes}/{user}"));
+            set_users(&node, &entry(&old));
+            deliver(&node, &old, "before");
+
+            let mut subjects = vec!["before", "after"];
+            for step in order.split(' ') {
+                match step {
+                    "command" => rename(&node, &old, &new),
+                    "users" => set_users(&node, &entry(&new)),
+                    "mv" => std::fs::rename(home(&old), home(&new)).unwrap(),
+                    _ => {
+                        deliver(&node, &new, "between");
+                        subjects.push("between");
+                    }
+                }
+            }
+
+            set_users(&node, &format!("{} {}", entry(&new), entry(&old)));
+            deliver(&node, &old, "next");
+            deliver(&node, &new, "after");
+            wait_for_mail(&node, &new, &subjects);
+            assert_eq!(node.inbox_subjects(&at(&old)), ["next"], "{order}, {homes}");
+        }
+    }
+}
+
+#[test]
+fn a_home_can_stay_and_the_old_name_can_remain_as_an_alias() {
+    let node = Node::start();
+    set_users(&node, "ada=1001");
+    deliver(&node, "ada", "before");
+    rename(&node, "ada", "lovelace");
+    assert!(node.deliver_to(&at("ada"), "whose").starts_with("451 "));
+
+    set_users(&node, "ada=1001 lovelace=1001");
+    deliver(&node, "ada", "alias");
+    assert_eq!(node.inbox_subjects(&at("lovelace")), ["before", "alias"]);
+}
+
+#[test]
+fn mail_that_arrives_before_the_user_database_changes_follows_the_rename() {
+    let node = Node::start();
+    deliver(&node, "ada", "before");
+    rename(&node, "ada", "lovelace");
+    deliver(&node, "ada", "between");
+
+    set_users(&node, "lovelace");
+    wait_for_mail(&node, "lovelace", &["before", "between"]);
+    set_users(&node, "lovelace ada");
+    assert_eq!(node.inbox_count(&at("ada")), 0);
+}
+
+#[test]
+fn a_store_keeps_its_account_when_its_first_name_passes_to_another_person() {
+    let node = Node::start();
+    set_users(&node, "info=1001 ada=1001");
+    deliver(&node, "info", "for-ada");
+
+    set_users(&node, "ada=1001 info=1002");
+    assert_eq!(node.inbox_subjects(&at("ada")), ["for-ada"]);
+    deliver(&node, "info", "for-grace");
+    assert_eq!(["ada", "info"].map(|user| node.inbox_subjects(&at(user))), [["for-ada"], ["for-grace"]]);
+}
+
+#[test]
+fn accounts_that_a_cut_made_for_one_person_become_one() {
+    let Pair { a, b, _pki } = pair([("", ""), ("", "")]);
+    a.wait_for_peers(true);
+    for site in [&a, &b] {
+        set_users(site, "ada=ada");
+    }
+    deliver(&a, "ada", "before");
+    wait_for_mail(&b, "ada", &["before"]);
+
+    a.roost(&["replication", "pause", "b"]).ok();
+    b.wait_for_peers(false);
+    rename(&a, "ada", "lovelace");
+    set_users(&a, "lovelace=lovelace grace=grace info=grace");
+    set_users(&b, "lovelace=lovelace info=grace grace=grace");
+    deliver(&b, "lovelace", "cut-off");
+    deliver(&a, "grace", "to-grace");
+    deliver(&b, "info", "to-info");
+
+    a.roost(&["replication", "resume", "b"]).ok();
+    for site in [&a, &b] {
+        wait_for_mail(site, "lovelace", &["before", "cut-off"]);
+        wait_for_mail(site, "info", &["to-grace", "to-info"]);
+    }
+}

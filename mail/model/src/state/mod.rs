@@ -229,6 +229,20 @@ impl AccountState {
         self.is_removed(entry) && self.facts.removed.iter().any(is_asked)
     }
 
+    /// The removed entries that await garbage collection, each with the mailbox that it was last in.
+    pub fn removed_entries(&self) -> BTreeMap<EntryId, MailboxId> {
+        let tags = &self.facts.removed;
+        let mut entries = BTreeMap::new();
+        for removed in tags.values().filter(|removed| self.is_removed(removed.entry)) {
+            // A move removes one tag and adds the next.
+            let is_last = !tags.contains_key(&removed.by);
+            if is_last || !entries.contains_key(&removed.entry) {
+                entries.insert(removed.entry, removed.mailbox);
+            }
+        }
+        entries
+    }
+
     /// Where the entry is: its live tag with the greatest (stamp, dot) that no deletion hides (V1, V2).
     pub fn place_of(&self, entry: EntryId) -> Option<EntryPlacement> {
         self.place(entry, &self.tags(entry))

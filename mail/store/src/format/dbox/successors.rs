@@ -96,6 +96,13 @@ impl Dbox {
             {
                 missing.entries.insert(entry);
             }
+            // A site that was reset still waits for the body.
+            if matches!(target, BaseTarget::Standalone)
+                && uploaded.contains(&entry)
+                && !found(self.open_standalone(base))?
+            {
+                missing.entries.insert(entry);
+            }
         }
         Ok(missing)
     }

@@ -7,7 +7,8 @@
 //!   delayed move therefore never removes the last copy.
 //! - In `storage`, an empty file replaces a moved one, so its number stays reserved regardless of the clock.
 //! - Nothing is appended to a file that is being moved.
-//! - Nothing is moved to an unmounted mount point, or to a directory with another account's mail.
+//! - Nothing is moved to an unmounted mount point, or to a directory with another store's mail.
+//! - Another store's directory is left as it is. It may be in use, or hold the only copy of a message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -92,7 +93,7 @@ impl AltMove {
         messages: impl Iterator<Item = Message>,
         now_unix_us: u64,
     ) -> Result<Self> {
-        let (to, before_unix_s) = match direction {
+        let (mut to, before_unix_s) = match direction {
             AltMoveDirection::Out { home, before_unix_s } => {
                 (home.join(dbox.root.file_name().unwrap_or_default()), Some(*before_unix_s))
             }
@@ -117,7 +118,7 @@ impl AltMove {
         files.retain(|_, load| !load.has_new_mail);
 
         if is_out && !files.is_empty() {
-            dbox.register_alternative(&to, now_unix_us)?;
+            to = dbox.register_alternative(&to, now_unix_us)?;
         }
 
         for tier in dbox.tiers.all()? {
@@ -251,15 +252,17 @@ impl AltMove {
 }
 
 impl Dbox {
-    /// Registers this directory as the store's alternative storage. Idempotent.
-    fn register_alternative(&self, alternative: &Path, now_unix_us: u64) -> Result<()> {
+    /// Registers the store's directory on the alternative volume, and returns it. Idempotent.
+    ///
+    /// That is `usual`, unless another store has it: one from before a reset, or that of the name's former user.
+    fn register_alternative(&self, usual: &Path, now_unix_us: u64) -> Result<PathBuf> {
         let note = self.root.join(ALTERNATIVE_FILE);
-        let refused = |what: String| Err(Error::new("move mail to", alternative, io::Error::other(what)));
+        let note = note.display();
+        let refused = |what: String| Err(Error::new("move mail to", usual, io::Error::other(what)));
         match self.tiers.alternative()? {
-            Some(known) if known == alternative => return Ok(()),
+            Some(known) if known == usual || known.with_extension("") == usual => return Ok(known),
             Some(known) => {
                 let known = known.display();
-                let note = note.display();
                 return refused(format!(
                     "the account's old mail goes to {known}: move that directory here, and write its new name into {note}"
                 ));
@@ -267,32 +270,47 @@ impl Dbox {
             None => {}
         }
 
-        for tier in self.tiers.tiers_in(alternative)? {
+        let own = self.ensure_marker(&self.root, format!("{now_unix_us}\n").as_bytes())?;
+        let mut directory = usual.to_owned();
+        let mut number = 1_u32;
+        while !self.claim_directory(&directory, &own)? {
+            tracing::warn!(
+                directory = %directory.display(),
+                "the alternative storage has the files of an earlier store; they stay, and mail moves to a new directory"
+            );
+            number += 1;
+            directory = usual.to_owned();
+            directory.as_mut_os_string().push(format!(".{number}"));
+        }
+        if self.has_mail_in(&directory)? {
+            let directory = directory.display();
+            return refused(format!("{directory} has mail of this account: write its name into {note}"));
+        }
+
+        self.fs.create_dir_all(&StorageTier::below(&directory, 1).directory)?;
+        let line = [directory.as_os_str().as_bytes(), b"\n"].concat();
+        publish_new(&*self.fs, &self.root, ALTERNATIVE_FILE, &line)?;
+        Ok(directory)
+    }
+
+    /// Marks a directory as this store's. Returns false if it is another's.
+    fn claim_directory(&self, directory: &Path, mark: &[u8]) -> Result<bool> {
+        if self.has_mail_in(directory)? && !self.fs.exists(&directory.join(MARK))? {
+            return Ok(false);
+        }
+
+        // Another store's tiers may be empty now, but its purge would treat our files there as its own.
+        self.fs.create_dir_all(directory)?;
+        Ok(self.ensure_marker(directory, mark)? == mark)
+    }
+
+    fn has_mail_in(&self, directory: &Path) -> Result<bool> {
+        for tier in self.tiers.tiers_in(directory)? {
             if !self.tiers.names(&tier)?.is_empty() {
-                let note = note.display();
-                return refused(format!(
-                    "there is mail already, perhaps from a former account with this name: move it \
-                     away, or, if it belongs to this account, write the directory's name into {note}"
-                ));
+                return Ok(true);
             }
         }
-
-        self.fs.create_dir_all(alternative)?;
-        let own = self.ensure_marker(&self.root, format!("{now_unix_us}\n").as_bytes())?;
-        // Another account's tiers may be empty now, but its purge would treat our files there as its own.
-        if self.ensure_marker(alternative, &own)? != own {
-            return refused(
-                "it belongs to another account, perhaps a former one of this name: move it away".to_owned(),
-            );
-        }
-
-        self.fs.create_dir_all(&StorageTier::below(alternative, 1).directory)?;
-        publish_new(
-            &*self.fs,
-            &self.root,
-            ALTERNATIVE_FILE,
-            &[alternative.as_os_str().as_bytes(), b"\n"].concat(),
-        )
+        Ok(false)
     }
 
     /// Writes the marker file unless the directory has one. Returns the marker's actual contents.

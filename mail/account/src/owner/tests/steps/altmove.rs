@@ -291,7 +291,7 @@ fn a_file_of_which_this_host_sees_only_a_part_is_not_moved() {
 }
 
 #[test]
-fn moves_to_a_previous_accounts_directory_or_a_second_location_are_refused() {
+fn a_second_location_is_refused_and_an_earlier_stores_files_are_left_alone() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
     let elsewhere = AltMoveDirection::Out { home: "/other/ada".into(), before_unix_s: i64::MAX };
@@ -301,9 +301,13 @@ fn moves_to_a_previous_accounts_directory_or_a_second_location_are_refused() {
     world.witness.restore(None);
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "of a namesake");
-    let direction = out(&world);
-    let refused = plan(&mut world, &owner, &direction).err().unwrap().to_string();
-    assert!(refused.contains("former account"), "{refused}");
+    let earlier = tree(&world.sim, Path::new("/alt/ada/mdbox"));
+    assert_eq!(move_out(&mut world, &owner).files, 1);
+    add(&mut world, &mut owner, "INBOX", "later");
+    assert_eq!(move_out(&mut world, &owner).files, 1);
+    purge(&mut world, &mut owner, 2);
+    assert_eq!(picture(&world.open()).texts("INBOX"), [(1, "of a namesake")]);
+    assert_eq!(tree(&world.sim, Path::new("/alt/ada/mdbox")), earlier);
 }
 
 #[test]
@@ -324,7 +328,7 @@ fn a_volume_is_distinguished_from_its_mount_point_and_from_another_sites_volume(
 }
 
 #[test]
-fn a_move_to_another_accounts_directory_is_refused_even_if_it_is_empty() {
+fn nothing_moves_to_another_accounts_directory_even_if_it_is_empty() {
     let (mut world, owner) = with_mail(StoreKind::Mdbox, Volume::Private);
     move_out(&mut world, &owner);
     run_move(&mut world, &owner, &AltMoveDirection::Back);
@@ -334,7 +338,7 @@ fn a_move_to_another_accounts_directory_is_refused_even_if_it_is_empty() {
     world.witness = Arc::default();
     let mut owner = world.open();
     add(&mut world, &mut owner, "INBOX", "of the new one");
-    let direction = out(&world);
-    let refused = plan(&mut world, &owner, &direction).err().unwrap().to_string();
-    assert!(refused.contains("belongs to another account"), "{refused}");
+    move_out(&mut world, &owner);
+    assert_eq!(copies(&world, "/alt/ada/mdbox", "of the new one"), 0);
+    assert_eq!(copies(&world, "/alt/ada/mdbox.2", "of the new one"), 1);
 }

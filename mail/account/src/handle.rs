@@ -15,8 +15,8 @@ use store::format::dbox::Freed;
 use store::spool::Spooled;
 
 use crate::api::admin::{
-    Conversion, ConversionProgress, ExplainTarget, Explanation, ExpungedMail, MissingBodyCounts, Restore,
-    Restored, RetainedMailbox,
+    Conversion, ConversionProgress, ExplainTarget, Explanation, ExpungedMail, HiddenMail, MissingBodyCounts,
+    Restore, Restored, RetainedMailbox,
 };
 use crate::api::import::{Import, ImportChanges, ImportNote, ImportOutcome, ImportedMessage, SourceUids};
 use crate::api::replication::{
@@ -135,6 +135,11 @@ pub trait AccountHandle: Send + Sync {
         missing_bodies(self.request(Maintenance::Restore(Restore::RepairBodies(messages)).into()).await?)
     }
 
+    /// Sends [`Restore::RepairKept`].
+    async fn repair_kept(&self, messages: Vec<EntryId>) -> Result<MissingBodyCounts, Refused> {
+        missing_bodies(self.request(Maintenance::Restore(Restore::RepairKept(messages)).into()).await?)
+    }
+
     /// Sends [`Restore::ListDeletedMailboxes`].
     async fn list_deleted_mailboxes(&self) -> Result<Vec<RetainedMailbox>, Refused> {
         let response = self.request(Maintenance::Restore(Restore::ListDeletedMailboxes).into()).await?;
@@ -156,6 +161,13 @@ pub trait AccountHandle: Send + Sync {
         let response = self.request(Maintenance::Restore(Restore::ListAllRetained).into()).await?;
         let Reply::Restored(Restored::Expunged(mail)) = response.reply else { return Err(wrong_reply()) };
         Ok(mail)
+    }
+
+    /// Sends [`Restore::ListHidden`]. The snapshot shows the rest of the account's mail.
+    async fn list_hidden(&self) -> Result<AccountResponse<HiddenMail>, Refused> {
+        let response = self.request(Maintenance::Restore(Restore::ListHidden).into()).await?;
+        let Reply::Restored(Restored::Hidden(mail)) = response.reply else { return Err(wrong_reply()) };
+        Ok(AccountResponse { reply: *mail, snapshot: response.snapshot })
     }
 
     /// Sends [`Restore::Undelete`], and returns the number of messages restored.
@@ -210,9 +222,10 @@ pub trait AccountHandle: Send + Sync {
     /// Sends [`SyncRequest::ReceiveBodies`].
     async fn receive_bodies(
         &self,
+        from: SiteId,
         bodies: Vec<(EntryId, Arc<Spooled>)>,
     ) -> Result<AccountResponse<SyncStatus>, Refused> {
-        sync_status(self.request(Request::Sync(SyncRequest::ReceiveBodies(bodies))).await?)
+        sync_status(self.request(Request::Sync(SyncRequest::ReceiveBodies { from, bodies })).await?)
     }
 
     /// Sends [`SyncRequest::Backlog`].
@@ -243,6 +256,13 @@ pub trait AccountHandle: Send + Sync {
         let response = self.request(Request::Sync(SyncRequest::Locate(entries))).await?;
         let Reply::Synced(SyncReply::Located(bodies)) = response.reply else { return Err(wrong_reply()) };
         Ok(bodies)
+    }
+
+    /// Sends [`SyncRequest::Decline`].
+    async fn decline(&self, unsent: Vec<EntryId>) -> Result<Vec<EntryId>, Refused> {
+        let response = self.request(Request::Sync(SyncRequest::Decline(unsent))).await?;
+        let Reply::Synced(SyncReply::Declined(entries)) = response.reply else { return Err(wrong_reply()) };
+        Ok(entries)
     }
 
     /// Sends [`SyncRequest::BlockedRemovals`].

@@ -1,17 +1,19 @@
 //! Saves and expunges messages, and reclaims their space.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use account::api::{Append, AppendedUids, Expunge, NewMessage};
 use account::handle::AccountHandle;
-use model::MailboxName;
+use model::{MailboxName, VersionVector};
+use replication::agreement::Agreement;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use store::spool::{Incoming, Spooled};
 
 use super::query::ParsedQuery;
 use super::search::{CHANGE_BATCH, search_account};
-use super::users::TargetUser;
+use super::users::{OpenAccount, TargetUser};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::time;
 
@@ -79,6 +81,7 @@ impl AccountOperation for PurgeAccount {
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let one = context.open(&user.record).await?;
+        require_known_objects(context, &one).await?;
 
         // Several requests let deliveries run in between.
         let mut bytes = 0;
@@ -94,6 +97,23 @@ impl AccountOperation for PurgeAccount {
             bytes += freed.octets;
         }
     }
+}
+
+/// A bucket outlives a reset of its site, and only the peers know which of its objects are needed.
+async fn require_known_objects(context: &AdminContext, one: &OpenAccount) -> Result<(), AdminError> {
+    const PEER_WAIT: Duration = Duration::from_secs(5);
+
+    let replicator = &context.running.replicator;
+    if context.running.config.mail.objects.url.is_none() || !replicator.is_refilling() {
+        return Ok(());
+    }
+
+    let until = time::now() + PEER_WAIT;
+    if replicator.agree(&one.account.replica(), &VersionVector::default(), until).await == Agreement::Reached
+    {
+        return Ok(());
+    }
+    Err(AdminError::try_again("nothing is purged until this site has received the account from its peers"))
 }
 
 /// Stores the caller's input as a message.

@@ -1,10 +1,12 @@
 //! Finds the messages that match a QUERY, grouped by mailbox.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use account::api::admin::ExpungedMail;
 use account::handle::AccountHandle;
 use account::reader::Reader;
+use account::snapshot::Snapshot;
 use account::{MailboxView, MessageView};
 use model::{MailboxName, Uid};
 
@@ -36,9 +38,12 @@ impl MailboxMatches {
 pub(crate) type SearchedMailboxes = Vec<(MailboxName, Arc<MailboxView>)>;
 
 pub(crate) fn current_mailboxes(one: &OpenAccount) -> Result<SearchedMailboxes, AdminError> {
-    let snapshot = one.snapshot()?;
+    Ok(mailboxes_of(&*one.snapshot()?))
+}
+
+pub(crate) fn mailboxes_of(snapshot: &Snapshot) -> SearchedMailboxes {
     let all = snapshot.mailboxes.iter();
-    Ok(all.filter_map(|(name, entry)| Some((name.clone(), Arc::clone(entry.view.as_ref()?)))).collect())
+    all.filter_map(|(name, entry)| Some((name.clone(), Arc::clone(entry.view.as_ref()?)))).collect()
 }
 
 /// Returns the retained expunged messages, under their former mailbox names and UIDs.
@@ -125,6 +130,45 @@ pub(crate) async fn search_in(
     let reader = one.reader()?;
     let typed = typed.clone();
     one.services.threads.run_command(move || search(&account, &mailboxes, &reader, &typed)).await?
+}
+
+/// Like [`search_in`], but also returns the missing and damaged messages whose content would have decided.
+pub(crate) async fn search_or_damaged(
+    one: &OpenAccount,
+    mailboxes: SearchedMailboxes,
+    typed: &ParsedQuery,
+) -> Result<Vec<MailboxMatches>, AdminError> {
+    let found = search_in(one, mailboxes.clone(), typed).await?;
+    let matching: HashSet<_> =
+        found.iter().flat_map(|mailbox| &mailbox.messages).map(|message| message.entry).collect();
+
+    let reader = one.reader()?;
+    let typed = typed.clone();
+    let add_damaged = move || -> Result<_, AdminError> {
+        let mut all = Vec::new();
+        for (name, view) in mailboxes {
+            let query = typed.for_mailbox(&name, &view, time::unix_s())?;
+            let mut messages = Vec::new();
+            for message in view.iter() {
+                let is_intact = || {
+                    is_intact(&reader, &view, &message).map_err(|error| unreadable(&name, &message, error))
+                };
+                if matching.contains(&message.entry) || query.decide(&message).is_none() && !is_intact()? {
+                    messages.push(message);
+                }
+            }
+            all.push(MailboxMatches { name, view, messages });
+        }
+        Ok(all)
+    };
+    one.services.threads.run_command(add_damaged).await?
+}
+
+fn is_intact(reader: &Reader, view: &MailboxView, message: &MessageView) -> Result<bool, account::ReadError> {
+    match reader.open(view.id, message) {
+        Err(account::ReadError::Gone) => Ok(false),
+        body => Ok(store::format::examine(&body?, 0)?.content == message.content.id()),
+    }
 }
 
 pub(crate) fn unreadable(name: &MailboxName, message: &MessageView, error: account::ReadError) -> AdminError {

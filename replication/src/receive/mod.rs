@@ -706,7 +706,8 @@ impl InboundStream<'_> {
             self.from.scrub.request(self.account.id());
         }
         if !bodies.is_empty() {
-            applied = Some(self.account.receive_bodies(bodies).await.map_err(refusal_receipt)?);
+            applied =
+                Some(self.account.receive_bodies(self.from.slot, bodies).await.map_err(refusal_receipt)?);
         }
         let applied = match applied {
             Some(applied) if received.is_empty() && shown.is_none() => applied,

@@ -24,7 +24,7 @@ impl StreamSender {
     ) -> Result<BodySendOutcome, StreamEnd> {
         let mut located = self.stream.account.locate(pending.to_vec()).await?;
         let here: HashSet<EntryId> = located.iter().map(|held| held.entry).collect();
-        in_flight.bodies.extend(pending.iter().filter(|entry| !here.contains(entry)));
+        let mut unsent: Vec<_> = pending.iter().copied().filter(|entry| !here.contains(entry)).collect();
 
         let mut octets = 0;
         located.retain(|held| {
@@ -39,11 +39,15 @@ impl StreamSender {
             if is_waited_for { Some(SendPermit::FRESH) } else { self.permit(octets, in_flight).await };
         let Some(permit) = permit else { return Ok(BodySendOutcome::Later) };
 
+        in_flight.bodies.extend(&unsent);
         let mut any = false;
         for held in located.chunks(READ_AT_ONCE) {
             for (held, reading) in held.iter().zip(self.read(held.to_vec(), in_flight).await?) {
                 in_flight.bodies.insert(held.entry);
-                let Some(reading) = reading else { continue };
+                let Some(reading) = reading else {
+                    unsent.push(held.entry);
+                    continue;
+                };
                 let entry = *held.entry.as_bytes();
                 let offset = reading.offset;
                 call.send(ReplicationFrame::Body { entry, octets: reading.size, offset }).await?;
@@ -51,6 +55,7 @@ impl StreamSender {
                 any = true;
             }
         }
+        any |= self.decline(call, unsent).await?;
         if !any {
             return Ok(BodySendOutcome::Gone);
         }
@@ -58,6 +63,25 @@ impl StreamSender {
         self.end_batch(call, None, false).await?;
         in_flight.add(&[], permit);
         Ok(BodySendOutcome::Sent)
+    }
+
+    /// Tells the peer which of the bodies this site does not keep, and returns whether there are any.
+    ///
+    /// An empty body says so. Earlier releases ignore it, as they do any body that does not match its message.
+    async fn decline(
+        &self,
+        call: &line_protocol::ReplicationCall,
+        unsent: Vec<EntryId>,
+    ) -> Result<bool, StreamEnd> {
+        if unsent.is_empty() {
+            return Ok(false);
+        }
+
+        let declined = self.stream.account.decline(unsent).await?;
+        for entry in &declined {
+            call.send(ReplicationFrame::Body { entry: *entry.as_bytes(), octets: 0, offset: 0 }).await?;
+        }
+        Ok(!declined.is_empty())
     }
 
     /// Opens each message and reads the first chunk that the peer lacks. Yields `None` for a message that is

@@ -1,6 +1,6 @@
 //! Requests and replies of operator commands: explaining a message, and restoring deleted mail.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::state::EntryExplanation;
@@ -61,6 +61,8 @@ pub enum Restore {
     ReviewLegacyDamage { accept: bool },
     /// Salvages the damaged or missing bodies of these messages, or requests them from peer sites.
     RepairBodies(Vec<(MailboxName, Uid)>),
+    /// Does the same for kept mail.
+    RepairKept(Vec<EntryId>),
     /// Lists the deleted mailboxes that can be restored. Read-only.
     ListDeletedMailboxes,
     /// Restores a deleted mailbox under `name`.
@@ -69,6 +71,8 @@ pub enum Restore {
     ListExpunged,
     /// Lists those, and the messages of deleted mailboxes. Read-only.
     ListAllRetained,
+    /// Lists all mail that no mailbox shows. Read-only.
+    ListHidden,
     /// Says whether a legal hold or a retention period forbids deleting the account. Read-only.
     DeletionObstacle,
     /// Restores expunged messages into a mailbox.
@@ -84,6 +88,7 @@ pub enum Restored {
     /// The number of messages restored.
     Undeleted(u64),
     Expunged(ExpungedMail),
+    Hidden(Box<HiddenMail>),
     /// Why the account must not be deleted.
     DeletionObstacle(Option<&'static str>),
 }
@@ -119,6 +124,16 @@ impl PartialEq for ExpungedMail {
 }
 
 impl Eq for ExpungedMail {}
+
+/// Retained mail, including kept mail whose bodies are absent, and messages that are not visible yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HiddenMail {
+    pub mail: ExpungedMail,
+    /// The real UIDs, as far as this site knows them. Those in `mail` may be substitutes.
+    pub uids: BTreeMap<EntryId, Uid>,
+    /// The messages that were not removed, and wait for a body or a UID.
+    pub arriving: BTreeSet<EntryId>,
+}
 
 /// Which bodies are stored anew, in the configured encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

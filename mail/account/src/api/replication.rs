@@ -16,8 +16,10 @@ pub enum SyncRequest {
     ApplyReceived { from: SiteId, received: Vec<ReceivedRecord>, shown: Option<VisibleVersion> },
     /// Merge a peer's state, or the parts of it that differ.
     Merge(Box<PartialState>),
-    /// Store pending or missing bodies.
-    ReceiveBodies(Vec<(EntryId, Arc<Spooled>)>),
+    /// Store pending or missing bodies. An empty body in place of a message says that the peer does not keep it.
+    ReceiveBodies { from: SiteId, bodies: Vec<(EntryId, Arc<Spooled>)> },
+    /// Of these bodies, which could not be sent, return those of removed mail that this site does not keep.
+    Decline(Vec<EntryId>),
     /// Return this site's version vector and the bodies that it lacks. Read-only.
     Status,
     /// Create INBOX and the configured mailboxes where they are missing, because the account is about to be used here.
@@ -53,6 +55,7 @@ pub enum SyncReply {
     State(Box<AccountState>),
     /// The requested bodies that this site has.
     Located(Vec<BodyRef>),
+    Declined(Vec<EntryId>),
     BlockedRemovals(Vec<BlockedRemoval>),
 }
 

@@ -496,6 +496,7 @@ impl Owner {
     /// Applies a local or replicated record to the state and adds it to the batch.
     pub(crate) fn apply_record(&mut self, record: Record) {
         self.replication.activity.note(&record);
+        self.prepare_for_hold(&record);
         match self.image.apply(&record) {
             Ok(_) => self.batch.records.push(record),
             Err(error) => self.batch.failed = Some(error),

@@ -56,7 +56,8 @@ impl Account {
 
     fn track_pending_bodies(&self, owner: &Owner) {
         self.times.pending_bodies.store(owner.absent_bodies() as u64, Ordering::Relaxed);
-        self.troubles.lock().has_lost_bodies = !owner.snapshot().missing_usage.is_empty();
+        self.troubles.lock().has_lost_bodies =
+            !owner.snapshot().missing_usage.is_empty() || owner.lacks_kept_mail(time::wall());
 
         let since = &self.times.pending_bodies_since_us;
         // Ignore messages that were expunged before their bodies arrived.

@@ -2,19 +2,23 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use account::api::admin::ExpungedMail;
+use account::api::admin::HiddenMail;
 use account::handle::AccountHandle;
 use account::reader::Reader;
 use account::{MessageView, ReadError};
 use clap::Args;
+use model::VersionVector;
 use nfs_compat::Fs;
+use replication::agreement::Agreement;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use store::body::Body;
 
 use crate::admin::query::ParsedQuery;
-use crate::admin::search::{MailboxMatches, search_account, search_in, unreadable};
+use crate::admin::search::{MailboxMatches, mailboxes_of, search_account, search_or_damaged, unreadable};
+use crate::admin::users::OpenAccount;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::Exit;
 use crate::cli::output::{BlockingOutput, Context};
@@ -22,6 +26,8 @@ use crate::cli::paths::absolute_argument;
 use crate::time::{self, format::rfc3339};
 
 const COPY_BYTES: usize = 1 << 20;
+/// How long `--retained` waits for changes that a peer site has.
+const PEER_WAIT: Duration = Duration::from_secs(5);
 
 /// Write matching messages as .eml files, with a manifest of their checksums
 ///
@@ -58,11 +64,12 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
     let one = context.open(&context.find_even_if_removed(&args.user).await?).await?;
     let _session = one.account.activity.join();
 
-    let mut found = [search_account(&one, &query).await?, Vec::new()];
-    if args.retained {
-        let ExpungedMail(mailboxes) = one.account.list_all_retained().await?;
-        found[1] = search_in(&one, mailboxes.into_iter().collect(), &query).await?;
-    }
+    let found = if args.retained {
+        select_with_retained(context, &one, &query).await?
+    } else {
+        Selection { visible: search_account(&one, &query).await?, ..Selection::default() }
+    };
+    let is_behind = found.is_behind;
 
     let fs = Arc::clone(&context.running.fs);
     let reader = one.reader()?;
@@ -84,14 +91,50 @@ pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, Ad
         )
         .await?;
 
-    if missing == 0 {
-        Ok(Exit::Ok)
-    } else {
-        Err(AdminError::new(
-            ErrorKind::Data,
-            format!("{missing} messages are missing or damaged; the manifest lists them"),
-        ))
+    if missing > 0 {
+        let what = format!("{missing} messages are missing or damaged; the manifest lists them");
+        return Err(AdminError::new(ErrorKind::Data, what));
     }
+    if is_behind {
+        return Err(AdminError::try_again(
+            "the export may be incomplete, because this site has not received all of the account yet; \
+             repeat it after `roost dsync sync`, or export at another site",
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
+/// The messages to export.
+#[derive(Default)]
+struct Selection {
+    visible: Vec<MailboxMatches>,
+    hidden: Vec<MailboxMatches>,
+    /// Describes the messages in `hidden`.
+    listing: HiddenMail,
+    /// True if a peer site may have mail that this site does not know of.
+    is_behind: bool,
+}
+
+async fn select_with_retained(
+    context: &Context,
+    one: &OpenAccount,
+    query: &ParsedQuery,
+) -> Result<Selection, AdminError> {
+    let replicator = &context.running.replicator;
+    let agreement =
+        replicator.agree(&one.account.replica(), &VersionVector::default(), time::now() + PEER_WAIT).await;
+
+    let response = one.account.list_hidden().await?;
+    let listing = response.reply;
+    let is_behind = match agreement {
+        Agreement::Reached => false,
+        Agreement::Incomplete => true,
+        Agreement::Skipped | Agreement::Unanswered => replicator.is_refilling() && listing.mail.0.is_empty(),
+    };
+
+    let visible = search_or_damaged(one, mailboxes_of(&response.snapshot), query).await?;
+    let hidden = search_or_damaged(one, listing.mail.0.clone().into_iter().collect(), query).await?;
+    Ok(Selection { visible, hidden, listing, is_behind })
 }
 
 /// Writes the current and the retained messages. Returns the numbers of written and of missing ones.
@@ -99,7 +142,7 @@ fn export(
     fs: &dyn Fs,
     to: &Path,
     reader: &Reader,
-    found: &[Vec<MailboxMatches>; 2],
+    found: &Selection,
     out: &BlockingOutput,
 ) -> Result<(u64, u64), AdminError> {
     if !fs
@@ -114,14 +157,15 @@ fn export(
         ));
     }
 
-    let total: u64 = found.iter().flatten().map(|mailbox| mailbox.messages.len() as u64).sum();
+    let total: u64 =
+        found.visible.iter().chain(&found.hidden).map(|mailbox| mailbox.messages.len() as u64).sum();
     let mut manifest = String::new();
     let mut sums = String::new();
     let mut written = 0;
-    for (mailbox, is_retained) in found
-        .iter()
+    for (mailbox, is_hidden) in [&found.visible, &found.hidden]
+        .into_iter()
         .zip([false, true])
-        .flat_map(|(all, is_retained)| all.iter().map(move |mailbox| (mailbox, is_retained)))
+        .flat_map(|(all, is_hidden)| all.iter().map(move |mailbox| (mailbox, is_hidden)))
     {
         for message in &mailbox.messages {
             let file = format!("{:08}.eml", written + 1);
@@ -135,9 +179,11 @@ fn export(
                 )?,
             };
 
+            let is_retained = is_hidden && !found.listing.arriving.contains(&message.entry);
+            let uid = if is_hidden { found.listing.uids.get(&message.entry) } else { Some(&message.uid) };
             let line = json!({
                 "file": sum.as_ref().map(|_| &file), "sha256": sum, "bytes": message.wire_size, "retained": is_retained,
-                "mailbox": mailbox.name.as_str(), "uidvalidity": mailbox.view.uid_validity.get(), "uid": message.uid.get(),
+                "mailbox": mailbox.name.as_str(), "uidvalidity": mailbox.view.uid_validity.get(), "uid": uid.map_or(0, |uid| uid.get()),
                 "received": rfc3339(message.internal_date), "saved": rfc3339(message.save_date),
             });
             manifest += &format!("{line}\n");

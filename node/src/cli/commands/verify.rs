@@ -12,7 +12,7 @@ use auth::UserRecord;
 use clap::Args;
 use dsync::source::throttle::ReadThrottle;
 use futures::FutureExt as _;
-use model::{MailboxName, Uid};
+use model::{EntryId, MailboxName, Uid};
 use nfs_compat::publish;
 use serde_json::json;
 use store::paths::Home;
@@ -227,10 +227,12 @@ async fn scan(
 /// Requests damaged or missing bodies from peer sites, and waits as long as they keep arriving.
 async fn fetch_again(one: &OpenAccount, problems: &[Problem]) -> Result<(), AdminError> {
     let damaged: Vec<_> = problems.iter().filter_map(damaged).collect();
-    if damaged.is_empty() {
+    let kept: Vec<_> = problems.iter().filter_map(damaged_kept).collect();
+    if damaged.is_empty() && kept.is_empty() {
         return Ok(());
     }
 
+    one.account.repair_kept(kept).await?;
     let count = |lost: MissingBodyCounts| lost.values().sum::<u64>();
     let mut left = count(one.account.repair_bodies(damaged).await?);
     let mut until = time::now() + FETCH_TIMEOUT;
@@ -251,6 +253,7 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
         | Problem::Unreadable { mailbox, uid, .. }
         | Problem::Changed { mailbox, uid, .. } => Some((MailboxName::new(mailbox).ok()?, Uid::new(*uid)?)),
         Problem::Orphan { .. }
+        | Problem::Kept { .. }
         | Problem::Spoilt { .. }
         | Problem::NeverHere { .. }
         | Problem::Removed { .. }
@@ -261,17 +264,24 @@ fn damaged(problem: &Problem) -> Option<(MailboxName, Uid)> {
     }
 }
 
+fn damaged_kept(problem: &Problem) -> Option<EntryId> {
+    if let Problem::Kept { entry, .. } = problem { Some(*entry) } else { None }
+}
+
 fn is_healed(problem: &Problem) -> bool {
     matches!(problem, Problem::Healed { .. })
 }
 
 fn text(user: &str, verified: &Verified) -> String {
-    let Verified { mailboxes, messages, bytes, read_before, problems } = verified;
+    let Verified { mailboxes, messages, bytes, read_before, kept, problems } = verified;
     let (healed, wrong): (Vec<_>, Vec<_>) = problems.iter().partition(|problem| is_healed(problem));
     let state = if wrong.is_empty() { "sound" } else { "DAMAGED" };
 
     let mut text =
         format!("{user}: {state}: {messages} messages in {mailboxes} mailboxes, {bytes} bytes read\n");
+    if *kept > 0 {
+        text.push_str(&format!("{user}: {kept} removed messages that must be kept were checked too\n"));
+    }
     if *read_before > 0 {
         text.push_str(&format!(
             "{user}: a run that was interrupted had found {read_before} more messages sound\n"
@@ -315,6 +325,7 @@ fn describe_problem(problem: &Problem) -> String {
                  after `roost account accept-loss` it is not named any more"
             )
         }
+        Problem::Kept { mailbox, base, what, .. } => format!("{mailbox}, kept mail: the file {base} {what}"),
         Problem::Orphan { mailbox, base } => format!("{mailbox}: the file {base} is no message"),
         Problem::LeftOut { file, why } => format!("{file} may hold mail that was not taken in: {why}"),
         Problem::Healed { what } => format!("put right: {what}"),

@@ -3,6 +3,7 @@
 pub(crate) mod dbox;
 mod encryption;
 mod fsync_count;
+mod kept_mail;
 mod left_out;
 mod maildirs;
 mod mbox;

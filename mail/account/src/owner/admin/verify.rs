@@ -7,6 +7,7 @@
 //! - The owner only lists the messages and then continues its work. Bodies are read separately ([`BodyVerifier`]),
 //!   however long that takes.
 //! - A message that is removed in the meantime is not reported.
+//! - Kept mail is read last, and in full by every run.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::owner::Owner;
 use crate::owner::admin::left_out::LeftOutCheck;
 use crate::owner::admin::verify_progress::VerifyProgress;
 use crate::owner::open::LoadedAccount;
+use crate::owner::recovery::kept_bodies::KeptBody;
 use crate::owner::setup::Setup;
 use crate::snapshot::{MailboxView, MessageView, Snapshot};
 
@@ -36,6 +38,8 @@ pub struct Verified {
     pub bytes: u64,
     /// Additional messages that an interrupted run had already verified.
     pub read_before: u64,
+    /// Additional messages that were removed, and are under a legal hold or a retention period.
+    pub kept: u64,
     pub problems: Vec<Problem>,
 }
 
@@ -53,6 +57,14 @@ pub enum Problem {
     /// The body was missing before adoption, and the message is listed. `file` is relative to the store's
     /// root.
     NeverHere { mailbox: String, uid: u32, file: String },
+    /// The body of a removed message that must be kept is missing or damaged.
+    Kept {
+        #[serde(skip)]
+        entry: EntryId,
+        mailbox: String,
+        base: String,
+        what: String,
+    },
     /// A file in the mailbox has no message.
     Orphan { mailbox: String, base: String },
     /// The file was gone from the Maildir. That is how other programs remove a message, so it was expunged.
@@ -74,6 +86,8 @@ pub struct BodyVerifier {
     /// Entries whose bodies are known to be pending or missing.
     without_body: HashSet<EntryId>,
     mailboxes: Vec<(MailboxName, Arc<MailboxView>)>,
+    /// The kept mail that is still to be read.
+    kept: Vec<KeptBody>,
     /// The body problems found so far.
     found: Vec<(EntryId, Problem)>,
     /// The mailbox index and rank of the next message.
@@ -88,7 +102,7 @@ pub struct BodyVerifier {
 impl BodyVerifier {
     /// The number of messages checked, and the total.
     pub fn counts(&self) -> (u64, u64) {
-        (self.verified.messages + self.verified.read_before, self.total)
+        (self.verified.messages + self.verified.kept + self.verified.read_before, self.total)
     }
 
     /// The number of bytes read.
@@ -141,7 +155,32 @@ impl BodyVerifier {
             self.next = (self.next.0 + 1, 0);
             self.is_stuck = false;
         }
-        false
+
+        while self.verified.bytes < until
+            && let Some(body) = self.kept.pop()
+        {
+            self.verified.kept += 1;
+            self.verified.bytes += body.size;
+            let problem = self.kept_problem(&body);
+            self.verified.problems.extend(problem);
+        }
+        !self.kept.is_empty()
+    }
+
+    fn kept_problem(&self, body: &KeptBody) -> Option<Problem> {
+        let is_expected = !self.without_body.contains(&body.entry);
+        let what = match is_expected.then(|| body.is_intact(&*self.format)) {
+            Some(Ok(true)) => return None,
+            Some(Ok(false)) => "is not what was delivered".to_owned(),
+            Some(Err(error)) if !error.is_not_found() => format!("cannot be read: {error}"),
+            Some(Err(_)) | None => "is missing".to_owned(),
+        };
+        Some(Problem::Kept {
+            entry: body.entry,
+            mailbox: body.mailbox_name.to_string(),
+            base: body.base.to_string(),
+            what,
+        })
     }
 
     /// Completes the result against the current snapshot. A message with a problem is read again if it has
@@ -179,6 +218,7 @@ impl Problem {
             | Self::Unreadable { mailbox, uid, .. }
             | Self::Changed { mailbox, uid, .. } => mailbox == name.as_str() && *uid == message.uid.get(),
             Self::Orphan { .. }
+            | Self::Kept { .. }
             | Self::Spoilt { .. }
             | Self::Removed { .. }
             | Self::Unlisted { .. }
@@ -232,13 +272,15 @@ impl Owner {
             .problems
             .extend(journal_problem(&self.setup, &snapshot).map(|what| Problem::Journal { what }));
 
+        let kept = self.kept_bodies(now, self.retained_messages(now).into_keys());
         let pending = &self.image.view_builder.pending;
         BodyVerifier {
             verified,
             format: Arc::clone(&self.setup.format),
             without_body: pending.without_body.iter().chain(&pending.lost).copied().collect(),
-            total: mailboxes.iter().map(|(_, view)| u64::from(view.len())).sum(),
+            total: mailboxes.iter().map(|(_, view)| u64::from(view.len())).sum::<u64>() + kept.len() as u64,
             mailboxes,
+            kept,
             found: Vec::new(),
             next: (0, 0),
             saved_progress: VerifyProgress::new(now.unix_s()),

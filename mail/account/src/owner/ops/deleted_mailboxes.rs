@@ -40,13 +40,13 @@ type RestoredCopy = (EntryId, Arc<str>);
 impl Owner {
     /// The deleted mailboxes whose retention has not expired.
     pub(crate) fn retained_mailboxes(&self, now: Now) -> BTreeSet<MailboxId> {
-        let expiry = self.expiry_time(now);
+        self.image.deleted.keys().copied().filter(|id| self.is_mailbox_retained(*id, now)).collect()
+    }
+
+    pub(crate) fn is_mailbox_retained(&self, id: MailboxId, now: Now) -> bool {
+        let Some(deleted_ms) = self.image.deleted.get(&id) else { return false };
         let period = self.setup.limits.hold.max(self.setup.limits.retention);
-        let deleted = self.image.deleted.iter();
-        deleted
-            .filter(|(_, at_ms)| expiry.is_within(**at_ms, period) || self.legal_hold().is_some())
-            .map(|(id, _)| *id)
-            .collect()
+        self.legal_hold().is_some() || self.expiry_time(now).is_within(*deleted_ms, period)
     }
 
     fn retained_until_ms(&self, deleted_ms: u64) -> u64 {
@@ -114,11 +114,7 @@ impl Owner {
         let describe = |mailbox| {
             self.retained_in(mailbox).into_iter().map(move |RetainedMessage { entry, header, uid }| {
                 let uid = uid.map_or(model::Uid::FIRST, |(_, uid)| uid);
-                (
-                    entry,
-                    ExpungedEntry { mailbox, uid, stamp: Stamp::ZERO, is_kept_back: false, is_back: false },
-                    header,
-                )
+                (entry, ExpungedEntry::unseen(mailbox, uid), header)
             })
         };
         self.retained_mailboxes(now).into_iter().flat_map(describe).collect()

@@ -43,6 +43,14 @@ pub(crate) struct ExpungedEntry {
     pub(crate) is_back: bool,
 }
 
+impl ExpungedEntry {
+    /// A message that this site did not see leave its mailbox. It has no time of removal, so only a legal hold or a
+    /// retention period retains it.
+    pub(crate) fn unseen(mailbox: MailboxId, uid: Uid) -> Self {
+        Self { mailbox, uid, stamp: Stamp::ZERO, is_kept_back: false, is_back: false }
+    }
+}
+
 /// Counts the removals in the current window.
 #[derive(Debug, Default)]
 pub(crate) struct RemovalBurst {
@@ -78,13 +86,13 @@ impl Owner {
         now: ExpiryTime,
         has_space: bool,
     ) -> bool {
-        let is_within = |period| now.is_within(gone.stamp.unix_ms(), period);
+        let is_within = |period| gone.stamp != Stamp::ZERO && now.is_within(gone.stamp.unix_ms(), period);
         let is_held = has_space && is_within(self.setup.limits.hold_expunged);
         let is_last_copy = is_within(self.setup.limits.hold) && self.may_be_last_copy(entry);
         !gone.is_back && (is_held || is_last_copy || self.must_keep(entry, now))
     }
 
-    fn is_retained(&self, entry: EntryId, now: Now) -> bool {
+    pub(crate) fn is_retained(&self, entry: EntryId, now: Now) -> bool {
         self.image.expunged.get(&entry).is_some_and(|gone| {
             self.is_within_retention(entry, gone, self.expiry_time(now), self.has_free_space())
         })
@@ -139,10 +147,11 @@ impl Owner {
         let mut last: BTreeMap<MessageId, (EntryId, &ExpungedEntry, EntryHeader)> = BTreeMap::new();
         let held = self
             .retained_expunged(now)
-            .chain(others.iter().map(|(entry, gone, header)| (*entry, gone, header.clone())))
-            .filter(|(entry, ..)| builder.pending.has_body(*entry));
+            .filter(|(entry, ..)| builder.pending.has_body(*entry))
+            .chain(others.iter().map(|(entry, gone, header)| (*entry, gone, header.clone())));
+        let rank = |entry, gone: &ExpungedEntry| (builder.pending.has_body(entry), gone.stamp);
         for held in held.filter(|(.., header)| !shown.contains(&header.message)) {
-            if last.get(&held.2.message).is_none_or(|last| last.1.stamp < held.1.stamp) {
+            if last.get(&held.2.message).is_none_or(|last| rank(last.0, last.1) < rank(held.0, held.1)) {
                 last.insert(held.2.message, held);
             }
         }
@@ -168,9 +177,11 @@ impl Owner {
         ExpungedMail(views.collect())
     }
 
-    /// Builds views under the original UIDs, moving to higher ones where UIDs collide.
+    /// Builds views under the original UIDs, moving to higher ones where UIDs collide or are unknown.
     fn expunged_views(&self, mut messages: Vec<(EntryId, &ExpungedEntry, EntryHeader)>) -> Vec<MessageView> {
-        messages.sort_by_key(|(entry, gone, _)| (gone.uid, gone.stamp, *entry));
+        messages.sort_by_cached_key(|(entry, gone, _)| {
+            (self.last_uid(*entry).is_none(), gone.uid, gone.stamp, *entry)
+        });
         let mut next = messages.first().map(|(_, gone, _)| gone.uid);
         let numbered = messages.into_iter().map_while(|(entry, gone, header)| {
             let uid = gone.uid.max(next?);
@@ -223,7 +234,10 @@ impl Owner {
             &[Flag::System(SystemFlag::Deleted), vanished_flag()],
         )?;
         for entry in &missing {
-            self.image.expunged.remove(entry);
+            // The loss of kept mail stays reported.
+            if self.kept_in(*entry, now).is_none() {
+                self.image.expunged.remove(entry);
+            }
         }
         Ok((count - missing.len()) as u64)
     }

@@ -15,6 +15,11 @@ impl Owner {
         self.image.state.metadata_value(LEGAL_HOLD)
     }
 
+    /// Whether a legal hold or a retention period applies to the account.
+    pub(crate) fn keeps_mail(&self) -> bool {
+        self.legal_hold().is_some() || !self.setup.limits.retention.is_zero()
+    }
+
     /// Whether the entry's body must not be destroyed. The save date counts, because a client chooses the internal date.
     pub(crate) fn must_keep(&self, entry: EntryId, ExpiryTime(now): ExpiryTime) -> bool {
         self.legal_hold().is_some()

@@ -181,7 +181,8 @@ impl Owner {
     pub fn absent_bodies(&self) -> usize {
         let pending = &self.image.view_builder.pending;
         let lost = pending.lost.iter().filter(|entry| self.image.state.place_of(**entry).is_some());
-        pending.without_body.len() + lost.count()
+        pending.without_body.len() - self.image.kept.written_off.intersection(&pending.without_body).count()
+            + lost.count()
     }
 
     /// Whether the account is replicated to no other site.

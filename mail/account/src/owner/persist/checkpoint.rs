@@ -27,6 +27,7 @@ use crate::owner::Owner;
 use crate::owner::persist::commit::CheckpointFailure;
 use crate::owner::replica::modseq_map;
 use crate::owner::state::error::ImageError;
+use crate::owner::state::kept_notes::KeptNotes;
 use crate::owner::state::view_builder::{self, SavedView, ViewBuilder};
 use crate::owner::state::writeback_queue::{FileInMailbox, SavedWriteback, WritebackQueue};
 use crate::owner::state::{AccountImage, options};
@@ -98,6 +99,7 @@ impl Owner {
         let written =
             self.log.checkpoint(NewCheckpoint { payload: &payload, depends_on: &files, bears }, next)?;
 
+        self.image.kept.needs_checkpoint = false;
         if bears && let Some(file) = written {
             depends_on.push(CheckpointLink { file, entries });
             self.image.links = depends_on;
@@ -113,7 +115,9 @@ impl Owner {
         let length: u64 = self.image.links.iter().map(|link| link.file.length).sum();
         // An increment's other data can be large too, after many removals or while many bodies are pending.
         let last_run = self.image.links.iter().skip(1).next_back().map_or(0, |link| link.file.length);
-        length <= self.setup.limits.whole_checkpoint_bytes || self.log.justifies_checkpoint(last_run)
+        self.image.kept.needs_checkpoint
+            || length <= self.setup.limits.whole_checkpoint_bytes
+            || self.log.justifies_checkpoint(last_run)
     }
 }
 
@@ -185,7 +189,7 @@ impl AccountImage {
             &(PAYLOAD_VERSION, state, views, self.writeback.save(), &pending.without_body),
         )?;
         // Readers ignore trailing fields, so a new field goes at the end.
-        append_encoded(
+        let bytes = append_encoded(
             bytes,
             &(
                 self.view_builder.announced_uid_next(),
@@ -195,7 +199,8 @@ impl AccountImage {
                 &self.deleted,
                 &self.expunged,
             ),
-        )
+        )?;
+        if self.kept.is_empty() { Ok(bytes) } else { append_encoded(bytes, &self.kept) }
     }
 
     /// Decodes a full checkpoint.
@@ -260,6 +265,7 @@ impl AccountImage {
         let (writeback, without_body): (SavedWriteback, _) = decode_next(&mut bytes)?;
         let (announced, _): (AnnouncedUidNext, modseq_map::OldModSeqMap) = decode_next(&mut bytes)?;
         let (modseq_map, lost, deleted, expunged) = decode_next(&mut bytes)?;
+        let kept = if bytes.is_empty() { KeptNotes::default() } else { decode_next(&mut bytes)? };
         let mut view_builder = view_builder(&state, without_body, &announced);
         view_builder.pending.lost = lost;
 
@@ -279,6 +285,7 @@ impl AccountImage {
             modseq_map,
             deleted,
             expunged,
+            kept,
             links: Vec::new(),
             paging: None,
         })

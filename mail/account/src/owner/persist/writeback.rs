@@ -602,7 +602,8 @@ impl Owner {
     /// Whether an automatic checkpoint is due. It is skipped if it would need a record: on a full volume that
     /// would stop the owner, and mail must stay readable.
     pub(crate) fn wants_checkpoint(&self) -> bool {
-        self.log.is_checkpoint_due() && !self.recovery.uncommitted.is_pending()
+        (self.log.is_checkpoint_due() || self.image.kept.needs_checkpoint)
+            && !self.recovery.uncommitted.is_pending()
     }
 
     pub(crate) fn checkpoint(&mut self, now: Now) -> Result<(), ImageError> {
@@ -631,6 +632,7 @@ impl Owner {
         let pending = &mut self.image.view_builder.pending;
         pending.without_body.retain(|entry| state.has_entry(*entry));
         pending.lost.retain(|entry| state.has_entry(*entry));
+        self.image.kept.prune(state);
 
         let encoded = self.encode_checkpoint()?;
         match self.write_checkpoint(encoded, &[]) {

@@ -235,6 +235,7 @@ impl Owner {
             });
             self.record_recovered_bodies(now, id, messages);
         }
+        self.recheck_kept(now);
     }
 
     /// Journals that the bodies are back, for those of the messages that are intact.
@@ -317,8 +318,8 @@ impl Owner {
 
 /// Operator requests.
 impl Owner {
-    /// The number of messages with missing bodies in each mailbox.
-    pub(crate) fn count_missing_bodies(&mut self) -> BTreeMap<MailboxName, u64> {
+    /// The number of messages with missing bodies in each mailbox. Kept mail counts for its last mailbox.
+    pub(crate) fn count_missing_bodies(&mut self, now: Now) -> BTreeMap<MailboxName, u64> {
         let mut by_mailbox: BTreeMap<MailboxId, u64> = BTreeMap::new();
         for entry in &self.image.view_builder.pending.lost {
             if let Some((mailbox, _)) = self.image.visible(*entry) {
@@ -330,11 +331,16 @@ impl Owner {
             let name = image.view_builder.name_of(&image.state, id)?;
             Some((name, count))
         });
-        named.collect()
+        let mut counts: BTreeMap<_, _> = named.collect();
+
+        for (_, mailbox) in self.absent_kept(now) {
+            *counts.entry(self.last_name(mailbox).unwrap_or_else(MailboxName::inbox)).or_default() += 1;
+        }
+        counts
     }
 
     pub(crate) fn expunge_missing_bodies(&mut self, now: Now) -> BTreeMap<MailboxName, u64> {
-        let lost = self.count_missing_bodies();
+        let lost = self.count_missing_bodies(now);
         let shown = |entry: &&EntryId| self.image.visible(**entry).is_some();
         let entries: Vec<_> = self.image.view_builder.pending.lost.iter().filter(shown).copied().collect();
         if !entries.is_empty() {
@@ -342,6 +348,9 @@ impl Owner {
             let stamp = self.stamp(now);
             self.issue_expunge(stamp, &entries);
         }
+
+        let kept = self.absent_kept(now).map(|(entry, _)| entry).collect();
+        self.write_off_kept(now, kept);
         lost
     }
 

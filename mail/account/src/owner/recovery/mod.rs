@@ -5,6 +5,7 @@ pub(crate) mod heal_log;
 pub(crate) mod inferred_removals;
 pub(crate) mod journal_loss;
 pub(crate) mod journal_repair;
+pub(crate) mod kept_bodies;
 pub(crate) mod missing_bodies;
 pub(crate) mod read_failures;
 pub(crate) mod uncommitted;

@@ -60,6 +60,7 @@ impl Owner {
         self.report_cache_damage();
         let wait_us = if self.is_shared() { STALE_VIEW_US } else { 0 };
         let due = self.recovery.suspects.take_due(now, wait_us);
+        self.repair_kept(now, &due);
 
         // Group the messages, so that each fault is reported once.
         let mut found: BTreeMap<(DamageKind, PathBuf, MailboxId, String), Vec<MessageView>> = BTreeMap::new();

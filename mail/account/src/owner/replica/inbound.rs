@@ -28,6 +28,7 @@ use crate::owner::persist::commit::{CheckpointFailure, CommitFailure};
 use crate::owner::replica::duplicates::DuplicateCandidate;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::replica::removal_guard::RemovalGuard;
+use crate::owner::state::writeback_queue::FileInMailbox;
 
 /// Maximum bodies requested at once. Peers rely on a shorter list being complete.
 pub const PENDING_BODIES_MAX: usize = 2000;
@@ -104,7 +105,7 @@ impl Owner {
         self.record_conflicts(now);
         self.resolve_uids(now)?;
         self.follow_activity(now, from);
-        Ok(self.sync_status())
+        Ok(self.sync_status(now))
     }
 
     /// Commits the operations so far, so that INBOX has a directory in which the first messages can be staged.
@@ -143,7 +144,7 @@ impl Owner {
     }
 
     /// This site's version vector, and the bodies that it lacks.
-    pub(crate) fn sync_status(&self) -> SyncReply {
+    pub(crate) fn sync_status(&self, now: Now) -> SyncReply {
         let pending_bodies = &self.image.view_builder.pending;
         let without_body = pending_bodies.without_body.iter().chain(&pending_bodies.lost).copied();
         let inbox = self.image.state.inbox();
@@ -161,7 +162,9 @@ impl Owner {
         }
         placed.sort_unstable();
 
-        let pending_bodies = placed.into_iter().map(|(.., entry)| entry).collect();
+        let kept = self.absent_kept(now).map(|(entry, _)| entry);
+        let pending_bodies =
+            placed.into_iter().map(|(.., entry)| entry).chain(kept).take(PENDING_BODIES_MAX).collect();
         SyncReply::Status(SyncStatus { version: self.image.state.version().clone(), pending_bodies })
     }
 
@@ -359,18 +362,30 @@ impl Owner {
     pub(crate) fn receive_bodies(
         &mut self,
         now: Now,
+        from: SiteId,
         bodies: Vec<(EntryId, Arc<Spooled>)>,
     ) -> Result<SyncReply, Refused> {
+        let mut declined = Vec::new();
         let mut filled = Vec::new();
         self.discard_damaged(&bodies)?;
         for (entry, body) in bodies {
-            let Some(placement) = self.image.state.place_of(entry) else { continue };
             let Some(header) = self.image.state.entry(entry).map(|known| known.header().clone()) else {
                 continue;
             };
-            let pending = !self.image.view_builder.pending.has_body(entry);
-            if pending && (body.content, body.size) == (header.content, header.size) {
+            if self.image.view_builder.pending.has_body(entry) {
+                continue;
+            }
+
+            if (body.content, body.size) != (header.content, header.size) {
+                if body.size == 0 {
+                    declined.push(entry);
+                }
+            } else if let Some(placement) = self.image.state.place_of(entry) {
                 filled.push((entry, self.stage_pending(now, (entry, placement.mailbox), &header, &body)?));
+            } else if let Some(mailbox) = self.kept_in(entry, now) {
+                // A damaged file may still have the old base name.
+                let new = self.new_body(now, entry, header.size, header.wire_size);
+                filled.push((entry, self.stage_new_body(mailbox, &header, new, &body)?));
             }
         }
 
@@ -380,12 +395,17 @@ impl Owner {
             let entries = filled.iter().map(|(entry, _)| *entry).collect();
             let bases: Vec<&str> = filled.iter().map(|(_, (_, base))| &**base).collect();
             self.issue_with_bodies(stamp, Op::Filled { entries }, BodyLocation::of_filled(&bases));
-            for (entry, (stage, _)) in filled {
-                self.note_staged_in(entry, stage);
+            for (entry, (stage, base)) in filled {
+                if self.image.state.place_of(entry).is_some() {
+                    self.note_staged_in(entry, stage);
+                } else {
+                    self.image.writeback.queue_retire(entry, FileInMailbox { mailbox: stage, base });
+                }
             }
             self.resolve_uids(now)?;
         }
-        Ok(self.sync_status())
+        self.note_declined(now, from, declined);
+        Ok(self.sync_status(now))
     }
 
     /// Merges a peer's state. The merge is committed by a checkpoint, which replaces all earlier operations.
@@ -425,6 +445,7 @@ impl Owner {
         let merged = self.image.merge(theirs, &before, modseq, &base);
         merged.map_err(|unmerged| Refused::Unavailable(unmerged.to_string()))?;
 
+        self.keep_merged(now, &before);
         self.add_conflicts(theirs.site(), conflicts);
         self.replication.removal_guard = RemovalGuard::default();
         self.extend_body_wait(now);
@@ -436,7 +457,7 @@ impl Owner {
             return Err(refused);
         }
         self.replication.outbound = OutboundBuffer::after(self.image.state.version());
-        Ok(self.sync_status())
+        Ok(self.sync_status(now))
     }
 
     fn commit_merge(&mut self, now: Now) -> Result<(), Refused> {

@@ -5,6 +5,7 @@ pub mod conflicts;
 pub(crate) mod duplicates;
 pub(crate) mod first_use;
 pub mod inbound;
+pub(crate) mod kept_mail;
 pub(crate) mod modseq_map;
 pub mod outbound;
 pub mod removal_guard;
@@ -27,11 +28,12 @@ impl Owner {
                 self.apply_received(now, from, received)?
             }
             SyncRequest::Merge(theirs) => self.merge(now, &theirs)?,
-            SyncRequest::ReceiveBodies(bodies) => self.receive_bodies(now, bodies)?,
-            SyncRequest::Status => self.sync_status(),
+            SyncRequest::ReceiveBodies { from, bodies } => self.receive_bodies(now, from, bodies)?,
+            SyncRequest::Decline(unsent) => SyncReply::Declined(self.decline_bodies(now, unsent)),
+            SyncRequest::Status => self.sync_status(now),
             SyncRequest::FirstUse { has_heard_peers } => {
                 self.first_use(now, has_heard_peers)?;
-                self.sync_status()
+                self.sync_status(now)
             }
             SyncRequest::Backlog { site, seen, reported, had, in_flight } => {
                 if let Some(modseq) = reported {

@@ -4,6 +4,7 @@
 //! take the same path (R-OP2).
 
 pub(crate) mod error;
+pub(crate) mod kept_notes;
 pub mod paging;
 pub(crate) mod pending;
 pub(crate) mod pending_uid;
@@ -16,12 +17,15 @@ use std::sync::Arc;
 use bincode::Options;
 use model::op::{EntryHeader, digest};
 use model::state::{Applied, Effects, Mailbox, PartialState, StateMergeError};
-use model::{AccountId, AccountState, EntryId, MailboxId, ModSeq, Op, Record, SiteId, Stamp, VersionVector};
+use model::{
+    AccountId, AccountState, EntryId, MailboxId, ModSeq, Op, Record, SiteId, Stamp, Uid, VersionVector,
+};
 
 use crate::owner::ops::retained_messages::ExpungedEntry;
 use crate::owner::persist::checkpoint::CheckpointLink;
 use crate::owner::replica::modseq_map::{self, ModSeqMap};
 use crate::owner::state::error::ImageError;
+use crate::owner::state::kept_notes::KeptNotes;
 use crate::owner::state::paging::PagingState;
 use crate::owner::state::view_builder::ViewBuilder;
 use crate::owner::state::writeback_queue::WritebackQueue;
@@ -35,10 +39,18 @@ pub(crate) struct AccountImage {
     pub(crate) deleted: BTreeMap<MailboxId, u64>,
     /// Retained expunged messages ([`crate::owner::ops::retained_messages`]).
     pub(crate) expunged: BTreeMap<EntryId, ExpungedEntry>,
+    pub(crate) kept: KeptNotes,
     /// The checkpoint chain that the image was read from or written to, oldest first. If it is empty, the
     /// next checkpoint is a full one ([`crate::owner::persist::checkpoint`]).
     pub(crate) links: Vec<CheckpointLink>,
     pub(crate) paging: Option<PagingState>,
+}
+
+/// A message that is expunged while it is not visible here, for example because it still waits for a UID.
+struct UnseenTarget {
+    entry: EntryId,
+    mailbox: MailboxId,
+    uid: Option<Uid>,
 }
 
 impl AccountImage {
@@ -51,6 +63,7 @@ impl AccountImage {
             modseq_map: ModSeqMap::default(),
             deleted: BTreeMap::new(),
             expunged: BTreeMap::new(),
+            kept: KeptNotes::default(),
             links: Vec::new(),
             paging: None,
         }
@@ -61,6 +74,7 @@ impl AccountImage {
     pub(crate) fn apply(&mut self, record: &Record) -> Result<bool, ImageError> {
         let encoded = options().serialize(&record.op)?;
         let taken = modseq_map::withdrawn_uids(self, &record.op);
+        let unseen = self.unseen_targets(&record.op);
         match self.state.apply(record, digest(record.dot, record.stamp, &encoded)) {
             Applied::Known => Ok(false),
             Applied::Gap => Err(ImageError::Gap { dot: record.dot }),
@@ -75,6 +89,9 @@ impl AccountImage {
                     self.deleted.insert(*mailbox, record.stamp.unix_ms());
                 }
                 self.note_expunged(&effects.entries, record.stamp);
+                for UnseenTarget { entry, mailbox, uid } in unseen {
+                    self.note_unseen_expunge(entry, mailbox, uid);
+                }
                 if let Op::Copy { source, .. } = &record.op {
                     self.expunged.entry(*source).and_modify(|gone| gone.is_back = true);
                 }
@@ -128,11 +145,35 @@ impl AccountImage {
         for entry in entries {
             if !self.state.is_removed(*entry) {
                 self.expunged.remove(entry);
+                self.kept.without_uid.remove(entry);
             } else if let Some((mailbox, message)) = self.view_builder.visible(*entry) {
                 let gone =
                     ExpungedEntry { mailbox, uid: message.uid, stamp, is_kept_back: false, is_back: false };
                 self.expunged.insert(*entry, gone);
             }
+        }
+    }
+
+    fn unseen_targets(&self, op: &Op) -> Vec<UnseenTarget> {
+        let Op::Expunge { entries } = op else { return Vec::new() };
+        let unseen = entries.iter().filter(|(entry, _)| self.visible(*entry).is_none());
+        let targets = unseen.filter_map(|(entry, observed)| {
+            let mailbox = self.state.mailbox_of_tag(*entry, *observed.last()?)?;
+            let uid = self.state.uids_of(*entry).find(|(id, _)| *id == mailbox).map(|(_, (_, uid))| uid);
+            let is_message = !self.state.is_removed(*entry) && self.state.shown_duplicate(*entry).is_none();
+            is_message.then_some(UnseenTarget { entry: *entry, mailbox, uid })
+        });
+        targets.collect()
+    }
+
+    /// Retains a removed entry that this site did not see leave its mailbox.
+    pub(crate) fn note_unseen_expunge(&mut self, entry: EntryId, mailbox: MailboxId, uid: Option<Uid>) {
+        if !self.state.is_removed(entry) || self.expunged.contains_key(&entry) {
+            return;
+        }
+        self.expunged.insert(entry, ExpungedEntry::unseen(mailbox, uid.unwrap_or(Uid::FIRST)));
+        if uid.is_none() {
+            self.kept.without_uid.insert(entry);
         }
     }
 
@@ -172,6 +213,7 @@ impl AccountImage {
                 .is_some_and(|((_, shown), known)| *shown.base != *known.header().base);
             let pending = &mut self.view_builder.pending;
             pending.body_arrived(*entry);
+            self.kept.written_off.remove(entry);
             // Any entry that was not lost may have been hidden until now. Replay cannot tell which.
             if !pending.lost.remove(entry) && !is_converted {
                 shows = true;

@@ -279,7 +279,7 @@ impl WritebackQueue {
     }
 
     /// Queues the file of a message that is no longer in any mailbox to be retired.
-    fn queue_retire(&mut self, entry: EntryId, location: FileInMailbox) {
+    pub(crate) fn queue_retire(&mut self, entry: EntryId, location: FileInMailbox) {
         if let Some(behind) = self.behind.remove(&entry) {
             self.unwritten.remove(&(behind.changed_unix_us, entry));
         }

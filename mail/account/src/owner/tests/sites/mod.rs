@@ -14,6 +14,7 @@ mod first_use;
 mod homes;
 mod hopping;
 mod in_flight;
+mod kept_mail;
 mod pending_bodies;
 mod removal_guard;
 pub(super) mod three;
@@ -72,7 +73,8 @@ impl PeerTopology for FakePeers {
     }
 
     fn has(&self, site: SiteId) -> bool {
-        self.count() > 0 && !self.gone[usize::from(site.slot())].load(Ordering::Relaxed)
+        self.count() > 0
+            && self.gone.get(usize::from(site.slot())).is_some_and(|gone| !gone.load(Ordering::Relaxed))
     }
 
     fn is_responsive(&self, site: SiteId, _account: AccountId) -> bool {
@@ -352,7 +354,7 @@ fn fill(from: &mut SimSite, to: &mut SimSite, joined: SyncReply) -> usize {
         let bodies: Vec<_> = bodies.collect();
         let filled = bodies.len();
         let SyncReply::Status(SyncStatus { pending_bodies: left, .. }) =
-            to.call(SyncRequest::ReceiveBodies(bodies))
+            to.call(SyncRequest::ReceiveBodies { from: from.world.site, bodies })
         else {
             panic!("not joined")
         };

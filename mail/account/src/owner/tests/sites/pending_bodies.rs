@@ -13,7 +13,7 @@ pub(super) fn send_bodies(from: &mut SimSite, to: &mut SimSite, entries: &[Entry
     };
     let bodies: Vec<_> = located.iter().map(|held| (held.entry, spooled(to, from, held).unwrap())).collect();
     assert_eq!(bodies.len(), entries.len());
-    to.call(SyncRequest::ReceiveBodies(bodies));
+    to.call(SyncRequest::ReceiveBodies { from: from.world.site, bodies });
 }
 
 /// Sends new operations with their bodies, but no other pending bodies.

@@ -228,7 +228,7 @@ fn mail_on_an_unmounted_volume_is_unavailable_but_not_lost() {
     world.sites = Arc::new(OnePeer);
     let mut owner = world.open();
     world.run(&mut owner, Maintenance::Restore(Restore::RepairBodies(vec![(name("INBOX"), uid(2))])));
-    assert!(owner.count_missing_bodies().is_empty());
+    assert!(owner.count_missing_bodies(world.now).is_empty());
     mount(&world);
     assert_eq!(picture(&owner).texts("INBOX"), [(2, "one"), (4, "new")]);
 }

@@ -102,7 +102,7 @@ fn assert_usable(mut world: World, mut owner: Owner, step: &FaultStep) {
 }
 
 /// All files below a directory.
-fn tree(sim: &SimFs, directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn tree(sim: &SimFs, directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     use nfs_compat::Fs as _;
     let mut files = BTreeMap::new();
     for entry in sim.read_dir(directory).unwrap_or_default() {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::user::UserName;
 
-use crate::{AccountRecord, AccountRef, DeletionCause, NamingCause, Table};
+use crate::{AccountRecord, AccountRef, DeletionCause, Generation, NamingCause, Table};
 
 /// Two sites can merge two accounts into each other, so a chain of merges needs a limit.
 const MERGES_MAX: usize = 16;
@@ -17,7 +17,7 @@ struct Freeing {
     name: UserName,
     at_us: u64,
     account: AccountRef,
-    /// Whether release 0.2.0 made the change.
+    /// Whether release 0.2.0 may have made the change.
     is_imported: bool,
 }
 
@@ -30,8 +30,10 @@ pub(crate) struct FreedNames {
 
 impl FreedNames {
     pub(crate) fn add(&mut self, record: &AccountRecord) {
-        for Freeing { name, .. } in freeings(record) {
+        if !record.namings.is_empty() {
             self.version += 1;
+        }
+        for Freeing { name, .. } in freeings(record) {
             if name != record.key {
                 self.keys.entry(name).or_default().insert(record.key.clone());
             }
@@ -52,16 +54,26 @@ impl Table {
 
     /// The present name of the user who had `name` at `at_us`, or `None` if that user's account was deleted.
     ///
-    /// Release 0.2.0 left it to the operator to correct references, and did not date them. Its changes before
-    /// `upgraded_us` are ignored, so that an upgrade changes nobody's access.
-    pub fn user_today(&self, name: &UserName, at_us: u64, upgraded_us: u64) -> Option<UserName> {
+    /// Under release 0.2.0, references did not follow a rename, and had no time. If that release has served the name's
+    /// next user, they may be meant for that user, and stay in force.
+    pub fn user_today(&self, name: &UserName, at_us: u64) -> Option<UserName> {
         let counts = |freeing: &Freeing| {
-            freeing.at_us > at_us && !(freeing.is_imported && freeing.at_us < upgraded_us)
+            freeing.at_us > at_us && !(freeing.is_imported && self.was_used_before_upgrade(name))
         };
         match self.freeings_of(name).filter(counts).min_by_key(|freeing| freeing.at_us) {
-            Some(freeing) => self.name_today(freeing.account),
+            Some(Freeing { is_imported: true, .. }) => None,
+            Some(Freeing { account, .. }) => self.name_today(account),
             None => Some(name.clone()),
         }
+    }
+
+    /// Whether an account that is older than the catalog had the name at the upgrade.
+    fn was_used_before_upgrade(&self, name: &UserName) -> bool {
+        self.former_keys(name).chain(self.renamed(name)).any(|key| {
+            let record = self.entry(key).record;
+            let is_old = record.exists() && record.created.is_some_and(|created| created.at_us == 0);
+            is_old && record.former_names(record.generation()).next().unwrap_or(record.name()) == name
+        })
     }
 
     fn name_today(&self, mut account: AccountRef) -> Option<UserName> {
@@ -88,18 +100,27 @@ impl Table {
         None
     }
 
+    fn former_keys<'a>(&'a self, name: &'a UserName) -> impl Iterator<Item = &'a UserName> {
+        self.freed.keys.get(name).into_iter().flatten().chain([name])
+    }
+
     fn freeings_of<'a>(&'a self, name: &'a UserName) -> impl Iterator<Item = Freeing> {
-        let keys = self.freed.keys.get(name).into_iter().flatten().chain([name]);
-        keys.flat_map(|key| freeings(&self.entry(key).record)).filter(move |freeing| freeing.name == *name)
+        let all = self.former_keys(name).flat_map(|key| freeings(&self.entry(key).record));
+        all.filter(move |freeing| freeing.name == *name)
     }
 }
 
 impl AccountRecord {
-    /// The earlier names of the current generation.
-    pub fn former_names(&self) -> impl Iterator<Item = UserName> {
-        let own =
-            freeings(self).into_iter().filter(|freeing| freeing.account.generation == self.generation());
-        own.map(|freeing| freeing.name)
+    /// The names from which a generation was renamed, oldest first. Release 0.2.0 recorded none.
+    pub fn former_names(&self, generation: Generation) -> impl Iterator<Item = &UserName> {
+        self.namings.iter().filter_map(move |naming| {
+            let NamingCause::Renamed { from, .. } = &naming.cause else { return None };
+            (naming.generation == generation).then_some(from)
+        })
+    }
+
+    fn has_left(&self, name: &UserName, generation: Generation) -> bool {
+        self.former_names(generation).any(|former| former == name)
     }
 }
 
@@ -114,6 +135,7 @@ fn freeings(record: &AccountRecord) -> Vec<Freeing> {
         let freed = match &naming.cause {
             // Two sites can make the same rename.
             NamingCause::Renamed { from, successor, .. } => successors.insert(successor).then_some(from),
+            NamingCause::Imported if record.has_left(previous, naming.generation) => None,
             NamingCause::Imported | NamingCause::Displaced => (*previous != naming.name).then_some(previous),
             NamingCause::Inherited | NamingCause::Successor => None,
         };
@@ -132,7 +154,7 @@ fn freeings(record: &AccountRecord) -> Vec<Freeing> {
             name: naming.map_or(&record.key, |naming| &naming.name).clone(),
             at_us: deletion.at_us.max(naming.map_or(0, |naming| naming.at_us.saturating_add(1))),
             account: account(deletion.of),
-            is_imported: deletion.site.is_none(),
+            is_imported: deletion.seen.is_none() && deletion.cause == DeletionCause::Command,
         });
     }
     freeings
@@ -143,8 +165,6 @@ mod tests {
     use model::SiteId;
 
     use super::*;
-
-    const UPGRADED_US: u64 = 100;
 
     fn name(text: &str) -> UserName {
         UserName::parse(text, None).unwrap()
@@ -166,12 +186,12 @@ mod tests {
 
     fn delete(table: &mut Table, key: &str, now_us: u64, cause: DeletionCause) {
         let mut record = table.entry(&name(key)).record;
-        record.delete(now_us, SiteId::new(1), None, cause);
+        record.delete(now_us, SiteId::new(1), Some(Vec::new()), cause);
         table.merge(record.into());
     }
 
     fn today(table: &Table, user: &str, at_us: u64) -> String {
-        table.user_today(&name(user), at_us, UPGRADED_US).map_or("nobody".into(), |user| user.to_string())
+        table.user_today(&name(user), at_us).map_or("nobody".into(), |user| user.to_string())
     }
 
     #[test]
@@ -218,16 +238,20 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_the_previous_release_count_only_after_the_upgrade() {
-        for (at_us, expected) in [(UPGRADED_US - 1, ["ada", "bob"]), (UPGRADED_US, ["lovelace", "nobody"])] {
-            let mut ada = AccountRecord::new(name("ada"));
-            ada.claim(name("lovelace"), at_us, NamingCause::Imported);
-            let mut bob = AccountRecord::new(name("bob"));
-            bob.delete(at_us, None, None, DeletionCause::Command);
+    fn a_name_that_the_previous_release_has_reused_keeps_its_references() {
+        for (created_us, expected) in [(0, ["ada", "bob"]), (20, ["nobody", "nobody"])] {
+            let [mut renamed, mut ada, mut bob] =
+                ["ada", "ada~10", "bob"].map(|key| AccountRecord::new(name(key)));
+            renamed.create(0);
+            renamed.claim(name("lovelace"), 10, NamingCause::Imported);
+            ada.claim(name("ada"), 10, NamingCause::Imported);
+            bob.delete(10, None, None, DeletionCause::Command);
 
             let mut table = Table::default();
-            table.merge(ada.into());
-            table.merge(bob.into());
+            for mut record in [renamed, ada, bob] {
+                record.create(created_us);
+                table.merge(record.into());
+            }
             assert_eq!(["ada", "bob"].map(|user| today(&table, user, 0)), expected);
         }
     }

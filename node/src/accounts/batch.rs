@@ -69,10 +69,15 @@ impl Account {
             owner = self.handle_loss_request(owner, request);
         }
 
-        let owner = match owner {
+        let mut owner = match owner {
             None if needed => self.open_owner().map_err(Arc::new),
             owner => Ok(owner),
         };
+        if let Ok(Some(open)) = &mut owner
+            && self.has_stale_users()
+        {
+            self.follow_users(open);
+        }
         self.notify_openers(batch.opening, owner.as_ref().err());
         let (mut owner, waiting) = match owner {
             Ok(owner) => (owner, batch.waiting),
@@ -200,6 +205,7 @@ impl Account {
             && self.times.stalls.load(Ordering::Relaxed) != self.shared.monitor.stalls();
         let wanted = stalled || now_us >= self.times.wanted_us.load(Ordering::Relaxed);
         open && (wanted
+            || self.has_stale_users()
             || self.needs_uids()
             || self.has_read_failures()
             || self.rescan_is_due(now_us)

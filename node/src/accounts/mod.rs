@@ -20,6 +20,7 @@ pub mod homes;
 pub mod maildrop;
 pub mod observers;
 pub mod open_retry;
+mod other_users;
 pub mod quota;
 pub mod registry;
 pub(crate) mod sieve_lock;
@@ -104,6 +105,8 @@ pub struct RegistryContext {
     pub monitor: Arc<VolumeMonitor>,
     pub threads: Arc<IoPool>,
     pub directory: Arc<AccountDirectory>,
+    /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
+    pub sharing: Option<model::MailboxName>,
     pub slots: AccountSlots,
     pub virtuals: Vec<Arc<account::virtual_mailbox::VirtualDefinition>>,
     pub indexer: Option<text_index::TextIndexer>,
@@ -145,6 +148,8 @@ pub struct Account {
     owner: Mutex<Option<Box<Owner>>>,
     /// Epoch of the owner, 0 without one.
     epoch: AtomicU64,
+    /// The version of the users' history that the snapshot reflects.
+    users_version: AtomicU64,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     reader: Mutex<Option<Reader>>,
     /// Whether the store hard-links new messages from the spool.
@@ -213,6 +218,7 @@ impl Account {
             queue: Mutex::default(),
             owner: Mutex::default(),
             epoch: AtomicU64::new(0),
+            users_version: AtomicU64::new(0),
             snapshot: watch::Sender::new(None),
             reader: Mutex::default(),
             links: AtomicBool::new(true),
@@ -312,10 +318,10 @@ impl Account {
         }
     }
 
-    /// The latest snapshot, unless its owner is fenced. A new caller must not get that one.
+    /// The latest snapshot, unless its owner is fenced or its ACLs are stale. A new caller must not get that one.
     fn servable_snapshot(&self) -> Option<Arc<Snapshot>> {
         let snapshot = self.snapshot()?;
-        self.may_serve().then_some(snapshot)
+        (self.may_serve() && !self.has_stale_users()).then_some(snapshot)
     }
 
     /// Applies `change` to the queue and schedules the account on the pool. Returns false if it is
@@ -390,7 +396,7 @@ impl Account {
             configured: shared.configured.clone(),
             cache: Some(cache),
             paging: Some(paging),
-            users: Arc::new(account::snapshot::user_history::UnchangedUsers),
+            users: shared.directory.clone(),
             trusted_time: time::trusted::limit,
         })
     }
@@ -403,6 +409,7 @@ impl Account {
         self.troubles.lock().opened();
         self.epoch.store(epoch.get(), Ordering::Relaxed);
 
+        self.users_version.store(0, Ordering::Release);
         *self.reader.lock() = Some(owner.reader());
         self.publish(&owner);
         shared.replicator.on_account_opened(&self.user);

@@ -323,12 +323,17 @@ impl ClientConnection {
             return Some(SessionExit::Closed(CloseReason::Moved));
         }
 
+        let Some(left) = self.backend.joined.as_ref().map(|joined| Arc::clone(&joined.account)) else {
+            self.kick_moved();
+            return None;
+        };
+
         let login = Login::Resumed { export: export.bytes().clone() };
         let open = self.backend.open_request(user, login, Bytes::new());
         // Release the maildrop lock first, because the session may resume in the same local account.
         self.backend.detach();
 
-        match self.resuming.services.open_at_owner(open).await {
+        match self.resuming.services.reopen_at_owner(open, left.id, left.generation()).await {
             Ok(OpenedAtOwner::Proxied(upstream)) => return Some(SessionExit::Proxied(upstream)),
             Ok(OpenedAtOwner::Local(account, user)) => match self.resuming.resume(account, user, &export) {
                 Ok(resumed) => {

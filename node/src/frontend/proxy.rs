@@ -263,7 +263,8 @@ impl ProxySession<'_> {
             known: 0,
         };
 
-        let why = match self.resuming.services.open_at_owner(open).await {
+        let ProxyUpstream { account, generation, .. } = self.upstream;
+        let why = match self.resuming.services.reopen_at_owner(open, account, generation).await {
             Ok(OpenedAtOwner::Proxied(upstream)) => {
                 let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::debug!(

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use catalog::Generation;
+use model::AccountId;
+use rpc::relay::RelayOpen;
 use session::export::{Protocol, SessionExport};
-use session::{Connection, LoggedIn, Session};
+use session::{Connection, LoggedIn, LoginFailed, Session};
 
 use crate::accounts::Account;
 use crate::accounts::maildrop::MaildropClaimant;
-use crate::frontend::backend::Backend;
+use crate::frontend::backend::{Backend, OpenedAtOwner};
 use crate::frontend::protocols::SessionAdmitter;
 use crate::services::Services;
 
@@ -44,6 +47,30 @@ pub fn protocol_name(protocol: Protocol) -> &'static str {
         Protocol::Imap => "imap",
         Protocol::Pop3 => "pop3",
         Protocol::ManageSieve => "managesieve",
+    }
+}
+
+impl Services {
+    pub(super) fn generation_of(&self, account: AccountId) -> Generation {
+        self.directory.catalog.read().get(account).map_or(0, |entry| entry.record.generation())
+    }
+
+    /// Opens a session at the next owner of its account. The session travels under its user's name, which a rename
+    /// or deletion may have given to another person.
+    pub(super) async fn reopen_at_owner(
+        &self,
+        open: RelayOpen,
+        account: AccountId,
+        generation: Generation,
+    ) -> Result<OpenedAtOwner, LoginFailed> {
+        let found = self.auth.lookup(&open.user).await;
+        let found = found.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        if found.is_none_or(|user| model::user::account_id(&user.account) != account)
+            || self.generation_of(account) != generation
+        {
+            return Err(LoginFailed::Unavailable("the account was renamed or deleted".into()));
+        }
+        self.open_at_owner(open).await
     }
 }
 

@@ -310,6 +310,7 @@ fn assemble(
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
     let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone())
         .map_err(Misconfigured::of)?;
+    let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
     let shared = RegistryContext {
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
@@ -339,10 +340,10 @@ fn assemble(
         indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
         events: Arc::clone(&events),
         storage,
+        sharing: sharing.clone(),
     };
     let name = options::node_name(&config);
     let names = protocols::names(&config);
-    let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
     let volume = (fs.clone(), spool.clone(), threads.clone());
     let programs = programs(config.sieve.program_timeout);
     let mut filter = Filter::new(&config, &name, names, sharing.clone(), volume, dicts.clone(), programs)?;

@@ -35,6 +35,9 @@ impl Account {
             return Ok(response);
         }
         self.make_stable(&request).await;
+        if matches!(&request, Request::Change(Change::Grant { grants, .. }) if !grants.is_empty()) {
+            self.refresh_users().await?;
+        }
 
         // The volume may have been suspended during those waits.
         if monitor.is_suspended() {

@@ -76,8 +76,11 @@ impl Account {
         StorageOptions { encoding: storage.encoding.clone(), bucket, ..StorageOptions::default() }
     }
 
+    /// A rename does not end a retention period, so the former names count too.
     pub fn retention(&self) -> Duration {
-        self.shared.storage.retention_of(&self.user)
+        let record = self.shared.directory.catalog.read().entry(&self.key).record;
+        let names = record.former_names(self.generation()).map(|name| name.as_str()).chain([&*self.user]);
+        names.map(|name| self.shared.storage.retention_of(name)).max().unwrap_or_default()
     }
 
     /// The account's file in the list of holds.

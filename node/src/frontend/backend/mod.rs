@@ -127,6 +127,7 @@ pub struct Backend {
 /// A connection to the owning node that now runs a session.
 pub struct ProxyUpstream {
     pub account: AccountId,
+    pub generation: catalog::Generation,
     pub user: String,
     pub node: u8,
     pub pipe: Pipe,
@@ -670,7 +671,9 @@ impl Services {
             match self.router.proxy(account, &open).await.map_err(login_error)? {
                 Proxied::To(node, pipe) => {
                     let user = open.user.clone();
-                    return Ok(OpenedAtOwner::Proxied(Box::new(ProxyUpstream { account, user, node, pipe })));
+                    let generation = self.generation_of(account);
+                    let upstream = ProxyUpstream { account, generation, user, node, pipe };
+                    return Ok(OpenedAtOwner::Proxied(Box::new(upstream)));
                 }
                 Proxied::Local => match self.open_for(&record, &open.login).await {
                     Ok((account, user)) => return Ok(OpenedAtOwner::Local(account, user)),
@@ -699,6 +702,8 @@ impl Services {
             return Ok((account, user));
         }
         let account = self.open(record).await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        account.refresh_users().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
+        account.ensure_open().await.map_err(|error| LoginFailed::Unavailable(error.to_string()))?;
         Ok((account, record.user.as_str().to_owned()))
     }
 

@@ -5,6 +5,7 @@ mod connections;
 mod imap_clients;
 mod proxy_protocol;
 mod shared;
+mod shared_names;
 mod text;
 mod text_index;
 mod virtual_mailboxes;

@@ -64,6 +64,15 @@ fn a_hold_binds_both_sites_and_removed_mail_can_be_exported() {
 }
 
 #[test]
+fn a_rename_does_not_end_a_retention_period() {
+    let mut node = Node::start();
+    node.restart_adding("[[retention]]\nusers = ['ada@*']\nkeep = '30y'");
+    node.save(ADA, "INBOX", "Subject: old\r\n\r\n");
+    node.roost(&["account", "rename", ADA, GRACE]).ok();
+    assert!(node.roost(&["account", "delete", GRACE, "--yes"]).fails(77).contains("retention"));
+}
+
+#[test]
 fn autoexpunge_hides_mail_that_a_retention_rule_keeps() {
     let mut node = Node::start();
     node.restart_adding("[[mail.mailbox]]\nname = \"inbox\"\nautoexpunge = \"1s\"\n[[retention]]\nusers = [\" ADA@*\"]\nkeep = \"30y\"");

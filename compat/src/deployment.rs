@@ -55,7 +55,7 @@ pub(crate) struct Node {
     peer: SocketAddr,
     site: char,
     id: u8,
-    binary: PathBuf,
+    pub(crate) binary: PathBuf,
     directory: PathBuf,
     process: Option<ServerProcess>,
 }
@@ -250,6 +250,21 @@ impl Node {
             let mut lmtp = Lmtp::connect(self.lmtp, TIMEOUT)?;
             let replies = lmtp.deliver("sender@example.net", &[user], message(subject).as_bytes())?;
             Ok(replies.into_iter().collect::<Result<(), _>>()?)
+        })
+    }
+
+    /// Waits until the user's INBOX has exactly these subjects.
+    pub(crate) fn wait_for_inbox(&self, user: &str, subjects: &[&str]) -> Result<()> {
+        eventually(&format!("{user} has {subjects:?} at {}{}", self.site, self.id), || {
+            let mut imap = Imap::login(self.imap, user, PASSWORD, TIMEOUT)?;
+            imap.select("INBOX")?;
+            let mut found = Vec::new();
+            for message in imap.uid_fetch("1:*", "BODY.PEEK[]")? {
+                let text = String::from_utf8_lossy(message.body().context("no body")?);
+                found.extend(text.lines().find_map(|line| line.strip_prefix("Subject: ")).map(str::to_owned));
+            }
+            ensure!(found == subjects, "it has {found:?}");
+            Ok(imap.logout()?)
         })
     }
 

@@ -6,6 +6,7 @@
 //! Invariant: the fixtures of a release are recorded by that release's binary, and never edited.
 #![expect(clippy::disallowed_methods, reason = "a test harness uses real files, processes and clocks")]
 
+pub mod account_changes;
 pub mod data;
 mod deployment;
 pub mod facts;

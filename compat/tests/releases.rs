@@ -1,6 +1,9 @@
 //! This build against the fixtures of every release.
 
+use std::path::Path;
+
 use anyhow::{Context, Result, ensure};
+use compat::account_changes::{self, Builds};
 use compat::{data, interface, releases};
 use jepsen::server::roost_binary;
 
@@ -54,10 +57,40 @@ guards! {
     app_passwords_open_the_same_services: opens("app-passwords"),
     virtual_mailboxes_keep_their_uids: opens("virtual-mailboxes"),
     renamed_deleted_and_recreated_accounts_stay_so: opens("changed-accounts"),
+    a_deletion_that_was_owed_to_a_site_reaches_it: opens("owed-deletion"),
     commands_and_flags_are_kept: keeps("commands"),
     configuration_keys_and_defaults_are_kept: keeps("configuration"),
     capabilities_are_kept: keeps("capabilities"),
     exit_codes_json_fields_routes_and_metrics_are_kept: keeps("outputs"),
     the_management_api_is_kept: keeps("api"),
     doveadm_output_is_kept: keeps("doveadm"),
+}
+
+#[test]
+fn an_upgrade_lists_departed_users_and_follows_userdb_account() -> Result<()> {
+    releases().iter().try_for_each(|release| account_changes::after_upgrade(&roost_binary()?, release))
+}
+
+fn with_last_release(test: fn(&Builds) -> Result<()>) -> Result<()> {
+    let previous = std::env::var("ROOST_PREVIOUS_BIN")
+        .context("ROOST_PREVIOUS_BIN must name the last release's binary; `cargo xtask soak` sets it")?;
+    test(&Builds { previous: Path::new(&previous), current: &roost_binary()? })
+}
+
+#[test]
+#[ignore = "soak: needs a build of the last release"]
+fn the_last_release_shares_deletions_and_renames_as_a_site() -> Result<()> {
+    with_last_release(|builds| account_changes::side_by_side(builds, &[1, 1]))
+}
+
+#[test]
+#[ignore = "soak: needs a build of the last release"]
+fn the_last_release_shares_deletions_and_renames_as_a_node() -> Result<()> {
+    with_last_release(|builds| account_changes::side_by_side(builds, &[3]))
+}
+
+#[test]
+#[ignore = "soak: needs a build of the last release"]
+fn the_last_release_keeps_deletions_and_renames_after_a_rollback() -> Result<()> {
+    with_last_release(account_changes::across_rollback)
 }

@@ -30,7 +30,7 @@ pub(crate) fn record(root: &Path, revision: &str) -> Result<()> {
 
 /// Whether a test runs the last release beside this build.
 pub(crate) fn needs_previous(job: &Job) -> bool {
-    job.name.starts_with("jepsen/suite::versions::the_last_release")
+    job.name.contains("::the_last_release_")
 }
 
 /// Builds the last release if a job needs it, and gives its path to those jobs.

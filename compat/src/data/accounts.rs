@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use testkit::client::imap::Imap;
 use testkit::client::pop3::Pop3;
 
@@ -31,6 +31,8 @@ pub(super) const VIRTUAL_MAILBOXES: Contents = Contents {
 };
 pub(super) const CHANGED: Contents =
     Contents { populate: change_accounts, observe: observe_changed_accounts, ..SMALL };
+pub(super) const OWED_DELETION: Contents =
+    Contents { populate: delete_while_paused, observe: observe_owed_deletion, ..SMALL };
 
 /// A legal hold protects the first, and a retention period the second.
 const PROTECTED: [&str; 2] = [LARGE, LOVELACE];
@@ -162,6 +164,41 @@ fn observe_changed_accounts(deployment: &Deployment, facts: &mut Facts) -> Resul
         a.wait_until_same(user, "b")?;
         let messages = b.login(user)?.select("INBOX")?.exists;
         facts.add(format!("site b, {user} after new mail: {messages} messages"));
+    }
+    Ok(())
+}
+
+/// Site b has yet to hear of two deletions. Grace's name has a new user, with whom Ada shares a mailbox.
+fn delete_while_paused(deployment: &Deployment) -> Result<()> {
+    let [a, _] = deployment.pair()?;
+    a.deliver(LARGE, "deleted")?;
+    a.login(ADA)?.command(&format!("DELETEACL Projects {GRACE}"))?;
+    for user in [ADA, GRACE, LARGE] {
+        a.wait_until_same(user, "b")?;
+    }
+
+    a.json("replication pause b")?;
+    for user in [GRACE, LARGE] {
+        let deleted = a.json(&format!("account delete {user} --yes"))?;
+        ensure!(deleted["pending_sites"][0] == "b", "{deleted}");
+    }
+    a.deliver(GRACE, "since-the-change")?;
+    a.json(&format!("acl set {ADA} Sent user={GRACE} lr")).map(drop)
+}
+
+fn observe_owed_deletion(deployment: &Deployment, facts: &mut Facts) -> Result<()> {
+    let [a, b] = deployment.pair()?;
+    eventually("replication resumes", || a.json("replication resume b"))?;
+    b.wait_for_inbox(GRACE, &["since-the-change"])?;
+    b.wait_for_inbox(LARGE, &[])?;
+    a.wait_until_same(ADA, "b")?;
+
+    for (site, node) in [("a", a), ("b", b)] {
+        for user in [GRACE, LARGE] {
+            view::contents(node, user, &format!("site {site}, {user}"), facts)?;
+        }
+        let rights = node.json(&format!("acl rights {ADA} Sent {GRACE}"))?;
+        facts.add(format!("site {site}, the new {GRACE} has the rights {rights}"));
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ const RAFT_SNAPSHOT: Contents = Contents { since: V0_1, populate: populate::raft
 const DIVERGED: Contents =
     Contents { since: V0_1, populate: populate::diverged_sites, observe: observe_sites, ..SMALL };
 
-pub const FIXTURES: [Fixture; 17] = [
+pub const FIXTURES: [Fixture; 18] = [
     Fixture::new("maildir-stopped", &[1], "maildir", Ending::Stopped, PAGED),
     Fixture::new("maildir-killed", &[1], "maildir", Ending::Killed, PAGED),
     Fixture::new("mdbox-stopped", &[1], "mdbox", Ending::Stopped, PAGED),
@@ -70,6 +70,7 @@ pub const FIXTURES: [Fixture; 17] = [
     Fixture::new("app-passwords", &[1], "maildir", Ending::Killed, accounts::APP_PASSWORDS),
     Fixture::new("virtual-mailboxes", &[1], "maildir", Ending::Stopped, accounts::VIRTUAL_MAILBOXES),
     Fixture::new("changed-accounts", &[1, 1], "maildir", Ending::Stopped, accounts::CHANGED),
+    Fixture::new("owed-deletion", &[1, 1], "maildir", Ending::Stopped, accounts::OWED_DELETION),
 ];
 
 impl Fixture {

@@ -64,6 +64,7 @@ impl Account {
         let asked = !batch.waiting.is_empty() || !batch.opening.is_empty() || !batch.verifying.is_empty();
         let needed = asked || batch.reopen;
 
+        let owner = self.drop_if_home_changed(owner);
         let mut owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
         for request in batch.loss_requests {
             owner = self.handle_loss_request(owner, request);
@@ -135,8 +136,10 @@ impl Account {
 
         if let Some(sender) = batch.close {
             self.queue.lock().closed = true;
-            // The caller may have stopped waiting.
-            let _ = sender.send(());
+            // The caller stopped waiting, so the account stays in the registry and must remain usable.
+            if sender.send(()).is_err() {
+                self.queue.lock().closed = false;
+            }
         }
         owner
     }

@@ -24,6 +24,12 @@ pub enum AccountError {
     OwnedBy { node: NodeId },
     #[error("the account is still arriving from another site: try again later")]
     Arriving,
+    #[error("the account cannot be deleted: {0}")]
+    Protected(&'static str),
+    #[error(
+        "the home of the deleted account is not known. Add the user's entry again, or, if the home is gone, repeat `roost account delete` at this site"
+    )]
+    HomeUnknown,
     #[error("the account was closed")]
     Closed,
     #[error("not open")]
@@ -100,8 +106,8 @@ impl AccountError {
         )
     }
 
-    /// True for the states that `open_retry` logs once, instead of at each attempt.
+    /// True for the states that `open_retry` logs once, instead of at each attempt, and for an intended close.
     pub(super) fn is_logged(&self) -> bool {
-        matches!(self, Self::StaleView | Self::DataLost { .. })
+        matches!(self, Self::Closed | Self::StaleView | Self::DataLost { .. })
     }
 }

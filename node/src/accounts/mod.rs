@@ -23,6 +23,7 @@ pub mod open_retry;
 mod other_users;
 pub mod quota;
 pub mod registry;
+pub(crate) mod removal;
 pub(crate) mod sieve_lock;
 pub mod witness;
 
@@ -150,6 +151,8 @@ pub struct Account {
     epoch: AtomicU64,
     /// The version of the users' history that the snapshot reflects.
     users_version: AtomicU64,
+    /// Identifies the directory of the owner's journal ([`homes::presence`]).
+    journal_inode: AtomicU64,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     reader: Mutex<Option<Reader>>,
     /// Whether the store hard-links new messages from the spool.
@@ -219,6 +222,7 @@ impl Account {
             owner: Mutex::default(),
             epoch: AtomicU64::new(0),
             users_version: AtomicU64::new(0),
+            journal_inode: AtomicU64::default(),
             snapshot: watch::Sender::new(None),
             reader: Mutex::default(),
             links: AtomicBool::new(true),
@@ -301,7 +305,10 @@ impl Account {
     /// Opens the account if needed and returns its snapshot. The error is for the operator and says what to
     /// do.
     pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, AccountError> {
-        if let Some(snapshot) = self.servable_snapshot() {
+        if self.snapshot().is_some()
+            && self.is_at_home().await
+            && let Some(snapshot) = self.servable_snapshot()
+        {
             return Ok(snapshot);
         }
 
@@ -362,10 +369,18 @@ impl Account {
 
     /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
     fn setup(&self) -> Result<Setup, AccountError> {
+        // A request that was queued while the account was closing must not open it again.
+        if self.queue.lock().closed {
+            return Err(AccountError::Closed);
+        }
+        let epoch = self.granted_epoch()?;
+        self.setup_in(self.find_home()?, epoch)
+    }
+
+    fn setup_in(&self, home: store::paths::Home, epoch: Epoch) -> Result<Setup, AccountError> {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
-        let epoch = shared.epochs.epoch(self.id)?;
-        let home = self.find_home()?.with_scripts(self.script_paths()).with_storage(self.storage_options()?);
+        let home = home.with_scripts(self.script_paths()).with_storage(self.storage_options()?);
         if !shared.virtuals.is_empty() {
             *self.virtuals.directory.lock() = home.roost_dir().join("virtual");
         }
@@ -407,6 +422,7 @@ impl Account {
         let now_us = time::unix_us();
         self.times.opened(now_us, began.elapsed());
         self.troubles.lock().opened();
+        self.forget_journal();
         self.epoch.store(epoch.get(), Ordering::Relaxed);
 
         self.users_version.store(0, Ordering::Release);
@@ -430,6 +446,7 @@ impl Account {
     }
 
     fn publish(&self, owner: &Owner) {
+        self.note_journal(owner);
         self.needs_rescans.store(owner.needs_rescans(), Ordering::Release);
         let is_new = self.snapshot.send_if_modified(|held| {
             let new = owner.snapshot();

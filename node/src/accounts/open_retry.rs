@@ -112,8 +112,8 @@ fn unavailable_error(retry: &OpenRetry, user: &str) -> AccountError {
 fn advice(user: &str) -> String {
     format!(
         "Bring the account's .roost directory back from the newest backup or snapshot that has them, and it opens by \
-         itself; or go on without them: `roost account accept-loss {user} --dry-run` says what that means. If the home was \
-         removed on purpose, run `roost account delete {user} --yes`"
+         itself; or go on without them: `roost account accept-loss {user} --dry-run` says what that means. If the home is \
+         gone, `roost verify --repair {user}` refills it from a peer site, and `roost account delete {user} --yes` frees the name"
     )
 }
 

@@ -94,7 +94,7 @@ pub(super) async fn check_changeable(
 }
 
 /// Whether the account is in the catalog, or has a witness or a home at this site.
-async fn is_used(context: &AdminContext, record: &UserRecord) -> Result<bool, AdminError> {
+pub(super) async fn is_used(context: &AdminContext, record: &UserRecord) -> Result<bool, AdminError> {
     let services = &context.running.services;
     if services.directory.catalog.read().entry(&record.account).record.exists() {
         return Ok(true);

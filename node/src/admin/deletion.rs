@@ -1,17 +1,26 @@
-//! Deletes an account, at all sites.
+//! Deletes an account at all sites, or merges it into another.
 
-use std::sync::Arc;
+use std::time::Duration;
 
+use account::handle::AccountHandle;
+use auth::UserRecord;
 use catalog::DeletionCause;
-use rpc::replication::{AccountChange, Change};
+use model::VersionVector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::check_changeable;
+use super::accounts::{check_changeable, is_used};
 use super::users::{TargetUser, UserLookup};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
-use crate::services::lifecycle::{AccountAdminError, deletion};
+use crate::accounts::error::AccountError;
+use crate::accounts::removal::{DeletionOrder, Removed};
+use crate::services::lifecycle::AccountAdminError;
 use crate::time;
+
+/// How long a deletion waits for the peer sites' mail and holds.
+const AGREEMENT_WAIT: Duration = Duration::from_secs(3);
+/// How long a merge waits for the mail to arrive.
+const MERGE_WAIT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
 pub(crate) struct DeleteAccount;
@@ -33,38 +42,138 @@ impl AccountOperation for DeleteAccount {
     const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let services = &context.running.services;
+        let record = &user.record;
+        let failed = |error| failure(record, error);
+        services.refresh_catalog().await.map_err(failed)?;
+
+        let before = services.directory.catalog.read().entry(&record.account);
+        let was_deleted = !before.record.deletions.is_empty();
+        match check_changeable(context, user).await {
+            // A repeat still ends the shares that were made to the name meanwhile.
+            Err(error) if error.kind == ErrorKind::NoUser && was_deleted => {}
+            checked => checked?,
+        }
+
+        if before.is_deletion_pending() {
+            match services.settle(&record.account).await {
+                // The command confirms that there is no home.
+                Ok(()) | Err(AccountAdminError::Account(AccountError::HomeUnknown)) => {}
+                Err(error) => return Err(AdminError::try_again(error).for_user(record.user.as_str())),
+            }
+        }
+
+        let is_repeat = was_deleted && !before.record.exists();
+        if !is_repeat {
+            prepare(context, record).await.map_err(failed)?;
+        }
+        let order = DeletionOrder { of: before.record.generation(), cause: DeletionCause::Command };
+        let removed = services.remove_account(record.clone(), Some(order)).await.map_err(failed)?;
+        let deleted = announce(context, record).await;
+
+        if is_repeat
+            && removed == Removed::Nothing
+            && !before.is_deletion_pending()
+            && deleted.pending_sites.is_empty()
+        {
+            let why = format!("{} has had no account since the last deletion", record.user);
+            return Err(AdminError::new(ErrorKind::NoUser, why));
+        }
+        Ok(deleted)
+    }
+}
+
+/// Gets what the reachable peer sites have, and refuses a protected account before its sessions are ended.
+async fn prepare(context: &AdminContext, user: &UserRecord) -> Result<(), AccountError> {
+    let replicator = &context.running.replicator;
+    let account = match context.running.services.unopened(user).await {
+        Err(AccountError::Unsettled(_)) => return Ok(()),
+        account => account?,
+    };
+
+    if replicator.replicates(&account.user) && account.ensure_open().await.is_ok() {
+        replicator.agree(&account.replica(), &VersionVector::default(), time::now() + AGREEMENT_WAIT).await;
+    }
+    if account.snapshot().is_some()
+        && let Ok(Some(why)) = account.deletion_obstacle().await
+    {
+        return Err(AccountError::Protected(why));
+    }
+    Ok(())
+}
+
+async fn announce(context: &AdminContext, user: &UserRecord) -> AccountDeleted {
+    let at_us = context.running.services.directory.catalog.read().entry(&user.account).record.generation();
+    let change = rpc::replication::AccountChange {
+        user: user.user.to_string(),
+        account: user.account.to_string(),
+        change: rpc::replication::Change::Delete { at_us },
+    };
+    let unconfirmed = context.running.replicator.send_deletion(&change).await;
+    let (pending_sites, reasons) = unconfirmed.into_iter().map(|(site, why)| (site, why.to_string())).unzip();
+    AccountDeleted { user: user.user.to_string(), deleted: true, pending_sites, reasons }
+}
+
+fn failure(user: &UserRecord, error: AccountError) -> AdminError {
+    let kind = if matches!(error, AccountError::Protected(_)) {
+        ErrorKind::NotPermitted
+    } else {
+        ErrorKind::TryAgain
+    };
+    AdminError::new(kind, format!("{}: {error}", user.user))
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MergeAccount {
+    /// The user who gets the mail
+    pub(crate) into: String,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccountMerged {
+    pub(crate) user: String,
+    pub(crate) into: String,
+    /// False while mail is still being imported at this site.
+    pub(crate) complete: bool,
+    /// The sites that will merge the account as soon as they can.
+    pub(crate) pending_sites: Vec<String>,
+}
+
+impl AccountOperation for MergeAccount {
+    type Reply = AccountMerged;
+    const COMMAND: &str = "account merge";
+    const OPERANDS: &[&str] = &["user", "into"];
+    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let services = &context.running.services;
+        let from = &user.record;
+        services.refresh_catalog().await.map_err(|error| failure(from, error))?;
         check_changeable(context, user).await?;
-        let running = Arc::clone(&context.running);
-        let record = user.record.clone();
-        let user = record.user.to_string();
 
-        // The deletion must finish even if the caller disconnects.
-        let deleted = tokio::spawn(async move {
-            let services = &running.services;
-            deletion::check_unprotected(services, &*services.unopened(&record).await?).await?;
-            let mut entry = services.directory.catalog.read().entry(&record.account);
-            entry.record.delete(
-                time::unix_us(),
-                Some(services.registry.site()),
-                None,
-                DeletionCause::Command,
-            );
-            let change = Change::Delete { at_us: entry.record.generation() };
-            services.commit(vec![entry]).await?;
-            services.settle(&record.account).await?;
+        let target = context.find_even_if_removed(&self.into).await?;
+        let into = services.directory.catalog.read().entry(&target.account).record;
+        if !into.exists() {
+            context.find_user(&self.into).await?;
+        }
+        if target.account == from.account {
+            return Err(AdminError::usage(format!("{} and {} have the same account", user.name, self.into)));
+        }
+        if !is_used(context, from).await? {
+            return Err(AdminError::new(ErrorKind::NoUser, format!("{} has no account", from.user)));
+        }
 
-            let change =
-                AccountChange { user: record.user.to_string(), account: record.account.to_string(), change };
-            Ok(running.replicator.send_deletion(&change).await)
-        });
-        let unconfirmed = deleted.await.map_err(AdminError::internal)?.map_err(|why| {
-            let is_protected = matches!(why, AccountAdminError::Protected(_));
-            let kind = if is_protected { ErrorKind::NotPermitted } else { ErrorKind::TryAgain };
-            AdminError::new(kind, format!("{user}: {why}"))
-        })?;
+        let account = context.open(from).await?.account;
+        let until = time::now() + AGREEMENT_WAIT;
+        context.running.replicator.agree(&account.replica(), &VersionVector::default(), until).await;
 
-        let (pending_sites, reasons) =
-            unconfirmed.into_iter().map(|(site, why)| (site, why.to_string())).unzip();
-        Ok(AccountDeleted { user, deleted: true, pending_sites, reasons })
+        let order =
+            DeletionOrder { of: account.generation(), cause: DeletionCause::Merged { into: into.current() } };
+        services.remove_account(from.clone(), Some(order)).await.map_err(|error| failure(from, error))?;
+        tracing::info!(target: replication::AUDIT, user = from.user.as_str(), into = target.user.as_str(), "account merged");
+
+        let complete = services.wait_for_transfers(account.id, MERGE_WAIT).await.unwrap_or(false);
+        let AccountDeleted { user, pending_sites, .. } = announce(context, from).await;
+        Ok(AccountMerged { user, into: target.user.to_string(), complete, pending_sites })
     }
 }

@@ -4,7 +4,7 @@ use model::{MailboxName, SpecialUse};
 
 use super::acl::EffectiveRights;
 use super::cluster::status::GetClusterStatus;
-use super::deletion::DeleteAccount;
+use super::deletion::{DeleteAccount, MergeAccount};
 use super::health::CheckSite;
 use super::holds::{ReleaseHold, SetHold};
 use super::mailboxes::{CreateMailboxes, DeleteMailboxes, RenameMailbox, UndeleteMailbox};
@@ -40,6 +40,7 @@ fn account_operations_travel_as_their_commands() {
     check(for_ada(ReleaseHold), "hold release -- ada");
     check(for_ada(GetQuota), "quota get -- ada");
     check(for_ada(RecalcQuota), "quota recalc -- ada");
+    check(for_ada(MergeAccount { into: "grace".to_owned() }), "account merge -- ada grace");
     check(for_ada(DeleteAccount), "account delete --yes -- ada");
     check(for_ada(RenameAccount { new_name: text() }), "account rename -- ada -x");
     check(for_ada(RetryReplication), "replication retry -- ada");

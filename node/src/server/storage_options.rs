@@ -29,6 +29,7 @@ pub(super) fn site_storage(config: &Config, keys: &KeyFiles) -> Result<SiteStora
         cache_fs: cache_fs(&config.node.state_dir, &encoding)?,
         encoding,
         bucket: bucket(config, keys).map_err(Misconfigured::of)?,
+        deletes_missing_homes: config.mail.missing_home == config::MissingHome::Delete,
         prefers_objects: config.mail.format == config::MailFormat::Objects,
         retention: config.retention.0.clone(),
         holds: store::paths::holds(&config.mail.root),

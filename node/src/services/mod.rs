@@ -101,8 +101,16 @@ impl Services {
 
     /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
     pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
-        let account = self.unopened(record).await?;
-        account.ensure_open().await?;
+        let mut account = self.unopened(record).await?;
+        if let Err(error) = account.ensure_open().await {
+            // Boxed, because every session has a place for this future.
+            if !Box::pin(self.delete_if_removed(record, &account)).await {
+                return Err(error);
+            }
+            account = self.unopened(record).await?;
+            account.ensure_open().await?;
+        }
+
         self.quotas.apply(&account, record.user.as_str(), &record.extra);
         Ok(account)
     }

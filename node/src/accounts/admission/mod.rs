@@ -16,13 +16,18 @@ use super::Account;
 impl Account {
     /// Sends a request to the owner. A successful reply means that the change is durable.
     pub async fn request(&self, request: Request) -> Result<AccountResponse, Refused> {
-        let monitor = &self.shared.monitor;
-        let is_scan = request.is_scan();
         if request.is_user_change()
             && let Some(why) = self.shared.standby.reason()
         {
             return Err(Refused::Unavailable(why.into()));
         }
+        self.request_even_on_standby(request).await
+    }
+
+    /// Like [`Self::request`], for mail that this site has already and must not lose.
+    pub(crate) async fn request_even_on_standby(&self, request: Request) -> Result<AccountResponse, Refused> {
+        let monitor = &self.shared.monitor;
+        let is_scan = request.is_scan();
         if monitor.is_suspended() {
             return self.reply_while_suspended(is_scan);
         }

@@ -181,6 +181,10 @@ impl AccountDirectory {
         below.unwrap_or(path).to_owned()
     }
 
+    pub fn root(&self) -> &Path {
+        self.homes.root()
+    }
+
     pub fn absolute(&self, path: &Path) -> PathBuf {
         self.homes.root().join(path)
     }

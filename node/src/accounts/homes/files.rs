@@ -1,8 +1,6 @@
 //! Finds the files of one account and moves them aside.
 //!
 //! A home can hold more than mail, including other accounts. Only mail store and Sieve files are touched.
-//! Files are renamed first and removed later, so a node that turns out not to be the owner has destroyed
-//! nothing.
 
 use std::path::{Path, PathBuf};
 
@@ -26,12 +24,12 @@ pub(crate) fn names(fs: &dyn Fs, directory: &Path) -> Result<Vec<String>> {
 }
 
 /// The directories that can hold an account's files, with its home first.
-pub(crate) fn roots(home: &Home, alternative: Option<PathBuf>) -> Vec<PathBuf> {
+pub(crate) fn roots(home: &Home) -> Vec<PathBuf> {
     let stated = home
         .configured_store()
         .into_iter()
         .flat_map(|at| std::iter::once(at.root.clone()).chain(at.alternative.clone()));
-    std::iter::once(home.home().to_owned()).chain(stated).chain(alternative).collect()
+    std::iter::once(home.home().to_owned()).chain(stated).collect()
 }
 
 /// The account's files and directories in these roots, with the journal first. None lies inside another.
@@ -125,12 +123,5 @@ impl SetAside {
         for directory in &self.directories {
             let _ = fs.remove_dir(directory);
         }
-    }
-
-    pub(crate) fn remove(self, fs: &dyn Fs) -> Result<()> {
-        for directory in &self.directories {
-            nfs_compat::probe::remove_all(fs, directory)?;
-        }
-        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Maps a user to an account id and a home directory.
 
+mod alternative;
 pub mod caches;
 pub mod directory;
 pub mod files;
@@ -8,6 +9,7 @@ mod location;
 pub mod notes;
 pub(crate) mod old_notes;
 mod placement;
+pub(super) mod presence;
 mod resolve;
 pub mod storage;
 
@@ -92,11 +94,10 @@ impl Homes {
     }
 
     /// Maps the home to another root. A home outside the mail root keeps its full path below that root.
-    pub fn home_below(&self, other: &Path, record: &UserRecord) -> Result<PathBuf, HomePathError> {
-        let home = self.home(record)?;
-        let parts = home.strip_prefix(&self.root).unwrap_or(&home).components();
+    pub fn home_below(&self, other: &Path, home: &Path, user: &str) -> Result<PathBuf, HomePathError> {
+        let parts = home.strip_prefix(&self.root).unwrap_or(home).components();
         if parts.clone().any(|part| part == Component::ParentDir) {
-            return Err(HomePathError::Outside(record.user.as_str().to_owned()));
+            return Err(HomePathError::Outside(user.to_owned()));
         }
         Ok(other.join(parts.filter(|part| *part != Component::RootDir).collect::<PathBuf>()))
     }

@@ -54,7 +54,11 @@ impl Account {
         let on_disk = copy.as_ref().map(|copy| copy.applied);
         let entry = directory.recover(copy.unwrap_or_else(|| known.clone()))?;
 
-        if on_disk.is_some_and(|generation| generation < entry.applied) {
+        let is_deleted = match on_disk {
+            Some(generation) => generation < entry.applied,
+            None => state == HomeState::Used && self.predates_deletion(&entry)?,
+        };
+        if is_deleted {
             return Err(AccountError::DeletedHome { home: home.home().to_owned() });
         }
         if entry.is_deletion_pending() && (state == HomeState::New || !known.is_deletion_pending()) {

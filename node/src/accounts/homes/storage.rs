@@ -18,6 +18,7 @@ pub struct SiteStorage {
     pub cache_fs: Arc<dyn Fs>,
     pub bucket: Option<Arc<objects::SiteBucket>>,
     pub prefers_objects: bool,
+    pub deletes_missing_homes: bool,
     pub retention: Vec<config::Retention>,
     /// Has a file for each legal hold, so that holds can be listed without opening all accounts. The journal decides.
     pub holds: PathBuf,

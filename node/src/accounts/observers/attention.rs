@@ -24,7 +24,7 @@ pub(in crate::accounts) struct Troubles {
     /// The start of the last burst of removals, in Unix microseconds.
     removals_since_us: Option<u64>,
     home_seen_at: Option<Instant>,
-    is_home_gone: bool,
+    pub(in crate::accounts) is_home_gone: bool,
     /// True if listed messages had no files when the account was last open.
     pub(in crate::accounts) has_lost_bodies: bool,
 }
@@ -94,7 +94,7 @@ impl Account {
 }
 
 impl Registry {
-    /// An owner works from memory and open files, so it does not notice that its home was removed.
+    /// An account that is not used does not notice that its home was removed.
     pub async fn look_for_missing_homes(&self) {
         let mut accounts: Vec<Arc<Account>> = self.accounts();
         accounts.retain(|account| {

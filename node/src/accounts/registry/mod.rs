@@ -65,6 +65,10 @@ impl Registry {
         self.shared.site
     }
 
+    pub fn replicator(&self) -> &Arc<replication::replicator::Replicator> {
+        &self.shared.replicator
+    }
+
     pub fn limits(&self) -> &Limits {
         &self.shared.limits
     }

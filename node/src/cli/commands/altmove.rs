@@ -11,6 +11,7 @@ use futures::FutureExt as _;
 use serde_json::json;
 use store::format::dbox::altmove::{AltMove, AltMoveDirection, AltMoveProgress, recognise_volume};
 
+use crate::accounts::error::AccountError;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
@@ -107,14 +108,19 @@ async fn move_direction(
         ));
     };
 
-    let home = services.homes.home_below(&alternative, record);
-    let home = home.map_err(|error| AdminError::usage(error.to_string()))?;
-
     let fs = Arc::clone(&context.running.fs);
     let root = config.mail.root.clone();
     let site = config.cluster.site.clone();
-    let recognise = move || recognise_volume(&*fs, &root, &alternative, &site);
+    let volume = alternative.clone();
+    let recognise = move || recognise_volume(&*fs, &root, &volume, &site);
     services.threads.run_command(recognise).await?.map_err(failed)?;
+
+    let account = context.open(record).await?.account;
+    let home = services.threads.run_command(move || account.alternative_home(&alternative)).await?;
+    let home = home.map_err(|error| {
+        let kind = if matches!(error, AccountError::Home(_)) { ErrorKind::Usage } else { ErrorKind::Disk };
+        AdminError::new(kind, error.to_string())
+    })?;
     Ok(AltMoveDirection::Out { home, before_unix_s })
 }
 
@@ -135,6 +141,9 @@ async fn move_files(
     let reader = one.reader()?;
     let plan = move || altmove::plan(&snapshot, &reader, &direction, Now { unix_us: time::unix_us() });
     let Some(mut moving) = threads.run_command(plan).await?.map_err(failed)? else { return Ok(None) };
+
+    let account = Arc::clone(&one.account);
+    threads.run_command(move || account.claim_alternatives()).await?.map_err(failed)?;
 
     let total = moving.remaining();
     while moving.remaining() > 0 {

@@ -46,7 +46,7 @@ pub(crate) struct VerifyArgs {
     whom: UserSelector,
     #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"])]
     user: Option<String>,
-    /// Rebuild derived files, fetch damaged or missing messages from a peer site, then verify again
+    /// Rebuild derived files, fetch damaged or missing messages or a missing home from a peer site, then verify again
     #[arg(long)]
     repair: bool,
     /// Limit reading to this many KiB per second
@@ -148,6 +148,10 @@ async fn verify(
         from = bookmark.filter(|bookmark| bookmark.began_unix_s >= since);
     }
 
+    if args.repair {
+        let refilled = context.running.services.refill_missing_home(&record).await;
+        refilled.map_err(|error| AdminError::try_again(error).for_user(record.user.as_str()))?;
+    }
     let one = context.open(&record).await?;
     let verified = scan_and_repair(context, (&one, &home), args, from).await?;
 

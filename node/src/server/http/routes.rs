@@ -11,7 +11,7 @@ use super::route::{ApiCall, ApiRoute, Page, Paging, delete, get, post};
 use crate::admin::accounts::{AccountEntry, ListAccounts};
 use crate::admin::cluster::members::{AddNode, DrainNode, MakeLeader, RemoveNode, UndrainNode};
 use crate::admin::cluster::status::GetClusterStatus;
-use crate::admin::deletion::DeleteAccount;
+use crate::admin::deletion::{DeleteAccount, MergeAccount};
 use crate::admin::health::CheckSite;
 use crate::admin::holds::{LegalHold, ListHolds, ReleaseHold, SetHold};
 use crate::admin::mailboxes::{
@@ -65,6 +65,8 @@ fn account_routes() -> Vec<ApiRoute> {
         get("/accounts/{user}", "Get an account").handler(ListAccounts::COMMAND, account),
         delete("/accounts/{user}", "Delete an account's mail at all sites; the user database is not changed")
             .account(|NoParameters {}| Ok(DeleteAccount)),
+        post("/accounts/{user}/merge", "Move an account's mail into another account, and delete it")
+            .account(|merge: MergeAccount| Ok(merge)),
         post("/accounts/{user}/rename", "Give an account to another user name")
             .account(|rename: RenameAccount| Ok(rename)),
         post("/accounts/{user}/kick", "Disconnect a user's sessions").handler(KickUser::COMMAND, kick),

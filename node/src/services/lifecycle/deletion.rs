@@ -1,91 +1,88 @@
-//! Carries out a recorded deletion at this site: removes the account's files, its caches and its witness.
+//! Closes an account for its deletion. [`crate::accounts::removal`] does the work on the volume.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use account::handle::AccountHandle;
-use auth::UserName;
-use replication::AUDIT;
-use store::paths::StorageOptions;
+use auth::{UserName, UserRecord};
+use catalog::Entry;
+use model::user::account_id;
 
-use super::{AccountAdminError, on_volume};
-use crate::accounts::Account;
-use crate::accounts::homes::files::{self, SetAside};
-use crate::accounts::homes::notes::read_note;
+use super::AccountAdminError;
+use crate::accounts::error::AccountError;
+use crate::accounts::removal::{DeletionOrder, Removed};
 use crate::services::Services;
-use crate::time;
 
 const DELETED: &str = "the account was deleted";
+/// How long the next use of a name waits for the deleted account's mail to reach its target.
+const TRANSFER_WAIT: Duration = Duration::from_secs(2);
 
 impl Services {
     pub(super) async fn finish_deletion(&self, key: &UserName) -> Result<(), AccountAdminError> {
-        let _one = self.registry.changing.lock().await;
-        let mut entry = self.directory.catalog.read().entry(key);
-        if !entry.is_deletion_pending() {
-            return Ok(());
-        }
-
-        let record = self.user_of(&entry).await?;
-        let account = self.registered(&record).await?;
-        let directory = Arc::clone(&self.directory);
-        let alternative =
-            directory.alternative.as_ref().and_then(|root| self.homes.home_below(root, &record).ok());
-        self.sessions.kick(&account.user, DELETED);
-
-        let closed = Arc::clone(&account);
-        let work = self.threads.run_to_completion(move || {
-            let fs = &*directory.fs;
-            entry.record.uid_validity = closed.greatest_uid_validity()?;
-            entry.applied = entry.record.generation();
-            // List first, so that an outage stops the deletion before it has changed anything.
-            let StorageOptions { bucket, mbox, .. } = closed.storage_options()?;
-            let listed = bucket.as_ref().map(|bucket| bucket.list()).transpose()?;
-            let objects: Vec<String> = listed.into_iter().flatten().map(|(name, _)| name).collect();
-            let mboxes = mbox.map(|store| store.mailbox_paths(fs)).transpose()?.unwrap_or_default();
-
-            let epoch = closed.granted_epoch()?;
-            let roots = files::roots(&closed.home_for_removal()?, alternative);
-            let paths = [files::of_account(fs, &roots)?, mboxes].concat();
-            let aside = SetAside::of(fs, &paths, &format!("roost-deleted-{}", time::unix_us()))?;
-            if let Err(why) = closed.forget_witness(epoch) {
-                aside.restore(fs);
-                return Err(why.into());
-            }
-            if let Some(bucket) = bucket {
-                bucket.delete(&objects)?;
-            }
-
-            directory.commit(vec![entry])?;
-            aside.remove(fs).map_err(|error| AccountAdminError::FilesRemain { error })?;
-            // `remove_dir` leaves a directory that still holds other files.
-            for root in &roots {
-                let _ = fs.remove_dir(root);
-            }
-            Ok::<(), AccountAdminError>(())
-        });
-
-        self.registry.retire(&account, work).await???;
-        self.sessions.kick(&account.user, DELETED);
-        tracing::info!(target: AUDIT, user = account.user, account = %account.id, "account deleted");
+        let entry = self.directory.catalog.read().entry(key);
+        let user = self.user_of(&entry).await?;
+        self.remove_account(user, None).await?;
+        self.wait_for_transfers(entry.record.id(), TRANSFER_WAIT).await?;
         Ok(())
     }
-}
 
-/// An account without a listed hold or a retention rule is not opened, so that a damaged one can be deleted.
-pub(crate) async fn check_unprotected(
-    services: &Services,
-    account: &Account,
-) -> Result<(), AccountAdminError> {
-    let fs = Arc::clone(&services.directory.fs);
-    let file = account.hold_file();
-    let is_listed = !on_volume(&services.threads, move || read_note(&*fs, &file)).await?.is_empty();
-    if !is_listed && account.retention().is_zero() && account.snapshot().is_none() {
-        return Ok(());
+    /// Records `order`, and carries out the pending deletions of an account that this node owns.
+    pub(crate) async fn remove_account(
+        &self,
+        user: UserRecord,
+        order: Option<DeletionOrder>,
+    ) -> Result<Removed, AccountError> {
+        let entry = self.directory.catalog.read().entry(&user.account);
+        let user = self.locate_files(&entry, user).await?;
+        let location = self.homes.location(&user)?;
+
+        let registry = Arc::clone(&self.registry);
+        let directory = Arc::clone(&self.directory);
+        let sessions = Arc::clone(&self.sessions);
+        let threads = Arc::clone(&self.threads);
+        let spool = Arc::clone(&self.spool);
+        // The account would stay closed if this were cancelled.
+        let removal = tokio::spawn(async move {
+            let _one = registry.changing.lock().await;
+            let current = directory.catalog.read().entry(&user.account);
+            match &order {
+                Some(order) if order.of != current.record.generation() => return Err(AccountError::Deleted),
+                None if !current.is_deletion_pending() => return Ok(Removed::Nothing),
+                Some(_) | None => {}
+            }
+
+            if let Some(before) = registry.rename(current.record.id(), user.user.as_str(), &location).await {
+                sessions.kick(&before, DELETED);
+            }
+            let account = registry.get(&user.account, user.user.as_str(), location.clone())?;
+            if account.home() != location.home {
+                return Err(AccountError::Busy);
+            }
+
+            sessions.kick(&account.user, DELETED);
+            let closed = Arc::clone(&account);
+            let work = async {
+                let removed = threads.run_to_completion(move || closed.remove(&spool, order)).await;
+                // A login may have been under way.
+                sessions.kick(&account.user, DELETED);
+                removed
+            };
+            registry.retire(&account, work).await??
+        });
+        removal.await?
     }
-    match account.deletion_obstacle().await {
-        Ok(None) => Ok(()),
-        Ok(Some(why)) => Err(AccountAdminError::Protected(why)),
-        Err(_) => Err(AccountAdminError::Protected(
-            "it cannot be opened to check its legal hold and retention period",
-        )),
+
+    /// The user's entry may be that of the name's next user already. It counts if the catalog has no location, or
+    /// if the home was moved there.
+    async fn locate_files(&self, entry: &Entry, user: UserRecord) -> Result<UserRecord, AccountError> {
+        let recorded = self.directory.recorded_user(entry);
+        let Some(recorded_home) = recorded.home.clone() else { return Ok(user) };
+        let named_home = self.homes.home(&user)?;
+        if self.directory.relative(&named_home) == self.directory.relative(&recorded_home) {
+            return Ok(UserRecord { mail: recorded.mail, ..user });
+        }
+
+        let directory = Arc::clone(&self.directory);
+        let found = self.threads.run_for_site(move || directory.journal_in(&named_home)).await??;
+        Ok(if found == Some(account_id(&user.account)) { user } else { recorded })
     }
 }

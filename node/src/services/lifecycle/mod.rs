@@ -3,9 +3,11 @@
 //! A command or a peer site only records a deletion or a rename. The account's owner carries it out, in the
 //! background or when the account is next asked for. Each step can be repeated after a crash.
 
-pub(crate) mod deletion;
+mod deletion;
+mod missing_home;
 mod rebuild;
 pub(crate) mod rename;
+mod transfer;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -42,10 +44,6 @@ pub(crate) struct LifecycleState {
 /// Why an account was not deleted or renamed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AccountAdminError {
-    #[error("the account cannot be deleted: {0}")]
-    Protected(&'static str),
-    #[error("the account is deleted, but some of its files remain: {error}")]
-    FilesRemain { error: nfs_compat::Error },
     #[error(transparent)]
     Account(#[from] AccountError),
     #[error(transparent)]
@@ -169,6 +167,8 @@ pub(crate) async fn run(services: Arc<Services>, locking: Locking, mut ended: wa
         () = rebuild::run(&services, &locking) => {}
         () = maintain_files(&services, &locking) => {}
         () = follow_changes(&services) => {}
+        () = transfer::run(&services) => {}
+        () = missing_home::run(&services) => {}
         _ = ended.wait_for(|ended| *ended) => {}
     }
 }

@@ -113,9 +113,11 @@ fn mail_that_reached_a_site_after_the_deletion_is_not_destroyed() {
     eventually("a later save date", || (second() > deleted).then_some(()));
     deliver(&b, ADA, "for the successor");
     a.roost(&["replication", "resume", "b"]).ok();
-    eventually("b says where it is", || b.log().contains("The old account's files are kept").then_some(()));
-    let kept =
-        std::process::Command::new("grep").args(["-rq", "for the successor"]).arg(b.path(HOME)).status();
+    eventually("b says where it is", || b.log().contains("mail that must survive").then_some(()));
+    let kept = std::process::Command::new("grep")
+        .args(["-rq", "for the successor"])
+        .arg(b.path("mail/example.org"))
+        .status();
     assert!(kept.unwrap().success());
     assert_eq!(a.inbox_count(ADA), 0);
 }

@@ -1,12 +1,15 @@
 //! Mail formats, NFS, compression, encryption, object storage, mbox and retention on running nodes.
 
 pub(crate) mod dbox;
+mod deletion;
 mod encryption;
 mod fsync_count;
 mod kept_mail;
+mod killed_changes;
 mod left_out;
 mod maildirs;
 mod mbox;
+mod missing_home;
 mod objects;
 mod on_nfs;
 mod restore;

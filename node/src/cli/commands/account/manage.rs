@@ -1,10 +1,10 @@
-//! `roost account list|delete|rename` manages whole accounts.
+//! `roost account list|delete|merge|rename` manages whole accounts.
 
 use clap::Args;
 
 use crate::admin::AdminError;
 use crate::admin::accounts::{AccountEntry, ListAccounts};
-use crate::admin::deletion::{AccountDeleted, DeleteAccount};
+use crate::admin::deletion::{AccountDeleted, AccountMerged, DeleteAccount, MergeAccount};
 use crate::admin::rename::{AccountRenamed, RenameAccount};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
@@ -17,6 +17,14 @@ pub(crate) struct DeleteArgs {
     /// Confirm that the mail should be permanently deleted
     #[arg(long, required = true)]
     yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MergeArgs {
+    #[arg(value_name = "FROM")]
+    pub(super) user: String,
+    #[arg(value_name = "INTO")]
+    into: String,
 }
 
 #[derive(Debug, Args)]
@@ -59,6 +67,18 @@ pub(super) async fn delete(context: &Context, args: DeleteArgs) -> Result<Exit, 
         text
     };
     context.on_account(&args.user, DeleteAccount, text).await
+}
+
+pub(super) async fn merge(context: &Context, args: MergeArgs) -> Result<Exit, AdminError> {
+    let text = |AccountMerged { user, into, complete, pending_sites }: &AccountMerged| {
+        let state = if *complete { "has gone" } else { "is on its way" };
+        let mut text = format!("{user}: the account is deleted, and its mail {state} to {into}\n");
+        for site in pending_sites {
+            text += &format!("{user}: site {site} follows as soon as it can\n");
+        }
+        text
+    };
+    context.on_account(&args.user, MergeAccount { into: args.into }, text).await
 }
 
 pub(super) async fn rename(context: &Context, args: RenameArgs) -> Result<Exit, AdminError> {

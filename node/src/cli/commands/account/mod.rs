@@ -32,9 +32,14 @@ pub(crate) enum AccountCommand {
     ///
     /// Removes the mail, the Sieve scripts and the journal. Other files in the home directory remain. An
     /// unreachable site deletes the account when it reconnects. The user database is not changed: if it still
-    /// lists the user, the next login or delivery creates an empty account. If it no longer lists the user,
-    /// the default home directory is assumed.
+    /// lists the user, the next login or delivery creates an empty account.
+    /// Mail that this site did not know of goes to the account LOCAL~kept-TIME@DOMAIN.
     Delete(manage::DeleteArgs),
+    /// Move all mail of one account into another, and delete the first, at all sites
+    ///
+    /// Messages keep their mailboxes, flags and dates, and get new UIDs. The quota does not apply. Sieve scripts,
+    /// app passwords, shares and empty mailboxes are not moved.
+    Merge(manage::MergeArgs),
     /// Rename an account at all sites
     ///
     /// Mail, UIDs and scripts are preserved, and the old name gets an empty account. Rename the user in the
@@ -88,6 +93,7 @@ impl AccountCommand {
         match self {
             Self::List(_) => CommandTarget::NoAccount,
             Self::Delete(args) => CommandTarget::FormerUser(&args.user),
+            Self::Merge(args) => CommandTarget::FormerUser(&args.user),
             Self::Rename(args) => CommandTarget::FormerUser(&args.user),
             Self::AcceptLoss(args) => CommandTarget::User(&args.user),
             Self::Restored(args) => CommandTarget::Chosen {
@@ -103,6 +109,7 @@ pub(crate) async fn run(context: &Context, command: AccountCommand) -> Result<Ex
     match command {
         AccountCommand::List(args) => manage::list(context, args).await,
         AccountCommand::Delete(args) => manage::delete(context, args).await,
+        AccountCommand::Merge(args) => manage::merge(context, args).await,
         AccountCommand::Rename(args) => manage::rename(context, args).await,
         AccountCommand::AcceptLoss(args) => accept_loss(context, &args).await,
         AccountCommand::Restored(args) => restored(context, &args).await,

@@ -1,0 +1,310 @@
+//! Records a deletion, and removes the deleted generation from this site.
+//!
+//! The account is closed to clients and peer sites first. A private owner then reads it, the mail that must survive is
+//! queued for other accounts ([`rescue`]), and the files go ([`plan`]). The catalog's `applied` is written last, so
+//! the work is repeated after a crash.
+//!
+//! Invariants:
+//! - No file of the current generation or of another account is touched.
+//! - Files that cannot be read are destroyed only at the site where an operator asked for that.
+
+mod plan;
+pub(crate) mod queue;
+mod rescue;
+
+use std::sync::Arc;
+
+use account::{OpenError, Owner};
+use catalog::{AccountRef, Deletion, DeletionCause, Entry, Generation, home_copy};
+use model::Epoch;
+use replication::AUDIT;
+use store::paths::Home;
+use store::spool::Spool;
+
+use super::error::AccountError;
+use super::homes::notes::read_note;
+use super::{Account, now};
+use crate::time;
+use plan::{Disposal, RemovalPlan};
+use rescue::{Provenance, Rescue};
+
+/// A deletion that is yet to be recorded.
+pub(crate) struct DeletionOrder {
+    pub(crate) of: Generation,
+    pub(crate) cause: DeletionCause,
+}
+
+/// Whether this site had anything of a deleted account.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Removed {
+    Something,
+    Nothing,
+}
+
+/// What a deletion finds in the account's home.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Journal,
+    /// There is a witness, but no journal.
+    Lost,
+    /// This site has never opened the account. There may be another server's store.
+    Unopened,
+    /// Whatever is there belongs to another account, or to the name's next user.
+    Foreign,
+}
+
+/// One attempt to remove a closed account.
+struct Removal<'a> {
+    account: &'a Account,
+    spool: &'a Spool,
+    epoch: Epoch,
+    entry: Entry,
+    /// The generation of the files.
+    on_disk: Generation,
+    has_witness: bool,
+}
+
+impl Account {
+    /// Records `order`, and carries out all pending deletions. The account must be retired. Blocking.
+    pub(crate) fn remove(
+        &self,
+        spool: &Spool,
+        order: Option<DeletionOrder>,
+    ) -> Result<Removed, AccountError> {
+        let directory = &self.shared.directory;
+        let epoch = self.granted_epoch()?;
+        directory.refresh()?;
+        self.revalidate_home()?;
+
+        let known = directory.catalog.read().entry(&self.key);
+        let copy = home_copy::read(&*self.shared.fs, self.home())?.filter(|copy| copy.record.key == self.key);
+        let on_disk = copy.as_ref().map(|copy| copy.applied);
+        let entry = directory.recover(copy.unwrap_or(known))?;
+
+        let on_disk = on_disk.unwrap_or(entry.applied);
+        let has_witness = self.shared.witness.read(self.id)?.is_some();
+        let removal = Removal { account: self, spool, epoch, entry, on_disk, has_witness };
+        match order {
+            Some(order) => removal.record(order),
+            None if removal.entry.is_deletion_pending() => removal.resume(),
+            None => Ok(Removed::Nothing),
+        }
+    }
+
+    /// Whether a legal hold or a retention period may apply, as far as that is known without opening the account.
+    /// Blocking.
+    fn may_be_protected(&self) -> nfs_compat::Result<bool> {
+        Ok(!self.retention().is_zero() || !read_note(&*self.shared.fs, &self.hold_file())?.is_empty())
+    }
+
+    /// Whether mail that is merged into that account is retained at least as long as it is here.
+    fn is_retained_in(&self, into: &AccountRef) -> bool {
+        let target = self.shared.directory.catalog.read().entry(&into.key);
+        self.shared.storage.retention_of(target.user().as_str()) >= self.retention()
+    }
+}
+
+impl Removal<'_> {
+    /// Does all that can fail before it records the deletion, so that an outage leaves the account as it was.
+    fn record(mut self, DeletionOrder { of, cause }: DeletionOrder) -> Result<Removed, AccountError> {
+        let shared = &self.account.shared;
+        let mut found = self.look()?;
+        if of != self.entry.record.generation()
+            || (self.entry.is_deletion_pending() && found == Found::Journal)
+        {
+            return Err(AccountError::Deleted);
+        }
+        shared.directory.check_name(&self.account.user, &self.account.key)?;
+        if found == Found::Foreign && !self.has_witness && !self.entry.record.exists() {
+            return Err(AccountError::HomeTaken { home: self.account.home().to_owned() });
+        }
+
+        if cause == DeletionCause::MissingHome {
+            if !self.account.is_home_removed()? || !self.account.confirm_missing()? {
+                return Err(AccountError::StaleView);
+            }
+            found = Found::Foreign;
+        }
+
+        let owner = self.open_unprotected(found, &cause)?;
+        let mut plan = self.survey(found)?;
+        plan.prepare(&*shared.fs)?;
+
+        let is_merge = matches!(cause, DeletionCause::Merged { .. });
+        let seen = match &owner {
+            Some(owner) => Some(owner.last_operations()),
+            None if found == Found::Unopened && !plan.has_files() => Some(Vec::new()),
+            None => None,
+        };
+        self.entry.record.delete(time::unix_us(), Some(shared.site), seen, cause);
+        shared.directory.commit(vec![self.entry.clone()])?;
+
+        if is_merge && let Some(owner) = &owner {
+            plan.disposal = Rescue::new(&self, owner, Provenance::Journal).queue()?;
+        }
+        drop(owner);
+        self.finish(&plan)
+    }
+
+    /// Fails under a legal hold or a retention period. Returns `None` for an account that cannot be opened, so that
+    /// a damaged one can be deleted.
+    fn open_unprotected(&self, found: Found, cause: &DeletionCause) -> Result<Option<Owner>, AccountError> {
+        let account = self.account;
+        let may_be_protected = account.may_be_protected()?;
+        let opened = match found {
+            Found::Journal => self.open(),
+            Found::Unopened if may_be_protected => self.open(),
+            Found::Unopened | Found::Lost | Found::Foreign => Err(AccountError::NotOpen),
+        };
+
+        let into = if let DeletionCause::Merged { into } = cause { Some(into) } else { None };
+        let owner = match opened {
+            Ok(owner) => owner,
+            Err(error) if into.is_some() => return Err(error),
+            Err(_) if may_be_protected => {
+                return Err(AccountError::Protected(
+                    "it cannot be opened to check its legal hold and retention period",
+                ));
+            }
+            Err(_) => return Ok(None),
+        };
+
+        let stays_protected =
+            owner.legal_hold().is_none() && into.is_some_and(|into| account.is_retained_in(into));
+        match owner.deletion_obstacle(now()) {
+            Some(why) if !stays_protected => Err(AccountError::Protected(why)),
+            Some(_) | None => Ok(Some(owner)),
+        }
+    }
+
+    fn resume(self) -> Result<Removed, AccountError> {
+        // Nothing is moved while there is a witness, and a later owner may have accepted more mail.
+        let saved = if self.has_witness { None } else { self.saved_plan()? };
+        let mut found = self.look()?;
+        let plan = match saved {
+            Some(plan) if found != Found::Foreign => plan,
+            Some(_) | None => {
+                if found != Found::Journal && self.leaves_home_alone()? {
+                    found = Found::Foreign;
+                }
+                self.examine(found)?
+            }
+        };
+        plan.prepare(&*self.account.shared.fs)?;
+        self.finish(&plan)
+    }
+
+    /// Whether files without a journal are a panel's new ones, or those of the account that this one is merged into.
+    fn leaves_home_alone(&self) -> Result<bool, AccountError> {
+        let was_stored = self.has_witness || self.entry.stored().is_some();
+        let applies = self.deletions().any(|deletion| match deletion.cause {
+            DeletionCause::Command => false,
+            DeletionCause::MissingHome => was_stored,
+            DeletionCause::Merged { .. } => !was_stored,
+        });
+        Ok(applies && self.account.is_home_removed()?)
+    }
+
+    /// Queues the mail that must survive, and decides what happens to the files.
+    fn examine(&self, found: Found) -> Result<RemovalPlan, AccountError> {
+        let is_ordered_here = self.deletions().any(|deletion| {
+            deletion.site == Some(self.account.shared.site)
+                && deletion.seen.is_none()
+                && !matches!(deletion.cause, DeletionCause::Merged { .. })
+        });
+        let if_unreadable = if is_ordered_here { Disposal::Destroy } else { Disposal::KeepAside };
+        if found != Found::Journal && self.has_witness && self.entry.stored().is_none() && !is_ordered_here {
+            return Err(AccountError::HomeUnknown);
+        }
+
+        let mut plan = self.survey(found)?;
+        let provenance = match found {
+            Found::Journal => Provenance::Journal,
+            Found::Unopened if plan.has_files() && !self.entry.record.exists() => Provenance::JustAdopted,
+            Found::Unopened | Found::Lost | Found::Foreign => {
+                if self.has_witness {
+                    plan.disposal = if_unreadable;
+                } else if self.entry.record.exists() {
+                    // These may be the next generation's, whose purge removes the objects that it does not need.
+                    plan.objects.clear();
+                    plan.disposal = Disposal::KeepAside;
+                }
+                return Ok(plan);
+            }
+        };
+
+        let disposal = match self.open() {
+            Ok(owner) => Rescue::new(self, &owner, provenance).queue()?,
+            Err(error) if is_damage(&error) || is_ordered_here => {
+                tracing::warn!(user = self.account.user, %error, "cannot open a deleted account");
+                if_unreadable
+            }
+            Err(error) => return Err(error),
+        };
+        // Opening can have added files.
+        plan = self.survey(found)?;
+        plan.disposal = disposal;
+        Ok(plan)
+    }
+
+    fn look(&self) -> Result<Found, AccountError> {
+        let account = self.account;
+        let fs = &*account.shared.fs;
+        let journal = account.shared.directory.journal_in(account.home())?;
+        let copy = home_copy::read(fs, account.home())?.map(|copy| copy.record.id());
+
+        Ok(if journal.or(copy).is_some_and(|id| id != account.id) {
+            Found::Foreign
+        } else if Home::recognise(fs, account.home())?.has_journal(fs)? {
+            Found::Journal
+        } else if self.has_witness {
+            Found::Lost
+        } else {
+            Found::Unopened
+        })
+    }
+
+    /// The deletions of the generation on disk. Sites that are cut off can each make one.
+    fn deletions(&self) -> impl Iterator<Item = &Deletion> {
+        self.entry.record.deletions.iter().filter(|deletion| deletion.of == self.on_disk)
+    }
+
+    /// Opens the account without publishing it.
+    fn open(&self) -> Result<Owner, AccountError> {
+        let fs = &*self.account.shared.fs;
+        let home = self.account.home_for_removal()?;
+        home.check_mounted(fs)?;
+
+        let setup = self.account.setup_in(home, self.epoch)?;
+        match Owner::open(setup.clone(), now()) {
+            Err(OpenError::Behind(shortfall)) => shortfall.revalidate(fs)?,
+            opened => return Ok(opened?),
+        }
+        Ok(Owner::open(setup, now())?)
+    }
+
+    fn finish(&self, plan: &RemovalPlan) -> Result<Removed, AccountError> {
+        let account = self.account;
+        self.execute(plan)?;
+
+        let mut entry = self.entry.clone();
+        entry.applied = entry.record.generation();
+        entry.record.uid_validity = entry.record.uid_validity.max(plan.uid_validity);
+        account.shared.directory.commit(vec![entry])?;
+
+        if let Err(error) = nfs_compat::probe::remove_all(&*account.shared.fs, &self.workspace()) {
+            tracing::warn!(user = account.user, %error, "cannot remove the notes of a finished deletion");
+        }
+        tracing::info!(target: AUDIT, user = account.user, account = %account.id, "account deleted");
+        Ok(if self.has_witness || plan.has_files() { Removed::Something } else { Removed::Nothing })
+    }
+
+    fn fs(&self) -> &Arc<dyn nfs_compat::Fs> {
+        &self.account.shared.fs
+    }
+}
+
+/// True if waiting will not make the account readable.
+fn is_damage(error: &AccountError) -> bool {
+    matches!(error, AccountError::Open(OpenError::Durability(_) | OpenError::Behind(_)))
+}

@@ -1,0 +1,199 @@
+//! Lists the files of a deleted account, and removes them.
+//!
+//! The plan is saved first, because a partly removed account no longer says where its files are.
+//!
+//! Invariants:
+//! - Nothing is moved or destroyed before the witness is forgotten under this node's epoch.
+//! - A file is renamed into a bin before it is removed. Bins are created before that fence, and are gone before the
+//!   next generation starts. A node that was paused meanwhile therefore cannot take the next generation's files.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use catalog::coding;
+use nfs_compat::{Error, Fs, Result, publish};
+use serde::{Deserialize, Serialize};
+use store::body::Body;
+use store::paths::StorageOptions;
+
+use super::{Found, Removal};
+use crate::accounts::error::AccountError;
+use crate::accounts::homes::files;
+use crate::time;
+
+const PLAN: &str = "plan";
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Disposal {
+    Destroy,
+    /// The files may have mail that must survive, but cannot be read.
+    KeepAside,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct RemovalPlan {
+    pub(super) disposal: Disposal,
+    pub(super) uid_validity: u32,
+    pub(super) objects: Vec<String>,
+    paths: Vec<PathBuf>,
+    /// The name of the bin beside each path.
+    bin: String,
+    /// The places that the account may have claimed. Empty directories among them are removed.
+    roots: Vec<PathBuf>,
+}
+
+impl RemovalPlan {
+    pub(super) fn has_files(&self) -> bool {
+        !self.paths.is_empty()
+    }
+
+    fn bins(&self) -> BTreeSet<PathBuf> {
+        self.paths.iter().map(|path| path.with_file_name(&self.bin)).collect()
+    }
+
+    /// Creates the bins, which also shows that the files can be removed.
+    pub(super) fn prepare(&self, fs: &dyn Fs) -> Result<()> {
+        for bin in self.bins() {
+            match fs.create_dir(&bin) {
+                Err(error) if error.is_exists() => {}
+                created => unless_missing(created)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Removal<'_> {
+    /// Names this removal. It stays the same until the removal is finished.
+    fn label(&self) -> String {
+        format!("{}-{}", self.account.id, self.entry.applied)
+    }
+
+    /// The directory for the plan, and for transfers that are not complete yet.
+    pub(super) fn workspace(&self) -> PathBuf {
+        store::paths::removals(self.account.shared.directory.root()).join(self.label())
+    }
+
+    pub(super) fn saved_plan(&self) -> Result<Option<RemovalPlan>> {
+        let path = self.workspace().join(PLAN);
+        self.fs().revalidate(&self.workspace())?;
+        self.fs().revalidate(&path)?;
+        match self.fs().read(&path, u64::MAX) {
+            Err(error) if error.is_not_found() => Ok(None),
+            bytes => Ok(coding::decode(&bytes?).ok()),
+        }
+    }
+
+    pub(super) fn survey(&self, found: Found) -> std::result::Result<RemovalPlan, AccountError> {
+        let account = self.account;
+        let fs = &**self.fs();
+        let mut paths = Vec::new();
+        let mut roots = Vec::new();
+        let mut alternatives = account.claimed_alternatives()?;
+        if found != Found::Foreign {
+            alternatives.extend(account.recorded_alternatives()?);
+            roots = files::roots(&account.home_for_removal()?);
+            paths = files::of_account(fs, &roots)?;
+            if let Some(mbox) = account.storage_options()?.mbox {
+                paths.extend(mbox.mailbox_paths(fs)?);
+                roots.push(mbox.root);
+                roots.extend(mbox.inbox);
+            }
+        }
+
+        for store in alternatives {
+            roots.extend(store.parent().into_iter().chain([store.as_path()]).map(Path::to_owned));
+            paths.push(store);
+        }
+
+        let bin = format!("roost-removing-{}", self.label());
+        paths.retain(|path| !path.ends_with(&bin));
+        let StorageOptions { bucket, .. } = account.storage_of_copy(account.id);
+        let listed = bucket.map(|bucket| bucket.list()).transpose()?;
+        Ok(RemovalPlan {
+            disposal: Disposal::Destroy,
+            uid_validity: account.greatest_uid_validity()?,
+            objects: listed.into_iter().flatten().map(|(name, _)| name).collect(),
+            paths,
+            bin,
+            roots,
+        })
+    }
+
+    /// Carries out a prepared plan.
+    pub(super) fn execute(&self, plan: &RemovalPlan) -> std::result::Result<(), AccountError> {
+        let account = self.account;
+        let fs = &**self.fs();
+        let workspace = self.workspace();
+        let encoded = coding::encode(plan).map_err(|error| Error::new("write", &workspace, error))?;
+        fs.create_dir_all(&workspace)?;
+        publish(fs, &workspace, PLAN, &encoded)?;
+
+        account.forget_witness(self.epoch)?;
+        unless_missing(fs.unlink(&account.hold_file()))?;
+        for path in &plan.paths {
+            let name = path.file_name().unwrap_or_default();
+            unless_missing(fs.rename(path, &path.with_file_name(&plan.bin).join(name)))?;
+        }
+
+        if plan.disposal == Disposal::KeepAside && (plan.has_files() || !plan.objects.is_empty()) {
+            self.keep_aside(plan)?;
+        }
+        if let Some(bucket) = account.storage_of_copy(account.id).bucket {
+            bucket.delete(&plan.objects)?;
+        }
+        for bin in plan.bins() {
+            unless_missing(nfs_compat::probe::remove_all(fs, &bin))?;
+            unless_missing(fs.sync_dir(bin.parent().unwrap_or(&bin)))?;
+        }
+
+        for root in plan.roots.iter().rev() {
+            account.release_claim(root)?;
+            // A directory that still holds other files stays.
+            let _ = fs.remove_dir(root);
+        }
+        Ok(())
+    }
+
+    /// Moves the bins out of the next user's home, and adds copies of the objects.
+    fn keep_aside(&self, plan: &RemovalPlan) -> Result<()> {
+        let account = self.account;
+        let fs = &**self.fs();
+        let aside = store::paths::aside(account.shared.directory.root()).join(self.label());
+        fs.create_dir_all(&aside)?;
+
+        let mut kept_in = vec![aside.clone()];
+        for (number, bin) in plan.bins().iter().enumerate() {
+            let name = format!("roost-deleted-{}-{number}", time::unix_us());
+            if unless_missing(fs.rename(bin, &aside.join(&name))).is_err() {
+                // The bin is on another volume.
+                fs.rename(bin, &bin.with_file_name(&name))?;
+                kept_in.push(bin.with_file_name(name));
+            }
+        }
+        fs.sync_dir(&aside)?;
+
+        if let Some(bucket) = account.storage_of_copy(account.id).bucket {
+            for name in &plan.objects {
+                let stored =
+                    bucket.open(name, false).and_then(|file| Body::new(file, true).read_all(usize::MAX));
+                unless_missing(stored.and_then(|stored| publish(fs, &aside, name, &stored)))?;
+            }
+        }
+
+        tracing::error!(
+            user = account.user,
+            ?kept_in,
+            "cannot tell whether a deleted account has mail that must survive; its files are kept until you remove them"
+        );
+        Ok(())
+    }
+}
+
+/// An earlier attempt may have done the step.
+fn unless_missing(step: Result<()>) -> Result<()> {
+    match step {
+        Err(error) if error.is_not_found() => Ok(()),
+        step => step,
+    }
+}

@@ -1,0 +1,245 @@
+//! What becomes of an account whose home was removed: a refill from a peer site, or, with
+//! `mail.missing_home = "delete"`, a deletion.
+//!
+//! Invariants:
+//! - Nothing is deleted on a standby, under a hold or a retention rule, if the home is found elsewhere, or while many
+//!   homes are missing.
+
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use account::handle::AccountHandle;
+use auth::UserRecord;
+use catalog::{DeletionCause, Entry};
+use model::user::REMOVED_MARK;
+use model::{AccountId, VersionVector};
+use replication::agreement::Agreement;
+
+use super::{AccountAdminError, on_volume};
+use crate::accounts::Account;
+use crate::accounts::accept_loss::LossAction;
+use crate::accounts::error::AccountError;
+use crate::accounts::homes::directory::{AccountDirectory, REFRESH};
+use crate::accounts::homes::files::names;
+use crate::accounts::removal::DeletionOrder;
+use crate::services::Services;
+use crate::time;
+
+/// The accounts that each round of the background search looks at.
+const ROUND_ACCOUNTS: usize = 256;
+/// The background search leaves this much time to move a home and to correct the user database.
+const GRACE: Duration = Duration::from_secs(60);
+/// The other homes that are looked at before a deletion: this many of any, and this many beside the missing one.
+const SAMPLE_HOMES: usize = 32;
+/// The accounts from which those samples are taken.
+const SAMPLE_ACCOUNTS: usize = 4096;
+/// The digits of a time in UNIX microseconds.
+const TIME_DIGITS: usize = 16;
+const REFILL_WAIT: Duration = Duration::from_secs(60);
+
+/// Finds the removed homes that nobody asks for, and the copies whose time is over. Never returns.
+pub(super) async fn run(services: &Services) {
+    let mut after = String::new();
+    let mut missing_since = HashMap::new();
+    loop {
+        tokio::time::sleep(REFRESH).await;
+        let round: Vec<_> =
+            services.directory.catalog.read().accounts_after(&after).take(ROUND_ACCOUNTS).collect();
+        after = round.get(ROUND_ACCOUNTS - 1).map(|last| last.user().to_string()).unwrap_or_default();
+
+        for entry in round {
+            if services.standby.reason().is_none()
+                && !entry.is_deletion_pending()
+                && !services.is_moving_or_remote(entry.record.id())
+                && let Err(error) = services.review(&entry, &mut missing_since).await
+            {
+                tracing::debug!(user = entry.user().as_str(), %error, "cannot check whether an account is due for deletion");
+            }
+        }
+    }
+}
+
+impl Services {
+    async fn review(
+        &self,
+        entry: &Entry,
+        missing_since: &mut HashMap<AccountId, Instant>,
+    ) -> Result<(), AccountAdminError> {
+        let Some(placement) = entry.stored() else { return Ok(()) };
+        if self.is_expired_copy(entry) {
+            return self.delete_copy(entry).await;
+        }
+        if !self.registry.storage().deletes_missing_homes {
+            return Ok(());
+        }
+
+        let id = entry.record.id();
+        let directory = Arc::clone(&self.directory);
+        let home = placement.home.clone();
+        if !on_volume(&self.threads, move || is_missing(&directory, &home)).await? {
+            missing_since.remove(&id);
+        } else if missing_since.entry(id).or_insert_with(time::now).elapsed() >= GRACE {
+            missing_since.remove(&id);
+            self.open_replica(&self.user_of(entry).await?).await?;
+        }
+        Ok(())
+    }
+
+    /// A copy that an operator has renamed is an ordinary account.
+    fn is_expired_copy(&self, entry: &Entry) -> bool {
+        let record = &entry.record;
+        let is_copy =
+            record.key.local().split_once(REMOVED_MARK).is_some_and(|(_, time)| time.len() == TIME_DIGITS);
+        let age =
+            |at_us| Duration::from_micros(time::trusted::limit(time::wall()).unix_us.saturating_sub(at_us));
+        is_copy
+            && *entry.user() == record.key
+            && record.created.is_some_and(|created| age(created.at_us) >= self.registry.limits().hold)
+    }
+
+    async fn delete_copy(&self, entry: &Entry) -> Result<(), AccountAdminError> {
+        let user = self.user_of(entry).await?;
+        let account = self.open_replica(&user).await?;
+        if account.deletion_obstacle().await.is_ok_and(|why| why.is_none()) {
+            let order = DeletionOrder { of: entry.record.generation(), cause: DeletionCause::Command };
+            self.remove_account(user, Some(order)).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes an account that has failed to open, if its home was removed and that means a deletion. Returns whether
+    /// the account is deleted now.
+    pub(in crate::services) async fn delete_if_removed(
+        &self,
+        user: &UserRecord,
+        account: &Arc<Account>,
+    ) -> bool {
+        if !self.registry.storage().deletes_missing_homes || self.standby.reason().is_some() {
+            return false;
+        }
+
+        let of = account.generation();
+        if let Err(error) = self.try_delete_removed(user, account).await {
+            tracing::warn!(user = account.user, %error, "mail.missing_home does not delete the account");
+        }
+        // Another session may have been first.
+        self.directory.catalog.read().entry(&account.key).record.generation() > of
+    }
+
+    async fn try_delete_removed(
+        &self,
+        user: &UserRecord,
+        account: &Arc<Account>,
+    ) -> Result<(), AccountAdminError> {
+        let entry = self.directory.catalog.read().entry(&account.key);
+        // Without a recorded home, or after a rename, it may only be elsewhere.
+        if entry.stored().is_none() || entry.is_rename_pending() || !self.has_lost_home(account).await? {
+            return Ok(());
+        }
+
+        let directory = Arc::clone(&self.directory);
+        let missing = Arc::clone(account);
+        if on_volume(&self.threads, move || is_outage(&directory, &missing)).await? {
+            return Err(AccountError::Protected("many homes are missing, which looks like an outage").into());
+        }
+        self.check_not_moved(account).await?;
+
+        let order = DeletionOrder { of: account.generation(), cause: DeletionCause::MissingHome };
+        self.remove_account(user.clone(), Some(order)).await?;
+        Ok(())
+    }
+
+    async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+        let missing = Arc::clone(account);
+        Ok(on_volume(&self.threads, move || missing.is_home_removed()).await?
+            && self.registry.has_witness(account.id).await?)
+    }
+
+    /// Looks beside the missing home, and in the homes of the users who have no account here yet.
+    async fn check_not_moved(&self, account: &Account) -> Result<(), AccountAdminError> {
+        let mut homes = HashSet::new();
+        for listed in self.auth.users().await? {
+            let is_stored = self.directory.catalog.read().named(&listed.user).stored().is_some();
+            if !is_stored && let Some(user) = self.auth.lookup(listed.user.as_str()).await? {
+                homes.extend(self.homes.home(&user));
+            }
+        }
+
+        let id = account.id;
+        let wanted = account.home().to_owned();
+        let parent = wanted.parent().unwrap_or(&wanted).to_owned();
+        let directory = Arc::clone(&self.directory);
+        let found = on_volume(&self.threads, move || {
+            let beside = names(&*directory.fs, &parent)?.into_iter().map(|name| parent.join(name));
+            homes.extend(beside.filter(|home| directory.in_home(home).is_empty()));
+            Ok(homes.into_iter().find(|home| directory.journal_in(home).is_ok_and(|found| found == Some(id))))
+        });
+        match found.await? {
+            Some(recorded) => Err(AccountError::StoredElsewhere { recorded, wanted }.into()),
+            None => Ok(()),
+        }
+    }
+
+    /// If the user's home was removed, starts it again with what the peer sites have.
+    pub(crate) async fn refill_missing_home(&self, user: &UserRecord) -> Result<(), AccountAdminError> {
+        let account = self.unopened(user).await?;
+        let Err(offline) = account.ensure_open().await else { return Ok(()) };
+        if !self.has_lost_home(&account).await? {
+            return Ok(());
+        }
+
+        let replicator = self.registry.replicator();
+        if replicator.unreported_peers(&account.user, 0).all(|is_up| !is_up) {
+            return Err(offline.into());
+        }
+        self.check_not_moved(&account).await?;
+
+        while let Some(left) = account.losses(LossAction::Accept).await?.and_then(|loss| loss.retry_time_left)
+        {
+            tokio::time::sleep(left.max(REFRESH)).await;
+        }
+        match replicator.agree(&account.replica(), &VersionVector::default(), time::now() + REFILL_WAIT).await
+        {
+            Agreement::Reached => Ok(()),
+            Agreement::Skipped | Agreement::Unanswered | Agreement::Incomplete => {
+                Err(AccountError::Arriving.into())
+            }
+        }
+    }
+}
+
+/// `home` has the form of a placement. Blocking.
+fn is_missing(directory: &AccountDirectory, home: &Path) -> nfs_compat::Result<bool> {
+    match directory.fs.fresh_dir_metadata(&directory.absolute(home).join(".roost")) {
+        Err(error) if error.is_not_found() => Ok(true),
+        found => found.map(|_| false),
+    }
+}
+
+/// Whether many other homes are missing too, anywhere or beside the account's, which may be a mount point. Blocking.
+fn is_outage(directory: &AccountDirectory, account: &Account) -> nfs_compat::Result<bool> {
+    let homes: Vec<PathBuf> = {
+        let table = directory.catalog.read();
+        let before =
+            table.accounts_after("").take_while(|entry| entry.user().as_str() < account.user.as_str());
+        let others = table.accounts_after(&account.user).chain(before).take(SAMPLE_ACCOUNTS);
+        others.filter_map(|entry| Some(entry.stored()?.home.clone())).collect()
+    };
+
+    let own = directory.relative(account.home());
+    let any: Vec<_> = homes.iter().take(SAMPLE_HOMES).collect();
+    let beside: Vec<_> =
+        homes.iter().filter(|home| home.parent() == own.parent()).take(SAMPLE_HOMES).collect();
+    for sample in [any, beside] {
+        let mut missing = 0;
+        for home in &sample {
+            missing += usize::from(is_missing(directory, home)?);
+        }
+        if (missing > 0 && missing == sample.len()) || (missing > 1 && missing * 4 >= sample.len()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

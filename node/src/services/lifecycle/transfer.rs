@@ -1,0 +1,244 @@
+//! Imports the mail that deletions have queued ([`crate::accounts::removal::queue`]) into this node's accounts.
+//!
+//! The mail was acknowledged long ago, so neither a quota nor an absent peer site holds it back. An import can be
+//! repeated, also at another site, because each message has a fixed entry id.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use account::api::import::{Import, ImportChanges, ImportOutcome, ImportedMessage};
+use account::handle::AccountHandle;
+use account::owner::ops::retention::LEGAL_HOLD;
+use account::{Change, Refused, Reply, Request, Snapshot};
+use catalog::AccountRef;
+use model::ownership::OwnerNode;
+use model::user::{KEPT_MARK, account_id};
+use model::{AccountId, AccountState, Flag, MailboxId, MailboxName};
+use replication::AUDIT;
+
+use super::{AccountAdminError, DEBOUNCE, on_volume};
+use crate::accounts::Account;
+use crate::accounts::error::AccountError;
+use crate::accounts::homes::directory::REFRESH;
+use crate::accounts::removal::queue::{QueuedMessage, Transfer, TransferTarget};
+use crate::services::Services;
+use crate::time;
+
+const BATCH_MESSAGES: usize = 64;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Never returns. A deletion changes the catalog after it has queued its mail, so an empty queue is not polled.
+pub(super) async fn run(services: &Services) {
+    let mut changes = services.directory.catalog.changes();
+    let mut logged = HashSet::new();
+    loop {
+        let listed = services.list_transfers().await;
+        for transfer in listed.iter().flatten() {
+            if let Err(error) = services.import_transfer(transfer).await
+                && logged.insert(transfer.directory.clone())
+            {
+                let queued_in = transfer.directory.display();
+                tracing::error!(%queued_in, %error, "cannot import the mail of a deleted account; will retry");
+            }
+        }
+
+        tokio::time::sleep(DEBOUNCE).await;
+        let wait = if listed.is_ok_and(|listed| listed.is_empty()) { Duration::MAX } else { REFRESH };
+        let _ = tokio::time::timeout(wait, changes.changed()).await;
+    }
+}
+
+impl Services {
+    async fn list_transfers(&self) -> Result<Vec<Transfer>, AccountAdminError> {
+        let directory = Arc::clone(&self.directory);
+        on_volume(&self.threads, move || Transfer::list(&*directory.fs, directory.root())).await
+    }
+
+    /// Returns whether all mail that was queued from this account has been imported in time.
+    pub(crate) async fn wait_for_transfers(
+        &self,
+        from: AccountId,
+        wait: Duration,
+    ) -> Result<bool, AccountAdminError> {
+        let until = time::now() + wait;
+        while self.list_transfers().await?.iter().any(|transfer| transfer.is_from(from)) {
+            if time::now() >= until {
+                return Ok(false);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(true)
+    }
+
+    async fn on_transfer<T: Send + 'static>(
+        &self,
+        transfer: &Transfer,
+        work: fn(&Transfer, &dyn nfs_compat::Fs) -> nfs_compat::Result<T>,
+    ) -> Result<T, AccountAdminError> {
+        let transfer = transfer.clone();
+        let fs = Arc::clone(&self.directory.fs);
+        on_volume(&self.threads, move || work(&transfer, &*fs)).await
+    }
+
+    /// Does nothing unless this node owns the target.
+    async fn import_transfer(&self, transfer: &Transfer) -> Result<(), AccountAdminError> {
+        let Some(target) = self.on_transfer(transfer, Transfer::target).await? else { return Ok(()) };
+        let into = target.resolve(&self.directory.catalog.read());
+        let id = account_id(&into.key);
+        if self.router.owner(id) == OwnerNode::Unowned {
+            self.router.request_ownership(id);
+        }
+        if self.is_moving_or_remote(id) {
+            return Ok(());
+        }
+
+        let account = self.open_target(&into).await?;
+        let queued = self.on_transfer(transfer, Transfer::messages).await?;
+        let count = queued.len();
+        let state = account.state().await.map_err(AccountError::from)?;
+        let snapshot = account.ensure_open().await?;
+        let lacking = self.threads.run_background(move || lacking(queued, &state, &snapshot)).await?;
+
+        // A standby leaves a user's account to the active site, except for mail that only the standby may have.
+        let is_own = |message: &QueuedMessage| message.created_at == self.registry.site();
+        let is_left = !lacking.is_empty() && !lacking.values().flatten().any(is_own);
+        if is_left && into.key != target.otherwise && self.standby.reason().is_some() {
+            return Ok(());
+        }
+
+        self.import_all(&account, transfer, target, lacking).await.map_err(AccountError::from)?;
+        if account.user.contains(KEPT_MARK) {
+            tracing::error!(
+                kept_in = account.user,
+                messages = count,
+                "a deleted account had mail that must survive; see `roost account merge` and `roost export`"
+            );
+        }
+        tracing::info!(target: AUDIT, user = account.user, messages = count, "mail of a deleted account imported");
+        self.on_transfer(transfer, Transfer::finish).await
+    }
+
+    async fn open_target(&self, into: &AccountRef) -> Result<Arc<Account>, AccountAdminError> {
+        let entry = self.directory.catalog.read().entry(&into.key);
+        let mut user = self.user_of(&entry).await?;
+        // The user database may name all homes, for users to whom `mail.account_dir` does not apply.
+        if self.homes.home(&user).is_err() {
+            user.home = Some(Path::new("kept").join(into.key.as_str()));
+        }
+
+        let account = self.open_for_command(&user).await?;
+        if account.generation() != into.generation {
+            return Err(AccountError::Deleted.into());
+        }
+        Ok(account)
+    }
+
+    async fn import_all(
+        &self,
+        account: &Account,
+        transfer: &Transfer,
+        target: TransferTarget,
+        mailboxes: BTreeMap<MailboxName, Vec<QueuedMessage>>,
+    ) -> Result<(), Refused> {
+        if target.hold.is_some() {
+            let changes = ImportChanges {
+                notes: vec![(LEGAL_HOLD.to_owned(), target.hold)],
+                ..ImportChanges::default()
+            };
+            account.request_even_on_standby(Request::Import(Import::Changes(changes))).await?;
+        }
+
+        for (name, messages) in mailboxes {
+            let mailbox = match ensure_mailbox(account, name).await {
+                Err(
+                    Refused::BadName(_)
+                    | Refused::CannotDo { .. }
+                    | Refused::MailboxExists(_)
+                    | Refused::Limit { .. },
+                ) => ensure_mailbox(account, MailboxName::inbox()).await?,
+                mailbox => mailbox?,
+            };
+            for batch in messages.chunks(BATCH_MESSAGES) {
+                let batch = batch.iter().map(|message| self.to_import(transfer, message)).collect();
+                import_batch(account, mailbox, batch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn to_import(&self, transfer: &Transfer, message: &QueuedMessage) -> ImportedMessage {
+        let body =
+            self.spool.in_file(transfer.body_path(message), message.size, message.wire_size, message.content);
+        ImportedMessage {
+            entry: message.entry,
+            body: Arc::new(body),
+            flags: message.flags.clone(),
+            internal_date: message.internal_date,
+            save_date: Some(message.save_date),
+            number: None,
+            uidl: None,
+            even_if_removed: false,
+        }
+    }
+}
+
+/// Leaves out what was imported before, and what the mailbox has from elsewhere: both accounts may have adopted it.
+fn lacking(
+    queued: Vec<QueuedMessage>,
+    state: &AccountState,
+    snapshot: &Snapshot,
+) -> BTreeMap<MailboxName, Vec<QueuedMessage>> {
+    let entries: HashSet<_> = queued.iter().map(|message| message.entry).collect();
+    let mut mailboxes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for message in queued.into_iter().filter(|message| !state.has_entry(message.entry)) {
+        mailboxes.entry(message.mailbox.clone()).or_default().push(message);
+    }
+
+    for (name, messages) in &mut mailboxes {
+        if let Some(view) = snapshot.by_name(name).and_then(|mailbox| mailbox.view.as_ref())
+            && !snapshot.missing_usage.contains_key(&view.id)
+        {
+            let others = view.scan().filter(|message| !entries.contains(&message.entry));
+            let present: HashSet<_> = others.map(|message| message.content.id()).collect();
+            messages.retain(|message| !present.contains(&message.content));
+        }
+    }
+    mailboxes.retain(|_, messages| !messages.is_empty());
+    mailboxes
+}
+
+/// Subscribes to a mailbox that it creates, so that clients show it.
+async fn ensure_mailbox(account: &Account, name: MailboxName) -> Result<MailboxId, Refused> {
+    if let Some(id) = account.snapshot().and_then(|snapshot| Some(snapshot.by_name(&name)?.view.as_ref()?.id))
+    {
+        return Ok(id);
+    }
+
+    let create = Import::Mailbox { name: name.clone(), special_use: None, numbers: None };
+    let created = account.request_even_on_standby(Request::Import(create)).await?;
+    let Reply::Imported(ImportOutcome::Mailbox { mailbox, .. }) = created.reply else {
+        return Err(Refused::Unknown);
+    };
+    account.request_even_on_standby(Change::Subscribe { name, on: true }.into()).await?;
+    Ok(mailbox)
+}
+
+async fn import_batch(
+    account: &Account,
+    mailbox: MailboxId,
+    mut messages: Vec<ImportedMessage>,
+) -> Result<(), Refused> {
+    let import = |messages| Request::Import(Import::Messages { mailbox, messages, notes: Vec::new() });
+    match account.request_even_on_standby(import(messages.clone())).await {
+        Err(Refused::Limit { .. }) => {}
+        imported => return imported.map(drop),
+    }
+
+    // The two accounts may have too many keywords between them.
+    for message in &mut messages {
+        message.flags.retain(|flag| matches!(flag, Flag::System(_)));
+    }
+    account.request_even_on_standby(import(messages)).await.map(drop)
+}

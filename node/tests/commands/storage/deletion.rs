@@ -1,0 +1,205 @@
+//! What a deletion removes and what it spares, and `roost account merge`.
+
+use testkit::storage::{P256, encryption_keys};
+
+use super::shell;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::pair::{Pair, pair};
+
+const LOVELACE: &str = "lovelace@example.org";
+
+#[track_caller]
+pub(super) fn deliver(node: &Node, user: &str, subject: &str) {
+    let reply = node.deliver_to(user, subject);
+    assert!(reply.starts_with("250 "), "{reply}\n{}", node.log());
+}
+
+pub(super) fn start_with_mail_keys(keys: &str) -> Node {
+    Node::start_with("mail".as_ref(), &[keys.to_owned(), String::new(), String::new()])
+}
+
+/// The listed account whose name starts like this.
+pub(super) fn listed(node: &Node, prefix: &str) -> Option<String> {
+    let list = node.roost(&["account", "list"]).ok();
+    list.split_whitespace().find(|word| word.starts_with(prefix)).map(str::to_owned)
+}
+
+/// Delivers the message `old` to each user, and waits until both sites have it.
+pub(super) fn fill_both(a: &Node, b: &Node, users: &[&str]) {
+    a.wait_for_peers(true);
+    b.wait_for_peers(true);
+    for user in users {
+        deliver(a, user, "old");
+        eventually("b has it", || (b.inbox_count(user) == 1).then_some(()));
+    }
+}
+
+/// Waits for an account that starts with `prefix` and has this many messages. Returns its name.
+pub(super) fn wait_for_account(node: &Node, prefix: &str, messages: usize) -> String {
+    let name = eventually(prefix, || listed(node, prefix));
+    let to = node.path("mail/export");
+    eventually("it has its mail", || {
+        shell(node, "rm -rf mail/export");
+        let exported = node.roost(&["export", &name, "all", "--to", to.to_str().unwrap()]);
+        exported.stdout.starts_with(&format!("{messages} messages")).then_some(())
+    });
+    name
+}
+
+fn with_home(node: &Node, user: &str, home: &str) -> String {
+    format!("{user}:{{PLAIN}}secret::::{}\n", node.path("mail").join(home).display())
+}
+
+#[test]
+fn a_late_deletion_spares_only_the_mail_and_the_hold_that_it_did_not_know_of() {
+    let Pair { mut a, mut b, _pki } = pair([("", ""); 2]);
+    fill_both(&a, &b, &[ADA, GRACE]);
+    a.roost(&["hold", "set", ADA, "--reason", "known"]).ok();
+    b.roost(&["account", "delete", ADA, "--yes"]).fails(77);
+
+    b.stop();
+    a.wait_for_peers(false);
+    a.roost(&["hold", "release", ADA]).ok();
+    for user in [ADA, GRACE] {
+        a.roost(&["account", "delete", user, "--yes"]).ok();
+    }
+    a.stop();
+
+    b.start_again();
+    deliver(&b, ADA, "late");
+    b.roost(&["hold", "set", GRACE, "--reason", "unheard"]).ok();
+    b.roost(&["expunge", GRACE, "mailbox", "INBOX", "all"]).ok();
+    a.start_again();
+
+    for site in [&b, &a] {
+        wait_for_account(site, "ada~kept-", 1);
+        let held = wait_for_account(site, "grace~kept-", 1);
+        let holds = site.roost(&["hold", "list"]).ok();
+        assert!(holds.contains(&held) && !holds.contains("known") && !holds.contains(GRACE), "{holds}");
+        assert_eq!([site.inbox_count(ADA), site.inbox_count(GRACE)], [0, 0]);
+        site.roost(&["account", "merge", &held, GRACE]).fails(77);
+    }
+
+    let kept = listed(&a, "ada~kept-").unwrap();
+    assert!(b.log().lines().any(|line| line.contains("must survive") && line.contains(&kept)));
+    a.roost(&["account", "merge", &kept, ADA]).ok();
+    deliver(&b, ADA, "new");
+    for site in [&a, &b] {
+        eventually("each message is there once", || {
+            let mut subjects = site.inbox_subjects(ADA);
+            subjects.sort();
+            (subjects == ["late", "new"]).then_some(())
+        });
+        assert_eq!(listed(site, "ada~kept-"), None);
+    }
+}
+
+#[test]
+fn a_deletion_finds_a_named_home_after_its_user_has_left() {
+    let Pair { a, mut b, _pki } = pair([("", ""); 2]);
+    for site in [&a, &b] {
+        site.set_users(with_home(site, ADA, "one") + &with_home(site, GRACE, "two"));
+    }
+    fill_both(&a, &b, &[ADA]);
+    b.stop();
+    a.wait_for_peers(false);
+    // Site b has never opened this store.
+    shell(&b, "mkdir -p mail/two/Maildir/cur mail/two/Maildir/new mail/two/Maildir/tmp");
+    b.write("mail/two/Maildir/cur/1.old:2,", "Subject: old\n\n");
+    shell(&b, "touch -d 2020-01-01 mail/two/Maildir/cur/* && chown -R --reference mail/one mail/two");
+
+    for site in [&a, &b] {
+        site.set_users(with_home(site, GRACE, "two"));
+    }
+    for user in [ADA, GRACE] {
+        a.roost(&["account", "delete", user, "--yes"]).ok();
+    }
+    assert!(!a.path("mail/one").exists());
+
+    b.start_again();
+    eventually("b has deleted both", || (b.log().matches("account deleted").count() == 2).then_some(()));
+    assert_eq!(shell(&b, "ls mail; grep -rl 'Subject: old' mail || true"), "");
+    a.wait_for_peers(true);
+    for user in [ADA, GRACE] {
+        a.roost(&["account", "delete", user, "--yes"]).fails(67);
+    }
+}
+
+#[test]
+fn a_deletion_touches_only_its_own_directory_on_the_alternative_volume() {
+    let node = start_with_mail_keys("format = \"sdbox\"\nalternative = \"run/old\"\n");
+    shell(&node, "mkdir -m 777 run/old");
+    let deliver_and_move = |user: &str, subject: &str| {
+        deliver(&node, user, subject);
+        node.roost(&["altmove", user, "--before", "2090-01-01"]).ok();
+    };
+    let moved =
+        || shell(&node, "grep -rah ^Subject: run/old | sort").replace("Subject: ", "").replace('\r', "");
+
+    node.set_users(with_home(&node, ADA, "one") + &with_home(&node, LOVELACE, "two"));
+    deliver_and_move(ADA, "first");
+    node.roost(&["account", "rename", ADA, LOVELACE]).ok();
+    deliver_and_move(LOVELACE, "second");
+    deliver_and_move(ADA, "other");
+    assert_eq!(moved(), "first\nother\nsecond\n");
+
+    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert_eq!(moved(), "first\nsecond\n");
+    node.roost(&["account", "delete", LOVELACE, "--yes"]).ok();
+    assert_eq!(moved(), "");
+}
+
+#[test]
+fn a_deleted_home_that_is_copied_back_is_not_served() {
+    let node = Node::start();
+    deliver(&node, ADA, "old");
+    shell(&node, "cp -a mail/example.org/ada backup");
+    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+
+    // Earlier releases wrote no copy of the catalog entry.
+    for step in ["cp -a backup mail/example.org/ada", "rm mail/example.org/ada/.roost/account"] {
+        shell(&node, step);
+        assert!(node.roost(&["fetch", ADA, "uid", "all"]).fails(75).contains("files of a deleted account"));
+    }
+}
+
+#[test]
+fn a_merge_keeps_mailboxes_flags_and_encryption_and_ignores_the_quota() {
+    let mut node = Node::start();
+    let keys = encryption_keys(&node.path("site"), P256);
+    node.restart_with("[listen]", &format!("{keys}\n[listen]"));
+    for user in [ADA, GRACE] {
+        node.save(user, "INBOX", "Subject: both\r\n\r\n");
+    }
+    node.roost(&["mailbox", "create", GRACE, "Work/Old"]).ok();
+    node.save(GRACE, "Work/Old", &format!("Subject: long\r\n\r\n{}", "marmalade\r\n".repeat(20_000)));
+    node.roost(&["flags", "add", GRACE, "\\Seen urgent", "mailbox", "Work/Old"]).ok();
+    node.set_users(format!("{ADA}:{{PLAIN}}secret::::::userdb_quota_rule=*:storage=1k\n"));
+
+    node.roost(&["account", "merge", GRACE, "nobody@example.org"]).fails(67);
+    node.roost(&["account", "merge", ADA, ADA]).fails(64);
+    assert_eq!(node.roost(&["account", "merge", GRACE, ADA, "--json"]).json()["complete"], true);
+    node.roost(&["account", "merge", GRACE, ADA]).fails(67);
+
+    assert_eq!(node.inbox_subjects(ADA), ["both"]);
+    let flags = node.roost(&["fetch", ADA, "flags", "mailbox", "Work/Old", "body", "marmalade"]).ok();
+    assert!(flags.contains("\\Seen") && flags.contains("urgent"), "{flags}");
+    assert_eq!(shell(&node, "grep -rl marmalade mail; ls mail/example.org"), "ada\n");
+}
+
+#[test]
+fn a_merge_reaches_an_account_on_another_node() {
+    let nodes = Nodes::start(2);
+    let [from, into] = [user(0), user(1)];
+    nodes.save(1, &from, "Subject: one\r\n\r\n");
+    nodes.save(1, &into, "Subject: two\r\n\r\n");
+    let owner = nodes.owner(1, &from);
+    if nodes.owner(1, &into) == owner {
+        nodes.roost(1, &["cluster", "move", &into, &format!("a{}", owner % 3 + 1)]).ok();
+    }
+
+    nodes.roost(owner % 3 + 1, &["account", "merge", &from, &into]).ok();
+    let count = |user: &String| nodes.roost(1, &["fetch", user, "uid", "all"]).ok().matches("uid: ").count();
+    assert_eq!([&from, &into].map(count), [0, 2]);
+}

@@ -1,0 +1,78 @@
+//! Homes that a panel removes while their accounts are open.
+
+use super::deletion::{deliver, fill_both, listed, start_with_mail_keys, wait_for_account};
+use super::shell;
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
+
+const DELETE: &str = "missing_home = \"delete\"\n";
+
+/// What a panel does to give the name to a new user.
+fn replace_home(node: &Node, name: &str) {
+    let create = format!("for part in cur new tmp; do mkdir -p {name}/Maildir/$part; done");
+    shell(node, &format!("cd mail/example.org && rm -r {name} && {create} && chown -R --reference . {name}"));
+}
+
+fn can_log_in(node: &Node, password: &str) -> bool {
+    node.connect("imap").command(&format!("a LOGIN {ADA} {}", password.trim()), "a ").contains("a OK")
+}
+
+#[test]
+fn an_account_without_its_home_is_offline_until_it_is_refilled() {
+    let Pair { a, b, _pki } = pair([("", ""); 2]);
+    fill_both(&a, &b, &[ADA, GRACE]);
+    let password = a.roost(&["password", "add", ADA, "phone"]).ok();
+    replace_home(&a, "ada");
+    assert!(!can_log_in(&a, &password) && !can_log_in(&a, "secret"));
+    assert!(a.deliver_to(ADA, "refused").starts_with('4'));
+
+    let mut client = b.connect("imap");
+    client.request(&format!("a LOGIN {GRACE} secret"), "a OK");
+    shell(&b, "rm -r mail/example.org/grace");
+    assert!(client.command("b CREATE Work", "b ").contains("b NO"));
+    assert!(!b.path("mail/example.org/grace").exists());
+
+    for (site, user) in [(&a, ADA), (&b, GRACE)] {
+        site.roost(&["verify", "--repair", user]).ok();
+        assert_eq!([a.inbox_subjects(user), b.inbox_subjects(user)], [["old"], ["old"]]);
+    }
+}
+
+#[test]
+fn a_removed_home_can_count_as_a_deletion_whose_mail_the_peer_keeps_for_a_time() {
+    let Pair { mut a, b, _pki } = pair([("", ""); 2]);
+    a.restart_with("[listen]", &format!("{DELETE}[listen]"));
+    fill_both(&a, &b, &[ADA]);
+    a.roost(&["password", "add", ADA, "phone"]).ok();
+    replace_home(&a, "ada");
+    a.write("mail/example.org/ada/Maildir/new/1.panel", "Subject: welcome\n\n");
+
+    assert!(can_log_in(&a, "secret"), "{}", a.log());
+    assert!(!a.roost(&["password", "list", ADA]).ok().contains("phone"));
+    for site in [&b, &a] {
+        wait_for_account(site, "ada~removed-", 1);
+        eventually("only the new mail", || (site.inbox_subjects(ADA) == ["welcome"]).then_some(()));
+    }
+
+    a.restart_with("[listen]", "hold = \"1s\"\n[listen]");
+    eventually("the copy expires", || listed(&b, "ada~").is_none().then_some(()));
+}
+
+#[test]
+fn a_move_an_outage_and_a_hold_are_never_taken_for_a_deletion() {
+    let node = start_with_mail_keys(DELETE);
+    deliver(&node, ADA, "old");
+    deliver(&node, GRACE, "old");
+    let survives = |from: &str, to: &str| {
+        shell(&node, &format!("mv mail/{from} mail/{to}"));
+        assert!(node.deliver_to(ADA, "refused").starts_with('4'), "{from}");
+        shell(&node, &format!("mv -T mail/{to} mail/{from}"));
+        assert_eq!(node.inbox_subjects(ADA), ["old"]);
+    };
+
+    survives("example.org/ada", "example.org/lovelace");
+    survives("example.org/ada/.roost", "away");
+    survives("example.org", "away");
+    node.roost(&["hold", "set", ADA, "--reason", "case"]).ok();
+    survives("example.org/ada", "away");
+}

@@ -136,7 +136,9 @@ fn freeings(record: &AccountRecord) -> Vec<Freeing> {
             // Two sites can make the same rename.
             NamingCause::Renamed { from, successor, .. } => successors.insert(successor).then_some(from),
             NamingCause::Imported if record.has_left(previous, naming.generation) => None,
-            NamingCause::Imported | NamingCause::Displaced => (*previous != naming.name).then_some(previous),
+            NamingCause::Imported | NamingCause::Displaced { .. } => {
+                (*previous != naming.name).then_some(previous)
+            }
             NamingCause::Inherited | NamingCause::Successor => None,
         };
         freeings.extend(freed.map(|name| Freeing {

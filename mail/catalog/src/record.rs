@@ -58,7 +58,7 @@ pub enum NamingCause {
     /// Another account's rename freed this name.
     Successor,
     /// The account lost its name to another.
-    Displaced,
+    Displaced { from: UserName, successor: UserName },
     Renamed {
         from: UserName,
         /// The key of the account that `from` leads to afterwards.
@@ -172,11 +172,15 @@ impl AccountRecord {
     pub(crate) fn successors(&self) -> Vec<Self> {
         let mut records = Vec::new();
         for naming in &self.namings {
-            if let NamingCause::Renamed { from, successor, .. } = &naming.cause {
-                let mut record = Self::new(successor.clone());
-                record.claim(from.clone(), naming.at_us, NamingCause::Successor);
-                records.push(record);
-            }
+            let (from, successor, at_us) = match &naming.cause {
+                NamingCause::Renamed { from, successor, .. } => (from, successor, naming.at_us),
+                // The weakest claim. It counts only if a deletion voids the rename that took the name.
+                NamingCause::Displaced { from, successor } => (from, successor, 1),
+                NamingCause::Imported | NamingCause::Inherited | NamingCause::Successor => continue,
+            };
+            let mut record = Self::new(successor.clone());
+            record.claim(from.clone(), at_us, NamingCause::Successor);
+            records.push(record);
         }
         records
     }

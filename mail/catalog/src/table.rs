@@ -278,6 +278,8 @@ fn resolve(mut loser: AccountRecord, winner: &AccountRecord) -> Option<NameConfl
 
     // Every site computes the same naming, and a real rename that is still on its way outranks it.
     let name = with_suffix(loser.name(), &format!("kept-{}", &loser.id().to_string()[..8])).ok()?;
-    loser.claim(name, loser.named_at_us().saturating_add(1), NamingCause::Displaced);
+    let from = loser.name().clone();
+    let successor = loser.successor_key(&from).ok()?;
+    loser.claim(name, loser.named_at_us().saturating_add(1), NamingCause::Displaced { from, successor });
     Some(NameConflict::Displace(loser))
 }

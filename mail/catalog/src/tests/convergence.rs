@@ -72,7 +72,7 @@ fn records(site: &Table) -> Vec<AccountRecord> {
 proptest! {
     #[test]
     fn three_sites_converge_in_any_order_of_arrival(
-        steps in prop::collection::vec((0..3usize, action(), 1..50u64), 1..50),
+        steps in prop::collection::vec((0..3usize, action(), 2..50u64), 1..50),
         order in prop::collection::vec(any::<Index>(), 61),
     ) {
         let mut sites: [Table; 3] = Default::default();

@@ -49,6 +49,20 @@ fn two_people_who_were_given_one_name_keep_their_accounts_apart() {
 }
 
 #[test]
+fn a_name_never_falls_back_to_an_account_that_has_lost_it() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    let ada = create(&mut a, "ada", 2);
+    delete(&mut a, "ada", 3);
+    create(&mut a, "ada", 4);
+    commit(&mut a, rename(&mut b, "grace", "ada", 5));
+    let Some(NameConflict::Displace(displaced)) = a.name_conflicts().pop() else { panic!("no conflict") };
+    commit(&mut a, displaced);
+
+    commit(&mut a, delete(&mut Table::default(), "grace", 6));
+    assert_ne!(a.named(&name("ada")).record.key, ada.key);
+}
+
+#[test]
 fn many_accounts_are_listed_in_order_and_take_at_most_200_bytes_each() {
     // Just above a power of two, the vector of rows wastes the most.
     const ACCOUNTS: usize = 2053;

@@ -194,8 +194,11 @@ impl Resolver<'_> {
 
     /// Gives `user` the account that is in its store, unless that may be another person's.
     fn join(&self, occupant: &Entry, user: &PassdbEntry, place: &Place) -> Result<Option<PassdbEntry>> {
-        let is_displaced =
-            occupant.record.namings.last().is_some_and(|last| last.cause == NamingCause::Displaced);
+        let is_displaced = occupant
+            .record
+            .namings
+            .last()
+            .is_some_and(|last| matches!(last.cause, NamingCause::Displaced { .. }));
         let Some(placement) = occupant.stored() else { return Ok(None) };
         if occupant.is_deletion_pending() || is_displaced || self.is_default_of_both(occupant, user, place) {
             return Ok(None);

@@ -54,6 +54,10 @@ impl MailLocation {
         Self::parse(text, Scope::OneUser)
     }
 
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
     fn parse(text: &str, scope: Scope) -> Result<Self, String> {
         let mut fields = text.split(':');
         let driver = match fields.next().unwrap_or_default() {

@@ -97,6 +97,7 @@ impl Auth {
                 .collect(),
             master_separator: self.master_separator.clone(),
             username_format: self.username_format.as_deref().and_then(|format| Template::parse(format).ok()),
+            username_chars: self.username_chars.clone(),
             cache: self.cache,
             mechanisms: offered,
             default_realm: self.default_realm.clone(),

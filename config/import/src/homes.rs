@@ -67,30 +67,18 @@ impl Importer {
         let is_shared = store.is_some() && !homes.is_empty() && !homes.iter().any(is_personal);
         let default = if is_shared { store.as_ref() } else { global.get("home").or(store.as_ref()) };
 
-        let directories = homes.iter().map(|(home, user)| fixed_part(home, *user));
+        let stores = parsed.as_ref().or(own.as_ref());
+        let directories = homes.iter().map(|(home, user)| root_above(home, *user, stores));
         let common = if is_shared { None } else { common_root(directories.filter(|path| path.is_dir())) };
-        let root =
-            common.or(default.or(homes.first().map(|(home, _)| *home)).map(|path| fixed_part(path, None)));
+        let root = common
+            .or(default.or(homes.first().map(|(home, _)| *home)).map(|path| root_above(path, None, stores)));
         let root = root.or_else(|| self.root_of_scripts());
         let owner = self.run_as(&rows, &global, root.as_deref());
         let root = root
             .filter(|root| root.parent().is_some())
             .or(owner.map(|user| user.dir).filter(|home| home.is_dir() && home.parent().is_some()));
 
-        if root.is_none() {
-            self.note(
-                "mail.root",
-                "the users' homes are not known; set mail.root to a directory on their volume",
-            );
-        }
-        if root.as_deref().is_some_and(is_on_nfs) {
-            self.note(
-                "mail.root",
-                "it is on NFS. Servers that share it must be the nodes of one site; see docs/setup/cluster.md, and \
-                 \"Several backends\" in docs/migrate/switching.md",
-            );
-        }
-        self.out.put_some("mail.root", root.as_ref().map(|root| root.display().to_string()));
+        self.put_root(root.as_deref());
 
         let pattern =
             default.filter(|home| root == Some(fixed_part(home, None))).and_then(|home| account_dir(home));
@@ -136,6 +124,23 @@ impl Importer {
         self.out.put_some("mail.create_at_location", location.as_ref().map(|_| true));
         self.out.put_some("mail.location", location);
         parsed.or(own)
+    }
+
+    fn put_root(&mut self, root: Option<&Path>) {
+        if root.is_none() {
+            self.note(
+                "mail.root",
+                "the users' homes are not known; set mail.root to a directory on their volume",
+            );
+        }
+        if root.is_some_and(is_on_nfs) {
+            self.note(
+                "mail.root",
+                "it is on NFS. Servers that share it must be the nodes of one site; see docs/setup/cluster.md, and \
+                 \"Several backends\" in docs/migrate/switching.md",
+            );
+        }
+        self.out.put_some("mail.root", root.map(|root| root.display().to_string()));
     }
 
     /// The databases that answer user lookups.
@@ -326,6 +331,16 @@ fn fixed_part(home: &str, user: Option<&String>) -> PathBuf {
             .find_map(|part| levels.iter().rposition(|level| *level == part))
     });
     levels[..variable.or(named).unwrap_or(levels.len() - 1)].join("/").into()
+}
+
+/// The mail root that a home suggests. A home with a store for each of several users is a root itself.
+fn root_above(home: &str, user: Option<&String>, location: Option<&MailLocation>) -> PathBuf {
+    let store = |user| location?.root.expand(home.as_ref(), user).filter(|store| store.starts_with(home));
+    if home.contains('%') || store("one@domain") == store("other@domain") {
+        fixed_part(home, user)
+    } else {
+        home.into()
+    }
 }
 
 /// The deepest directory that contains all the others, unless it belongs to root. Then it is the first one.

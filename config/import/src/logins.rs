@@ -9,6 +9,8 @@ use crate::values::{bytes, duration, milliseconds, text};
 
 /// Roost has no command that empties the cache, so this bounds how long a locked user can still log in.
 const CACHE_MS_MAX: u64 = 60_000;
+/// Dovecot's default, on which queries and deny lists rely.
+const USERNAME_CHARS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_@";
 
 /// Whether a format changes a name in more than its letter case.
 pub(crate) fn changes_names(format: &str) -> bool {
@@ -43,6 +45,8 @@ impl Importer {
             "auth.username_format",
             self.conf.take("auth_username_format").filter(|format| changes_names(format)),
         );
+        let characters = self.conf.remove("auth_username_chars");
+        self.out.put("auth.username_chars", characters.as_deref().unwrap_or(USERNAME_CHARS));
 
         if self.conf.take("auth_cache_size").and_then(|size| bytes(&size)).is_some_and(|size| size > 0) {
             let wanted =

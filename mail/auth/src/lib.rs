@@ -22,6 +22,6 @@ pub use authenticator::{
 };
 pub use mechanism::{Mechanism, Password};
 pub use model::user::UserName;
-pub use passdb::{ListedUser, PasswdFileOptions, StaticPassdbOptions, Unavailable};
+pub use passdb::{ListedUser, PasswdFileOptions, StaticPassdbOptions, Unavailable, UserRange};
 pub use penalty::PenaltyOptions;
 pub use scheme::Scheme;

@@ -24,6 +24,10 @@ pub struct Table {
     /// For each name that a rename has given or freed, the times and keys of the claims to it.
     claims: BTreeMap<UserName, BTreeSet<(u64, UserName)>>,
     names_version: u64,
+    /// The accounts that have had a user with an accented name, by [`UserName::unaccented`].
+    accented: BTreeSet<(UserName, u32)>,
+    /// The accounts that exist only to keep mail.
+    kept: BTreeSet<u32>,
     pub(crate) freed: FreedNames,
     pending: BTreeSet<AccountId>,
     digests: [u64; SHARDS],
@@ -47,6 +51,8 @@ impl Default for Table {
             by_home: SortedIndex::new(Row::home),
             claims: BTreeMap::new(),
             names_version: 0,
+            accented: BTreeSet::new(),
+            kept: BTreeSet::new(),
             freed: FreedNames::default(),
             pending: BTreeSet::new(),
             digests: [0; SHARDS],
@@ -111,6 +117,18 @@ impl Table {
     pub fn accounts_after(&self, user: &str) -> impl Iterator<Item = Entry> {
         let next = [user.as_bytes(), &[0]].concat();
         self.by_user.starting_at(&self.rows, &next).map(|row| self.unpack(row))
+    }
+
+    /// The users of existing accounts whose names may differ from `plain` only in accents.
+    pub fn accented_users(&self, plain: &UserName) -> Vec<UserName> {
+        let rows = self.accented.range((plain.clone(), 0)..=(plain.clone(), u32::MAX));
+        let entries = rows.map(|(_, row)| self.unpack(*row)).filter(|entry| entry.record.exists());
+        entries.map(|entry| entry.user().clone()).collect()
+    }
+
+    /// The accounts named `LOCAL~kept-…`, which have mail that no user can reach.
+    pub fn kept(&self) -> impl Iterator<Item = Entry> {
+        self.kept.iter().map(|row| self.unpack(*row))
     }
 
     /// The accounts that were last seen in this home, which has the form of [`crate::Placement::home`].
@@ -220,6 +238,15 @@ impl Table {
         }
         if entry.stored().is_some() {
             self.by_home.insert(&self.rows, row);
+        }
+
+        if !entry.user().as_str().is_ascii() {
+            self.accented.extend(entry.user().unaccented().map(|plain| (plain, row)));
+        }
+        if entry.record.exists() && entry.record.name().local().contains("~kept-") {
+            self.kept.insert(row);
+        } else {
+            self.kept.remove(&row);
         }
 
         if entry.is_deletion_pending() || entry.is_rename_pending() {

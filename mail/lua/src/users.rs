@@ -75,11 +75,10 @@ impl UserSource for LuaUsers {
         self.verifies
     }
 
-    fn can_list(&self) -> bool {
-        self.can_list
-    }
-
     fn list(&self) -> std::result::Result<Vec<UserFields>, Unavailable> {
+        if !self.can_list {
+            return Ok(Vec::new());
+        }
         let names: Vec<String> = self.script.run(|lua| lua.globals().call_function(ITERATE, ()))?;
         Ok(names.into_iter().map(|name| [("user".to_owned(), name)].into()).collect())
     }

@@ -73,6 +73,30 @@ impl UserName {
     pub fn domain(&self) -> Option<&str> {
         self.0.split_once('@').map(|(_, domain)| domain)
     }
+
+    /// The name without the accents, letter case and invisible characters that a database's collation may ignore.
+    pub fn unaccented(&self) -> Option<Self> {
+        if self.0.is_ascii() {
+            return Some(self.clone());
+        }
+
+        let mut plain = String::new();
+        for character in self.0.nfkd().flat_map(char::to_lowercase) {
+            match character {
+                'ß' => plain.push_str("ss"),
+                'æ' => plain.push_str("ae"),
+                'œ' => plain.push_str("oe"),
+                'đ' | 'ð' => plain.push('d'),
+                'ħ' => plain.push('h'),
+                'ı' => plain.push('i'),
+                'ł' => plain.push('l'),
+                'ø' => plain.push('o'),
+                _ if character.is_ascii() || character.is_alphanumeric() => plain.push(character),
+                _ => {}
+            }
+        }
+        Self::parse(&plain.nfc().collect::<String>(), None).ok()
+    }
 }
 
 impl TryFrom<String> for UserName {

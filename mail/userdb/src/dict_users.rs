@@ -72,10 +72,6 @@ impl UserSource for DictUsers {
         self.password_key.uses_password()
     }
 
-    fn can_list(&self) -> bool {
-        self.iterate_prefix.is_some()
-    }
-
     fn list(&self) -> Result<Vec<UserFields>, Unavailable> {
         let Some(prefix) = &self.iterate_prefix else { return Ok(Vec::new()) };
         let row = |key: &String| Some([("user".to_owned(), key.strip_prefix(prefix)?.to_owned())].into());

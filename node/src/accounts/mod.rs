@@ -171,6 +171,7 @@ pub struct Account {
     text: text_index::AccountText,
     /// The legal hold that was last copied to the site's list.
     listed_hold: Mutex<Option<Vec<u8>>>,
+    is_held: AtomicBool,
     announcements: announce::Announcements,
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
@@ -236,6 +237,7 @@ impl Account {
             virtuals: virtuals::AccountVirtuals::new(&registry.shared.virtuals),
             text: Default::default(),
             listed_hold: Mutex::default(),
+            is_held: Default::default(),
             announcements: Default::default(),
             times: AccountTimers::default(),
             troubles: Mutex::default(),

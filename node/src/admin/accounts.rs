@@ -1,12 +1,14 @@
 //! Lists accounts, and checks that one can be deleted or renamed.
 
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::ops::Bound;
 
-use auth::UserRecord;
+use auth::{ListedUser, UserRange, UserRecord};
 use model::user::account_id;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::listing::FoundUser;
 use super::users::TargetUser;
 use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::context::NodeContext;
@@ -25,6 +27,8 @@ pub(crate) struct AccountEntry {
     pub(crate) account: String,
     pub(crate) home: Option<String>,
     pub(crate) used: bool,
+    /// False if no user database leads to the account, and null if the lookup has failed.
+    pub(crate) has_user: Option<bool>,
 }
 
 impl SiteOperation for ListAccounts {
@@ -33,32 +37,87 @@ impl SiteOperation for ListAccounts {
     const OPERANDS: &[&str] = &["user"];
 
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
-        let auth = &context.running.services.auth;
-        let mut names = match &self.user {
-            Some(user) => vec![context.find_user(user).await?.user],
-            None => {
-                let users = auth.users().await.map_err(AdminError::try_again)?;
-                users.into_iter().map(|listed| listed.user).collect()
-            }
-        };
-        names.retain(|name| Some(name.as_str()) > self.after.as_deref());
-        names.sort_by(|one, other| one.as_str().cmp(other.as_str()));
+        let mut after = self.after.clone().unwrap_or_default();
+        let limit = self.limit.unwrap_or(usize::MAX);
+        if let Some(user) = &self.user {
+            let entry = AccountEntry::named(context, user).await?;
+            return Ok(if entry.user > after && limit > 0 { vec![entry] } else { Vec::new() });
+        }
+
+        // This costs a request for each file of the catalog, so further pages do without.
+        if after.is_empty() && context.running.balances {
+            context.running.services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        }
 
         let mut entries = Vec::new();
-        for name in names {
-            if Some(entries.len()) == self.limit {
-                break;
+        let mut shown = HashSet::new();
+        let mut failure = None;
+        while entries.len() < limit {
+            let listing = context.listing(&after, self.limit).await;
+            failure = failure.or(listing.failure);
+            for listed in &listing.users {
+                if let Some(entry) = self.entry_of(context, listed).await?
+                    && shown.insert(entry.account.clone())
+                {
+                    entries.push(entry);
+                }
             }
-            if let Some(record) = auth.lookup(name.as_str()).await.map_err(AdminError::try_again)? {
-                entries.push(AccountEntry::of(&context.running, &record));
-            }
+
+            let Some(last) = listing.users.get(limit - 1) else { break };
+            after = last.user.to_string();
         }
+
+        if let Some(failure) = failure {
+            // An outage is worth another try. A listing that the server refuses is not.
+            context.running.services.auth.check_readable().await.map_err(AdminError::try_again)?;
+            context.warn(failure).await?;
+        }
+        entries.truncate(limit);
         Ok(entries)
     }
 }
 
+impl ListAccounts {
+    /// `None` if the account is gone, or appears under another name.
+    async fn entry_of(
+        &self,
+        context: &AdminContext,
+        listed: &ListedUser,
+    ) -> Result<Option<AccountEntry>, AdminError> {
+        let Some(FoundUser { record, has_user }) = context.find_listed(listed).await? else {
+            return Ok(None);
+        };
+        let entry = AccountEntry::of(&context.running, &record, has_user.ok());
+        if record.user == listed.user {
+            return Ok(Some(entry));
+        }
+
+        let known = context.existing(account_id(&record.account));
+        let first = UserRange { start: Bound::Included(entry.user.clone()), limit: 1 };
+        let first = context.running.services.auth.users_in(first).await.unwrap_or_default();
+        if known.is_some_and(|known| *known.user() == record.user)
+            || first.iter().any(|first| first.user == record.user)
+        {
+            return Ok(None);
+        }
+        // The next page starts after the name that is shown.
+        Ok(Some(if self.limit.is_some() {
+            AccountEntry { user: listed.user.to_string(), ..entry }
+        } else {
+            entry
+        }))
+    }
+}
+
 impl AccountEntry {
-    fn of(running: &NodeContext, record: &UserRecord) -> Self {
+    async fn named(context: &AdminContext, name: &str) -> Result<Self, AdminError> {
+        let record = context.find_user(name).await?;
+        let found = context.running.services.auth.lookup(record.user.as_str()).await;
+        let has_user = found.ok().map(|found| found.is_some_and(|found| found.account == record.account));
+        Ok(Self::of(&context.running, &record, has_user))
+    }
+
+    fn of(running: &NodeContext, record: &UserRecord, has_user: Option<bool>) -> Self {
         let id = account_id(&record.account);
         let (bucket, subkey) = crate::accounts::witness::key(id);
         Self {
@@ -66,12 +125,13 @@ impl AccountEntry {
             account: id.to_string(),
             home: running.services.homes.home(record).ok().map(|home| home.display().to_string()),
             used: running.locking.known_witness(bucket, &subkey).is_some(),
+            has_user,
         }
     }
 }
 
-/// Refuses a standby, an alias, and a name that has neither a user nor an account.
-pub(super) async fn check_changeable(
+/// Refuses a standby and an alias.
+pub(super) fn check_changeable(
     context: &AdminContext,
     TargetUser { name, record }: &TargetUser,
 ) -> Result<(), AdminError> {
@@ -80,30 +140,14 @@ pub(super) async fn check_changeable(
         return Err(AdminError::try_again(why));
     }
 
-    if services.auth.name(name).as_ref() != Some(&record.user) {
+    if services.auth.name(name).as_ref() != Some(&record.user)
+        && *name != account_id(&record.account).to_string()
+    {
         let user = &record.user;
         return Err(AdminError::new(
             ErrorKind::Data,
             format!("{name} is another name of {user}. To change that account, name {user}"),
         ));
     }
-    if !matches!(services.auth.lookup(name).await, Ok(Some(_))) && !is_used(context, record).await? {
-        return Err(AdminError::no_user(name));
-    }
     Ok(())
-}
-
-/// Whether the account is in the catalog, or has a witness or a home at this site.
-pub(super) async fn is_used(context: &AdminContext, record: &UserRecord) -> Result<bool, AdminError> {
-    let services = &context.running.services;
-    if services.directory.catalog.read().entry(&record.account).record.exists() {
-        return Ok(true);
-    }
-
-    let fs = Arc::clone(&context.running.fs);
-    let home = services.homes.home(record).ok();
-    let has_home =
-        services.threads.run_command(move || home.map_or(Ok(false), |home| fs.exists(&home))).await??;
-    Ok(has_home
-        || services.registry.has_witness(account_id(&record.account)).await.map_err(AdminError::try_again)?)
 }

@@ -9,7 +9,7 @@ use model::VersionVector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::{check_changeable, is_used};
+use super::accounts::check_changeable;
 use super::users::{TargetUser, UserLookup};
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::error::AccountError;
@@ -39,7 +39,8 @@ pub(crate) struct AccountDeleted {
 impl AccountOperation for DeleteAccount {
     type Reply = AccountDeleted;
     const COMMAND: &str = "account delete --yes";
-    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
+    /// A repeat still ends the shares that were made to the name meanwhile.
+    const LOOKUP: UserLookup = UserLookup::EvenIfDeleted;
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let services = &context.running.services;
@@ -49,11 +50,7 @@ impl AccountOperation for DeleteAccount {
 
         let before = services.directory.catalog.read().entry(&record.account);
         let was_deleted = !before.record.deletions.is_empty();
-        match check_changeable(context, user).await {
-            // A repeat still ends the shares that were made to the name meanwhile.
-            Err(error) if error.kind == ErrorKind::NoUser && was_deleted => {}
-            checked => checked?,
-        }
+        check_changeable(context, user)?;
 
         if before.is_deletion_pending() {
             match services.settle(&record.account).await {
@@ -143,23 +140,19 @@ impl AccountOperation for MergeAccount {
     type Reply = AccountMerged;
     const COMMAND: &str = "account merge";
     const OPERANDS: &[&str] = &["user", "into"];
-    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let services = &context.running.services;
         let from = &user.record;
         services.refresh_catalog().await.map_err(|error| failure(from, error))?;
-        check_changeable(context, user).await?;
+        check_changeable(context, user)?;
 
-        let target = context.find_even_if_removed(&self.into).await?;
+        let target = context.find_user(&self.into).await?;
         let into = services.directory.catalog.read().entry(&target.account).record;
-        if !into.exists() {
-            context.find_user(&self.into).await?;
-        }
         if target.account == from.account {
             return Err(AdminError::usage(format!("{} and {} have the same account", user.name, self.into)));
         }
-        if !is_used(context, from).await? {
+        if !context.has_account(from).await? {
             return Err(AdminError::new(ErrorKind::NoUser, format!("{} has no account", from.user)));
         }
 

@@ -1,20 +1,24 @@
 //! Legal holds, which keep all of an account's mail at all sites.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use account::api::import::ImportChanges;
 use account::handle::AccountHandle;
 use account::owner::ops::retention::LEGAL_HOLD;
+use model::AccountId;
 use replication::AUDIT;
+use replication::agreement::Agreement;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::users::{TargetUser, UserLookup};
-use super::{AccountOperation, AdminContext, AdminError, SiteOperation};
+use super::users::{OpenAccount, TargetUser};
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind, SiteOperation};
 use crate::accounts::homes::notes::{list_notes, read_note};
 use crate::time;
 
 const REASON_BYTES_MAX: usize = 2000;
+const PEER_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct SetHold {
@@ -31,7 +35,6 @@ pub(crate) struct HoldState {
 impl AccountOperation for SetHold {
     type Reply = HoldState;
     const COMMAND: &str = "hold set";
-    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         if self.reason.trim().is_empty() || self.reason.len() > REASON_BYTES_MAX {
@@ -49,7 +52,6 @@ pub(crate) struct ReleaseHold;
 impl AccountOperation for ReleaseHold {
     type Reply = HoldState;
     const COMMAND: &str = "hold release";
-    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         change(context, user, None).await
@@ -62,25 +64,49 @@ async fn change(
     reason: Option<&str>,
 ) -> Result<HoldState, AdminError> {
     let services = &context.running.services;
-    let one = context.open(&user.record).await?;
-    let _no_deletion = services.registry.changing.lock().await;
+    let one = match reason {
+        Some(_) => context.open(&user.record).await?,
+        None => context.open_existing(&user.record).await?,
+    };
 
+    let no_deletion = services.registry.changing.lock().await;
+    let was_held = one.account.is_held().await?;
     let note =
         reason.map(|reason| format!("{}\n{reason}", time::format::rfc3339(time::unix_s())).into_bytes());
-    let changes = ImportChanges { notes: vec![(LEGAL_HOLD.to_owned(), note)], ..ImportChanges::default() };
-    one.account.import_changes(changes).await?;
+    if note.is_some() || was_held {
+        let changes =
+            ImportChanges { notes: vec![(LEGAL_HOLD.to_owned(), note)], ..ImportChanges::default() };
+        one.account.import_changes(changes).await?;
+    }
 
     if reason.is_none() {
         // A crash during an earlier release can have left the file.
         let fs = Arc::clone(&context.running.fs);
         let file = one.account.hold_file();
-        services.threads.run_command(move || drop(fs.unlink(&file))).await?;
+        let was_listed = services.threads.run_command(move || fs.unlink(&file).is_ok()).await?;
+        if !was_held && !was_listed {
+            return Err(AdminError::new(ErrorKind::NotFound, format!("{} has no legal hold", one.name())));
+        }
     }
+    drop(no_deletion);
 
     let user = one.name();
     let action = if reason.is_some() { "set" } else { "released" };
     tracing::info!(target: AUDIT, user, reason, "legal hold {action}");
+
+    wait_for_peers(context, &one).await?;
     Ok(HoldState { user: user.to_owned(), held: reason.is_some() })
+}
+
+/// The operator's next command may go to another site.
+async fn wait_for_peers(context: &AdminContext, one: &OpenAccount) -> Result<(), AdminError> {
+    let replicator = &context.running.replicator;
+    let replica = one.account.replica();
+    let version = replica.sync_status().await?.version;
+    match replicator.agree(&replica, &version, time::now() + PEER_WAIT).await {
+        Agreement::Unanswered => context.warn("another site has not confirmed the change yet").await,
+        Agreement::Reached | Agreement::Incomplete | Agreement::Skipped => Ok(()),
+    }
 }
 
 #[derive(Serialize)]
@@ -100,11 +126,17 @@ impl SiteOperation for ListHolds {
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
         let fs = Arc::clone(&context.running.fs);
         let directory = store::paths::holds(&context.running.config.mail.root);
+        let accounts = Arc::clone(&context.running.services.directory);
 
         let read = move || {
+            accounts.refresh()?;
             let mut holds = Vec::new();
             for file in list_notes(&*fs, &directory)? {
                 if let Ok([user, since, reason]) = <[String; 3]>::try_from(read_note(&*fs, &file)?) {
+                    // The file has the name under which the account was last opened.
+                    let id = file.file_name().and_then(|name| AccountId::parse_hex(name.to_str()?));
+                    let entry = id.and_then(|id| accounts.catalog.read().get(id));
+                    let user = entry.map_or(user, |entry| entry.user().to_string());
                     holds.push(LegalHold { user, since, reason });
                 }
             }

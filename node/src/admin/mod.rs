@@ -17,6 +17,7 @@ pub(crate) mod deletion;
 mod error;
 pub(crate) mod health;
 pub(crate) mod holds;
+pub(crate) mod listing;
 pub(crate) mod login;
 pub(crate) mod mailboxes;
 pub(crate) mod messages;

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::check_changeable;
-use super::users::{TargetUser, UserLookup};
+use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::homes::directory::REFRESH;
 use crate::services::lifecycle::rename::is_vacant;
@@ -38,7 +38,6 @@ impl AccountOperation for RenameAccount {
     type Reply = AccountRenamed;
     const COMMAND: &str = "account rename";
     const OPERANDS: &[&str] = &["user", "new_name"];
-    const LOOKUP: UserLookup = UserLookup::EvenIfRemoved;
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
         let running = &context.running;
@@ -54,7 +53,7 @@ impl AccountOperation for RenameAccount {
         let is_moved =
             user.record.user == to && *services.directory.catalog.read().entry(key).record.name() == from;
         let name = if is_moved { to.to_string() } else { user.name.clone() };
-        check_changeable(context, &TargetUser { name, record: user.record.clone() }).await?;
+        check_changeable(context, &TargetUser { name, record: user.record.clone() })?;
 
         let rename = Rename { services, old: &user.record, from: &from, to: &to };
         rename.enter_into_catalog().await?;

@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use auth::UserRecord;
-use model::wildcard;
+use model::AccountId;
 
 use super::{AdminContext, AdminError, ErrorKind};
 use crate::accounts::Account;
+use crate::accounts::homes::files;
 use crate::services::Services;
 
-/// Which users an operation accepts.
+/// Which names an operation accepts.
 #[derive(Clone, Copy)]
 pub(crate) enum UserLookup {
+    /// Those that have a user or an account.
     Current,
-    /// Also those who were removed from the user database, but may still have an account.
-    EvenIfRemoved,
+    /// Also those that have neither since a deletion.
+    EvenIfDeleted,
 }
 
 pub(crate) struct TargetUser {
@@ -59,47 +61,78 @@ impl AdminContext {
     pub(crate) async fn target(&self, name: &str, lookup: UserLookup) -> Result<TargetUser, AdminError> {
         let record = match lookup {
             UserLookup::Current => self.find_user(name).await?,
-            UserLookup::EvenIfRemoved => self.find_even_if_removed(name).await?,
+            UserLookup::EvenIfDeleted => self.find_even_if_deleted(name).await?,
         };
         Ok(TargetUser { name: name.to_owned(), record })
     }
 
-    pub(crate) async fn find_user(&self, user: &str) -> Result<UserRecord, AdminError> {
-        let found = self.running.services.auth.lookup(user).await;
-        found.map_err(AdminError::try_again)?.ok_or_else(|| AdminError::no_user(user))
-    }
-
-    /// Looks up a user who may have been removed from the user database.
-    pub(crate) async fn find_even_if_removed(&self, user: &str) -> Result<UserRecord, AdminError> {
+    pub(crate) async fn find_even_if_deleted(&self, name: &str) -> Result<UserRecord, AdminError> {
         let services = &self.running.services;
-        let found = services.auth.lookup_or_removed(user).await;
-        let record = found.map_err(AdminError::try_again)?.ok_or_else(|| AdminError::no_user(user))?;
-
-        // A name without a home cannot have had an account.
-        services
-            .homes
-            .home(&record)
-            .map_err(|error| AdminError::new(ErrorKind::NoUser, error.to_string()))?;
-        Ok(record)
+        let found = self.find_user(name).await;
+        if found.is_err()
+            && let Ok(Some(record)) = services.auth.lookup_or_removed(name).await
+            && services.directory.catalog.read().entry(&record.account).record.generation() > 0
+        {
+            return Ok(record);
+        }
+        found
     }
 
-    /// Fails if no user matches.
-    pub(crate) async fn find_matching(&self, pattern: &str) -> Result<Vec<UserRecord>, AdminError> {
-        let auth = &self.running.services.auth;
-        let pattern = pattern.to_ascii_lowercase();
-
-        let mut users = Vec::new();
-        for listed in auth.users().await.map_err(AdminError::try_again)? {
-            if wildcard::matches(&pattern, listed.user.as_str()) {
-                // The user may have been removed after the list was read.
-                users.extend(auth.lookup(listed.user.as_str()).await.map_err(AdminError::try_again)?);
-            }
+    /// Finds a user, or an account without one, by its name or its id. Creates nothing.
+    pub(crate) async fn find_user(&self, name: &str) -> Result<UserRecord, AdminError> {
+        let services = &self.running.services;
+        if let Some(entry) = AccountId::parse_hex(name).and_then(|id| self.existing(id)) {
+            return Ok(self.user_of(&entry).await.record);
         }
 
-        if users.is_empty() {
-            return Err(AdminError::new(ErrorKind::NoUser, format!("no user matches {pattern}")));
+        let missing = match services.auth.lookup(name).await {
+            Ok(Some(record)) => return Ok(record),
+            Ok(None) => AdminError::no_user(name),
+            Err(why) => AdminError::try_again(why),
+        };
+
+        // Another node may just have created or deleted the account.
+        services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        match services.auth.lookup_or_removed(name).await {
+            Ok(Some(record)) if self.has_account(&record).await? => Ok(record),
+            Ok(_) | Err(_) => Err(missing),
         }
-        Ok(users)
+    }
+
+    /// Whether the user has an account in the catalog, or mail that the catalog has yet to learn of.
+    pub(crate) async fn has_account(&self, record: &UserRecord) -> Result<bool, AdminError> {
+        let services = &self.running.services;
+        let entry = services.directory.catalog.read().entry(&record.account);
+        if entry.record.exists() || entry.is_deletion_pending() {
+            return Ok(entry.record.exists());
+        }
+        let Ok(location) = services.homes.location(record) else { return Ok(false) };
+        if services.registry.has_witness(entry.record.id()).await.map_err(AdminError::try_again)? {
+            return Ok(true);
+        }
+
+        let default = self.running.config.mail.location.as_ref();
+        let user = record.user.as_str();
+        let mbox = location.mbox(default, user).into_iter().flat_map(|mbox| [Some(mbox.root), mbox.inbox]);
+        let mut roots = vec![location.home.clone()];
+        roots.extend(location.configured_store(default, user).ok().flatten().map(|store| store.root));
+        roots.retain(|root| services.directory.in_home(root).is_empty());
+
+        let fs = Arc::clone(&self.running.fs);
+        let has_files = move || {
+            let has_mbox = mbox.flatten().any(|path| fs.exists(&path).unwrap_or(false));
+            // A name can be too long for a path.
+            has_mbox || files::of_account(&*fs, &roots).is_ok_and(|files| !files.is_empty())
+        };
+        Ok(services.threads.run_command(has_files).await?)
+    }
+
+    /// Like [`Self::open`], but fails instead of creating the account.
+    pub(crate) async fn open_existing(&self, record: &UserRecord) -> Result<OpenAccount, AdminError> {
+        if !self.has_account(record).await? {
+            return Err(AdminError::new(ErrorKind::NoUser, format!("{} has no account", record.user)));
+        }
+        self.open(record).await
     }
 
     /// Opens an account that this node owns.

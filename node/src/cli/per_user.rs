@@ -5,12 +5,14 @@
 //! - A failure for one user does not stop the others. The command exits with the first failure.
 //! - The JSON output of all steps is one value.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use auth::UserRecord;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use model::user::account_id;
 use parking_lot::Mutex;
 use rpc::admin::{Call, Event, ForwardContext, Replies};
 use serde_json::{Value, json};
@@ -100,22 +102,24 @@ pub(crate) async fn for_each_user(
     label: Option<&str>,
     step: Step<'_, '_, Exit>,
 ) -> Result<Exit, AdminError> {
-    let SelectedUsers { users, many, .. } = chosen;
-    let total = users.len() as u64;
     // Any other command has already been taken to its owner.
-    let forwards = many && context.forwarded().is_none();
-    let is_spread = forwards && !users.iter().all(|record| routing::is_local(&context.running, record));
+    let forwards = chosen.many && context.forwarded().is_none();
+    let is_spread = forwards && !chosen.are_local(context);
     let label = if is_spread { Some("all users") } else { label };
+    let SelectedUsers { users, many, mut failure, .. } = chosen;
+    let total = users.len() as u64;
 
     let mut exit = Exit::Ok;
-    for (done, record) in (1..).zip(users) {
-        let user = record.user.to_string();
-        let ended = if is_spread {
-            step_with_fresh_record(context, &user, output, step).await
-        } else if forwards {
-            step_at_owner(context, record, output, step).await
-        } else {
-            step(record).await
+    let mut visited = HashSet::new();
+    for (done, selected) in (1..).zip(users) {
+        let user = selected.name().to_string();
+        let ended = match selected.find(context).await {
+            Ok(None) => Ok(Exit::Ok),
+            // The user database also lists aliases.
+            Ok(Some(record)) if !visited.insert(record.account.clone()) => Ok(Exit::Ok),
+            Ok(Some(record)) if forwards => step_at_owner(context, record, output, step).await,
+            Ok(Some(record)) => step(record).await,
+            Err(error) => Err(error),
         };
 
         match ended {
@@ -148,18 +152,17 @@ pub(crate) async fn for_each_user(
         let end = output.merger.lock().end();
         output.print(end).await?;
     }
-    Ok(exit)
-}
 
-/// Looks the user up again, as another node does for its steps. The user may have been renamed or removed meanwhile.
-async fn step_with_fresh_record(
-    context: &Context,
-    user: &str,
-    output: &MergedOutput,
-    step: Step<'_, '_, Exit>,
-) -> Result<Exit, AdminError> {
-    let record = context.find_user(user).await?;
-    step_at_owner(context, record, output, step).await
+    if visited.is_empty() && exit == Exit::Ok {
+        failure.get_or_insert_with(|| {
+            AdminError::new(ErrorKind::NoUser, "a lookup finds none of the listed users")
+        });
+    }
+    if let Some(failure) = failure {
+        context.warn(&failure).await?;
+        exit = exit.and(Exit::Error(failure.kind));
+    }
+    Ok(exit)
 }
 
 async fn step_at_owner(
@@ -168,7 +171,17 @@ async fn step_at_owner(
     output: &MergedOutput,
     step: Step<'_, '_, Exit>,
 ) -> Result<Exit, AdminError> {
-    let forwarded = ForwardContext { user: Some(record.user.to_string()), continued: output.has_printed() };
+    if routing::is_local(&context.running, &record) {
+        return step(record).await;
+    }
+
+    // Release 0.2.0 takes only names, so the id is sent only if the name does not lead to the account.
+    let found = context.running.services.auth.lookup_or_removed(record.user.as_str()).await;
+    let user = match found {
+        Ok(Some(found)) if found.account == record.account => record.user.to_string(),
+        Ok(_) | Err(_) => account_id(&record.account).to_string(),
+    };
+    let forwarded = ForwardContext { user: Some(user), continued: output.has_printed() };
     let call = Call { arguments: context.words.clone(), forwarded: Some(forwarded) };
 
     match routing::begin(&context.running, &record, &call).await? {
@@ -191,16 +204,11 @@ pub(crate) struct UserOutcome {
 /// Prints one outcome for each user. `step` returns `None` to skip a user.
 pub(crate) async fn report_each_user(
     context: &Context,
-    mut chosen: SelectedUsers,
+    chosen: SelectedUsers,
     label: Option<&str>,
     step: Step<'_, '_, Option<UserOutcome>>,
 ) -> Result<Exit, AdminError> {
     let is_map = context.json && chosen.many;
-    if is_map {
-        // The keys are sorted and unique, even if the user database also lists aliases.
-        chosen.users.sort_by(|one, other| one.user.as_str().cmp(other.user.as_str()));
-        chosen.users.dedup_by(|one, other| one.user == other.user);
-    }
     let output =
         &MergedOutput::new(context, if is_map { OutputShape::MapWithErrors } else { OutputShape::Plain });
 

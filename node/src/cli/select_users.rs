@@ -1,8 +1,12 @@
 //! The arguments that select the users of a command: one, those matching a pattern, or all.
 
-use auth::UserRecord;
+use auth::{ListedUser, UserName, UserRecord};
 use clap::Args;
+use model::ownership::OwnerNode;
+use model::user::account_id;
+use model::wildcard;
 
+use crate::admin::listing::Listing;
 use crate::admin::users::is_pattern;
 use crate::admin::{AdminContext, AdminError, ErrorKind};
 
@@ -31,10 +35,44 @@ impl UserSelector {
 
 /// The selected users and the remaining positional arguments.
 pub(crate) struct SelectedUsers {
-    pub(crate) users: Vec<UserRecord>,
+    pub(crate) users: Vec<SelectedUser>,
+    /// Why the selection may be incomplete.
+    pub(crate) failure: Option<AdminError>,
     /// True for `-A` or a wildcard pattern, even if only one user matches. The output then names each user.
     pub(crate) many: bool,
     pub(crate) rest: Vec<String>,
+}
+
+pub(crate) enum SelectedUser {
+    Found(UserRecord),
+    /// It is looked up when its turn comes, because it may be renamed or deleted until then.
+    Listed(ListedUser),
+}
+
+impl SelectedUser {
+    pub(crate) fn name(&self) -> &UserName {
+        match self {
+            Self::Found(UserRecord { user, .. }) | Self::Listed(ListedUser { user, .. }) => user,
+        }
+    }
+
+    pub(crate) fn owner(&self, context: &AdminContext) -> OwnerNode {
+        let (Self::Found(UserRecord { account, .. }) | Self::Listed(ListedUser { account, .. })) = self;
+        context.running.services.router.owner(account_id(account))
+    }
+
+    pub(crate) async fn find(self, context: &AdminContext) -> Result<Option<UserRecord>, AdminError> {
+        match self {
+            Self::Found(record) => Ok(Some(record)),
+            Self::Listed(listed) => Ok(context.find_listed(&listed).await?.map(|found| found.record)),
+        }
+    }
+}
+
+impl SelectedUsers {
+    pub(crate) fn are_local(&self, context: &AdminContext) -> bool {
+        self.users.iter().all(|user| user.owner(context) == OwnerNode::Local)
+    }
 }
 
 /// Where USER may appear among the positional arguments.
@@ -61,14 +99,18 @@ pub(crate) async fn resolve_users(
     words: &[String],
     place: UserPosition,
 ) -> Result<SelectedUsers, AdminError> {
-    let one = |user, rest: &[String]| SelectedUsers { users: vec![user], many: false, rest: rest.to_vec() };
-    let many = |users| SelectedUsers { users, many: true, rest: words.to_vec() };
+    let one = |user, rest: &[String]| SelectedUsers {
+        users: vec![SelectedUser::Found(user)],
+        failure: None,
+        many: false,
+        rest: rest.to_vec(),
+    };
 
     if let Some(user) = context.forwarded().and_then(|forwarded| forwarded.user.as_ref()) {
-        return Ok(many(vec![context.find_user(user).await?]));
+        return Ok(SelectedUsers { many: true, ..one(context.find_user(user).await?, words) });
     }
     if let Some(pattern) = selector.wildcard() {
-        return Ok(many(context.find_matching(pattern).await?));
+        return matching(context, &pattern.to_ascii_lowercase(), words).await;
     }
     if let Some(user) = &selector.pattern {
         return Ok(one(context.find_user(user).await?, words));
@@ -85,4 +127,25 @@ pub(crate) async fn resolve_users(
         }
         (Err(error), _) => Err(error),
     }
+}
+
+/// Fails if nothing matches.
+async fn matching(
+    context: &AdminContext,
+    pattern: &str,
+    words: &[String],
+) -> Result<SelectedUsers, AdminError> {
+    let services = &context.running.services;
+    services.searched_homes().await;
+    services.refresh_catalog().await.map_err(AdminError::try_again)?;
+
+    let Listing { mut users, failure } = context.listing("", None).await;
+    users.retain(|listed| wildcard::matches(pattern, listed.user.as_str()));
+    if users.is_empty() {
+        return Err(failure
+            .unwrap_or_else(|| AdminError::new(ErrorKind::NoUser, format!("no user matches {pattern}"))));
+    }
+
+    let users = users.into_iter().map(SelectedUser::Listed).collect();
+    Ok(SelectedUsers { users, failure, many: true, rest: words.to_vec() })
 }

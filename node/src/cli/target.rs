@@ -13,7 +13,7 @@ pub(crate) enum CommandTarget<'a> {
     /// No account: the command concerns this node or the site.
     NoAccount,
     User(&'a str),
-    /// A user who may have been removed from the user database.
+    /// A name whose user and account may both be gone.
     FormerUser(&'a str),
     /// Users selected by `-A`, `-u`, or a USER among the positional arguments in `words`.
     Chosen {
@@ -33,10 +33,13 @@ impl<'a> CommandTarget<'a> {
         match self {
             Self::NoAccount => Ok(None),
             Self::User(user) => context.find_user(user).await.map(Some),
-            Self::FormerUser(user) => context.find_even_if_removed(user).await.map(Some),
+            Self::FormerUser(user) => context.find_even_if_deleted(user).await.map(Some),
             Self::Chosen { selector, .. } if selector.wildcard().is_some() => Ok(None),
             Self::Chosen { selector, words, place } => {
-                Ok(resolve_users(context, selector, words, *place).await?.users.pop())
+                match resolve_users(context, selector, words, *place).await?.users.pop() {
+                    Some(user) => user.find(context).await,
+                    None => Ok(None),
+                }
             }
         }
     }
@@ -63,7 +66,7 @@ impl Command {
             Self::Purge(args) => args.target(),
             Self::Convert(args) => args.target(),
             Self::Hold(command) => command.target(),
-            Self::Export(args) => CommandTarget::FormerUser(&args.user),
+            Self::Export(args) => CommandTarget::User(&args.user),
             Self::Dump(args) => args.target(),
             Self::Dsync(command) => command.target(),
             Self::Verify(args) => args.target(),

@@ -82,6 +82,7 @@ impl NodeContext {
         metrics.witness_batches.set(wide(status.counters.batches));
         metrics.stale_epochs.set(wide(status.counters.stale_epoch));
 
+        metrics.catalog_bytes.set(wide(self.services.directory.catalog.read().heap_bytes() as u64));
         metrics.accounts_owned.set(wide(self.services.registry.open_count() as u64));
         let without_body =
             self.services.registry.accounts().iter().map(|account| account.pending_bodies()).sum();

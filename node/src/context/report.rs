@@ -168,6 +168,35 @@ impl NodeContext {
         own.filter_map(|account| Some((account.user.clone(), account.trouble()?))).collect()
     }
 
+    /// A finding for each account that keeps mail for the operator to decide on. A legal hold is such a decision.
+    async fn kept_accounts(&self) -> Vec<HealthFinding> {
+        let mut kept: Vec<_> = self.services.directory.catalog.read().kept().collect();
+        if kept.is_empty() {
+            return Vec::new();
+        }
+
+        let fs = Arc::clone(&self.fs);
+        let holds = store::paths::holds(&self.config.mail.root);
+        let unheld = self.services.threads.run_for_site(move || {
+            kept.retain(|entry| !fs.exists(&holds.join(entry.record.id().to_string())).unwrap_or(false));
+            kept
+        });
+        // The volume's monitor reports a volume that hangs.
+        let Ok(Ok(unheld)) = tokio::time::timeout(PROBE_WAIT, unheld).await else { return Vec::new() };
+
+        let finding = |entry: &catalog::Entry| {
+            let name = entry.user();
+            HealthFinding::new(
+                HealthLevel::Degraded,
+                format!("account {name} keeps mail that no user can read"),
+                &format!(
+                    "Give it to its owner with `roost account merge {name} USER`, or run `roost account delete`."
+                ),
+            )
+        };
+        unheld.iter().take(ACCOUNTS_MAX).map(finding).collect()
+    }
+
     /// Gives a node that has just started the time for its first test write.
     async fn is_volume_probed(&self) -> bool {
         let probed = async {
@@ -180,15 +209,15 @@ impl NodeContext {
 
     pub async fn report(&self) -> NodeReport {
         let storage = self.services.registry.storage();
-        let (user_database, bucket, is_volume_probed, mut accounts) = tokio::join!(
+        let (user_database, bucket, is_volume_probed, mut accounts, mut findings) = tokio::join!(
             self.user_database_failure(),
             self.monitoring.bucket.state(storage.bucket.as_ref(), self.config.node.id, PROBE_WAIT),
             self.is_volume_probed(),
             self.troubled_accounts(),
+            self.kept_accounts(),
         );
 
         let mut failure = self.can_commit().err().map(|why| why.to_string()).or(user_database);
-        let mut findings = Vec::new();
         if let BucketState::Failed(why) = &bucket {
             let reason = format!("the object storage does not accept mail: {why}");
             if storage.prefers_objects {

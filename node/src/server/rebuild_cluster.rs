@@ -82,7 +82,19 @@ pub fn run(config: &Config, report: &mut dyn FnMut(String)) -> Result<ClusterReb
     let kind = volume::kind(root, others.len() + 1)?;
     let mut rebuilt = ClusterRebuildReport { incarnation, others, ..ClusterRebuildReport::default() };
     let mut scan = Scan { fs: &*fs, kind, founding: &mut founding, rebuilt: &mut rebuilt, report };
-    journal_scan::for_each(&*fs, root, &mut |home, journal| scan.add_account(home, journal))?;
+    let catalog = catalog::Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?;
+    let mut recorded = journal_scan::recorded_homes(&catalog, root);
+    journal_scan::for_each(&*fs, root, &mut |home, journal| {
+        recorded.remove(home);
+        scan.add_account(home, journal)
+    })?;
+    for home in recorded {
+        let journal = journal_scan::journal_dir(&home);
+        if fs.exists(&journal)? {
+            scan.add_account(&home, &journal)?;
+        }
+    }
+
     let mut voters = rebuilt.others.clone();
     voters.push(config.node.id);
     voters.sort_unstable();

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Before the node serves clients or admits another node, every witness points to the end of its journal.
-//!   This covers all listable users and any other account in the mail tree. If a journal's end cannot be
+//!   This covers the catalog, all listable users and any other account in the mail tree. If a journal's end cannot be
 //!   determined, the node does not start.
 //! - An interrupted conversion is repeated at the next start.
 
@@ -56,11 +56,11 @@ pub async fn prepare(running: &NodeContext) -> Result<()> {
     Ok(locking.disable_local_witnesses()?)
 }
 
-/// The homes of all listable users. A tree scan would miss those outside the mail tree or behind symbolic
+/// The homes of all recorded accounts and listable users. A tree scan would miss those outside the mail tree or behind symbolic
 /// links.
 async fn homes(running: &NodeContext) -> Result<BTreeSet<PathBuf>> {
     let services = &running.services;
-    let mut homes = BTreeSet::new();
+    let mut homes = journal_scan::recorded_homes(&services.directory.catalog, services.homes.root());
     for listed in services.auth.users().await? {
         let record = services.auth.lookup(listed.user.as_str()).await?;
         homes.extend(record.and_then(|record| services.homes.home(&record).ok()));

@@ -87,6 +87,7 @@ pub struct Metrics {
     pub volume_available: Family<[(&'static str, String); 1], Gauge>,
     pub volume_size: Family<[(&'static str, String); 1], Gauge>,
     pub health: Family<[(&'static str, &'static str); 1], Gauge>,
+    pub catalog_bytes: Gauge,
     pub site_up: Family<[(&'static str, String); 1], Gauge>,
     certificate_expiry: Family<[(&'static str, String); 1], Gauge>,
     pub indexed_searches: Counter,
@@ -147,6 +148,7 @@ impl Default for Metrics {
             volume_available: Family::default(),
             volume_size: Family::default(),
             health: Family::default(),
+            catalog_bytes: Gauge::default(),
             site_up: Family::default(),
             certificate_expiry: Family::default(),
             indexed_searches: Counter::default(),
@@ -338,6 +340,11 @@ impl Metrics {
             "health",
             "1 for the status that `roost check` gives the site",
             self.health.clone(),
+        );
+        registry.register(
+            "catalog_bytes",
+            "Memory that the account catalog uses",
+            self.catalog_bytes.clone(),
         );
 
         self.sites.register(registry);

@@ -30,6 +30,8 @@ section! {
         default_realm: Option<String> = None,
         /// Rewrites each name before it is looked up. "%n" drops the domain.
         username_format: Option<String> = None,
+        /// The characters that the name of a login or a recipient may have. Any other name is unknown. "" allows all.
+        username_chars: String = String::new(),
         /// Separates the names in USER*MASTER, if there is a master passdb. "" allows only SASL PLAIN's form.
         master_separator: String = "*".to_owned(),
         /// How long an answer from SQL or LDAP is reused. A changed password or a disabled login takes this

@@ -143,7 +143,7 @@ impl Authenticator {
         user: String,
         digest: ScramDigest,
     ) -> Result<ScramKeys, Unavailable> {
-        let name = self.name(&user);
+        let name = self.client_name(&user);
         let named = name.as_ref().map_or(user.as_str(), UserName::as_str).to_owned();
         // (RFC 5802 §9) The salt of a name is always the same, whether or not there is such a user.
         let mut salt = digest.hmac(&self.decoy_secret, named.as_bytes());

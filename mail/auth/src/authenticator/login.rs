@@ -90,9 +90,9 @@ impl Authenticator {
         password: Option<&Password>,
         facts: &LoginContext,
     ) -> Option<Lookup> {
-        let mut lookup = Lookup::login(self.name(names.user)?, facts, password.cloned());
+        let mut lookup = Lookup::login(self.client_name(names.user)?, facts, password.cloned());
         if let Some(acting_as) = names.acting_as {
-            lookup.login_user = Some(self.name(acting_as)?);
+            lookup.login_user = Some(self.client_name(acting_as)?);
         }
         Some(lookup)
     }
@@ -215,7 +215,7 @@ impl Authenticator {
             if is_submission { Lookup::internal(user.clone()) } else { lookup.settings_of(user.clone()) };
         // An alias and a master user have their own restrictions, instead of those of the account's user.
         let forbids = |owner: &PassdbEntry| {
-            owner.user == entry.user
+            owner.user.unaccented() == entry.user.unaccented()
                 && (owner.nologin
                     || refusal(owner).is_some()
                     || facts.is_some_and(|facts| !owner.allows_address(facts.remote, facts.peer)))

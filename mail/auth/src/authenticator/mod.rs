@@ -11,6 +11,8 @@
 mod app_login;
 mod exchange;
 mod login;
+mod recipient;
+mod spellings;
 mod throttle;
 mod users;
 
@@ -31,7 +33,7 @@ use crate::app_password::FetchPasswords;
 use crate::mechanism::Mechanism;
 use crate::passdb::{
     AccountStorage, DatabaseRules, ExternalOptions, ListedUser, Lookup, Network, PassdbEntry,
-    PasswdFileOptions, StaticPassdbOptions, Unavailable, UserSource,
+    PasswdFileOptions, StaticPassdbOptions, Unavailable, UserRange, UserSource,
 };
 use crate::penalty::PenaltyOptions;
 use crate::scheme::{self, Scheme, SchemeError, StoredPassword};
@@ -61,6 +63,8 @@ pub struct Options {
     pub master_separator: String,
     /// Rewrites each name before it is looked up.
     pub username_format: Option<Template>,
+    /// The characters that the name of a login or a recipient may have. Empty allows all.
+    pub username_chars: String,
     /// How long a row from SQL or LDAP is reused.
     pub cache: Duration,
     pub mechanisms: Vec<Mechanism>,
@@ -87,6 +91,7 @@ impl Default for Options {
             masters: Vec::new(),
             master_separator: "*".to_owned(),
             username_format: None,
+            username_chars: String::new(),
             cache: Duration::ZERO,
             mechanisms: vec![Mechanism::Plain, Mechanism::Login, Mechanism::ScramSha256],
             default_realm: None,
@@ -233,6 +238,7 @@ pub struct Authenticator {
     lookups: Arc<Semaphore>,
     master_separator: String,
     username_format: Option<Template>,
+    username_chars: String,
     mechanisms: Vec<Mechanism>,
     default_realm: Option<String>,
     plaintext: PlaintextPolicy,
@@ -268,6 +274,7 @@ impl Authenticator {
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             master_separator: options.master_separator,
             username_format: options.username_format,
+            username_chars: options.username_chars,
             mechanisms: options.mechanisms,
             plaintext: options.plaintext_without_tls,
             throttle: Mutex::new(Throttle::new(options.penalty)),
@@ -323,29 +330,21 @@ impl Authenticator {
 
     /// Looks up a user without a password, for commands, replication and other nodes.
     pub async fn lookup(&self, user: &str) -> Result<Option<UserRecord>, Unavailable> {
-        self.lookup_for(user, Lookup::INTERNAL_SERVICE).await
-    }
-
-    /// Finds the first of a recipient's possible names that is a user. `None` means that the mail may bounce.
-    pub async fn recipient(
-        &self,
-        names: &[&str],
-        service: &'static str,
-    ) -> Result<Option<UserRecord>, Unavailable> {
-        for name in names {
-            if let Some(record) = self.lookup_for(name, service).await? {
-                return Ok(Some(record));
-            }
-        }
-
-        let is_certain = self.users.userdbs.iter().all(|userdb| userdb.driver.knows_all_recipients());
-        if is_certain { Ok(None) } else { Err(Unavailable::recipient_uncertain()) }
-    }
-
-    /// Like [`Self::lookup`], for a service such as `lmtp`, which a query can disable for a user.
-    async fn lookup_for(&self, user: &str, service: &'static str) -> Result<Option<UserRecord>, Unavailable> {
         let Some(user) = self.name(user) else { return Ok(None) };
-        Ok(self.resolve(move |users| users.find(&Lookup::by_service(user, service))).await?.map(record))
+        Ok(self.resolve(move |users| users.find(&Lookup::internal(user))).await?.map(record))
+    }
+
+    /// Looks up the user who claims `account` with `userdb_account`, or else `user`.
+    pub async fn lookup_holder(
+        &self,
+        user: &UserName,
+        account: &UserName,
+    ) -> Result<Option<UserRecord>, Unavailable> {
+        let user = user.clone();
+        let account = account.clone();
+        let entry = self
+            .resolve(move |users| users.find(&Lookup::internal(users.claimant(&account)?.unwrap_or(user))));
+        Ok(entry.await?.map(record))
     }
 
     /// Like [`Self::lookup`], but a user who was removed from the databases gets the recorded home. Returns
@@ -374,14 +373,24 @@ impl Authenticator {
         self.username_format.as_ref().map_or(Some(name.clone()), |format| format.rename(name))
     }
 
-    /// Lists one user for each account, from all databases that support listing.
-    pub async fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
-        self.resolve(UserResolver::list).await
+    /// Like [`Self::name`], for the name of a login or a recipient.
+    fn client_name(&self, user: &str) -> Option<UserName> {
+        let allowed = &self.username_chars;
+        if allowed.is_empty() || user.chars().all(|character| allowed.contains(character)) {
+            self.name(user)
+        } else {
+            None
+        }
     }
 
-    /// Whether every database can list its users. If not, the node must record the users that it serves.
-    pub fn can_list(&self) -> bool {
-        self.users.userdbs.iter().all(|userdb| userdb.driver.can_list())
+    /// Lists one user for each account, from all databases that support listing.
+    pub async fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
+        self.users_in(UserRange::ALL).await
+    }
+
+    /// A part of [`Self::users`]. It may lack the latest changes of an external database.
+    pub async fn users_in(&self, range: UserRange) -> Result<Vec<ListedUser>, Unavailable> {
+        self.resolve(move |users| users.list(&range)).await
     }
 
     /// Fails while a user database cannot be read.

@@ -11,7 +11,7 @@ use nfs_compat::Fs;
 use super::{OpenSource, Options, PassdbOptions, StartError};
 use crate::passdb::{
     AccountStorage, Database, DatabaseRules, ExternalDatabase, ListedUser, Lookup, Passdb, PassdbEntry,
-    PasswdFile, StaticPassdb, StaticUserdb, Unavailable, check_populated,
+    PasswdFile, StaticPassdb, StaticUserdb, Unavailable, UserRange, check_populated,
 };
 
 /// How many `user=` fields are followed for one name.
@@ -35,7 +35,7 @@ impl UserResolver {
     ) -> Result<Self, StartError> {
         let realm = &options.default_realm;
         let open = |(driver, rules): &(PassdbOptions, DatabaseRules), passdbs: &[Database]| {
-            let stores_realm = !matches!(driver, PassdbOptions::External(_));
+            let is_external = matches!(driver, PassdbOptions::External(_));
             let driver: Arc<dyn Passdb> = match driver {
                 PassdbOptions::PasswdFile(file) => {
                     Arc::new(PasswdFile::new(file.clone(), realm.as_deref(), fs.clone(), storage.clone()))
@@ -46,6 +46,7 @@ impl UserResolver {
                     realm: realm.clone(),
                     cache_for: options.cache,
                     cache: Default::default(),
+                    listing: Default::default(),
                 }),
                 PassdbOptions::Static(fixed) => Arc::new(
                     StaticPassdb::new(fixed, realm.as_deref(), storage.clone())
@@ -60,7 +61,7 @@ impl UserResolver {
                 driver,
                 rules: rules.clone(),
                 realm: realm.clone(),
-                stores_realm,
+                is_external,
                 storage: storage.clone(),
             })
         };
@@ -117,14 +118,19 @@ impl UserResolver {
         Ok(was_outdated)
     }
 
-    /// Whether a deny database has this name.
+    /// Whether a deny database has this name, in any spelling that the passdbs take for the same.
     pub(super) fn is_denied(&self, login: &Lookup, name: &UserName) -> Result<bool, Unavailable> {
-        let mut lookup = login.without_password();
-        lookup.user = name.clone();
+        let login = login.about(name);
+        let lookup = login.without_password();
 
         for database in self.denied.iter().filter(|database| database.handles(lookup.mechanism)) {
             if database.query(&lookup)?.is_some() {
                 return Ok(true);
+            }
+            for other in self.other_spellings(name, database)? {
+                if database.query(&lookup.about(&other))?.is_some() && self.equates(&login, &other)? {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)
@@ -143,22 +149,26 @@ impl UserResolver {
         self.find_entry(&Lookup::internal(name.clone()))
     }
 
-    fn find_entry(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
+    pub(super) fn find_entry(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let user = &lookup.user;
-        let Some((mut owner, mut passdb)) = first_entry(&self.userdbs, lookup)? else { return Ok(None) };
+        let Some(found) = first_entry(&self.userdbs, lookup)? else { return Ok(None) };
+        let (mut owner, mut passdb) = self.usual_spelling(lookup, &found.0)?.unwrap_or(found);
 
         for _ in 0..ALIASES_MAX {
-            let Some(target) = &owner.alias_of else { break };
-            let missing = || Unavailable(format!("user={target} in the entry of {user} names no user"));
-            (owner, passdb) =
-                first_entry(&self.userdbs, &lookup.settings_of(target.clone()))?.ok_or_else(missing)?;
+            let Some(target) = owner.alias_of.take() else { break };
+            match first_entry(&self.userdbs, &lookup.settings_of(target))? {
+                Some(found) => (owner, passdb) = found,
+                // The entry keeps the name under which other nodes and sites can find it.
+                None => check_populated(&self.userdbs)?,
+            }
         }
         if owner.alias_of.is_some() {
             return Err(Unavailable(format!("the user= fields that start at {user} form a loop")));
         }
 
         self.check_claim(&owner)?;
-        Ok(Some(self.home_owner(passdb, &owner.user)?.unwrap_or(owner)))
+        let owner = self.home_owner(passdb, &owner.user)?.unwrap_or(owner);
+        self.storage.follow_returned_name(owner).map(Some)
     }
 
     /// Builds an entry for a user who is no longer in any database.
@@ -168,30 +178,37 @@ impl UserResolver {
     }
 
     /// Lists one user for each account.
-    pub(super) fn list(&self) -> Result<Vec<ListedUser>, Unavailable> {
+    pub(super) fn list(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable> {
         let mut users = Vec::new();
-        let holders = self
-            .userdbs
-            .iter()
-            .map(|passdb| passdb.driver.account_claims())
-            .collect::<Result<Vec<_>, _>>()?;
+        for userdb in &self.userdbs {
+            users.extend(self.owners_in(userdb, range.clone())?);
+        }
+        Ok(range.merge(users))
+    }
 
-        for passdb in &self.userdbs {
-            for listed in passdb.driver.users()? {
-                let holder = holders.iter().find_map(|holders| holders.get(&listed.account));
+    /// Lists a database without the users whose accounts belong to others.
+    fn owners_in(&self, userdb: &Database, mut range: UserRange) -> Result<Vec<ListedUser>, Unavailable> {
+        let claims = self.userdbs.iter().map(|userdb| userdb.driver.account_claims());
+        let claims = claims.collect::<Result<Vec<_>, _>>()?;
+
+        let mut owners = Vec::new();
+        while owners.len() < range.limit {
+            let page = userdb.driver.users(&range)?;
+            for listed in &page {
+                let holder = claims.iter().find_map(|holders| holders.get(&listed.account));
                 if holder.is_none_or(|holder| *holder == listed.user)
                     && self
-                        .home_owner(passdb, &listed.user)?
+                        .home_owner(userdb, &listed.user)?
                         .is_none_or(|founder| founder.user == listed.user)
                 {
-                    users.push(listed);
+                    owners.push(listed.clone());
                 }
             }
-        }
 
-        users.sort_unstable();
-        users.dedup();
-        Ok(users)
+            let Some(last) = page.get(range.limit - 1) else { break };
+            range = UserRange::after(last.user.as_str(), range.limit);
+        }
+        Ok(owners)
     }
 
     /// Fails while a database cannot be read.
@@ -224,24 +241,30 @@ impl UserResolver {
 
     /// Fails if another user has claimed this account with `userdb_account`.
     fn check_claim(&self, entry: &PassdbEntry) -> Result<(), Unavailable> {
-        for passdb in &self.userdbs {
-            match passdb.driver.account_claims()?.get(&entry.account) {
-                Some(holder) if *holder != entry.user && self.storage.renamed(&entry.user).is_none() => {
-                    return Err(Unavailable(format!(
-                        "the account of {} is claimed by {holder}: give one of them \
-                         userdb_account=NAME, with an unused name",
-                        entry.user
-                    )));
-                }
-                Some(_) => return Ok(()),
-                None => {}
+        match self.claimant(&entry.account)? {
+            Some(holder) if holder != entry.user && self.storage.renamed(&entry.user).is_none() => {
+                Err(Unavailable(format!(
+                    "the account of {} is claimed by {holder}: give one of them \
+                     userdb_account=NAME, with an unused name",
+                    entry.user
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The user who has claimed this account with `userdb_account`.
+    pub(super) fn claimant(&self, account: &UserName) -> Result<Option<UserName>, Unavailable> {
+        for userdb in &self.userdbs {
+            if let Some(holder) = userdb.driver.account_claims()?.get(account) {
+                return Ok(Some(holder.clone()));
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 
-fn first_entry<'a>(
+pub(super) fn first_entry<'a>(
     databases: &'a [Database],
     lookup: &Lookup,
 ) -> Result<Option<(PassdbEntry, &'a Database)>, Unavailable> {

@@ -15,13 +15,18 @@ use model::user::UserName;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::listing::SortedNames;
+use super::name::{folded, third_spelling};
 use super::{
-    AccountStorage, ListedUser, Lookup, LookupPurpose, Passdb, PassdbEntry, Secret, Unavailable, fields,
+    AccountStorage, ListedUser, Lookup, LookupPurpose, Passdb, PassdbEntry, Secret, Unavailable, UserRange,
+    fields,
 };
 use crate::scheme::{Scheme, ScramDigest};
 
 /// The cache is emptied when it has this many rows.
 const CACHE_ROWS_MAX: usize = 100_000;
+/// How long a listing serves further pages.
+const LISTING_REUSE: Duration = Duration::from_secs(30);
 
 /// A client of a database that is queried for each user. Its methods block.
 pub trait UserSource: Send + Sync {
@@ -46,11 +51,28 @@ pub trait UserSource: Send + Sync {
         false
     }
 
-    fn can_list(&self) -> bool {
-        false
+    /// See [`Passdb::equates`]. A row has no identity, so its password stands for it.
+    fn equates(&self, login: &Lookup, other: &UserName) -> Result<bool, Unavailable> {
+        let password_of = |user: &UserName| -> Result<Option<String>, Unavailable> {
+            let row = self.fetch(&login.about(user))?.filter(|row| row.is_verified != Some(false));
+            let stored = row.map(|mut row| row.fields.remove("password").unwrap_or_default());
+            Ok(stored.filter(|stored| !stored.is_empty() || self.needs_password()))
+        };
+
+        let password = password_of(other)?;
+        if password.is_none() || password_of(&login.user)? != password {
+            return Ok(false);
+        }
+        if folded(&login.user) == folded(other) {
+            return Ok(true);
+        }
+
+        // Two people can have similar names and the same unsalted password.
+        let Some(third) = third_spelling(&login.user, other) else { return Ok(false) };
+        Ok(password_of(&third)? == password)
     }
 
-    /// The fields that name each user.
+    /// The fields that name each user. Empty if the database cannot list them.
     fn list(&self) -> Result<Vec<UserFields>, Unavailable> {
         Ok(Vec::new())
     }
@@ -126,6 +148,12 @@ pub(crate) struct ExternalDatabase {
     pub(crate) realm: Option<String>,
     pub(crate) cache_for: Duration,
     pub(crate) cache: Mutex<HashMap<(LookupPurpose, String), CachedRow>>,
+    pub(crate) listing: Mutex<Option<CachedListing>>,
+}
+
+pub(crate) struct CachedListing {
+    expires: Instant,
+    names: Arc<SortedNames>,
 }
 
 pub(crate) struct CachedRow {
@@ -166,6 +194,31 @@ impl ExternalDatabase {
 
     fn account(&self, user: &UserName) -> UserName {
         self.storage.renamed(user).unwrap_or_else(|| user.clone())
+    }
+
+    fn recent_names(&self) -> Result<Arc<SortedNames>, Unavailable> {
+        if let Some(cached) = &*self.listing.lock()
+            && Instant::now() < cached.expires
+        {
+            return Ok(Arc::clone(&cached.names));
+        }
+
+        let names = self.list()?;
+        *self.listing.lock() =
+            Some(CachedListing { expires: Instant::now() + LISTING_REUSE, names: Arc::clone(&names) });
+        Ok(names)
+    }
+
+    fn list(&self) -> Result<Arc<SortedNames>, Unavailable> {
+        *self.listing.lock() = None;
+        let rows = self.source.list()?;
+        let names: Vec<_> = rows.iter().filter_map(|row| self.listed_name(row)).collect();
+        if names.is_empty() && !rows.is_empty() {
+            return Err(Unavailable(
+                "the user listing must return a field named user or username".to_owned(),
+            ));
+        }
+        Ok(Arc::new(SortedNames::new(names)))
     }
 
     fn listed_name(&self, row: &UserFields) -> Option<UserName> {
@@ -237,24 +290,18 @@ impl Passdb for ExternalDatabase {
         self.source.ping()
     }
 
-    fn can_list(&self) -> bool {
-        self.source.can_list()
+    fn equates(&self, login: &Lookup, other: &UserName) -> Result<bool, Unavailable> {
+        self.source.equates(login, other)
     }
 
-    fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
-        let names = if self.can_list() {
-            let rows = self.source.list()?;
-            let names: Vec<_> = rows.iter().filter_map(|row| self.listed_name(row)).collect();
-            if names.is_empty() && !rows.is_empty() {
-                return Err(Unavailable(
-                    "the user listing must return a field named user or username".to_owned(),
-                ));
-            }
-            names
-        } else {
-            self.storage.recorded_users()?
-        };
-        Ok(names.into_iter().map(|user| ListedUser { account: self.account(&user), user }).collect())
+    fn accented_users(&self, plain: &UserName) -> Result<Vec<UserName>, Unavailable> {
+        Ok(self.recent_names()?.accented(plain))
+    }
+
+    fn users(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable> {
+        let names = if *range == UserRange::ALL { self.list()? } else { self.recent_names()? };
+        let listed = |user: &UserName| ListedUser { user: user.clone(), account: self.account(user) };
+        Ok(names.range(range).map(listed).collect())
     }
 
     /// The stored hashes cannot be inspected, so the default scheme stands for all of them.

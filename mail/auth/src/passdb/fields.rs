@@ -7,7 +7,7 @@ use std::path::{Component, PathBuf};
 
 use model::user::UserName;
 
-use crate::passdb::{Lookup, Network, PassdbEntry, Secret};
+use crate::passdb::{Network, PassdbEntry, ReturnedName, Secret};
 use crate::scheme::{Scheme, SchemeError, StoredPassword};
 use crate::variables::Template;
 
@@ -90,21 +90,30 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
         UserName::parse(text, realm).map_err(|error| format!("{key}={text}: {error}"))
     };
 
-    let mut target = entry.user.clone();
-    if let Some(user) = field("user") {
-        target = name("user", &expand(user, &entry.user)?)?;
-    }
+    let mut spelled = match field("user") {
+        Some(user) => expand(user, entry.user.as_str())?,
+        None => entry.user.to_string(),
+    };
     if field("username").or(field("domain")).is_some() {
-        let local = field("username").map_or(target.local(), String::as_str);
+        let (local, domain) = split_name(&spelled);
         // Many schemas keep the whole address in `username`.
-        let (local, domain) =
-            local.split_once('@').map_or((local, target.domain()), |(local, domain)| (local, Some(domain)));
-        let domain = field("domain").map(String::as_str).or(domain);
-        target =
-            name("user", &domain.map_or_else(|| local.to_owned(), |domain| format!("{local}@{domain}")))?;
+        let (local, own_domain) = split_name(field("username").map_or(local, String::as_str));
+        let domain = field("domain").map(String::as_str).or(own_domain).or(domain);
+        spelled = domain.map_or_else(|| local.to_owned(), |domain| format!("{local}@{domain}"));
     }
+    let is_named = ["user", "username", "domain"].into_iter().any(|key| field(key).is_some());
+    let target = if is_named { name("user", &spelled)? } else { entry.user.clone() };
+    // This adds the realm.
+    spelled.push_str(&target.as_str()[spelled.len()..]);
 
-    let home = expand(field("home").map_or(home, String::as_str), &target)?;
+    let template = field("home").map_or(home, String::as_str);
+    let home = home_of(template, target.as_str())?;
+    let returned = if spelled == entry.user.as_str() {
+        None
+    } else {
+        Some(ReturnedName { home: home_of(template, &spelled)?, name: spelled })
+    };
+
     // Dovecot 2.4 has two fields for the location.
     let driver = field("mail_driver").map_or("maildir", String::as_str);
     let mail = field("mail").cloned().or_else(|| Some(format!("{driver}:{}", field("mail_path")?)));
@@ -121,28 +130,37 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     entry.allow_nets = networks("allow_nets")?;
     entry.allow_real_nets = networks("allow_real_nets")?;
 
-    entry.home = if home.is_empty() { None } else { Some(checked_home(&home)?) };
+    entry.home = home;
+    entry.returned = returned;
     entry.mail = mail;
     entry.nologin = is_set(entry, "nologin");
     entry.alias_of = Some(target).filter(|target| *target != entry.user);
     Ok(())
 }
 
-/// Replaces Dovecot's variables for the user. Any other variable is an error, because it would give all users one home.
-fn expand(text: &str, user: &UserName) -> Result<String, String> {
-    let template = Template::of_user(text)
-        .ok_or_else(|| format!("{text:?} has an unknown variable: use %u, %n, %d or %%"))?;
-    let lookup = Lookup::internal(user.clone());
-    Ok(template.render(&lookup))
+fn split_name(name: &str) -> (&str, Option<&str>) {
+    name.split_once('@').map_or((name, None), |(local, domain)| (local, Some(domain)))
 }
 
-fn checked_home(text: &str) -> Result<PathBuf, String> {
-    let path = PathBuf::from(text);
+/// Replaces Dovecot's variables for the user. Any other variable is an error, because it would give all users one home.
+fn expand(text: &str, user: &str) -> Result<String, String> {
+    let template = Template::of_user(text)
+        .ok_or_else(|| format!("{text:?} has an unknown variable: use %u, %n, %d or %%"))?;
+    Ok(template.expand(|variable| variable.filtered(user.to_owned())))
+}
+
+fn home_of(template: &str, user: &str) -> Result<Option<PathBuf>, String> {
+    let text = expand(template, user)?;
+    if text.is_empty() {
+        return Ok(None);
+    }
+
+    let path = PathBuf::from(&text);
     let climbs = path.components().any(|part| part == Component::ParentDir);
     if !path.is_absolute() || climbs || text.chars().any(char::is_control) {
         return Err(format!("the home {text:?} is not an absolute path"));
     }
-    Ok(path)
+    Ok(Some(path))
 }
 
 /// Why the entry's fields forbid any login.

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::listing::SortedNames;
 use super::name::folded;
-use super::{AccountStorage, ListedUser, Lookup, Passdb, PassdbEntry, Secret, Unavailable};
+use super::{AccountStorage, ListedUser, Lookup, Passdb, PassdbEntry, Secret, Unavailable, UserRange};
 use crate::scheme::{Scheme, SchemeError, ScramDigest, StoredPassword};
 use model::user::UserName;
 
@@ -59,9 +60,9 @@ impl Passdb for StaticPassdb {
         }))
     }
 
-    fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
+    fn users(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable> {
         let listed = |user: &UserName| ListedUser { user: user.clone(), account: self.account(user) };
-        Ok(self.users.iter().map(listed).collect())
+        Ok(SortedNames::new(self.users.clone()).range(range).map(listed).collect())
     }
 
     fn supports_scram(&self, digest: ScramDigest) -> bool {

@@ -22,7 +22,7 @@ pub fn passwd_file(data: &[u8]) {
     fs.create(&path).and_then(|file| file.write_at(&text, 0)).unwrap_or_else(|error| panic!("{error}"));
     let options = PasswdFileOptions { path, default_scheme: Scheme::Crypt };
     let users = PasswdFile::new(options, Some("example.org"), Arc::new(fs), Arc::new(NoStorage))
-        .users()
+        .users(&super::UserRange::ALL)
         .unwrap_or_default();
     assert!(users.iter().any(|listed| listed.user.to_string() == "first@example.org"));
 }

@@ -1,6 +1,6 @@
 //! One question to a user database, with the values that its queries can use.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use model::user::UserName;
 
@@ -97,6 +97,17 @@ impl Lookup {
     /// The lookup of the user's login restrictions, which checks no password.
     pub(crate) fn without_password(&self) -> Self {
         Self { purpose: LookupPurpose::Password, password: None, ..self.clone() }
+    }
+
+    /// The same question about another name.
+    #[must_use]
+    pub fn about(&self, user: &UserName) -> Self {
+        Self { user: user.clone(), ..self.clone() }
+    }
+
+    /// Asks for the entry of an IMAP login, which every password query expects.
+    pub(crate) fn imap_probe(user: &UserName) -> Self {
+        Self::login(user.clone(), &LoginContext::direct("imap", Ipv4Addr::LOCALHOST.into(), true), None)
     }
 
     /// The client's password, or an empty string.

@@ -4,6 +4,7 @@ mod external;
 mod fields;
 mod fixed;
 pub mod fuzz;
+mod listing;
 mod lookup;
 mod name;
 mod net;
@@ -21,7 +22,9 @@ pub use external::{ExternalDriver, ExternalOptions, SecretText, UserFields, User
 pub use fields::decode_text;
 pub(crate) use fields::refusal;
 pub use fixed::{StaticPassdb, StaticPassdbOptions};
+pub use listing::{ListedUser, UserRange};
 pub use lookup::{Lookup, LookupPurpose};
+pub(crate) use name::plainer_spellings;
 pub use net::Network;
 pub use passwd_file::{PasswdAudit, PasswdFile, PasswdFileOptions};
 pub(crate) use rules::Database;
@@ -45,6 +48,8 @@ pub struct PassdbEntry {
     pub mail: Option<String>,
     /// The user as whom this name logs in and receives mail (`user=`).
     pub alias_of: Option<UserName>,
+    /// The name that the database has returned, if it differs from `user` even in letter case.
+    pub returned: Option<ReturnedName>,
     /// True if the database has no line for this user, but names the user in `user=` or cannot rule the user out.
     pub is_implied: bool,
     /// The networks that the client must be in.
@@ -59,6 +64,14 @@ pub struct PassdbEntry {
     pub extra: BTreeMap<String, String>,
 }
 
+/// A name as a database spells it. Dovecot uses it for the variables in paths.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReturnedName {
+    pub name: String,
+    /// The entry's home, with this name for its variables.
+    pub home: Option<PathBuf>,
+}
+
 impl PassdbEntry {
     /// Creates an entry with only a name and a password.
     pub fn new(user: UserName, password: Secret) -> Self {
@@ -69,6 +82,7 @@ impl PassdbEntry {
             home: None,
             mail: None,
             alias_of: None,
+            returned: None,
             is_implied: false,
             allow_nets: None,
             allow_real_nets: None,
@@ -107,8 +121,22 @@ pub trait AccountStorage: Send + Sync {
     fn storage_paths(&self, entry: &PassdbEntry) -> Option<(PathBuf, Option<PathBuf>)>;
     /// The index of the user whose account already has a journal in the home that they all share. Blocking.
     fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable>;
-    /// The users whose accounts this site has opened while a database could not list them. Blocking.
-    fn recorded_users(&self) -> Result<Vec<UserName>, Unavailable>;
+    /// Gives an entry the home and location that its [`PassdbEntry::returned`] name leads to. Blocking.
+    fn follow_returned_name(&self, entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
+        Ok(entry)
+    }
+    /// Whether the catalog has an account of this name.
+    fn has_account(&self, _user: &UserName) -> bool {
+        false
+    }
+    /// Whether `entry` names an existing store that `other` does not name. Blocking.
+    fn has_own_store(&self, _entry: &PassdbEntry, _other: &PassdbEntry) -> Result<bool, Unavailable> {
+        Ok(false)
+    }
+    /// The users with accounts whose names may differ from `plain` only in accents.
+    fn accented_users(&self, _plain: &UserName) -> Vec<UserName> {
+        Vec::new()
+    }
 }
 
 /// Used when there is no mail volume. Home paths are compared as written.
@@ -130,18 +158,6 @@ impl AccountStorage for NoStorage {
     fn journal_owner(&self, _: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {
         Ok(None)
     }
-
-    fn recorded_users(&self) -> Result<Vec<UserName>, Unavailable> {
-        Ok(Vec::new())
-    }
-}
-
-/// One item in a listing of users.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ListedUser {
-    pub user: UserName,
-    /// See [`PassdbEntry::account`].
-    pub account: UserName,
 }
 
 /// Maps an account name to the user who has claimed it with `userdb_account`.
@@ -228,16 +244,21 @@ pub trait Passdb: Send + Sync {
         true
     }
 
-    /// False if [`Self::users`] depends on [`AccountStorage::recorded_users`].
-    fn can_list(&self) -> bool {
-        true
+    /// Whether the database shows that `other` reaches the same entry as the name of a login.
+    fn equates(&self, _login: &Lookup, _other: &UserName) -> Result<bool, Unavailable> {
+        Ok(false)
     }
+    /// The listed names that differ from `plain` only in accents.
+    fn accented_users(&self, _plain: &UserName) -> Result<Vec<UserName>, Unavailable> {
+        Ok(Vec::new())
+    }
+
     /// Returns the accounts that are claimed by a user with a different name.
     fn account_claims(&self) -> Result<Arc<AccountClaims>, Unavailable> {
         Ok(Arc::default())
     }
-    /// All users that can be listed, without aliases.
-    fn users(&self) -> Result<Vec<ListedUser>, Unavailable>;
+    /// The users that can be listed, in order and without aliases.
+    fn users(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable>;
     /// Whether all users, as last loaded, can log in with SCRAM over `digest`. Does not block.
     fn supports_scram(&self, digest: ScramDigest) -> bool;
 }

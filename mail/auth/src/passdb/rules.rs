@@ -30,8 +30,8 @@ pub(crate) struct Database {
     pub(crate) driver: Arc<dyn Passdb>,
     pub(crate) rules: DatabaseRules,
     pub(crate) realm: Option<String>,
-    /// True if the driver adds the realm to the names that it stores.
-    pub(crate) stores_realm: bool,
+    /// False if the driver has its names in memory, where it adds the realm to them.
+    pub(crate) is_external: bool,
     pub(crate) storage: Arc<dyn AccountStorage>,
 }
 
@@ -64,9 +64,19 @@ impl Database {
         self.formatted(format, lookup).map_or(Ok(false), |formatted| self.driver.refresh(&formatted))
     }
 
+    /// See [`Passdb::equates`].
+    pub(crate) fn equates(&self, login: &Lookup, other: &UserName) -> Result<bool, Unavailable> {
+        let Some(format) = &self.rules.username_format else { return self.driver.equates(login, other) };
+        match self.formatted(format, login).zip(self.formatted(format, &login.about(other))) {
+            // Names that only the format makes equal have their own accounts.
+            Some((login, other)) if login.user != other.user => self.driver.equates(&login, &other.user),
+            Some(_) | None => Ok(false),
+        }
+    }
+
     /// Returns `None` if the rewritten name is invalid.
     fn formatted(&self, format: &Template, lookup: &Lookup) -> Option<Lookup> {
-        let realm = if self.stores_realm { self.realm.as_deref() } else { None };
+        let realm = if self.is_external { None } else { self.realm.as_deref() };
         let mut formatted = lookup.clone();
         formatted.user = UserName::parse(&format.render(lookup), realm).ok()?;
         Some(formatted)

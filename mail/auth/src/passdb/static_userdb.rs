@@ -5,10 +5,9 @@
 
 use std::sync::Arc;
 
-use model::user::UserName;
-
 use super::{
-    AccountStorage, Database, ListedUser, Lookup, Passdb, PassdbEntry, Population, Secret, Unavailable,
+    AccountStorage, Database, ListedUser, Lookup, Passdb, PassdbEntry, Population, ReturnedName, Secret,
+    Unavailable, UserRange,
 };
 use crate::scheme::ScramDigest;
 
@@ -37,23 +36,20 @@ impl StaticUserdb {
             && !self.passdbs.is_empty()
             && self.passdbs.iter().all(|passdb| passdb.driver.finds_all_users())
     }
-
-    fn listed(&self, user: UserName) -> ListedUser {
-        ListedUser { account: self.storage.renamed(&user).unwrap_or_else(|| user.clone()), user }
-    }
 }
 
 impl Passdb for StaticUserdb {
     fn query(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let probe = lookup.without_password();
         if let Some(found) = self.passdbs.iter().find_map(|passdb| passdb.query(&probe).transpose()) {
-            let PassdbEntry { user, account, alias_of, mut extra, .. } = found?;
+            let PassdbEntry { user, account, alias_of, returned, mut extra, .. } = found?;
             extra.retain(|name, _| {
                 name.starts_with("userdb_") || ["user", "username", "domain"].contains(&name.as_str())
             });
             return Ok(Some(PassdbEntry {
                 account,
                 alias_of,
+                returned: returned.map(|returned| ReturnedName { home: None, ..returned }),
                 extra,
                 ..PassdbEntry::new(user, Secret::Never)
             }));
@@ -69,7 +65,8 @@ impl Passdb for StaticUserdb {
             return if is_implied { Ok(None) } else { Err(Unavailable::recipient_uncertain()) };
         }
 
-        let ListedUser { user, account } = self.listed(lookup.user.clone());
+        let user = lookup.user.clone();
+        let account = self.storage.renamed(&user).unwrap_or_else(|| user.clone());
         Ok(Some(PassdbEntry { account, is_implied, ..PassdbEntry::new(user, Secret::Never) }))
     }
 
@@ -81,19 +78,12 @@ impl Passdb for StaticUserdb {
         super::check_populated(&self.passdbs).map(|()| Population::Users)
     }
 
-    fn can_list(&self) -> bool {
-        let has_all_names =
-            |passdb: &Database| passdb.driver.can_list() && passdb.rules.username_format.is_none();
-        self.is_closed() && self.passdbs.iter().all(has_all_names)
-    }
-
-    fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
-        let recorded = if self.can_list() { Vec::new() } else { self.storage.recorded_users()? };
-        let mut users: Vec<_> = recorded.into_iter().map(|user| self.listed(user)).collect();
+    fn users(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable> {
+        let mut users = Vec::new();
         for passdb in self.passdbs.iter().filter(|passdb| passdb.rules.username_format.is_none()) {
-            users.extend(passdb.driver.users()?);
+            users.extend(passdb.driver.users(range)?);
         }
-        Ok(users)
+        Ok(range.merge(users))
     }
 
     fn supports_scram(&self, _: ScramDigest) -> bool {

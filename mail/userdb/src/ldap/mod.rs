@@ -197,8 +197,17 @@ impl UserSource for LdapUsers {
         self.has_pass_filter || !self.needs_password()
     }
 
-    fn can_list(&self) -> bool {
-        self.iterate.is_some()
+    fn equates(&self, login: &Lookup, other: &UserName) -> Result<bool, Unavailable> {
+        let search = if self.finds_all_users() { &self.password } else { &self.user };
+        let dns = |lookup: &Lookup| {
+            self.searches.run(LOOKUP_TIMEOUT, async |ldap| {
+                let entries = self.search(ldap, search, lookup, false).await.map_err(unavailable)?;
+                Ok(entries.into_iter().map(|entry| entry.dn).collect::<Vec<_>>())
+            })
+        };
+
+        let found = dns(login)?;
+        Ok(found.len() == 1 && found == dns(&login.about(other))?)
     }
 
     fn list(&self) -> Result<Vec<UserFields>, Unavailable> {

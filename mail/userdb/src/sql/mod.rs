@@ -18,7 +18,7 @@ use crate::pool::{LIST_TIMEOUT, LOOKUP_TIMEOUT, Pool, unavailable};
 use crate::settings::Settings;
 pub(crate) use dict::SqlDict;
 use query::SqlQuery;
-use server::{SessionOptions, SqlConnection, SqlServer};
+use server::{QueryError, SessionOptions, SqlConnection, SqlServer};
 use tls::SystemCas;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,13 +128,18 @@ impl UserSource for SqlUsers {
 
         let text = query.render(lookup);
         let rows = self.pool.run(LOOKUP_TIMEOUT, async |connection| {
-            connection.rows(&text).await.map_err(|error| match &error.code {
-                // The server's message can quote the statement.
-                Some(code) if query.uses_password() => {
-                    Unavailable(format!("password_query failed with code {code}"))
+            match connection.rows(&text).await {
+                Ok(rows) => Ok(rows),
+                // No row can have this name.
+                Err(error) if error.is_foreign_character && !lookup.user.as_str().is_ascii() => {
+                    Ok(Vec::new())
                 }
-                Some(_) | None => unavailable(error),
-            })
+                // The server's message can quote the statement.
+                Err(QueryError { code: Some(code), .. }) if query.uses_password() => {
+                    Err(Unavailable(format!("password_query failed with code {code}")))
+                }
+                Err(error) => Err(unavailable(error)),
+            }
         })?;
 
         if rows.len() > 1 && lookup.purpose == LookupPurpose::Password {
@@ -156,10 +161,6 @@ impl UserSource for SqlUsers {
 
     fn needs_password(&self) -> bool {
         self.password_query.as_ref().is_some_and(SqlQuery::uses_password)
-    }
-
-    fn can_list(&self) -> bool {
-        self.iterate_query.is_some()
     }
 
     fn list(&self) -> Result<Vec<UserFields>, Unavailable> {

@@ -150,6 +150,9 @@ fn fields(row: &Row) -> UserFields {
 impl From<Error> for QueryError {
     fn from(error: Error) -> Self {
         let code = if let Error::Server(refusal) = &error { Some(refusal.state.clone()) } else { None };
-        Self { code, text: error.to_string() }
+        // "Illegal mix of collations". Only the text shows that one operand is a literal.
+        let is_foreign_character = matches!(&error, Error::Server(refusal)
+            if [1267, 1270].contains(&refusal.code) && refusal.message.contains("COERCIBLE"));
+        Self { code, text: error.to_string(), is_foreign_character }
     }
 }

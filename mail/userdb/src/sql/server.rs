@@ -45,6 +45,8 @@ pub(super) struct QueryError {
     /// Set if the error is the server's. Its text can then quote the statement.
     pub(super) code: Option<String>,
     pub(super) text: String,
+    /// True if the statement has a character that the column's or the database's character set lacks.
+    pub(super) is_foreign_character: bool,
 }
 
 impl SqlServer {

@@ -111,6 +111,6 @@ impl SqliteConnection {
 impl From<sqlx::Error> for QueryError {
     fn from(error: sqlx::Error) -> Self {
         let code = error.as_database_error().and_then(|error| error.code()).map(String::from);
-        Self { code, text: error.to_string() }
+        Self { code, text: error.to_string(), is_foreign_character: false }
     }
 }

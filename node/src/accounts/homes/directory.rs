@@ -219,8 +219,20 @@ impl AccountStorage for AccountDirectory {
         Some((self.relative(&location.home), root.map(|root| self.relative(&root))))
     }
 
-    fn recorded_users(&self) -> Result<Vec<UserName>, Unavailable> {
-        Ok(self.catalog.read().accounts_after("").map(|entry| entry.user().clone()).collect())
+    fn follow_returned_name(&self, entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
+        Ok(self.at_returned_name(&entry)?.unwrap_or(entry))
+    }
+
+    fn has_account(&self, user: &UserName) -> bool {
+        self.catalog.read().named(user).record.exists()
+    }
+
+    fn has_own_store(&self, entry: &PassdbEntry, other: &PassdbEntry) -> Result<bool, Unavailable> {
+        self.has_store_apart(entry, other)
+    }
+
+    fn accented_users(&self, plain: &UserName) -> Vec<UserName> {
+        self.catalog.read().accented_users(plain)
     }
 
     fn journal_owner(&self, sharers: &[PassdbEntry]) -> Result<Option<usize>, Unavailable> {

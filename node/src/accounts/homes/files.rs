@@ -67,6 +67,7 @@ pub(crate) fn of_account(fs: &dyn Fs, roots: &[PathBuf]) -> Result<Vec<PathBuf>>
 
             // A directory with a journal is another account's home.
             if is_own && !has(path.join(".roost")) && !paths.contains(&path) {
+                paths.extend(super::linked_store::target(fs, &path));
                 paths.push(path);
             }
         }

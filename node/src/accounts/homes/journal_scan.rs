@@ -21,6 +21,11 @@ pub fn for_each(fs: &dyn Fs, root: &Path, visit: JournalVisitor<'_>) -> Result<(
     scan_dir(fs, root, DEPTH_MAX, visit)
 }
 
+/// The homes in the catalog. They include those outside the tree, behind symbolic links and inside other homes.
+pub fn recorded_homes(catalog: &catalog::Catalog, root: &Path) -> std::collections::BTreeSet<PathBuf> {
+    catalog.read().entries().filter_map(|entry| Some(root.join(&entry.stored()?.home))).collect()
+}
+
 /// The journal directory of a home.
 pub fn journal_dir(home: &Path) -> PathBuf {
     home.join(".roost").join("j")

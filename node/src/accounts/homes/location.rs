@@ -38,6 +38,9 @@ impl Account {
                     && is_new
                 {
                     configured.create(fs)?;
+                    if self.location.mail.is_some() {
+                        self.create_dbox(&configured)?;
+                    }
                 }
                 home = configured.apply(fs, &self.location.home, self.id, &self.shared.claims)?;
             }

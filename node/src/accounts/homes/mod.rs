@@ -5,12 +5,14 @@ pub mod caches;
 pub mod directory;
 pub mod files;
 pub mod journal_scan;
+mod linked_store;
 mod location;
 pub mod notes;
 pub(crate) mod old_notes;
 mod placement;
 pub(super) mod presence;
 mod resolve;
+mod spelled_paths;
 pub mod storage;
 
 use std::path::{Component, Path, PathBuf};
@@ -84,7 +86,11 @@ impl Homes {
         if let Some(home) = home {
             return Ok(self.root.join(home));
         }
-        let relative = self.expand(account)?;
+        if account.domain().is_none() && self.pattern.contains("{domain}") {
+            return Err(HomePathError::NoDomain(account.to_string()));
+        }
+
+        let relative = self.expand(account.as_str(), account);
         let inside = Path::new(&relative).components().all(|part| matches!(part, Component::Normal(_)));
         if inside && !relative.is_empty() {
             Ok(self.root.join(relative))
@@ -102,17 +108,16 @@ impl Homes {
         Ok(other.join(parts.filter(|part| *part != Component::RootDir).collect::<PathBuf>()))
     }
 
-    fn expand(&self, user: &UserName) -> Result<String, HomePathError> {
-        let mut path = self.pattern.replace("{user}", user.as_str()).replace("{local}", user.local());
-        if path.contains("{domain}") {
-            let domain = user.domain().ok_or_else(|| HomePathError::NoDomain(user.as_str().to_owned()))?;
-            path = path.replace("{domain}", domain);
-        }
-        let hash = account_id(user).to_string();
+    /// Expands `mail.account_dir` for `name`, which is a spelling of `key`.
+    fn expand(&self, name: &str, key: &UserName) -> String {
+        let (local, domain) = name.split_once('@').unwrap_or((name, ""));
+        let mut path =
+            self.pattern.replace("{user}", name).replace("{local}", local).replace("{domain}", domain);
+        let hash = account_id(key).to_string();
         for digits in 1..=8 {
             path = path.replace(&format!("{{hash:{digits}}}"), &hash[..digits]);
         }
-        Ok(path)
+        path
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use account::Owner;
@@ -89,10 +90,19 @@ impl Account {
         self.shared.storage.holds.join(self.id.to_string())
     }
 
+    /// Whether the open account is under a legal hold.
+    pub async fn is_held(self: &Arc<Self>) -> std::result::Result<bool, account::Refused> {
+        // The owner replies after it has published its state.
+        self.replica().sync_status().await?;
+        Ok(self.is_held.load(Ordering::Acquire))
+    }
+
     /// Updates the list if the hold has changed, here or at another site.
     pub(in crate::accounts) fn list_hold(&self, owner: &Owner) {
         let mut listed = self.listed_hold.lock();
         let hold = owner.legal_hold();
+        self.is_held.store(hold.is_some(), Ordering::Release);
+
         let fs = &*self.shared.fs;
         if listed.as_deref() == hold || !owner.is_healthy() {
             return;

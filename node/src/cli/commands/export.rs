@@ -61,7 +61,7 @@ impl ExportArgs {
 
 pub(crate) async fn run(context: &Context, args: &ExportArgs) -> Result<Exit, AdminError> {
     let query = ParsedQuery::parse(&args.query, time::unix_s())?;
-    let one = context.open(&context.find_even_if_removed(&args.user).await?).await?;
+    let one = context.open_existing(&context.find_user(&args.user).await?).await?;
     let _session = one.account.activity.join();
 
     let found = if args.retained {

@@ -2,9 +2,9 @@
 
 use clap::Args;
 
+use crate::admin::AdminError;
 use crate::admin::messages::ExpungeMessages;
 use crate::admin::query::ParsedQuery;
-use crate::admin::{AdminError, routing};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::per_user::run_for_each;
@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, A
     let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
     let expunge = ExpungeMessages { query: chosen.rest.clone() };
     // These errors would repeat for every user. Only an owner's clock matters.
-    if chosen.users.iter().all(|record| routing::is_local(&context.running, record)) {
+    if chosen.are_local(context) {
         expunge.checked_query()?;
     } else {
         ParsedQuery::parse(&expunge.query, time::unix_s())?;

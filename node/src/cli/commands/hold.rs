@@ -26,7 +26,7 @@ pub(crate) enum HoldCommand {
 impl HoldCommand {
     pub(crate) fn target(&self) -> CommandTarget<'_> {
         match self {
-            Self::Set { user, .. } | Self::Release { user } => CommandTarget::FormerUser(user),
+            Self::Set { user, .. } | Self::Release { user } => CommandTarget::User(user),
             Self::List => CommandTarget::NoAccount,
         }
     }

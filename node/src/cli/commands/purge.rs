@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 
-use auth::UserRecord;
 use clap::Args;
 use model::ownership::OwnerNode;
-use model::user::account_id;
 
 use crate::admin::AdminError;
 use crate::admin::messages::{AccountPurged, PurgeAccount};
 use crate::cli::exit::Exit;
 use crate::cli::output::Context;
 use crate::cli::per_user::run_for_each;
-use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::select_users::{SelectedUser, UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::time::trusted;
 
@@ -44,9 +42,7 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Adm
     let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
 
     // Each node that owns one of the accounts confirms its own clock.
-    let router = &context.running.services.router;
-    let is_remote =
-        |record: &UserRecord| matches!(router.owner(account_id(&record.account)), OwnerNode::Node(_));
+    let is_remote = |user: &SelectedUser| matches!(user.owner(context), OwnerNode::Node(_));
     if args.trust_clock && !chosen.users.iter().all(is_remote) {
         let fs = Arc::clone(&context.running.fs);
         let state_dir = context.running.config.node.state_dir.clone();

@@ -631,8 +631,11 @@ impl Services {
         }
         let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
         let bare = without_detail(address, &self.recipient_delimiter);
-        let names: Vec<_> = [address].into_iter().chain(bare.as_deref()).collect();
-        self.auth.recipient(&names, service).await.map_err(unavailable)?.ok_or(RecipientRefused::UnknownUser)
+        self.auth
+            .recipient(address, bare.as_deref(), service)
+            .await
+            .map_err(unavailable)?
+            .ok_or(RecipientRefused::UnknownUser)
     }
 
     /// Locates an authenticated user's account. Waits if the account currently has no owner.

@@ -54,6 +54,11 @@ pub(super) async fn run(services: &Services, locking: &Locking) {
 }
 
 impl Services {
+    /// Waits for the first search, before which the catalog may lack accounts.
+    pub(crate) async fn searched_homes(&self) {
+        let _ = self.lifecycle.is_searched.subscribe().wait_for(|is_searched| *is_searched).await;
+    }
+
     /// An unknown name may belong to a renamed account that the search has yet to find.
     pub(in crate::services) async fn wait_for_search(&self, id: AccountId) -> Result<(), AccountError> {
         if *self.lifecycle.is_searched.borrow() || self.registry.has_witness(id).await? {

@@ -4,6 +4,7 @@ mod account_changes;
 mod accounts;
 mod acl;
 mod catalog_loss;
+mod departed_users;
 mod help;
 mod messages;
 mod quota;

@@ -119,6 +119,15 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
     send("POST ~/hold/release", 200);
     send("DELETE ~", 200);
     assert_eq!(api.node.count_in("INBOX"), 0);
+    assert_eq!(send("GET ~/quota", 200)["messages"]["used"], 0);
+
+    api.node.set_users(format!("{GRACE}:{{PLAIN}}hopper\n"));
+    assert_eq!(send("GET ~", 200)["has_user"], false);
+    send("DELETE ~", 200);
+    for request in [r#"POST ~/hold {"reason": "case 8"}"#, "GET ~/quota", "GET ~", "DELETE ~"] {
+        send(request, 404);
+    }
+
     let audit = api.node.read("state/audit.jsonl");
     assert!(
         audit.lines().any(|line| ["panel", "account delete", ADA].iter().all(|word| line.contains(word))),
@@ -131,11 +140,15 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
 #[ignore = "soak: it needs Schemathesis"]
 fn schemathesis_finds_nothing() {
     // The availability check expects a renamed mailbox to keep its old name, so the two run separately.
-    run_schemathesis("--exclude-checks=ensure_resource_availability");
-    run_schemathesis("--exclude-path-regex=/mailboxes/.*/rename$");
+    // So do the use-after-free check and the deletion of an account, whose user remains and still has a quota.
+    run_schemathesis(&["--exclude-checks=ensure_resource_availability,use_after_free"]);
+    run_schemathesis(&[
+        "--exclude-path-regex=/mailboxes/.*/rename$",
+        "--exclude-name=DELETE /accounts/{user}",
+    ]);
 }
 
-fn run_schemathesis(exclusion: &str) {
+fn run_schemathesis(exclusions: &[&str]) {
     let Some(packages) = installed("schemathesis") else { return };
     let api = Api::start();
     let mut run = Command::new(packages.join("bin/schemathesis"));
@@ -144,12 +157,12 @@ fn run_schemathesis(exclusion: &str) {
         &format!("{}/openapi.json", api.url),
         "--tls-verify=false",
         "--checks=all",
-        exclusion,
         &format!("--seed={}", testkit::seed(0)),
         "--max-examples=15",
         "-H",
         &format!("Authorization: Bearer {ADMIN}"),
     ]);
+    run.args(exclusions);
     let result =
         output(run.env("PYTHONPATH", packages).env("NO_PROXY", "*").current_dir(api.node.path("run")));
     assert_eq!(result.code, 0, "{}{}", result.stdout, result.stderr);

@@ -6,6 +6,7 @@ mod chains;
 mod connections;
 mod ldap;
 mod masters;
+mod names;
 mod passwd_files;
 mod renamed_users;
 mod web;

@@ -19,9 +19,11 @@ use model::user::UserName;
 use nfs_compat::{Fs, Metadata};
 use parking_lot::{Mutex, RwLock};
 
+use super::listing::SortedNames;
 use super::name::folded;
 use super::{
     AccountClaims, AccountStorage, ListedUser, Lookup, Passdb, PassdbEntry, Population, Secret, Unavailable,
+    UserRange,
 };
 use crate::scheme::{Scheme, ScramDigest};
 use line::{LineWarning, ParsedPasswd, parse};
@@ -53,6 +55,8 @@ struct PasswdTable {
     /// [`AccountStorage::rename_version`] at the time of reading.
     renames: u64,
     users: HashMap<UserName, PassdbEntry>,
+    /// The keys of `users`, without aliases.
+    listed: SortedNames,
     /// Users whose lines are broken.
     broken: HashMap<UserName, LineWarning>,
     /// Names that are not ASCII, by their folded form.
@@ -193,7 +197,9 @@ impl PasswdFile {
             .filter(|name| !name.as_str().is_ascii())
             .map(|name| (folded(name).into_owned(), name.clone()));
         let serves = |digest| entries.iter().all(|entry| entry.password.supports_scram(digest));
+        let listed = entries.iter().filter(|entry| entry.alias_of.is_none()).map(|entry| entry.user.clone());
         Ok(PasswdTable {
+            listed: SortedNames::new(listed.collect()),
             seen,
             renames,
             spellings: spellings.collect(),
@@ -258,14 +264,15 @@ impl Passdb for PasswdFile {
         Ok(Arc::clone(&self.refresh()?.holders))
     }
 
-    fn users(&self) -> Result<Vec<ListedUser>, Unavailable> {
+    fn accented_users(&self, plain: &UserName) -> Result<Vec<UserName>, Unavailable> {
+        Ok(self.refresh()?.listed.accented(plain))
+    }
+
+    fn users(&self, range: &UserRange) -> Result<Vec<ListedUser>, Unavailable> {
         let loaded = self.refresh()?;
         let listed =
-            |entry: &PassdbEntry| ListedUser { user: entry.user.clone(), account: entry.account.clone() };
-        let mut users: Vec<_> =
-            loaded.users.values().filter(|entry| entry.alias_of.is_none()).map(listed).collect();
-        users.sort_unstable();
-        Ok(users)
+            |user: &UserName| ListedUser { user: user.clone(), account: loaded.users[user].account.clone() };
+        Ok(loaded.listed.range(range).map(listed).collect())
     }
 
     fn supports_scram(&self, digest: ScramDigest) -> bool {

@@ -125,7 +125,10 @@ fn a_change_of_the_file_is_seen_by_the_next_lookup() {
 
     write("two", "bob:{SSHA}1G904nLkTkGWjKNnQuB/hpWXC/hzYWx0c2FsdA==\n");
     assert!(file.lookup(&user("ada")).unwrap().is_none());
-    assert_eq!(file.users().unwrap(), [ListedUser { user: user("bob"), account: user("bob") }]);
+    assert_eq!(
+        file.users(&UserRange::ALL).unwrap(),
+        [ListedUser { user: user("bob"), account: user("bob") }]
+    );
     assert!(!file.supports_scram(ScramDigest::Sha256));
 
     DiskFs::new().unlink(&path).unwrap();

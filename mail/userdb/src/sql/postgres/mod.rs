@@ -182,7 +182,13 @@ impl PostgresConnection {
 
 impl From<tokio_postgres::Error> for QueryError {
     fn from(error: tokio_postgres::Error) -> Self {
-        Self { code: error.code().map(|state| state.code().to_owned()), text: describe(&error) }
+        let is_foreign_character =
+            error.code() == Some(&tokio_postgres::error::SqlState::UNTRANSLATABLE_CHARACTER);
+        Self {
+            is_foreign_character,
+            code: error.code().map(|state| state.code().to_owned()),
+            text: describe(&error),
+        }
     }
 }
 

@@ -50,10 +50,12 @@ pub(crate) struct ListArgs {
 pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, AdminError> {
     let row = |entry: &AccountEntry| {
         let used = if entry.used { "yes" } else { "no" };
-        [&entry.user, &entry.account, used, entry.home.as_deref().unwrap_or_default()].map(str::to_owned)
+        let has_user = entry.has_user.map_or("unknown", |has_user| if has_user { "yes" } else { "no" });
+        [&entry.user, &entry.account, used, entry.home.as_deref().unwrap_or_default(), has_user]
+            .map(str::to_owned)
     };
     let text = |entries: &Vec<_>| {
-        table(["USER", "ACCOUNT", "USED", "HOME"], &entries.iter().map(row).collect::<Vec<_>>())
+        table(["USER", "ACCOUNT", "USED", "HOME", "HAS USER"], &entries.iter().map(row).collect::<Vec<_>>())
     };
     context.on_site(ListAccounts { user: args.user, after: args.after, limit: args.limit }, text).await
 }

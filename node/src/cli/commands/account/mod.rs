@@ -26,7 +26,7 @@ use crate::cli::target::CommandTarget;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccountCommand {
-    /// List the accounts of all users, without opening them
+    /// List all accounts, and the users who have none yet, without opening them
     List(manage::ListArgs),
     /// Delete an account with all its mail, at all sites
     ///
@@ -93,8 +93,8 @@ impl AccountCommand {
         match self {
             Self::List(_) => CommandTarget::NoAccount,
             Self::Delete(args) => CommandTarget::FormerUser(&args.user),
-            Self::Merge(args) => CommandTarget::FormerUser(&args.user),
-            Self::Rename(args) => CommandTarget::FormerUser(&args.user),
+            Self::Merge(args) => CommandTarget::User(&args.user),
+            Self::Rename(args) => CommandTarget::User(&args.user),
             Self::AcceptLoss(args) => CommandTarget::User(&args.user),
             Self::Restored(args) => CommandTarget::Chosen {
                 selector: &args.whom,

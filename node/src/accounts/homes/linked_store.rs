@@ -1,0 +1,70 @@
+//! Creates the mdbox or sdbox that a user's `mail` field names.
+//!
+//! Every release looks for such a store at `HOME/mdbox` or `HOME/sdbox`, so that name becomes a symbolic link.
+//!
+//! Invariant: only a directory that was empty is linked, and it gets a marker. All that is in it is the account's.
+
+use std::path::{Path, PathBuf};
+
+use nfs_compat::{Error, Fs, Result, publish};
+use store::dovecot::StoreKind;
+use store::location::{ConfiguredLocation, claim};
+
+use super::files::{ROOST_DIRS, names};
+use crate::accounts::Account;
+
+const MARKER: &str = "roost-store";
+
+impl Account {
+    /// Does nothing if the home or the location already has a store, or if new accounts use the bucket.
+    pub(super) fn create_dbox(&self, configured: &ConfiguredLocation) -> Result<()> {
+        let fs = &*self.shared.fs;
+        let home = &self.location.home;
+        let link = match configured.kind {
+            StoreKind::Maildir => return Ok(()),
+            StoreKind::Mdbox => home.join("mdbox"),
+            StoreKind::Sdbox => home.join("sdbox"),
+        };
+
+        let root = &configured.root;
+        let is_store = |name: &String| match name.as_str() {
+            ".roost" => false,
+            "mail" => home.join(name) != *root,
+            other => ROOST_DIRS.contains(&other) || ["cur", "mailboxes"].contains(&other),
+        };
+        if self.shared.storage.prefers_objects
+            || names(fs, home)?.iter().any(is_store)
+            || configured.find(fs)?.is_some()
+        {
+            return Ok(());
+        }
+        if !self.can_link_to(root)? {
+            return fs.create_dir_all(&link);
+        }
+
+        fs.create_dir_all(home)?;
+        fs.create_dir_all(root)?;
+        publish(fs, root, MARKER, b"")?;
+        // A relative link stays valid in a moved or restored home.
+        let target = root.strip_prefix(home).unwrap_or(root);
+        std::os::unix::fs::symlink(target, &link).map_err(|error| Error::new("link", &link, error))?;
+        fs.sync_dir(home)
+    }
+
+    fn can_link_to(&self, root: &Path) -> Result<bool> {
+        let fs = &*self.shared.fs;
+        let home = &self.location.home;
+        let is_reserved =
+            home.starts_with(root) || ROOST_DIRS.iter().any(|name| root.starts_with(home.join(name)));
+        if is_reserved || names(fs, root)?.iter().any(|name| name != MARKER) {
+            return Ok(false);
+        }
+        Ok(root.starts_with(home) || claim(fs, &self.shared.claims, root, self.id)?)
+    }
+}
+
+/// The store that `path` links to, if [`Account::create_dbox`] has created it.
+pub(super) fn target(fs: &dyn Fs, path: &Path) -> Option<PathBuf> {
+    let root = path.with_file_name(std::fs::read_link(path).ok()?);
+    fs.exists(&root.join(MARKER)).ok()?.then_some(root)
+}

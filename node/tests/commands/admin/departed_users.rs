@@ -1,0 +1,100 @@
+//! Commands on accounts that have no user, and on names that have no account.
+
+use serde_json::{Value, json};
+use testkit::storage::{P256, encryption_keys};
+
+use crate::fixtures::node::{ADA, CliOutput, GRACE, Node, eventually};
+use crate::fixtures::pair::{Pair, pair};
+
+const ONLY_GRACE: &str = "grace@example.org:{PLAIN}hopper\n";
+const MESSAGE: &str = "Subject: old\r\n\r\nhello\r\n";
+
+/// The name and `has_user` of each listed account.
+fn list(node: &Node, options: &[&str]) -> Value {
+    let listed = node.roost(&[&["account", "list", "--json"], options].concat()).json();
+    listed.as_array().unwrap().iter().map(|entry| json!([entry["user"], entry["has_user"]])).collect()
+}
+
+fn export(node: &Node, user: &str) -> CliOutput {
+    node.roost(&["export", user, "all", "--json", "--to", node.path("mail/exported").to_str().unwrap()])
+}
+
+#[test]
+fn an_account_without_a_user_is_listed_and_gets_the_new_key() {
+    let mut node = Node::start();
+    let [old, new] = ["old", "new"].map(|name| encryption_keys(&node.path(name), P256));
+    node.write("users", &format!("{ADA}:{{PLAIN}}x::::@DIR@/mail/people/1\n"));
+    node.restart_with("[listen]", &format!("{old}\n[listen]"));
+    node.save(ADA, "INBOX", MESSAGE);
+    node.set_users(ONLY_GRACE);
+
+    assert_eq!(list(&node, &[]), json!([[ADA, false], [GRACE, true]]));
+    assert_eq!(list(&node, &["--limit", "1"]), list(&node, &[ADA]));
+    assert_eq!(list(&node, &["--limit", "1", "--after", ADA]), json!([[GRACE, true]]));
+
+    node.restart_with(&old, &new.replace("private_keys = [", "private_keys = [\"old.key\", "));
+    assert_eq!(node.roost(&["convert", "-A", "--to", "maildir", "--json"]).json()[ADA]["converted"], 1);
+    node.restart_with("\"old.key\", ", "");
+    node.roost(&["verify", ADA]).ok();
+    assert!(node.roost(&["doveadm", "quota", "get", "-A"]).ok().contains(ADA));
+    assert_eq!(export(&node, ADA).json()["messages"], 1);
+    node.roost(&["password", "add", ADA, "phone"]).fails(77);
+
+    // Her name now leads to Grace, so only the id names her account.
+    node.set_users(format!("{ONLY_GRACE}{ADA}:::::::user={GRACE}\n"));
+    let listed = node.roost(&["account", "list", "--json"]).json();
+    assert_eq!(node.inbox_subjects(listed[0]["account"].as_str().unwrap()), ["old"]);
+
+    std::fs::remove_file(node.path("users")).unwrap();
+    let fetched = node.roost(&["fetch", "-A", "hdr.subject", "all"]);
+    assert!(fetched.stdout.contains("subject: old"), "{fetched:?}");
+    assert!(fetched.fails(75).contains("cannot list"));
+}
+
+#[test]
+fn a_hold_on_a_departed_user_binds_the_other_site_at_once() {
+    let Pair { a, b, .. } = &pair([("", ""); 2]);
+    a.save(ADA, "INBOX", MESSAGE);
+    eventually("site b has the message", || (b.inbox_count(ADA) == 1).then_some(()));
+    for site in [a, b] {
+        site.set_users(ONLY_GRACE);
+    }
+
+    a.roost(&["hold", "set", ADA, "--reason", "case 7"]).ok();
+    b.roost(&["account", "delete", ADA, "--yes"]).fails(77);
+    a.roost(&["dsync", "sync", ADA, "--with", "b"]).ok();
+    a.roost(&["hold", "release", ADA]).ok();
+    b.roost(&["account", "delete", ADA, "--yes"]).ok();
+    b.roost(&["quota", "get", ADA]).fails(67);
+}
+
+#[test]
+fn holds_follow_a_rename_and_a_command_that_finds_nothing_fails() {
+    let node = Node::start();
+    let lovelace = "lovelace@example.org";
+    node.roost(&["hold", "set", "adaa@example.org", "--reason", "typo"]).fails(67);
+    assert!(!node.path("mail/example.org/adaa").exists());
+
+    node.roost(&["hold", "set", ADA, "--reason", "case 7"]).ok();
+    node.roost(&["account", "rename", ADA, lovelace]).ok();
+    assert_eq!(node.roost(&["hold", "list", "--json"]).json()[0]["user"], lovelace);
+    export(&node, ADA).fails(67);
+    node.roost(&["hold", "release", ADA]).fails(67);
+    node.roost(&["hold", "release", lovelace]).ok();
+    node.roost(&["hold", "release", lovelace]).fails(68);
+}
+
+#[test]
+fn the_verdict_names_a_kept_account_unless_it_is_held() {
+    let node = Node::start();
+    let kept = "ada~kept-1@example.org";
+    node.save(ADA, "INBOX", MESSAGE);
+    node.set_users(ONLY_GRACE);
+    let verdict = || node.roost(&["check"]).stdout;
+    assert!(!verdict().contains("ada"));
+
+    node.roost(&["account", "rename", ADA, kept]).ok();
+    assert!(verdict().contains(&format!("account merge {kept}")), "{}", verdict());
+    node.roost(&["hold", "set", kept, "--reason", "case 7"]).ok();
+    assert!(!verdict().contains("ada"));
+}

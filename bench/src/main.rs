@@ -7,6 +7,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a black-box harness uses real files and clocks")]
 
+mod account_catalog;
 mod bounds;
 mod chart;
 mod compare_nfs;
@@ -122,6 +123,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         ALL.iter().for_each(|load| println!("{:<18} {}", load.name, (load.about)(scale)));
         println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
         println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
+        println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);
         println!("{:<18} {}", storage::NAME, storage::ABOUT);
         println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
         println!("{:<18} {}", provider::NAME, provider::ABOUT);
@@ -143,6 +145,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     if only.starts_with(provider::NAME) {
         return provider::measure(Stores::open(&arguments.data)?.path(), only, arguments.messages);
+    }
+    if only == account_catalog::NAME {
+        return account_catalog::measure(Stores::open(&arguments.data)?.path());
     }
     if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());

@@ -260,7 +260,11 @@ impl Dbox {
         let note = note.display();
         let refused = |what: String| Err(Error::new("move mail to", usual, io::Error::other(what)));
         match self.tiers.alternative()? {
-            Some(known) if known == usual || known.with_extension("") == usual => return Ok(known),
+            Some(known) if known == usual || known.with_extension("") == usual => {
+                // An interrupted run may have written the note without making it durable.
+                self.fs.sync_dir(&self.root)?;
+                return Ok(known);
+            }
             Some(known) => {
                 let known = known.display();
                 return refused(format!(

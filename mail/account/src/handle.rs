@@ -156,13 +156,6 @@ pub trait AccountHandle: Send + Sync {
         Ok(mail)
     }
 
-    /// Sends [`Restore::ListAllRetained`].
-    async fn list_all_retained(&self) -> Result<ExpungedMail, Refused> {
-        let response = self.request(Maintenance::Restore(Restore::ListAllRetained).into()).await?;
-        let Reply::Restored(Restored::Expunged(mail)) = response.reply else { return Err(wrong_reply()) };
-        Ok(mail)
-    }
-
     /// Sends [`Restore::ListHidden`]. The snapshot shows the rest of the account's mail.
     async fn list_hidden(&self) -> Result<AccountResponse<HiddenMail>, Refused> {
         let response = self.request(Maintenance::Restore(Restore::ListHidden).into()).await?;

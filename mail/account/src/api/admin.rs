@@ -69,8 +69,6 @@ pub enum Restore {
     Undelete { mailbox: MailboxId, name: MailboxName },
     /// Lists the expunged messages that can be restored. Read-only.
     ListExpunged,
-    /// Lists those, and the messages of deleted mailboxes. Read-only.
-    ListAllRetained,
     /// Lists all mail that no mailbox shows. Read-only.
     ListHidden,
     /// Says whether a legal hold or a retention period forbids deleting the account. Read-only.

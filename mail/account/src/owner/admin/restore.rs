@@ -25,9 +25,6 @@ impl Owner {
             Restore::ListDeletedMailboxes => Restored::DeletedMailboxes(self.list_deleted_mailboxes(now)),
             Restore::Undelete { mailbox, name } => Restored::Undeleted(self.undelete(now, mailbox, &name)?),
             Restore::ListExpunged => Restored::Expunged(self.list_expunged(now, Vec::new())),
-            Restore::ListAllRetained => {
-                Restored::Expunged(self.list_expunged(now, self.in_deleted_mailboxes(now)))
-            }
             Restore::DeletionObstacle => Restored::DeletionObstacle(self.deletion_obstacle(now)),
             Restore::Unexpunge { messages, into } => {
                 Restored::Undeleted(self.unexpunge(now, &messages, &into)?)

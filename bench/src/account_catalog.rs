@@ -70,6 +70,7 @@ fn fill(server: &Server, accounts: usize) -> Result<()> {
             named_at_us: 0,
             alias: None,
             home,
+            is_default_home: true,
             store: None,
             mail: None,
         };

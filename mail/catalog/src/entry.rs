@@ -29,6 +29,8 @@ pub struct Placement {
     pub alias: Option<UserName>,
     /// Relative to `mail.root`, if it lies below that.
     pub home: PathBuf,
+    /// True if no user database named this home when the account was put there.
+    pub is_default_home: bool,
     /// The store, if a mail location names it. Relative to the home, if it lies below that.
     pub store: Option<PathBuf>,
     /// The user's own mail location, in Dovecot's syntax.

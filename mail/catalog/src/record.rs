@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 /// microseconds, or 0 for the first.
 pub type Generation = u64;
 
+/// An account of the new name that is this much older than a rename is not taken for the renamed user's.
+const EARLY_USE_US: u64 = 7 * 24 * 3600 * 1_000_000;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
     /// The name that the id is derived from. It never changes.
@@ -127,6 +130,27 @@ impl AccountRecord {
         self.namings.last().map_or(0, |naming| naming.at_us)
     }
 
+    /// Whether this looks like the account that the user of `renamed` got by using the new name before the site knew
+    /// of the rename at `at_us`.
+    pub fn is_early_use_by(&self, renamed: &Self, at_us: u64) -> bool {
+        let created_us = |record: &Self| record.created.map_or(0, |created| created.at_us);
+        let was_renamed =
+            matches!(self.namings.last(), Some(Naming { cause: NamingCause::Renamed { .. }, .. }));
+        !was_renamed
+            && created_us(self) > created_us(renamed)
+            && at_us.saturating_sub(created_us(self)) < EARLY_USE_US
+    }
+
+    /// Gives the account a name that no user has. Every site computes the same naming, and a real rename that is
+    /// still on its way outranks it.
+    pub fn displace(&mut self) -> Result<(), UserNameError> {
+        let from = self.name().clone();
+        let name = with_suffix(&from, &format!("kept-{}", &self.id().to_string()[..8]))?;
+        let successor = self.successor_key(&from)?;
+        self.claim(name, self.named_at_us().saturating_add(1), NamingCause::Displaced { from, successor });
+        Ok(())
+    }
+
     /// Records that the current generation is stored.
     pub fn create(&mut self, now_us: u64) {
         if !self.exists() {
@@ -174,7 +198,7 @@ impl AccountRecord {
         for naming in &self.namings {
             let (from, successor, at_us) = match &naming.cause {
                 NamingCause::Renamed { from, successor, .. } => (from, successor, naming.at_us),
-                // The weakest claim. It counts only if a deletion voids the rename that took the name.
+                // The weakest claim. It counts only if no other account takes the name.
                 NamingCause::Displaced { from, successor } => (from, successor, 1),
                 NamingCause::Imported | NamingCause::Inherited | NamingCause::Successor => continue,
             };

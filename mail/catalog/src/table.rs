@@ -9,7 +9,7 @@ use model::user::{UserName, account_id};
 use crate::name_history::FreedNames;
 use crate::row::{Row, home_hash};
 use crate::sorted_index::SortedIndex;
-use crate::{AccountRecord, AccountRef, Entry, NamingCause, coding, with_suffix};
+use crate::{AccountRecord, AccountRef, Entry, NamingCause, coding};
 
 /// Sites compare their records in this many parts. An account's shard is the first byte of its id.
 pub const SHARDS: usize = 256;
@@ -299,14 +299,11 @@ fn claim_of(record: &AccountRecord) -> Option<Claim> {
 fn resolve(mut loser: AccountRecord, winner: &AccountRecord) -> Option<NameConflict> {
     if let NamingCause::Renamed { replaces, .. } = &winner.namings.last()?.cause
         && *replaces == loser.current()
+        && loser.is_early_use_by(winner, winner.named_at_us())
     {
         return Some(NameConflict::Merge { from: loser.current(), into: winner.current() });
     }
 
-    // Every site computes the same naming, and a real rename that is still on its way outranks it.
-    let name = with_suffix(loser.name(), &format!("kept-{}", &loser.id().to_string()[..8])).ok()?;
-    let from = loser.name().clone();
-    let successor = loser.successor_key(&from).ok()?;
-    loser.claim(name, loser.named_at_us().saturating_add(1), NamingCause::Displaced { from, successor });
+    loser.displace().ok()?;
     Some(NameConflict::Displace(loser))
 }

@@ -140,6 +140,8 @@ pub struct Account {
     generation: AtomicU64,
     pub user: String,
     location: AccountLocation,
+    /// True if the last lookup named no home.
+    pub has_default_home: AtomicBool,
     /// The permit to keep files open between batches.
     slot: Mutex<Option<tokio::sync::OwnedSemaphorePermit>>,
     shared: Arc<RegistryContext>,
@@ -215,6 +217,7 @@ impl Account {
             generation: AtomicU64::new(registry.shared.directory.catalog.read().entry(key).applied),
             user: user.to_owned(),
             location,
+            has_default_home: AtomicBool::new(false),
             slot: Mutex::default(),
             shared: Arc::clone(&registry.shared),
             pool: Arc::downgrade(&registry.pool),

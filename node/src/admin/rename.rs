@@ -13,12 +13,9 @@ use super::accounts::check_changeable;
 use super::users::TargetUser;
 use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
 use crate::accounts::homes::directory::REFRESH;
-use crate::services::lifecycle::rename::is_vacant;
+use crate::accounts::homes::relocation::is_vacant;
 use crate::services::{RENAMED, Services};
 use crate::time;
-
-/// An account of the new name that is older than this is not taken for the renamed user's.
-const EARLY_USE_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RenameAccount {
@@ -62,7 +59,7 @@ impl AccountOperation for RenameAccount {
         tracing::info!(target: AUDIT, user = from.as_str(), to = to.as_str(), account = %account_id(key), "account renamed");
 
         // The rename is committed, and what fails here is retried.
-        services.settle_all().await;
+        let _ = services.settle_rename(key).await;
         let pending_sites = running.replicator.sharing(from.as_str());
 
         if running.balances {
@@ -125,7 +122,7 @@ impl Rename<'_> {
             time::unix_us(),
         );
         // An account that was served under an alias frees its own name too.
-        if ![from, to].contains(&record.name()) {
+        if ![from, to].contains(&record.name()) && !self.has_other_account(record).await {
             let replaces = record.current();
             let cause = NamingCause::Renamed {
                 from: record.name().clone(),
@@ -135,6 +132,12 @@ impl Rename<'_> {
             renamed.claim(from.clone(), renamed.named_at_us() - 1, cause);
         }
         services.commit(vec![renamed.into()]).await.map_err(AdminError::try_again)
+    }
+
+    /// Whether `userdb_account` has given the account's own name to another person.
+    async fn has_other_account(&self, record: &AccountRecord) -> bool {
+        let found = self.services.auth.unresolved(record.name()).await;
+        matches!(found, Ok(Some(user)) if user.account != record.key)
     }
 
     /// Whether this rename has been made, and `record` is the successor that it left under the old name.
@@ -163,7 +166,7 @@ impl Rename<'_> {
             if !has_old_user
                 && has_new_user
                 && other.record.name() == to
-                && is_early_use(&other.record, &entry.record)
+                && other.record.is_early_use_by(&entry.record, time::unix_us())
             {
                 return Ok(());
             }
@@ -187,14 +190,4 @@ impl Rename<'_> {
         }
         refuse(format!("the home of {to}, {}, exists already", into.display()))
     }
-}
-
-/// Whether `other` looks like the account that a renamed user got because the user database changed first.
-fn is_early_use(other: &AccountRecord, renamed: &AccountRecord) -> bool {
-    let created_us = |record: &AccountRecord| record.created.map_or(0, |created| created.at_us);
-    let was_renamed =
-        matches!(other.namings.last(), Some(last) if matches!(last.cause, NamingCause::Renamed { .. }));
-    !was_renamed
-        && created_us(other) > created_us(renamed)
-        && time::unix_us().saturating_sub(created_us(other)) < EARLY_USE_US
 }

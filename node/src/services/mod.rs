@@ -4,6 +4,7 @@
 
 pub(crate) mod lifecycle;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -155,7 +156,10 @@ impl Services {
         if let Some(before) = self.registry.rename(id, user, &location).await {
             self.sessions.kick(&before, RENAMED);
         }
-        self.registry.get(&record.account, user, location)
+
+        let account = self.registry.get(&record.account, user, location)?;
+        account.has_default_home.store(record.home.is_none(), Ordering::Relaxed);
+        Ok(account)
     }
 }
 

@@ -45,6 +45,7 @@ fn stored(user: &str) -> Entry {
         named_at_us: 0,
         alias: None,
         home: format!("example.org/{user}").into(),
+        is_default_home: true,
         store: None,
         mail: None,
     };

@@ -39,6 +39,15 @@ fn an_early_account_is_merged_only_while_the_name_is_the_renamed_users() {
 }
 
 #[test]
+fn an_older_account_that_a_rename_did_not_know_of_is_not_merged() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    create(&mut b, "grace", 1);
+    create(&mut a, "ada", 2);
+    commit(&mut b, rename(&mut a, "ada", "grace", 3));
+    assert!(matches!(&b.name_conflicts()[..], [NameConflict::Displace(_)]));
+}
+
+#[test]
 fn two_people_who_were_given_one_name_keep_their_accounts_apart() {
     let [mut a, mut b]: [Table; 2] = Default::default();
     let ada = create(&mut a, "ada", 1);

@@ -115,6 +115,9 @@ impl AccountDirectory {
             named_at_us: entry.stored().map_or(entry.record.named_at_us(), |stored| stored.named_at_us),
             alias: user.filter(|user| user != entry.record.name()),
             home: self.relative(home.home()),
+            is_default_home: entry
+                .stored()
+                .is_some_and(|stored| stored.is_default_home && stored.home == self.relative(home.home())),
             store: store.map(Path::to_owned),
             mail,
         }

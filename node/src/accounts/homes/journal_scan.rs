@@ -18,7 +18,18 @@ pub type JournalVisitor<'a> = &'a mut dyn FnMut(&Path, &Path) -> Result<()>;
 
 /// Visits every home with a journal below `root`, in name order.
 pub fn for_each(fs: &dyn Fs, root: &Path, visit: JournalVisitor<'_>) -> Result<()> {
-    scan_dir(fs, root, DEPTH_MAX, visit)
+    scan_dir(fs, root, DEPTH_MAX, IfForbidden::Fail, visit)
+}
+
+/// Like [`for_each`], but passes over the directories that this node may not read, and so cannot have served.
+pub fn for_each_readable(fs: &dyn Fs, root: &Path, visit: JournalVisitor<'_>) -> Result<()> {
+    scan_dir(fs, root, DEPTH_MAX, IfForbidden::Skip, visit)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfForbidden {
+    Fail,
+    Skip,
 }
 
 /// The homes in the catalog. They include those outside the tree, behind symbolic links and inside other homes.
@@ -31,22 +42,36 @@ pub fn journal_dir(home: &Path) -> PathBuf {
     home.join(".roost").join("j")
 }
 
-fn scan_dir(fs: &dyn Fs, directory: &Path, depth: u32, visit: JournalVisitor<'_>) -> Result<()> {
+fn scan_dir(
+    fs: &dyn Fs,
+    directory: &Path,
+    depth: u32,
+    if_forbidden: IfForbidden,
+    visit: JournalVisitor<'_>,
+) -> Result<()> {
     let journal = journal_dir(directory);
-    if fs.exists(&journal)? {
-        return visit(directory, &journal);
+    let is_skipped = |error: &nfs_compat::Error| {
+        if_forbidden == IfForbidden::Skip && error.source.kind() == std::io::ErrorKind::PermissionDenied
+    };
+    match fs.exists(&journal) {
+        Ok(true) => return visit(directory, &journal),
+        Err(error) if !is_skipped(&error) => return Err(error.into()),
+        Ok(false) | Err(_) => {}
     }
     if depth == 0 {
         return Ok(());
     }
 
-    let mut entries = fs.read_dir(directory)?;
+    let mut entries = match fs.read_dir(directory) {
+        Err(error) if is_skipped(&error) => return Ok(()),
+        entries => entries?,
+    };
     entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     for entry in entries {
         let is_other = SKIPPED_DIRS.iter().any(|name| entry.name == *name);
         match entry.kind {
             EntryKind::Directory if !is_other => {
-                scan_dir(fs, &directory.join(&entry.name), depth - 1, visit)?
+                scan_dir(fs, &directory.join(&entry.name), depth - 1, if_forbidden, visit)?
             }
             EntryKind::Directory | EntryKind::File | EntryKind::Other => {}
         }

@@ -11,7 +11,8 @@ pub mod notes;
 pub(crate) mod old_notes;
 mod placement;
 pub(super) mod presence;
-mod resolve;
+pub(crate) mod relocation;
+pub(crate) mod resolve;
 mod spelled_paths;
 pub mod storage;
 

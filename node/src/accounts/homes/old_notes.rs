@@ -99,8 +99,10 @@ impl OldNotes {
         for path in listed {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if let Some(id) = AccountId::parse_hex(&name) {
-                self.deleted.insert(id);
-                entries.extend(catalog.read().get(id).filter(|entry| entry.applied == 0));
+                // A repeated deletion is read when the account is next opened or changed.
+                if self.deleted.insert(id) {
+                    entries.extend(catalog.read().get(id).filter(|entry| entry.applied == 0));
+                }
             } else if name.starts_with("owed-") {
                 let keys = names_in(&*self.fs, &path, 1)?;
                 entries.extend(keys.iter().map(|key| catalog.read().entry(key)));

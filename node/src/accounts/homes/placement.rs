@@ -108,7 +108,8 @@ impl Account {
 
         // An account from before the catalog counts as older than all others.
         entry.record.create(if state == HomeState::New { time::unix_us() } else { 0 });
-        let placement = self.placement(&entry, home);
+        let mut placement = self.placement(&entry, home);
+        placement.is_default_home |= self.has_default_home.load(Ordering::Relaxed);
         match directory.place(entry, placement) {
             // Mail stays readable on a volume that is full or read-only.
             Err(AccountError::Fs(error)) if state == HomeState::Used && error.is_unwritable() => Ok(()),

@@ -18,6 +18,9 @@ use super::AccountLocation;
 use super::directory::AccountDirectory;
 use crate::time;
 
+/// The directory below `mail.root` for accounts that have no user and cannot have the default home.
+pub(crate) const KEPT_HOMES: &str = "kept";
+
 /// Where an entry says that the mail is.
 struct Place {
     home: PathBuf,
@@ -94,13 +97,31 @@ impl Resolver<'_> {
             }
         }
 
-        let user = self.recorded_user(&entry);
+        let mut user = self.recorded_user(&entry);
+        if self.needs_kept_home(&entry)? {
+            user.home = Some(Path::new(KEPT_HOMES).join(entry.record.key.as_str()));
+        }
         if !entry.is_rename_pending() {
             return Ok(user);
         }
         match self.place(&user) {
             Some(place) => self.find_own(user, &place),
             None => Ok(user),
+        }
+    }
+
+    /// The default home of a renamed account has its former name, whose next user's entry may name that home.
+    fn needs_kept_home(&self, entry: &Entry) -> Result<bool> {
+        let record = &entry.record;
+        if entry.stored().is_some() || !record.exists() {
+            return Ok(false);
+        }
+
+        let is_key_reused =
+            self.directory.catalog.read().renamed(&record.key).is_some_and(|key| *key != record.key);
+        match self.directory.default_home(&record.key) {
+            Some(home) => Ok(is_key_reused && !self.is_in(entry, &home)?),
+            None => Ok(true),
         }
     }
 
@@ -240,8 +261,11 @@ impl Resolver<'_> {
         }
 
         // Any other account is expected where its entry says, and is offline while it is not there.
-        let is_renamed = own.record.named_at_us() > 0;
-        if !is_renamed && directory.default_home(&own.record.key).as_ref() != Some(&recorded) {
+        let may_be_elsewhere = own.is_rename_pending()
+            || placement.is_default_home
+            || placement.home.starts_with(KEPT_HOMES)
+            || (user.home.is_none() && own.record.named_at_us() > 0);
+        if !may_be_elsewhere {
             return Ok(user);
         }
 

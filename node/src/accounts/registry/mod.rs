@@ -102,11 +102,6 @@ impl Registry {
         Ok(Arc::clone(entry.or_insert_with(|| Account::closed(self, key, user, location))))
     }
 
-    /// The user under whose name the account is registered.
-    pub fn user_of(&self, id: AccountId) -> Option<String> {
-        self.open.lock().open.get(&id).map(|account| account.user.clone())
-    }
-
     /// The recorded takeovers of this account by this node.
     pub fn takeovers(&self, account: AccountId) -> Vec<TakeOver> {
         self.shared.takeovers.of(account)

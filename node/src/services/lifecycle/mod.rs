@@ -6,10 +6,10 @@
 mod deletion;
 mod missing_home;
 mod rebuild;
-pub(crate) mod rename;
+mod rename;
 mod transfer;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -35,8 +35,7 @@ pub(crate) struct LifecycleState {
     services: Weak<Services>,
     /// True once the homes have been searched for accounts that the catalog lacks.
     is_searched: watch::Sender<bool>,
-    /// The successors whose names were seen in the user database before the renamed user's new name.
-    interim: Mutex<HashSet<UserName>>,
+    renames: Mutex<rename::WatchedRenames>,
     /// Why the last attempt at each pending change has failed.
     pub(crate) failures: Mutex<HashMap<AccountId, String>>,
 }
@@ -131,7 +130,7 @@ impl Services {
 
     /// Makes one attempt at all that is pending for this node. Each new failure is logged.
     pub(crate) async fn settle_all(&self) {
-        if let Err(error) = self.resolve_name_conflicts().await {
+        if let Err(error) = self.resolve_name_conflicts().await.and(self.review_renames().await) {
             tracing::debug!(%error, "cannot resolve a conflict of account names; will retry");
         }
 
@@ -147,8 +146,8 @@ impl Services {
         for entry in pending {
             let id = entry.record.id();
             let is_due = entry.is_deletion_pending()
-                || rename::is_recent(&entry)
-                || self.registry.user_of(id).is_some_and(|user| user != entry.user().as_str());
+                || self.lifecycle.failures.lock().contains_key(&id)
+                || self.take_poll(&entry.record);
             if is_due && let Err(error) = self.settle(&entry.record.key).await {
                 let why = format!("{}: {error}", entry.user());
                 if self.lifecycle.failures.lock().get(&id) != Some(&why) {

@@ -38,12 +38,16 @@ enum Known {
 pub(super) async fn run(services: &Services, locking: &Locking) {
     // A search is repeated only if there is something new to look for.
     let mut not_found = HashMap::new();
+    let mut is_damaged = false;
     loop {
-        let is_damaged = services.directory.catalog.take_damage();
+        is_damaged |= services.directory.catalog.take_damage();
         let wanted = unplaced(services, locking);
         if is_damaged || wanted.iter().any(|(id, known)| not_found.get(id) != Some(known)) {
             match search(services, locking, is_damaged).await {
-                Ok(()) => not_found = wanted,
+                Ok(()) => {
+                    not_found = wanted;
+                    is_damaged = false;
+                }
                 Err(error) => tracing::warn!(%error, "cannot complete the account catalog; will retry"),
             }
         }
@@ -106,10 +110,11 @@ async fn search(services: &Services, locking: &Locking, is_damaged: bool) -> Res
         search_users(services, batch).await?;
     }
 
-    if is_damaged || !unplaced(services, locking).is_empty() {
+    let left = unplaced(services, locking);
+    if is_damaged || !left.is_empty() {
         let directory = Arc::clone(&services.directory);
         let root = services.homes.root().to_owned();
-        services.threads.run_for_site(move || search_tree(&directory, &root, names)).await??;
+        services.threads.run_for_site(move || search_tree(&directory, &root, names, &left)).await??;
     }
 
     let missing = unplaced(services, locking).len();
@@ -144,13 +149,21 @@ async fn search_users(services: &Services, names: &[UserName]) -> Result<()> {
 }
 
 /// Blocking.
-fn search_tree(directory: &AccountDirectory, root: &Path, names: Vec<UserName>) -> Result<()> {
+fn search_tree(
+    directory: &AccountDirectory,
+    root: &Path,
+    names: Vec<UserName>,
+    wanted: &HashMap<AccountId, Known>,
+) -> Result<()> {
     let keys: HashMap<_, _> = names.into_iter().map(|name| (account_id(&name), name)).collect();
     let mut found = Vec::new();
-    let scanned = journal_scan::for_each(&*directory.fs, root, &mut |home, _| {
+    let scanned = journal_scan::for_each_readable(&*directory.fs, root, &mut |home, _| {
         if !is_set_aside(home) {
             let key = |id| keys.get(&id).cloned().or_else(|| name_in_path(home, id));
-            found.extend(identify(directory, home, None, &key));
+            found.extend(
+                identify(directory, home, None, &key)
+                    .filter(|entry| !is_backup(directory, entry, home, wanted)),
+            );
         }
         if found.len() == BATCH {
             directory.commit(std::mem::take(&mut found))?;
@@ -162,9 +175,26 @@ fn search_tree(directory: &AccountDirectory, root: &Path, names: Vec<UserName>) 
     scanned
 }
 
+/// Whether a journal that has no copy of its entry is probably not the one in use. Blocking.
+fn is_backup(
+    directory: &AccountDirectory,
+    entry: &Entry,
+    home: &Path,
+    wanted: &HashMap<AccountId, Known>,
+) -> bool {
+    if entry.stored().is_some_and(|placement| placement.version > 0) {
+        return false;
+    }
+
+    let id = entry.record.id();
+    let default = directory.default_home(&entry.record.key).filter(|default| default != home);
+    !wanted.contains_key(&id)
+        || default.is_some_and(|default| directory.journal_in(&default).is_ok_and(|found| found == Some(id)))
+}
+
 fn is_set_aside(home: &Path) -> bool {
     let name = home.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with("roost-deleted-") || name.starts_with("roost-unused-")
+    ["roost-deleted-", "roost-removing-", "roost-unused-"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// An id is a hash of the key, so a match is certain.

@@ -3,31 +3,85 @@
 //! The account keeps its id, so its journal, UIDs and replication are unaffected. A rename stays pending until the
 //! user database has the new name, because only then is it known whether the home has to move.
 
-use std::path::Path;
+use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use account::handle::AccountHandle as _;
 use auth::{UserName, UserRecord};
-use catalog::{AccountRef, DeletionCause, Entry, NameConflict, NamingCause, Placement};
+use catalog::{AccountRecord, AccountRef, DeletionCause, Entry, NameConflict, NamingCause, Placement};
 use model::user::account_id;
-use nfs_compat::{EntryKind, Fs};
 use replication::AUDIT;
 
 use super::AccountAdminError;
-use crate::accounts::Account;
 use crate::accounts::error::AccountError;
-use crate::accounts::homes::directory::AccountDirectory;
 use crate::services::{RENAMED, Services};
 use crate::time;
 
-/// For this long after a rename, the user database is polled for the new name. Later, the next use finds it.
-const POLLED_FOR_US: u64 = 24 * 3600 * 1_000_000;
+/// For this long after a rename, mail for the old name may still be meant for the renamed user.
+const INTERIM_US: u64 = 24 * 3600 * 1_000_000;
+/// The user database is polled for a new name after this fraction of the rename's age.
+const POLL_FRACTION: u64 = 10;
 
-pub(super) fn is_recent(entry: &Entry) -> bool {
-    time::unix_us().saturating_sub(entry.record.named_at_us()) < POLLED_FOR_US
+/// What this node has seen since each unfinished rename, by the account's key.
+pub(super) type WatchedRenames = HashMap<UserName, WatchedRename>;
+
+#[derive(Default)]
+pub(super) struct WatchedRename {
+    named_at_us: u64,
+    polled_us: u64,
+    names: SeenNames,
+    /// A home to which the account could not move. Each attempt ends its sessions, so there is no second one.
+    refused_home: Option<PathBuf>,
+}
+
+/// Which names the user database was seen with.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum SeenNames {
+    /// There is no mail of the renamed user under the old name, as far as this node knows.
+    #[default]
+    Nothing,
+    OnlyOld,
+    /// First only the old name, which got an account, and then both.
+    Both,
 }
 
 impl Services {
+    fn watched<T>(&self, record: &AccountRecord, access: impl FnOnce(&mut WatchedRename) -> T) -> T {
+        let mut renames = self.lifecycle.renames.lock();
+        let watched = renames.entry(record.key.clone()).or_default();
+        if watched.named_at_us != record.named_at_us() {
+            *watched = WatchedRename { named_at_us: record.named_at_us(), ..WatchedRename::default() };
+        }
+        access(watched)
+    }
+
+    /// Whether it is time to ask the user database about a rename again.
+    pub(super) fn take_poll(&self, record: &AccountRecord) -> bool {
+        let now_us = time::unix_us();
+        let interval_us = now_us.saturating_sub(record.named_at_us()) / POLL_FRACTION;
+        self.watched(record, |watched| {
+            let is_due = now_us.abs_diff(watched.polled_us) >= interval_us;
+            if is_due {
+                watched.polled_us = now_us;
+            }
+            is_due
+        })
+    }
+
+    /// Carries out a rename that was just recorded, and the merge that it may need.
+    pub(crate) async fn settle_rename(&self, key: &UserName) -> Result<(), AccountAdminError> {
+        let naming = self.directory.catalog.read().entry(key).record.namings.pop_last();
+        if let Some(NamingCause::Renamed { replaces, .. }) = naming.map(|naming| naming.cause)
+            && self.directory.catalog.read().is_stored(account_id(&replaces.key))
+            && !self.is_moving_or_remote(account_id(&replaces.key))
+        {
+            self.resolve_name_conflicts().await?;
+            self.settle(&replaces.key).await?;
+        }
+        self.settle(key).await
+    }
+
     /// Ends the sessions under the old name, and moves the home if the new name's entry names another.
     pub(super) async fn finish_rename(&self, key: &UserName) -> Result<(), AccountAdminError> {
         let _one = self.registry.changing.lock().await;
@@ -38,56 +92,95 @@ impl Services {
 
         let account = self.registered(&self.user_of(&entry).await?).await?;
         let named = self.auth.unresolved(entry.record.name()).await?.filter(|named| named.account == *key);
-        self.merge_interim_mail(&entry, named.as_ref()).await?;
+        self.review_interim_mail(&entry.record).await?;
 
         let directory = Arc::clone(&self.directory);
         let Some(named) = named else {
             let copy = move || directory.update_copy(&entry, account.home());
             return Ok(self.threads.run_for_site(copy).await??);
         };
-
-        let wanted = named.home.as_ref().map(|home| directory.absolute(home));
-        let has_to_move = wanted.as_ref().is_some_and(|wanted| wanted != account.home());
-        let owned = Arc::clone(&account);
-        let work = self.threads.run_to_completion(move || relocate(&directory, &owned, wanted.as_deref()));
-        if !has_to_move {
-            return Ok(work.await??);
+        let wanted = directory.wanted_home(&named, account.home())?;
+        if directory.relative(&wanted) == directory.relative(account.home()) {
+            return Ok(self.threads.run_for_site(move || directory.confirm_home(&entry, &wanted)).await??);
         }
 
-        self.sessions.kick(&account.user, RENAMED);
-        Ok(self.registry.retire(&account, work).await???)
-    }
-
-    /// Mail for the old name that arrived between the command and the change of the user database is the renamed
-    /// user's. That is certain only if this node has seen the database in both states.
-    async fn merge_interim_mail(
-        &self,
-        entry: &Entry,
-        named: Option<&UserRecord>,
-    ) -> Result<(), AccountAdminError> {
-        let last = entry.record.namings.last().map(|naming| &naming.cause);
-        let Some(NamingCause::Renamed { from, successor, .. }) = last else { return Ok(()) };
-        let has_old_name = self.auth.unresolved(from).await?.is_some_and(|old| old.user == *from);
-        if named.is_none() {
-            if has_old_name {
-                self.lifecycle.interim.lock().insert(successor.clone());
-            }
+        // An account that was opened there for the new name has to leave first.
+        let is_taken = directory.in_home(&wanted).iter().any(|other| other.record.key != *key);
+        if is_taken || self.watched(&entry.record, |watched| watched.refused_home.as_ref() == Some(&wanted)) {
             return Ok(());
         }
 
-        let was_interim = self.lifecycle.interim.lock().remove(successor);
-        if was_interim && !has_old_name && is_recent(entry) {
+        let record = entry.record.clone();
+        let closed = Arc::clone(&account);
+        let home = wanted.clone();
+        let work = self.threads.run_to_completion(move || {
+            directory.move_home(&closed, &home)?;
+            directory.confirm_home(&entry, &home)
+        });
+        self.sessions.kick(&account.user, RENAMED);
+        if let Err(error) = self.registry.retire(&account, work).await?? {
+            tracing::error!(user = account.user, to = %wanted.display(), %error, "the home of a renamed account cannot move; it is served from the old one until you move it");
+            self.watched(&record, |watched| watched.refused_home = Some(wanted));
+        }
+        Ok(())
+    }
+
+    /// Mail for the old name that arrived between the command and the change of the user database is the renamed
+    /// user's. If the database had both names for a while, some of it may be another person's, so it is only kept.
+    async fn review_interim_mail(&self, record: &AccountRecord) -> Result<(), AccountAdminError> {
+        let last = record.namings.last().map(|naming| &naming.cause);
+        let Some(NamingCause::Renamed { from, successor, .. }) = last else { return Ok(()) };
+        let has_new_name = self.auth.unresolved(record.name()).await?.is_some();
+        let has_old_name = self.auth.unresolved(from).await?.is_some_and(|old| old.user == *from);
+        let before = self.watched(record, |watched| watched.names);
+        if has_new_name && before == SeenNames::OnlyOld {
             self.refresh_catalog().await?;
-            if self.directory.catalog.read().renamed(from) == Some(successor) {
-                let interim = AccountRef { key: successor.clone(), generation: 0 };
-                self.record_merge(&interim, entry.record.current(), None).await?;
+        }
+
+        let mut interim = self.directory.catalog.read().named(from).record;
+        let has_account = interim.key == *successor && interim.generation() == 0 && interim.exists();
+        let is_over = time::unix_us().saturating_sub(record.named_at_us()) > INTERIM_US;
+        let names = match before {
+            _ if is_over || self.standby.reason().is_some() => SeenNames::Nothing,
+            SeenNames::Nothing if has_old_name && !has_new_name => SeenNames::OnlyOld,
+            _ if !has_new_name || before == SeenNames::Nothing => before,
+            _ if !has_account => SeenNames::Nothing,
+            _ if has_old_name => SeenNames::Both,
+            SeenNames::OnlyOld => {
+                self.record_merge(&interim.current(), record.current(), None).await?;
+                SeenNames::Nothing
+            }
+            SeenNames::Both | SeenNames::Nothing => {
+                if interim.displace().is_ok() {
+                    self.commit(vec![interim.into()]).await?;
+                }
+                SeenNames::Nothing
+            }
+        };
+        self.watched(record, |watched| watched.names = names);
+        Ok(())
+    }
+
+    /// Goes on watching the finished renames that may have interim mail, and forgets the others.
+    pub(super) async fn review_renames(&self) -> Result<(), AccountAdminError> {
+        let keys: Vec<_> = self.lifecycle.renames.lock().keys().cloned().collect();
+        for key in keys {
+            let entry = self.directory.catalog.read().entry(&key);
+            if entry.is_rename_pending() {
+                continue;
+            }
+
+            if self.watched(&entry.record, |watched| watched.names) != SeenNames::Both {
+                self.lifecycle.renames.lock().remove(&key);
+            } else if self.take_poll(&entry.record) {
+                self.review_interim_mail(&entry.record).await?;
             }
         }
         Ok(())
     }
 
     /// Resolves the conflicts whose losers this node owns.
-    pub(crate) async fn resolve_name_conflicts(&self) -> Result<(), AccountAdminError> {
+    pub(super) async fn resolve_name_conflicts(&self) -> Result<(), AccountAdminError> {
         let conflicts = self.directory.catalog.read().name_conflicts();
         for conflict in conflicts {
             match conflict {
@@ -162,85 +255,4 @@ impl Services {
         record.delete(time::unix_us(), Some(self.registry.site()), None, DeletionCause::Merged { into });
         Ok(self.commit([record.into()].into_iter().chain(also).collect()).await?)
     }
-}
-
-/// Moves the home to `wanted` if that is possible, and records the rename as done. After a crash in between, a
-/// lookup finds the account in either place. Blocking.
-fn relocate(
-    directory: &AccountDirectory,
-    account: &Account,
-    wanted: Option<&Path>,
-) -> Result<(), AccountError> {
-    account.granted_epoch()?;
-    let entry = directory.catalog.read().entry(&account.key);
-    let mut home = account.home();
-    let Some(placement) = entry.stored().cloned() else { return Ok(()) };
-    if directory.journal_in(home)? != Some(account.id) {
-        return Ok(());
-    }
-
-    if let Some(wanted) = wanted.filter(|wanted| !home.starts_with(wanted)) {
-        // An account that was opened for the new name is about to leave.
-        let is_leaving = |other: &Entry| other.record.key != account.key && other.user() == entry.user();
-        if directory.in_home(wanted).iter().any(is_leaving) {
-            return Ok(());
-        }
-
-        match move_home(directory, home, wanted) {
-            Ok(()) => home = wanted,
-            Err(error) => tracing::warn!(
-                user = account.user,
-                %error,
-                "the home of a renamed account cannot move; it is served from the old one until you move it"
-            ),
-        }
-    }
-
-    // A move can fail after the rename, and the old home must not be created again.
-    if directory.journal_in(home)? != Some(account.id) {
-        return Ok(());
-    }
-    let named_at_us = entry.record.named_at_us();
-    directory
-        .place(entry, Placement { named_at_us, alias: None, home: directory.relative(home), ..placement })
-}
-
-fn move_home(directory: &AccountDirectory, from: &Path, to: &Path) -> nfs_compat::Result<()> {
-    let fs = &*directory.fs;
-    let relative = directory.relative(from);
-    let is_inside = |other: &Placement| other.home.starts_with(&relative) && other.home != relative;
-    if directory.catalog.read().entries().any(|entry| entry.stored().is_some_and(is_inside)) {
-        return Err(nfs_compat::Error::new("move", from, std::io::Error::other("it holds other accounts")));
-    }
-
-    if is_vacant(fs, to)? && fs.exists(to)? {
-        remove_empty_tree(fs, to)?;
-    }
-    let parent = to.parent().unwrap_or(to);
-    fs.create_dir_all(parent)?;
-    fs.rename(from, to)?;
-    fs.sync_dir(parent)?;
-    fs.sync_dir(from.parent().unwrap_or(from))
-}
-
-/// Whether a home is absent, or has only the empty directories that a panel creates. Blocking.
-pub(crate) fn is_vacant(fs: &dyn Fs, home: &Path) -> nfs_compat::Result<bool> {
-    let entries = match fs.read_dir(home) {
-        Err(error) if error.is_not_found() => return Ok(true),
-        entries => entries?,
-    };
-    for entry in entries {
-        if entry.kind != EntryKind::Directory || !is_vacant(fs, &home.join(entry.name))? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Fails at a file, so that one which has just appeared is safe.
-fn remove_empty_tree(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<()> {
-    for entry in fs.read_dir(directory)? {
-        remove_empty_tree(fs, &directory.join(entry.name))?;
-    }
-    fs.remove_dir(directory)
 }

@@ -22,6 +22,7 @@ use super::{AccountAdminError, DEBOUNCE, on_volume};
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::REFRESH;
+use crate::accounts::homes::resolve::KEPT_HOMES;
 use crate::accounts::removal::queue::{QueuedMessage, Transfer, TransferTarget};
 use crate::services::Services;
 use crate::time;
@@ -125,7 +126,7 @@ impl Services {
         let mut user = self.user_of(&entry).await?;
         // The user database may name all homes, for users to whom `mail.account_dir` does not apply.
         if self.homes.home(&user).is_err() {
-            user.home = Some(Path::new("kept").join(into.key.as_str()));
+            user.home = Some(Path::new(KEPT_HOMES).join(into.key.as_str()));
         }
 
         let account = self.open_for_command(&user).await?;

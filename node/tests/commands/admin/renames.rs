@@ -108,12 +108,41 @@ fn mail_that_arrives_before_the_user_database_changes_follows_the_rename() {
 }
 
 #[test]
+fn interim_mail_that_may_be_either_persons_is_kept_from_the_next_user() {
+    let node = Node::start();
+    deliver(&node, "ada", "before");
+    rename(&node, "ada", "lovelace");
+    deliver(&node, "ada", "between");
+    set_users(&node, "ada lovelace");
+    deliver(&node, "lovelace", "after");
+
+    set_users(&node, "lovelace");
+    eventually("it is kept", || node.roost(&["account", "list"]).ok().contains("ada~kept-").then_some(()));
+    set_users(&node, "ada lovelace");
+    assert_eq!(["ada", "lovelace"].map(|user| node.inbox_count(&at(user))), [0, 2]);
+}
+
+#[test]
+fn renaming_a_user_with_userdb_account_leaves_the_user_of_the_first_name_alone() {
+    let node = Node::start();
+    let line = |user, account| format!("{}:{{PLAIN}}x::::::userdb_account={}\n", at(user), at(account));
+    node.set_users(line("lovelace", "ada") + &line("ada", "ada2"));
+    deliver(&node, "lovelace", "first");
+    deliver(&node, "ada", "second");
+
+    rename(&node, "lovelace", "countess");
+    node.set_users(line("countess", "ada") + &line("ada", "ada2"));
+    assert_eq!(["countess", "ada"].map(|user| node.inbox_subjects(&at(user))), [["first"], ["second"]]);
+}
+
+#[test]
 fn a_store_keeps_its_account_when_its_first_name_passes_to_another_person() {
     let node = Node::start();
-    set_users(&node, "info=1001 ada=1001");
+    set_users(&node, "info=example.org/info ada=example.org/info");
     deliver(&node, "info", "for-ada");
 
-    set_users(&node, "ada=1001 info=1002");
+    set_users(&node, "ada=example.org/info info=1002");
+    assert!(node.deliver_to(&at("info"), "too-early").starts_with("451 "));
     assert_eq!(node.inbox_subjects(&at("ada")), ["for-ada"]);
     deliver(&node, "info", "for-grace");
     assert_eq!(["ada", "info"].map(|user| node.inbox_subjects(&at(user))), [["for-ada"], ["for-grace"]]);

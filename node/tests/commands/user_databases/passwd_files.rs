@@ -65,11 +65,11 @@ fn names_that_share_a_home_are_one_account_in_any_order() {
             .fails(65)
             .contains("zoe@example.org")
     );
-    // Without Zoe's line, the journal in that home belongs to a different account and is not touched.
+    // The store decides, so the alias keeps the account without Zoe's line.
     node.set_users(&sales);
-    assert!(node.deliver_to("sales@example.org", "three").starts_with("451 "));
+    assert!(node.deliver_to("sales@example.org", "three").starts_with("250 "));
     node.set_users(zoe);
-    assert_eq!(node.inbox_subjects("zoe@example.org"), ["one", "two"]);
+    assert_eq!(node.inbox_subjects("zoe@example.org"), ["one", "two", "three"]);
 }
 
 #[test]

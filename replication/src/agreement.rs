@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use config::SiteRole;
 use futures::future::join_all;
 use model::VersionVector;
 
@@ -54,7 +55,25 @@ impl Replicator {
                 () = tokio::time::sleep_until(until.into()) => progress,
             }
         });
-        join_all(each).await.into_iter().max().unwrap_or(Agreement::Skipped)
+        match join_all(each).await.into_iter().max() {
+            Some(agreement) => agreement,
+            None => self.await_first_copy(account, until).await,
+        }
+    }
+
+    /// Waits for the peers that only send, and therefore cannot be asked what they have.
+    async fn await_first_copy(&self, account: &Arc<dyn Replica>, until: Instant) -> Agreement {
+        let may_send = |peer: &Arc<PeerSite>| {
+            let policy = &peer.policy;
+            *peer.up.borrow() && policy.user_refusal(account.user()).is_none() && policy.may(SiteRole::Bodies)
+        };
+        while account.awaits_first_copy() && self.peers.iter().any(may_send) {
+            if crate::time::now() >= until {
+                return Agreement::Incomplete;
+            }
+            tokio::time::sleep(PEER_POLL).await;
+        }
+        Agreement::Skipped
     }
 
     async fn agree_with(
@@ -65,16 +84,18 @@ impl Replicator {
         progress: &mut Agreement,
     ) -> Option<()> {
         let mut pause = PAUSE_MIN;
-        let there = loop {
+        let (there, has_all_bodies) = loop {
             match probe_peer(self, peer, account, &version(account).await?).await {
-                Ok(looked) if looked.seen.covers_all(offered) => break looked.seen,
+                Ok(looked) if looked.seen.covers_all(offered) => {
+                    break (looked.seen, looked.pending_bodies.is_empty());
+                }
                 Ok(_) | Err(_) if *peer.up.borrow() && peer.refuses(account) => return None,
                 Ok(_) | Err(_) => tokio::time::sleep(pause).await,
             }
             pause = PAUSE_MAX.min(pause * 2);
         };
         // What the removal guard holds back does not arrive by waiting.
-        if peer.guards.contains(account.id()) {
+        if peer.guards.contains(account.generation_id()) {
             return None;
         }
         if !peer.policy.accepts(account.user()) {
@@ -82,14 +103,18 @@ impl Replicator {
         }
 
         let mut snapshots = account.watch();
-        let lacks_bodies =
-            || self.is_refilling() && account.snapshot().is_some_and(|all| all.shown.is_none());
+        let gets_bodies = has_all_bodies && peer.policy.may(SiteRole::Bodies);
+        let needs_bodies = || self.is_refilling() || (gets_bodies && account.awaits_first_copy());
+        let lacks_bodies = || needs_bodies() && account.snapshot().is_some_and(|all| all.shown.is_none());
         while !version(account).await?.covers_all(&there) || lacks_bodies() {
             // What the peer may not send never arrives.
             if peer.policy.allows_any_origin() {
                 *progress = Agreement::Incomplete;
             }
-            snapshots.changed().await.ok()?;
+            // The end of the first copy is recorded after its last snapshot.
+            if let Ok(changed) = tokio::time::timeout(PAUSE_MAX, snapshots.changed()).await {
+                changed.ok()?;
+            }
         }
         Some(())
     }

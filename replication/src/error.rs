@@ -1,6 +1,7 @@
 //! The errors of the replication engine. Their text goes to the peer site, the log or a command.
 
 use model::SiteId;
+use model::user::UserName;
 
 use crate::host::HostError;
 use crate::peer::policy::NOT_ACCEPTED;
@@ -20,7 +21,31 @@ pub enum ReplicationError {
     NotSentToCaller,
     #[error("{NOT_ACCEPTED}")]
     NotAccepted,
-    #[error("site {site} does not answer, and a rename needs all sites")]
+    #[error("this node is starting or stopping")]
+    NotRunning,
+    #[error("site {site} is not among [[replication.site]] here")]
+    UnknownCaller { site: String },
+    #[error("site {site} has paused it")]
+    Paused { site: String },
+    #[error(
+        "the sending site is not permitted to make or relay this deletion or rename (replication.site.may)"
+    )]
+    ChangeNotPermitted,
+    #[error("{user} has a different account here: set the same userdb_account at both sites, or none")]
+    OtherAccount { user: String },
+    #[error("the account was deleted here, and the other site has not applied that yet")]
+    OtherGeneration,
+    #[error("the account is not in the catalog")]
+    NotInCatalog,
+    #[error("its page of the account catalog is invalid")]
+    InvalidCatalog,
+    #[error("{to} has an account already. If it is not needed, run `roost account delete {to} --yes` first")]
+    NameInUse { to: UserName },
+    #[error(
+        "it runs an older release, which would destroy mail that it may be the only site to have: upgrade it, or run `roost account delete` there"
+    )]
+    DeletionWithheld,
+    #[error("site {site} does not answer, and a rename needs all sites that run an older release")]
     RenameNeedsSite { site: String },
     #[error("it does not answer")]
     Timeout,
@@ -40,8 +65,6 @@ pub enum ReplicationError {
     UnexpectedData,
     #[error("received more bytes than were announced")]
     TooMuchData,
-    #[error("site {site}: {why}")]
-    AtSite { site: String, why: Box<Self> },
     #[error("{user}: {why}")]
     ForUser { user: String, why: Box<Self> },
     /// The peer's refusal, or the reason why it is unreachable.
@@ -56,6 +79,12 @@ pub enum ReplicationError {
     #[error(transparent)]
     Call(#[from] rpc::replication::SiteCallError),
     #[error(transparent)]
+    Decode(#[from] catalog::coding::DecodeError),
+    #[error(transparent)]
+    Encode(#[from] std::io::Error),
+    #[error(transparent)]
+    Name(#[from] model::user::UserNameError),
+    #[error(transparent)]
     Wire(#[from] crate::wire::WireError),
     #[error(transparent)]
     Ranges(#[from] model::state::ranges::InvalidRangeMessage),
@@ -65,4 +94,10 @@ pub enum ReplicationError {
     NotRun(#[from] store::volume_io::NotRun),
     #[error(transparent)]
     Permit(#[from] tokio::sync::AcquireError),
+}
+
+impl ReplicationError {
+    pub(crate) fn for_user(self, user: &UserName) -> Self {
+        Self::ForUser { user: user.to_string(), why: Box::new(self) }
+    }
 }

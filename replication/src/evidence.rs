@@ -5,6 +5,8 @@
 use config::ReplicationMode;
 use model::ownership::OwnerNode;
 
+use crate::exchange::CatalogAgreement;
+use crate::host::GenerationId;
 use crate::replicator::{PeerSite, Replicator};
 use crate::time;
 
@@ -17,6 +19,7 @@ pub struct StrandedAccount {
 
 #[derive(Debug, Default)]
 pub struct PeerEvidence {
+    pub catalog: CatalogAgreement,
     /// Accounts that the peer has not acknowledged since it could last have lost data, apart from those below.
     pub unconfirmed: usize,
     pub stranded: Vec<StrandedAccount>,
@@ -43,6 +46,7 @@ impl Replicator {
                 peer.streams.lock().values().any(|stream| stream.awaits_lost_changes(self.slot));
 
             PeerEvidence {
+                catalog: self.catalog_agreement(peer),
                 is_returning_changes,
                 guarded: peer.peer_metrics.guarded.get(),
                 is_full: !peer.has_free_space(now_ms),
@@ -59,17 +63,19 @@ impl Replicator {
             return evidence;
         }
 
-        let mut unsent = host.stored_accounts();
-        unsent.retain(|account| {
-            !peer.acked.is_settled(*account) && !matches!(host.owner(*account), OwnerNode::Node(_))
-        });
+        let ours = host
+            .stored_accounts()
+            .into_iter()
+            .filter(|account| !matches!(host.owner(*account), OwnerNode::Node(_)));
+        let ours = ours.map(|account| GenerationId::current(host.catalog(), account));
+        let unsent: Vec<_> = ours.filter(|id| !peer.acked.is_settled(*id)).collect();
 
         let progress = self.progress.lock();
         evidence.listing_error.clone_from(&progress.listing_error);
-        for account in unsent {
-            if let Some(stranded) = progress.stranded.get(&account) {
+        for id in unsent {
+            if let Some(stranded) = progress.stranded.get(&id) {
                 evidence.stranded.push(stranded.clone());
-            } else if progress.nameless.contains(&account) {
+            } else if progress.nameless.contains(&id.account) {
                 evidence.nameless += 1;
             } else {
                 evidence.unconfirmed += 1;

@@ -2,8 +2,6 @@
 //!
 //! The node implements these traits, so this crate knows nothing of Raft, sessions or the account registry.
 
-use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +9,10 @@ use account::Snapshot;
 use account::handle::AccountHandle;
 use async_trait::async_trait;
 use auth::{Authenticator, UserName, UserRecord};
+use catalog::{AccountRecord, Catalog, Entry, Generation};
 use model::ownership::OwnerNode;
 use model::{AccountId, Epoch, SiteId};
-use rpc::replication::{AccountChange, Receipt};
+use rpc::replication::Receipt;
 use store::volume_io::VolumeIo;
 use tokio::sync::watch;
 
@@ -24,7 +23,7 @@ pub type HostError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The node that the engine runs on. An error's text goes to the peer site or into the replication status.
 #[async_trait]
-pub trait Host: SiteOwnership + AccountLifecycle {
+pub trait Host: SiteOwnership + SiteCatalog {
     fn auth(&self) -> &Authenticator;
 
     fn volume(&self) -> &(dyn VolumeIo + 'static);
@@ -39,12 +38,6 @@ pub trait Host: SiteOwnership + AccountLifecycle {
 
     /// Opens a user's account. A new account gets no mailboxes, because the peer may already have them.
     async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError>;
-
-    /// Searches the mail tree for these accounts, and returns the names that their homes reveal.
-    async fn find_names(
-        &self,
-        accounts: HashSet<AccountId>,
-    ) -> Result<HashMap<AccountId, UserName>, HostError>;
 
     /// Whether every node of this site has sent all its accounts to `site`.
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool;
@@ -81,32 +74,62 @@ pub trait SiteOwnership: Send + Sync {
     fn last_record(&self, account: AccountId) -> u64;
 }
 
-/// Deletion and renaming of whole accounts, which are not recorded in an account's journal.
+/// This site's account catalog, and the work that its records call for.
 #[async_trait]
-pub trait AccountLifecycle: Send + Sync {
-    async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), HostError>;
+pub trait SiteCatalog: Send + Sync {
+    fn catalog(&self) -> &Catalog;
 
-    /// Gives the user's account to the name `to`. `successor` is the account name for a later user of the old name.
-    async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), HostError>;
+    /// Reads what the other nodes have recorded.
+    async fn refresh_catalog(&self) -> Result<(), HostError>;
 
-    /// Unix time in microseconds of the account's last deletion, or 0 if it was never deleted.
-    async fn deleted_at(&self, account: AccountId) -> Result<u64, HostError>;
+    /// Merges a peer's records: durably, unless the volume is full or read-only.
+    async fn commit(&self, records: Vec<AccountRecord>) -> Result<(), HostError>;
 
-    /// A counter that changes when this node deletes an account.
-    fn deletion_count(&self) -> u64;
+    /// Carries out any pending deletion or rename of an account that this node owns.
+    async fn settle(&self, key: &UserName) -> Result<(), HostError>;
 
-    /// Records that `site` still has to apply the deletion made at `at_us`.
-    async fn queue_deletion(&self, site: String, user: UserRecord, at_us: u64) -> Result<(), HostError>;
+    /// The user for whom an account is opened, whether or not the user database has one.
+    async fn user_of(&self, entry: &Entry) -> Result<UserRecord, HostError>;
 
-    /// Lists the deletions that `site` has not confirmed, each with the path of its record.
-    async fn queued_deletions(&self, site: &str) -> Result<Vec<(PathBuf, AccountChange)>, HostError>;
+    /// Records that a peer's account and that of `user` belong to one person, so that one takes the other's mail.
+    /// This node must own the account of `user`.
+    async fn join_aliases(&self, theirs: &Entry, user: &UserRecord) -> Result<(), HostError>;
+}
 
-    /// Removes the record of a deletion that the peer site has confirmed.
-    async fn confirm_deletion(&self, record: PathBuf) -> Result<(), HostError>;
+/// One generation of an account. What is known about it says nothing about the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GenerationId {
+    pub account: AccountId,
+    pub generation: Generation,
+}
+
+impl GenerationId {
+    pub(crate) fn current(catalog: &Catalog, account: AccountId) -> Self {
+        let generation = catalog.read().get(account).map_or(0, |entry| entry.record.generation());
+        Self { account, generation }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn from_bytes(id: [u8; 16]) -> Self {
+        Self { account: AccountId::from_bytes(id), generation: 0 }
+    }
 }
 
 /// This site's copy of an account.
 pub trait Replica: AccountHandle {
+    /// The generation whose mail this handle has.
+    fn generation(&self) -> Generation;
+
+    fn generation_id(&self) -> GenerationId {
+        GenerationId { account: self.id(), generation: self.generation() }
+    }
+
+    /// Whether another site created the account, and its first copy has yet to arrive.
+    fn awaits_first_copy(&self) -> bool;
+
+    /// Records that this site has all that a peer had when it opened its stream.
+    fn on_copy_received(&self);
+
     /// Subscribes to new snapshots.
     fn watch(&self) -> watch::Receiver<Option<Arc<Snapshot>>>;
 
@@ -127,16 +150,6 @@ pub trait Replica: AccountHandle {
 
     /// Releases the requests that wait for the rollback check.
     fn end_rollback_wait(&self);
-}
-
-/// A request to delete an account.
-#[derive(Clone)]
-pub struct Deletion {
-    pub at_us: u64,
-    /// The site where the operator deleted the account, if it is not this one.
-    pub from: Option<String>,
-    /// The peer sites to notify.
-    pub notify: Vec<String>,
 }
 
 /// Maximum wait for the peer sites to send back changes that were lost here.

@@ -1,17 +1,18 @@
 //! The engine that replicates accounts between sites, in both directions.
 //!
 //! [`replicator`] tracks the peer sites. [`send`] runs one stream for each account and peer, [`receive`]
-//! applies what arrives, and [`compare`] finds the differences when the journal no longer has them. The
-//! engine reaches the node that it runs on only through the traits in [`host`].
+//! applies what arrives, and [`compare`] finds the differences when the journal no longer has them.
+//! `exchange` replicates the account catalog. The engine reaches the node that it runs on only through the
+//! traits in [`host`].
 //!
 //! Sockets belong to `rpc` and accounts to `account`. The rules for merging concurrent operations are defined
 //! only in `model`, so this crate makes no decisions about mail.
 
-mod account_changes;
 pub mod agreement;
 pub mod compare;
 pub mod error;
 pub mod evidence;
+mod exchange;
 pub mod host;
 pub mod metrics;
 pub mod peer;
@@ -24,6 +25,8 @@ pub mod status;
 mod time;
 pub mod wire;
 
+pub use exchange::CatalogAgreement;
+pub use exchange::gate::CatalogPending;
 pub use peer::clock_skew::SkewEstimator;
 pub use receive::partial_bodies::PartialBodies;
 pub use send::backoff::{CatchUp, StreamProgress};

@@ -34,7 +34,8 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use crate::compare::scrub::ScrubSchedule;
 use crate::error::ReplicationError;
-use crate::host::{Host, Replica};
+use crate::exchange::{CatalogExchange, pull, push};
+use crate::host::{GenerationId, Host, Replica};
 use crate::metrics::{PeerMetrics, ReplicationMetrics};
 use crate::peer::ack_mode::{AckModes, is_semi_sync};
 use crate::peer::clock::PeerClock;
@@ -111,14 +112,15 @@ pub struct PeerSite {
     pub(crate) dial: Box<dyn Fn() -> Channel + Send + Sync>,
     /// Channels to individual nodes of the peer, for reaching an account's owner.
     pub(crate) nodes: Channels,
+    /// A channel for each configured address, which connects when it is first used.
+    pub(crate) configured_nodes: Vec<Channel>,
     /// Time of the last heartbeat reply in milliseconds since this node started, or 0 if there was none.
     pub(crate) last_reply_ms: AtomicU64,
     /// The sites that the peer reaches directly, one bit per slot.
     pub(crate) reaches: AtomicU16,
     /// Signalled when the peer calls while it is marked down, to trigger a heartbeat at once.
     pub(crate) called: Notify,
-    /// Signalled when an account deletion is pending for this peer.
-    pub(crate) deletion_pending: Notify,
+    pub(crate) exchange: CatalogExchange,
     pub(crate) clock: PeerClock,
     /// When the peer last reported a full volume, in milliseconds since this node started. 0 if it has free
     /// space.
@@ -164,6 +166,7 @@ impl Replicator {
             reaches: 0,
             run: rand::random::<u64>().max(1),
             up_ms: 0,
+            catalog: None,
         };
 
         let mut others = Vec::new();
@@ -175,6 +178,8 @@ impl Replicator {
             let name = site.name.clone();
             let peers = site.peers.clone();
             let dial = move || rpc::peer::site_channel(to.clone(), &name, peers.clone());
+            let dial_node =
+                |address: &String| rpc::peer::site_channel(tls.clone(), &site.name, vec![address.clone()]);
             let peer_metrics = metrics.for_peer(&site.name);
             let slot = SiteId::new(site.slot).context("replication.site.slot is above 15")?;
 
@@ -184,10 +189,11 @@ impl Replicator {
                 any: watch::Sender::new(dial()),
                 dial: Box::new(dial),
                 nodes: Channels::new(tls.clone(), &site.name, []),
+                configured_nodes: site.peers.iter().map(dial_node).collect(),
                 last_reply_ms: AtomicU64::new(0),
                 reaches: AtomicU16::new(0),
                 called: Notify::new(),
-                deletion_pending: Notify::new(),
+                exchange: CatalogExchange::default(),
                 clock: PeerClock::default(),
                 full_ms: AtomicU64::new(0),
                 up: watch::Sender::new(false),
@@ -314,7 +320,7 @@ impl Replicator {
 
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
-    pub async fn wait_for_ack(&self, account: AccountId, user: &str, response: &AccountResponse) -> bool {
+    pub async fn wait_for_ack(&self, account: GenerationId, user: &str, response: &AccountResponse) -> bool {
         if !self.peers.iter().any(|peer| is_semi_sync(self.mode(peer, user))) {
             return true;
         }
@@ -333,7 +339,8 @@ impl Replicator {
             Box::pin(async move { peer.acks.wait_for(account, until, entries).await })
         };
         // Only `semi-require` waits for a peer whose stream for this account is stalled.
-        let waited_for = self.semi_sync_peers(user).filter(|peer| requires || peer.is_progressing(account));
+        let waited_for =
+            self.semi_sync_peers(user).filter(|peer| requires || peer.is_progressing(account.account));
         let one: Vec<_> = waited_for.map(there).collect();
 
         let wait = if requires { REQUIRED_WAIT } else { PREFERRED_WAIT };
@@ -421,12 +428,16 @@ impl Replicator {
             }
         }
 
-        peer.paused.store(pause, Ordering::Relaxed);
+        let was_paused = peer.paused.swap(pause, Ordering::Relaxed);
         let done = if pause { "paused" } else { "resumed" };
         tracing::info!(target: AUDIT, site, "replication with another site is {done}");
         if pause {
             *peer.down_reason.lock() = PAUSED.to_owned();
             peer.up.send_replace(false);
+            peer.exchange.gate.open();
+        } else if was_paused {
+            peer.exchange.gate.close();
+            peer.called.notify_one();
         }
         Ok(true)
     }
@@ -446,7 +457,8 @@ impl Replicator {
             tokio::spawn(async move {
                 tokio::select! {
                     () = crate::peer::heartbeat::heartbeat_loop(&replicator, &peer) => {}
-                    () = crate::account_changes::send_deletions_loop(&*host, &peer) => {}
+                    () = pull::run(&*host, &peer) => {}
+                    () = push::run(&replicator, &*host, &peer) => {}
                     _ = ended.wait_for(|ended| *ended) => {}
                 }
             });
@@ -472,19 +484,30 @@ impl Replicator {
     }
 
     /// Builds a heartbeat with this site's identity and current time.
-    pub(crate) fn heartbeat(&self) -> SiteHeartbeat {
+    pub(crate) fn heartbeat(&self, to: &PeerSite) -> SiteHeartbeat {
         let unix_ms = Some(crate::time::unix_us() / 1000);
         let up_ms = self.now_ms();
-        SiteHeartbeat { unix_ms, reaches: self.reachable_mask(), up_ms, ..self.own.clone() }
+        SiteHeartbeat {
+            unix_ms,
+            reaches: self.reachable_mask(),
+            up_ms,
+            catalog: self.catalog_digests(to),
+            ..self.own.clone()
+        }
     }
 
-    /// Drops abandoned partial bodies, and the guard entries of accounts that this node no longer owns.
+    /// Drops abandoned partial bodies, and what is left of accounts that were deleted or have moved away.
     pub(crate) fn prune(&self) {
         let Some(host) = self.host.get() else { return };
         self.partial_bodies.lock().prune(self.now_ms(), host.volume().is_full());
-        let is_here = |account| host.owner(account) == OwnerNode::Local;
+        let is_current = |id: GenerationId| id == GenerationId::current(host.catalog(), id.account);
+        let is_here = |id: GenerationId| host.owner(id.account) == OwnerNode::Local && is_current(id);
         for peer in &self.peers {
             peer.guards.retain(is_here);
+            // A parked stream ends at its next attempt.
+            for stream in peer.streams.lock().values().filter(|stream| stream.account.has_moved()) {
+                stream.retry();
+            }
         }
     }
 

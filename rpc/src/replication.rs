@@ -50,10 +50,30 @@ pub struct SiteHeartbeat {
     pub run: u64,
     /// The sending node's uptime.
     pub up_ms: u64,
+    /// `None` if the sender's release has no account catalog.
+    pub catalog: Option<CatalogDigests>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CatalogDigests {
+    /// The digest of the sender's catalog.
+    pub own: u64,
+    /// The digest that the receiving site's catalog had when the sender last pulled it.
+    pub pulled: Option<u64>,
+}
+
+/// A part of a node's account catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CatalogPage {
+    /// The digest of every shard.
+    pub digests: Vec<u64>,
+    /// How many of the wanted shards `records` covers, counted from the first.
+    pub shards: usize,
+    pub records: Bytes,
 }
 
 /// The first frame of a stream, which identifies the account.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamOpening {
     /// Canonical user name.
     pub user: String,
@@ -63,11 +83,15 @@ pub struct StreamOpening {
     pub seen: Bytes,
     /// The account's id at the sender. Empty if not reported.
     pub account: Bytes,
-    /// When the account was last deleted, as far as the sender knows, or 0 if never.
+    /// The generation that is sent: the time of the deletion before it, or 0.
     pub deleted_us: u64,
+    /// The account's encoded catalog record. Empty if not reported.
+    pub record: Bytes,
+    /// True if the sender has found that `user` does not lead to the account in its own user database.
+    pub has_no_user: bool,
 }
 
-/// An operator's change to a whole account, which every site applies.
+/// An operator's change to a whole account, as release 0.2.0 sends and expects it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountChange {
     pub user: String,
@@ -209,6 +233,24 @@ pub async fn send_heartbeat(
     }
 }
 
+/// Reads the digests of a node's catalog, and the first few of these shards.
+pub async fn pull(channel: Channel, shards: &[u8]) -> Result<CatalogPage, SiteCallError> {
+    let mut client =
+        replication_client::ReplicationClient::new(channel).max_decoding_message_size(FRAME_BYTES_MAX);
+    let page = client.pull(wire::CatalogQuery { shards: Bytes::copy_from_slice(shards) }).await?.into_inner();
+    Ok(CatalogPage { digests: page.digests, shards: page.shards as usize, records: page.records })
+}
+
+/// Asks a node to carry out an account's record. Returns `None` if its release has no catalog.
+pub async fn announce(channel: Channel, record: Bytes) -> Result<Option<Receipt>, SiteCallError> {
+    let mut client = replication_client::ReplicationClient::new(channel);
+    let receipt = match client.announce(wire::Announcement { record }).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),
+        receipt => receipt?.into_inner(),
+    };
+    Receipt::from_wire(receipt).map(Some).ok_or_else(|| SiteCallError("its answer is empty".into()))
+}
+
 /// Asks a site to apply a change. [`Receipt::Joined`] means that it is done.
 pub async fn change(channel: Channel, change: AccountChange) -> Result<Receipt, SiteCallError> {
     let AccountChange { user, account, change } = change;
@@ -246,9 +288,17 @@ impl ReplicationCall {
     /// Opens a stream. The first receipt reports the operations that the peer already has.
     pub async fn open(channel: Channel, opening: &StreamOpening) -> Result<Self, SiteCallError> {
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
-        let StreamOpening { user, slot, seen, account, deleted_us } = opening.clone();
-        let opening =
-            wire::Opening { version: VERSION, user, slot: u32::from(slot), seen, account, deleted_us };
+        let StreamOpening { user, slot, seen, account, deleted_us, record, has_no_user } = opening.clone();
+        let opening = wire::Opening {
+            version: VERSION,
+            user,
+            slot: u32::from(slot),
+            seen,
+            account,
+            deleted_us,
+            record,
+            has_no_user,
+        };
         // This cannot fail, because the receiver is still in scope.
         let _ = sender.send(wire::Parcel { parcel: Some(parcel::Parcel::Opening(opening)) }).await;
         let mut client = replication_client::ReplicationClient::new(channel)
@@ -283,7 +333,20 @@ impl ReplicationCall {
 pub trait Handler: Send + Sync + 'static {
     fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String>;
 
-    fn change(&self, from: PeerIdentity, change: AccountChange) -> impl Future<Output = Receipt> + Send;
+    fn pull(
+        &self,
+        from: PeerIdentity,
+        shards: Bytes,
+    ) -> impl Future<Output = Result<CatalogPage, String>> + Send;
+
+    fn announce(&self, from: PeerIdentity, record: Bytes)
+    -> impl Future<Output = Result<(), Receipt>> + Send;
+
+    fn change(
+        &self,
+        from: PeerIdentity,
+        change: AccountChange,
+    ) -> impl Future<Output = Result<(), Receipt>> + Send;
 
     /// Whether every node of this site has sent all its accounts to the caller's site.
     fn has_sent_all(&self, to: PeerIdentity) -> impl Future<Output = bool> + Send;
@@ -370,11 +433,28 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
                 Change::Rename { to, successor }
             }
         };
-        // The change must finish even if the caller hangs up.
         let handler = Arc::clone(&self.handler);
-        let applied =
-            tokio::spawn(async move { handler.change(from, AccountChange { user, account, change }).await });
-        Ok(Response::new(applied.await.map_err(|error| Status::internal(error.to_string()))?.into_wire()))
+        finish_change(async move { handler.change(from, AccountChange { user, account, change }).await })
+            .await
+    }
+
+    async fn announce(
+        &self,
+        request: Request<wire::Announcement>,
+    ) -> Result<Response<wire::Receipt>, Status> {
+        let from = self.caller(&request)?;
+        let handler = Arc::clone(&self.handler);
+        finish_change(async move { handler.announce(from, request.into_inner().record).await }).await
+    }
+
+    async fn pull(
+        &self,
+        request: Request<wire::CatalogQuery>,
+    ) -> Result<Response<wire::CatalogPage>, Status> {
+        let from = self.caller(&request)?;
+        let page = self.handler.pull(from, request.into_inner().shards).await;
+        let CatalogPage { digests, shards, records } = page.map_err(Status::failed_precondition)?;
+        Ok(Response::new(wire::CatalogPage { digests, shards: shards as u32, records }))
     }
 
     async fn refill(
@@ -402,8 +482,8 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         check_version(opening.version).map_err(|why| Status::failed_precondition(why.0))?;
         let slot =
             u8::try_from(opening.slot).map_err(|_| Status::invalid_argument("invalid replication slot"))?;
-        let wire::Opening { user, seen, account, deleted_us, .. } = opening;
-        let opening = StreamOpening { user, slot, seen, account, deleted_us };
+        let wire::Opening { user, seen, account, deleted_us, record, has_no_user, .. } = opening;
+        let opening = StreamOpening { user, slot, seen, account, deleted_us, record, has_no_user };
 
         let (receipts, answers) = mpsc::channel(FRAMES_MAX);
         let handler = Arc::clone(&self.handler);
@@ -411,6 +491,15 @@ impl<H: Handler> replication_server::Replication for Receiver<H> {
         tokio::spawn(async move { handler.receive(from, opening, arriving).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
+}
+
+/// Runs a change to its end, even if the caller hangs up.
+async fn finish_change(
+    change: impl Future<Output = Result<(), Receipt>> + Send + 'static,
+) -> Result<Response<wire::Receipt>, Status> {
+    let outcome = tokio::spawn(change).await.map_err(|error| Status::internal(error.to_string()))?;
+    let receipt = outcome.err().unwrap_or_else(|| Receipt::Joined(BatchAck::default()));
+    Ok(Response::new(receipt.into_wire()))
 }
 
 fn check_version(version: u32) -> Result<(), SiteCallError> {
@@ -428,7 +517,17 @@ impl SiteHeartbeat {
         let slot = u32::from(self.slot);
         let unix_ms = self.unix_ms.unwrap_or(0);
         let hears = u32::from(self.reaches);
-        wire::Greeting { version: VERSION, site, slot, unix_ms, hears, run: self.run, up_ms: self.up_ms }
+        wire::Greeting {
+            version: VERSION,
+            site,
+            slot,
+            unix_ms,
+            hears,
+            run: self.run,
+            up_ms: self.up_ms,
+            catalog: self.catalog.map(|digests| digests.own),
+            pulled: self.catalog.and_then(|digests| digests.pulled),
+        }
     }
 
     fn from_wire(greeting: wire::Greeting) -> Result<Self, SiteCallError> {
@@ -438,8 +537,9 @@ impl SiteHeartbeat {
         let unix_ms = Some(greeting.unix_ms).filter(|unix_ms| *unix_ms > 0);
         // There are no slots above 15, so truncation loses nothing.
         let reaches = greeting.hears as u16;
+        let catalog = greeting.catalog.map(|own| CatalogDigests { own, pulled: greeting.pulled });
         let wire::Greeting { site, run, up_ms, .. } = greeting;
-        Ok(Self { site, slot, unix_ms, reaches, run, up_ms })
+        Ok(Self { site, slot, unix_ms, reaches, run, up_ms, catalog })
     }
 }
 

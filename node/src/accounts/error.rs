@@ -69,6 +69,8 @@ pub enum AccountError {
     LossNotAccepted,
     /// The failure of one attempt to open, which all its waiters receive.
     #[error(transparent)]
+    CatalogPending(#[from] replication::CatalogPending),
+    #[error(transparent)]
     Shared(Arc<Self>),
     #[error(transparent)]
     Open(#[from] OpenError),

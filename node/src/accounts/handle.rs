@@ -1,6 +1,7 @@
 //! Makes a registered account usable by the replication and dsync engines.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use account::api::AccountResponse;
 use account::handle::AccountHandle;
@@ -42,6 +43,18 @@ impl AccountHandle for Account {
 }
 
 impl Replica for Account {
+    fn generation(&self) -> catalog::Generation {
+        Self::generation(self)
+    }
+
+    fn awaits_first_copy(&self) -> bool {
+        self.rollback_check.awaits_first_copy.load(Ordering::Acquire)
+    }
+
+    fn on_copy_received(&self) {
+        self.rollback_check.awaits_first_copy.store(false, Ordering::Release);
+    }
+
     fn watch(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
         Self::watch(self)
     }

@@ -100,13 +100,7 @@ async fn prepare(context: &AdminContext, user: &UserRecord) -> Result<(), Accoun
 }
 
 async fn announce(context: &AdminContext, user: &UserRecord) -> AccountDeleted {
-    let at_us = context.running.services.directory.catalog.read().entry(&user.account).record.generation();
-    let change = rpc::replication::AccountChange {
-        user: user.user.to_string(),
-        account: user.account.to_string(),
-        change: rpc::replication::Change::Delete { at_us },
-    };
-    let unconfirmed = context.running.replicator.send_deletion(&change).await;
+    let unconfirmed = context.running.replicator.announce(&user.account).await;
     let (pending_sites, reasons) = unconfirmed.into_iter().map(|(site, why)| (site, why.to_string())).unzip();
     AccountDeleted { user: user.user.to_string(), deleted: true, pending_sites, reasons }
 }

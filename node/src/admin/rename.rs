@@ -53,6 +53,7 @@ impl AccountOperation for RenameAccount {
         check_changeable(context, &TargetUser { name, record: user.record.clone() })?;
 
         let rename = Rename { services, old: &user.record, from: &from, to: &to };
+        running.replicator.check_rename(&rename.entry()).map_err(AdminError::try_again)?;
         rename.enter_into_catalog().await?;
         rename.record().await?;
         services.sessions.kick(from.as_str(), RENAMED);
@@ -60,7 +61,8 @@ impl AccountOperation for RenameAccount {
 
         // The rename is committed, and what fails here is retried.
         let _ = services.settle_rename(key).await;
-        let pending_sites = running.replicator.sharing(from.as_str());
+        let unconfirmed = running.replicator.announce(key).await;
+        let pending_sites = unconfirmed.into_iter().map(|(site, _)| site).collect();
 
         if running.balances {
             // The other nodes read the new names within this time.

@@ -67,6 +67,7 @@ impl AdminContext {
     }
 
     pub(crate) async fn find_even_if_deleted(&self, name: &str) -> Result<UserRecord, AdminError> {
+        self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
         let services = &self.running.services;
         let found = self.find_user(name).await;
         if found.is_err()
@@ -80,6 +81,7 @@ impl AdminContext {
 
     /// Finds a user, or an account without one, by its name or its id. Creates nothing.
     pub(crate) async fn find_user(&self, name: &str) -> Result<UserRecord, AdminError> {
+        self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
         let services = &self.running.services;
         if let Some(entry) = AccountId::parse_hex(name).and_then(|id| self.existing(id)) {
             return Ok(self.user_of(&entry).await.record);

@@ -25,6 +25,8 @@ pub enum NotReady {
     Drained,
     #[error("this site is still being refilled from its peers")]
     Refilling,
+    #[error(transparent)]
+    CatalogPending(#[from] replication::CatalogPending),
 }
 
 impl NodeContext {
@@ -33,7 +35,8 @@ impl NodeContext {
         if let Some(why) = self.services.standby.reason() {
             return Err(NotReady::Standby(why));
         }
-        self.can_commit()
+        self.can_commit()?;
+        Ok(self.replicator.check_first_catalogs()?)
     }
 
     /// Fails if new clients should go elsewhere, although the node may be ready.

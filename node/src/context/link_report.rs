@@ -1,5 +1,6 @@
 //! Turns the replicator's state into this node's part of the verdict.
 
+use replication::CatalogAgreement;
 use replication::evidence::PeerEvidence;
 use replication::status::SiteStatus;
 
@@ -9,6 +10,7 @@ use super::verdict::{HealthFinding, HealthLevel, SET_CLOCKS, SKEW_S_MAX};
 
 const FIX_LISTING: &str =
     "Check iterate_query, or iterate_filter, iterate_attrs and the directory's size limit.";
+const RETRIED: &str = "Remove the cause. It is tried again every few seconds.";
 const AWAIT_REFILL: &str =
     "Keep clients at the other site. `roost replication status` there shows the progress.";
 
@@ -31,6 +33,11 @@ impl NodeContext {
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, AWAIT_REFILL));
         }
 
+        if let Some(why) = self.services.lifecycle.failures.lock().values().min() {
+            let reason = format!("a deletion or rename cannot be finished: {why}");
+            findings.push(HealthFinding::new(HealthLevel::Degraded, reason, RETRIED));
+        }
+
         let mut reports = Vec::new();
         for (link, evidence) in self.replicator.status(None).into_iter().zip(self.replicator.evidence()) {
             findings.extend(link_findings(&link, &evidence));
@@ -45,7 +52,10 @@ impl NodeContext {
 
             reports.push(LinkReport {
                 down_since: self.monitoring.observe(format!("site {}", link.site), link.up),
-                has_sent_all: link.up && link.looked.all && evidence.unconfirmed == 0,
+                has_sent_all: link.up
+                    && link.looked.all
+                    && evidence.unconfirmed == 0
+                    && evidence.catalog == CatalogAgreement::Reached,
                 site: link.site,
                 failure: link.trouble,
                 lag_seconds: link.lag_seconds,
@@ -63,6 +73,11 @@ fn link_findings(link: &SiteStatus, evidence: &PeerEvidence) -> Vec<HealthFindin
         findings.push(HealthFinding::new(HealthLevel::Degraded, reason, next_step))
     };
 
+    if let CatalogAgreement::Failing(why) = &evidence.catalog
+        && link.up
+    {
+        add(format!("this site and site {site} differ in their lists of accounts: {why}"), RETRIED);
+    }
     if let Some(why) = &evidence.listing_error {
         add(
             format!("the listing of users fails, so idle accounts may not be replicated: {why}"),
@@ -77,7 +92,7 @@ fn link_findings(link: &SiteStatus, evidence: &PeerEvidence) -> Vec<HealthFindin
     if nameless > 0 {
         add(
             format!(
-                "the listing of users lacks {nameless} accounts, so they are not replicated to site {site}"
+                "the catalog and the listing of users lack {nameless} accounts, so they are not replicated to site {site}"
             ),
             &format!("{FIX_LISTING} For users who have left, run `roost account delete`."),
         );

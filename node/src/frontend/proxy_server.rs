@@ -166,6 +166,7 @@ impl ProxyServer {
 
     /// Looks up a user whom the front end has authenticated. The user must exist in this node's database too.
     async fn lookup_user(&self, user: &str) -> Result<UserRecord, String> {
+        self.front.services.registry.replicator().await_catalogs().await.map_err(|why| why.to_string())?;
         let found = self.front.services.auth.lookup(user).await.map_err(|error| error.to_string())?;
         found.ok_or_else(|| format!("there is no user {user} here: the user databases of the nodes differ"))
     }

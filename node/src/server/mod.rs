@@ -548,6 +548,10 @@ async fn announce_ready(running: &NodeContext, addresses: &[(String, SocketAddr)
         tracing::info!(%protocol, %address, "listening");
     }
 
+    if let Err(why) = running.replicator.await_catalogs().await {
+        tracing::warn!("logins and deliveries are deferred: {why}");
+    }
+
     let mut is_told = false;
     while let Err(why) = running.services.auth.check_readable().await {
         if !std::mem::replace(&mut is_told, true) {

@@ -1,22 +1,22 @@
 //! Connects the replication engine to this node's users, accounts, volume and coordination service.
 
-use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use auth::{Authenticator, UserName, UserRecord};
+use catalog::{AccountRecord, Catalog, Entry};
 use locking::LeaseState;
 use model::ownership::OwnerNode;
 use model::{AccountId, Epoch};
-use replication::host::{AccountLifecycle, Deletion, Host, HostError, Replica, SiteOwnership};
+use replication::host::{Host, HostError, Replica, SiteCatalog, SiteOwnership};
 use replication::standby::Standby;
-use rpc::replication::{AccountChange, Receipt};
+use rpc::replication::Receipt;
 use store::volume_io::VolumeIo;
 use tokio::sync::watch;
 
 use super::NodeContext;
+use crate::accounts::error::AccountError;
 use crate::accounts::{Account, witness};
 use crate::admin::health::CheckSite;
 use crate::admin::{AdminContext, SiteOperation as _};
@@ -50,14 +50,6 @@ impl Host for NodeContext {
 
     async fn open(&self, user: &UserRecord) -> Result<Arc<dyn Replica>, HostError> {
         Ok(self.services.open_replica(user).await?)
-    }
-
-    async fn find_names(
-        &self,
-        accounts: HashSet<AccountId>,
-    ) -> Result<HashMap<AccountId, UserName>, HostError> {
-        let table = self.services.directory.catalog.read();
-        Ok(accounts.into_iter().filter_map(|id| Some((id, table.get(id)?.user().clone()))).collect())
     }
 
     async fn has_sent_all(self: Arc<Self>, site: &str) -> bool {
@@ -116,43 +108,38 @@ impl SiteOwnership for NodeContext {
 }
 
 #[async_trait]
-impl AccountLifecycle for NodeContext {
-    async fn delete(&self, user: &UserRecord, deletion: Deletion) -> Result<(), HostError> {
-        let mut entry = self.services.directory.catalog.read().entry(&user.account);
-        entry.record.delete(deletion.at_us, None, None, catalog::DeletionCause::Command);
-        self.services.commit(vec![entry]).await?;
-        Ok(self.services.settle(&user.account).await?)
+impl SiteCatalog for NodeContext {
+    fn catalog(&self) -> &Catalog {
+        &self.services.directory.catalog
     }
 
-    async fn rename(&self, user: UserRecord, to: UserName, successor: UserName) -> Result<(), HostError> {
-        let record = self.services.directory.catalog.read().rename(
-            &user.account,
-            [&user.user, &to],
-            successor,
-            time::unix_us(),
-        );
-        self.services.commit(vec![record.into()]).await?;
-        Ok(self.services.settle(&user.account).await?)
+    async fn refresh_catalog(&self) -> Result<(), HostError> {
+        Ok(self.services.refresh_catalog().await?)
     }
 
-    async fn deleted_at(&self, account: AccountId) -> Result<u64, HostError> {
-        Ok(self.services.directory.catalog.read().get(account).map_or(0, |entry| entry.applied))
+    async fn commit(&self, records: Vec<AccountRecord>) -> Result<(), HostError> {
+        let entries: Vec<Entry> = records.into_iter().map(Entry::from).collect();
+        match self.services.commit(entries.clone()).await {
+            Err(AccountError::Fs(error)) if error.is_unwritable() => {}
+            committed => return Ok(committed?),
+        }
+
+        // Logins wait for the records, and mail must stay readable. The next start pulls them again.
+        let directory = Arc::clone(&self.services.directory);
+        let recover = move || entries.into_iter().try_for_each(|entry| directory.recover(entry).map(drop));
+        Ok(self.services.threads.run_for_site(recover).await??)
     }
 
-    fn deletion_count(&self) -> u64 {
-        0
+    async fn settle(&self, key: &UserName) -> Result<(), HostError> {
+        Ok(self.services.settle(key).await?)
     }
 
-    async fn queue_deletion(&self, _: String, _: UserRecord, _: u64) -> Result<(), HostError> {
-        Ok(())
+    async fn user_of(&self, entry: &Entry) -> Result<UserRecord, HostError> {
+        Ok(self.services.user_of(entry).await?)
     }
 
-    async fn queued_deletions(&self, _: &str) -> Result<Vec<(PathBuf, AccountChange)>, HostError> {
-        Ok(Vec::new())
-    }
-
-    async fn confirm_deletion(&self, _: PathBuf) -> Result<(), HostError> {
-        Ok(())
+    async fn join_aliases(&self, theirs: &Entry, user: &UserRecord) -> Result<(), HostError> {
+        Ok(self.services.join_aliases(theirs, user).await?)
     }
 }
 

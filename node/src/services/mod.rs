@@ -123,6 +123,7 @@ impl Services {
 
     /// Opens a user's account for a session or a delivery.
     pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
+        self.registry.replicator().await_catalogs().await?;
         let account = self.open_replica(record).await?;
         account.agree_on_mailboxes(IfArriving::Refuse).await?;
         Ok(account)

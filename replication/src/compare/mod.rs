@@ -145,8 +145,7 @@ async fn receive_answer(call: &mut ReplicationCall) -> Result<Bytes, StreamEnd> 
     {
         Receipt::Answer(answer) => Ok(answer),
         Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
-        Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
-        Receipt::UnknownUser(why) => Err(StreamEnd::UnknownUser(why)),
+        Receipt::Unavailable(why) | Receipt::UnknownUser(why) => Err(StreamEnd::Refused(why)),
         Receipt::Joined(_) | Receipt::Redirect { .. } => {
             Err(StreamEnd::Refused("unexpected reply from the peer site".into()))
         }

@@ -40,7 +40,8 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
     let greet = async |new_channel: Option<Channel>| {
         let channel = new_channel.clone().unwrap_or_else(|| peer.any.borrow().clone());
         let began = time::now();
-        let answer = replication::send_heartbeat(channel, &replicator.heartbeat(), HEARTBEAT_TIMEOUT).await;
+        let answer =
+            replication::send_heartbeat(channel, &replicator.heartbeat(peer), HEARTBEAT_TIMEOUT).await;
         HeartbeatResult { answer, new_channel, took: time::now().duration_since(began) }
     };
 
@@ -101,13 +102,13 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
 
         let found = answer
             .map_err(|broken| broken.0)
-            .and_then(|found| peer.check_identity(&found).map_err(|error| error.to_string()));
+            .and_then(|found| peer.check_identity(&found).map(|()| found).map_err(|error| error.to_string()));
         match (found, new_channel) {
-            (Ok(()), Some(channel)) if up => {
+            (Ok(_), Some(channel)) if up => {
                 peer.last_reply_ms.store(replicator.now_ms().max(1), Ordering::Relaxed);
                 better = Some(channel);
             }
-            (Ok(()), new_channel) => {
+            (Ok(reply), new_channel) => {
                 peer.last_reply_ms.store(replicator.now_ms().max(1), Ordering::Relaxed);
                 if let Some(channel) = new_channel {
                     peer.switch_channel(channel);
@@ -116,6 +117,7 @@ pub(crate) async fn heartbeat_loop(replicator: &Replicator, peer: &PeerSite) {
                 if !up {
                     replicator.on_peer_up(peer, has_gone_on);
                 }
+                replicator.on_heartbeat_reply(peer, &reply);
                 peer.mark_up();
             }
             (Err(_), Some(_)) if up => {}
@@ -179,6 +181,7 @@ impl PeerSite {
             tracing::warn!(site = self.name, why, "another site does not answer");
         }
         *self.down_reason.lock() = why;
+        self.exchange.gate.open();
     }
 
     fn switch_channel(&self, channel: Channel) {

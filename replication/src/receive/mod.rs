@@ -1,8 +1,8 @@
 //! Receives and applies changes from peer sites.
 //!
 //! Invariants:
-//! - A peer is trusted for its own operations and for those it relays (R-JR3), but only for accounts of this
-//!   site's users.
+//! - A peer is trusted for its own operations and for those it relays (R-JR3), but only for the accounts that
+//!   are shared with it.
 //! - No body is written while the volume is too full for local delivery. Operations are still applied,
 //!   because a later removal can free space. The refused bodies arrive once there is space.
 //! - A batch's message files are synced together at its end, to avoid one disk wait per file.
@@ -10,12 +10,13 @@
 //! - If a stream breaks, the items that arrived completely are committed. A partial large body is kept for
 //!   the next stream to resume.
 
+mod admission;
+mod handler;
 pub mod missing_bodies;
 pub mod partial_bodies;
 pub(crate) mod removal_guard;
 
-use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Weak};
 
 use account::api::replication::{ReceivedRecord, SyncStatus};
 use account::api::{AccountResponse, Refused};
@@ -25,30 +26,20 @@ use config::SiteRole;
 use futures::future::{try_join_all, try_join4};
 use model::state::PartialState;
 use model::state::ranges::StateSummary;
-use model::user::account_id;
-use model::{AccountId, EntryId, ModSeq, Op, Record, SiteId};
-use rpc::PeerIdentity;
-use rpc::replication::{
-    AccountChange, BatchAck, FrameReceiver, Handler, InboundCall, PIECE_BYTES_MAX, Receipt, ReceiptSender,
-    ReplicationFrame, SiteHeartbeat, StreamOpening,
-};
+use model::{EntryId, ModSeq, Op, Record, SiteId, VersionVector};
+use rpc::replication::{BatchAck, FrameReceiver, PIECE_BYTES_MAX, Receipt, ReceiptSender, ReplicationFrame};
 use store::spool::{Incoming, Spooled};
 use store::volume_io::IoClass;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::compare;
-use super::peer::policy::NOT_ACCEPTED;
 use super::replicator::{PAUSED, PeerSite, Replicator};
 use super::send::scheduler::TrafficClass;
 use crate::error::ReplicationError;
 use crate::host::{Host, Replica};
 use crate::receive::partial_bodies::StreamKey;
 use crate::wire;
-
-/// How long to wait for an unowned account to get an owner before telling the peer to retry.
-const OWNER_WAIT: Duration = Duration::from_secs(5);
-/// How long to drain input after a refusal, so that the peer can read it and close the stream.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub use handler::ReplicationHandler;
 
 /// Sent to a peer whose message bodies were refused for lack of space. Its operations have been applied.
 pub(crate) const FULL: &str = "the mail volume is full: message bodies are accepted when it has free space";
@@ -64,131 +55,10 @@ const MEMORY_UNIT_BYTES: u64 = 4 << 10;
 static FILES: Semaphore = Semaphore::const_new(FILES_MAX);
 const FILES_MAX: usize = 1024;
 
-/// The RPC handler for peer sites. It exists before the node is ready to serve.
-#[derive(Default)]
-pub struct ReplicationHandler(OnceLock<ChangeReceiver>);
-
 /// The handles that a running node needs to receive changes.
 pub struct ChangeReceiver {
     pub replicator: Weak<Replicator>,
     pub host: Arc<dyn Host>,
-}
-
-impl ReplicationHandler {
-    /// Starts accepting changes.
-    pub fn open(&self, receiver: ChangeReceiver) {
-        // A second call has no effect.
-        let _ = self.0.set(receiver);
-    }
-}
-
-impl Handler for ReplicationHandler {
-    fn on_heartbeat(&self, from: PeerIdentity, greeting: SiteHeartbeat) -> Result<SiteHeartbeat, String> {
-        let replicator =
-            self.0.get().and_then(|receiver| receiver.replicator.upgrade()).ok_or("this node is starting")?;
-        let known = replicator.peers.iter().find(|peer| peer.name == from.site);
-        let known =
-            known.ok_or_else(|| format!("site {} is not among [[replication.site]] here", from.site))?;
-        known.check_identity(&greeting).map_err(|error| error.to_string())?;
-        if known.is_paused() {
-            return Err(format!("site {} has paused it", replicator.own.site));
-        }
-        if !*known.up.borrow() {
-            known.called.notify_one();
-        }
-        Ok(replicator.heartbeat())
-    }
-
-    async fn change(&self, from: PeerIdentity, change: AccountChange) -> Receipt {
-        let Some((receiver, replicator)) =
-            self.0.get().and_then(|receiver| Some((receiver, receiver.replicator.upgrade()?)))
-        else {
-            return Receipt::NotYet("this node is starting or stopping".into());
-        };
-        let Some(peer) = replicator.peers.iter().find(|peer| peer.name == from.site) else {
-            return Receipt::Unavailable(format!("site {} is not known here", from.site));
-        };
-        receiver
-            .change(&replicator, peer, change)
-            .await
-            .err()
-            .unwrap_or_else(|| Receipt::Joined(BatchAck::default()))
-    }
-
-    async fn has_sent_all(&self, to: PeerIdentity) -> bool {
-        let Some(receiver) = self.0.get() else { return false };
-        Arc::clone(&receiver.host).has_sent_all(&to.site).await
-    }
-
-    async fn receive(&self, from: PeerIdentity, opening: StreamOpening, mut arriving: InboundCall) {
-        let Some(receiver) = self.0.get() else { return };
-        let ended = match receiver.admit(&from, &opening).await {
-            Ok(taking_in) => {
-                let ended = taking_in.run(&opening.seen, &mut arriving.frames, &arriving.receipts).await;
-                let InboundStream { replicator, .. } = &taking_in;
-                replicator.partial_bodies.lock().abandon(taking_in.key(), replicator.now_ms());
-                ended
-            }
-            Err(receipt) => Err(receipt),
-        };
-
-        if let Err(receipt) = ended {
-            let _ = arriving.receipts.answer(receipt).await;
-            // Drain the input. Otherwise a peer that is still sending would see a closed stream instead of
-            // the reason.
-            let hangs_up = async { while arriving.frames.next().await.is_some() {} };
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, hangs_up).await;
-        }
-    }
-}
-
-impl ChangeReceiver {
-    /// Checks the sending peer and opens the account, which this node must own.
-    async fn admit(
-        &self,
-        from: &PeerIdentity,
-        opening: &StreamOpening,
-    ) -> Result<InboundStream<'_>, Receipt> {
-        let refused = |why: String| Receipt::Unavailable(why);
-        let replicator =
-            self.replicator.upgrade().ok_or_else(|| Receipt::NotYet("this node is stopping".into()))?;
-        let peer = replicator.peers.iter().find(|peer| peer.name == from.site);
-        let peer = peer.ok_or_else(|| refused(format!("site {} is not known here", from.site)))?;
-
-        if peer.is_paused() {
-            return Err(refused(PAUSED.into()));
-        }
-        if peer.slot.slot() != opening.slot {
-            return Err(refused(format!("site {} has another slot here", from.site)));
-        }
-        if !peer.policy.accepts(&opening.user) {
-            return Err(refused(NOT_ACCEPTED.into()));
-        }
-
-        let record = self.host.auth().lookup(&opening.user).await.map_err(Receipt::unavailable)?;
-        let record = record.ok_or_else(|| Receipt::unknown_user(&opening.user))?;
-        let id = account_id(&record.account);
-        if !opening.account.is_empty() && opening.account != id.as_bytes()[..] {
-            let why = format!(
-                "{} has a different account here: set the same userdb_account at both sites, or none",
-                opening.user
-            );
-            return Err(refused(why));
-        }
-
-        self.require_owner(id).await?;
-        let is_transient = || !self.host.is_serving(id);
-        let account = self.open_after_deletions((&replicator, peer), &record, opening.deleted_us).await?;
-        let account = account
-            .map_err(|why| if is_transient() { Receipt::not_yet(why) } else { refused(why.to_string()) })?;
-        let from = Arc::clone(peer);
-        Ok(InboundStream { receiver: self, replicator, account, from })
-    }
-
-    /// Succeeds if this node owns the account.
-    pub(crate) async fn require_owner(&self, id: AccountId) -> Result<(), Receipt> {
-        self.host.require_owner(id, OWNER_WAIT).await
-    }
 }
 
 /// One account's incoming stream from a peer.
@@ -197,6 +67,8 @@ struct InboundStream<'a> {
     replicator: Arc<Replicator>,
     account: Arc<dyn Replica>,
     from: Arc<PeerSite>,
+    /// The peer's version when it opened the stream, if it reported one.
+    offered: Option<VersionVector>,
 }
 
 /// The contents of a batch received so far.
@@ -253,15 +125,10 @@ enum BodyBuffer {
 
 impl InboundStream<'_> {
     /// Runs the stream as a pipeline of four concurrent stages: receive, write, sync and commit.
-    async fn run(
-        &self,
-        there: &[u8],
-        frames: &mut FrameReceiver,
-        receipts: &ReceiptSender,
-    ) -> Result<(), Receipt> {
+    async fn run(&self, frames: &mut FrameReceiver, receipts: &ReceiptSender) -> Result<(), Receipt> {
         let applied = self.account.apply_received(self.from.slot, Vec::new(), None).await;
         let mut joined = self.acknowledge(applied.map_err(refusal_receipt)?).map_err(Receipt::unavailable)?;
-        self.compare_versions(there, &joined);
+        self.compare_versions(&joined);
         let begun = self.replicator.partial_bodies.lock().offsets(self.key());
         joined.resume_offsets =
             begun.into_iter().map(|(entry, octets)| (*entry.as_bytes(), octets)).collect();
@@ -319,11 +186,11 @@ impl InboundStream<'_> {
 
     /// Clears the removal guard if this site has all of the peer's operations, and starts sending if the peer
     /// is behind. A peer that was restored from a backup gets its own lost operations back this way.
-    fn compare_versions(&self, there: &[u8], joined: &BatchAck) {
-        let (Ok(there), Ok(here)) = (wire::decode_version(there), wire::decode_version(&joined.seen)) else {
+    fn compare_versions(&self, joined: &BatchAck) {
+        let (Some(there), Ok(here)) = (&self.offered, wire::decode_version(&joined.seen)) else {
             return;
         };
-        if here.covers_all(&there) {
+        if here.covers_all(there) {
             self.from.guards.release(&self.account, &self.from.name);
         }
         if !there.covers_all(&here) {
@@ -368,7 +235,7 @@ impl InboundStream<'_> {
     }
 
     fn key(&self) -> StreamKey {
-        (self.from.slot, self.account.id())
+        (self.from.slot, self.account.generation_id())
     }
 
     /// Reads the next batch. Returns `None` once the peer has closed the stream.
@@ -652,6 +519,11 @@ impl InboundStream<'_> {
     /// Builds the acknowledgement of what the account has applied.
     fn acknowledge(&self, applied: AccountResponse<SyncStatus>) -> Result<BatchAck, ReplicationError> {
         let AccountResponse { reply: SyncStatus { version, pending_bodies }, snapshot } = applied;
+        let is_usable = pending_bodies.is_empty() || snapshot.messages > 0;
+        if is_usable && self.offered.as_ref().is_some_and(|offered| version.covers_all(offered)) {
+            self.account.on_copy_received();
+        }
+
         let shown = snapshot.shown.as_ref().filter(|shown| shown.seen == version);
         let reported = shown.map(|shown| shown.modseq.0);
         let seen = wire::encode_version(&version)?;

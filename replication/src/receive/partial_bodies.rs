@@ -12,14 +12,16 @@
 
 use std::collections::HashMap;
 
-use model::{AccountId, EntryId, SiteId};
+use model::{EntryId, SiteId};
+
+use crate::host::GenerationId;
 
 /// After a longer outage, a partial body is small compared with the backlog.
 const ABANDONED_MS_MAX: u64 = 60 * 60 * 1000;
 const ABANDONED_BYTES_MAX: u64 = 1 << 30;
 
 /// Identifies an incoming stream by sending site and account.
-pub type StreamKey = (SiteId, AccountId);
+pub type StreamKey = (SiteId, GenerationId);
 
 pub struct PartialBodies<Part>(HashMap<(StreamKey, EntryId), PartialBody<Part>>);
 
@@ -90,7 +92,7 @@ mod tests {
     const OTHER: EntryId = EntryId::from_bytes([2; 16]);
 
     fn stream_key(account: u8) -> StreamKey {
-        (SiteId::new(1).unwrap(), AccountId::from_bytes([account; 16]))
+        (SiteId::new(1).unwrap(), GenerationId::from_bytes([account; 16]))
     }
 
     #[test]

@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use account::owner::replica::inbound::BlockedMerge;
-use model::AccountId;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use crate::AUDIT;
-use crate::host::Replica;
+use crate::host::{GenerationId, Replica};
 use crate::replicator::Replicator;
 
 /// The guarded accounts for one peer site.
 pub(crate) struct GuardedAccounts {
-    accounts: Mutex<BTreeSet<AccountId>>,
+    accounts: Mutex<BTreeSet<GenerationId>>,
     count: Gauge,
 }
 
@@ -26,26 +25,26 @@ impl GuardedAccounts {
         Self { accounts: Mutex::default(), count }
     }
 
-    pub(crate) fn contains(&self, account: AccountId) -> bool {
+    pub(crate) fn contains(&self, account: GenerationId) -> bool {
         self.accounts.lock().contains(&account)
     }
 
     /// Returns `true` if the account was not already guarded.
-    fn add(&self, account: AccountId) -> bool {
+    fn add(&self, account: GenerationId) -> bool {
         let is_new = self.accounts.lock().insert(account);
         self.count.inc_by(i64::from(is_new));
         is_new
     }
 
     /// Returns `true` if the account was guarded.
-    fn remove(&self, account: AccountId) -> bool {
+    fn remove(&self, account: GenerationId) -> bool {
         let was_there = self.accounts.lock().remove(&account);
         self.count.dec_by(i64::from(was_there));
         was_there
     }
 
     /// Drops accounts that have moved to another node, which counts them instead.
-    pub(crate) fn retain(&self, is_here: impl Fn(AccountId) -> bool) {
+    pub(crate) fn retain(&self, is_here: impl Fn(GenerationId) -> bool) {
         let mut accounts = self.accounts.lock();
         accounts.retain(|account| is_here(*account));
         self.count.set(i64::try_from(accounts.len()).unwrap_or(i64::MAX));
@@ -53,7 +52,7 @@ impl GuardedAccounts {
 
     /// Clears the account's guard because the peer's state has been merged.
     pub(crate) fn release(&self, account: &Arc<dyn Replica>, site: &str) {
-        if self.remove(account.id()) {
+        if self.remove(account.generation_id()) {
             let user = account.user();
             tracing::info!(target: AUDIT, user, site, "removal guard cleared; the peer site's state is merged again");
         }
@@ -64,7 +63,7 @@ impl Replicator {
     /// Records that the removal guard rejected a peer's state, and logs the first occurrence.
     pub fn record_guarded(&self, account: &dyn Replica, guarded: BlockedMerge) {
         let Some(peer) = self.peers.iter().find(|peer| peer.slot == guarded.site) else { return };
-        if peer.guards.add(account.id()) {
+        if peer.guards.add(account.generation_id()) {
             let user = account.user();
             let site = &peer.name;
             let removals = guarded.removals;
@@ -90,7 +89,7 @@ mod tests {
     #[test]
     fn a_guarded_account_is_counted_once() {
         let guards = GuardedAccounts::new(Gauge::default());
-        let [one, other] = [1, 2].map(|byte| AccountId::from_bytes([byte; 16]));
+        let [one, other] = [1, 2].map(|byte| GenerationId::from_bytes([byte; 16]));
         assert_eq!([one, one, other].map(|account| guards.add(account)), [true, false, true]);
         assert_eq!(guards.count.get(), 2);
         assert_eq!([one, one].map(|account| guards.remove(account)), [true, false]);

@@ -19,17 +19,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use auth::UserRecord;
 use model::ownership::OwnerNode;
-use model::user::{UserName, account_id};
+use model::user::account_id;
 use model::{AccountId, Epoch};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
-use super::user_list::UserList;
+use super::candidates::{Candidate, Candidates, Listing, stored_entry};
 use crate::error::ReplicationError;
 use crate::evidence::StrandedAccount;
-use crate::host::Host;
+use crate::host::{GenerationId, Host};
 use crate::replicator::{PeerSite, Replicator};
 use crate::{send, time};
 
@@ -74,12 +75,14 @@ pub(crate) struct CatchUpProgress {
     error: Option<String>,
     /// Why the last listing of users failed or is useless.
     pub(crate) listing_error: Option<String>,
-    /// Accounts that are not listed, and whose homes do not reveal their names.
+    /// Accounts that have a witness, but that neither the catalog nor the listing has.
     pub(crate) nameless: HashSet<AccountId>,
     /// Accounts that the scan cannot send.
-    pub(crate) stranded: HashMap<AccountId, StrandedAccount>,
+    pub(crate) stranded: HashMap<GenerationId, StrandedAccount>,
+    /// Accounts to check before the next round.
+    requested: Vec<AccountId>,
     /// Users whose check failed and must be retried.
-    left: Vec<UserName>,
+    left: Vec<Candidate>,
     /// Users whose check failed and whose account has not been opened since.
     unopened: BTreeSet<String>,
 }
@@ -89,6 +92,14 @@ impl Replicator {
     /// out its backoff.
     pub fn on_account_opened(&self, user: &str) {
         if self.progress.lock().unopened.remove(user) {
+            self.wake_catch_up.notify_one();
+        }
+    }
+
+    /// Has the scan look at an account whose stream has ended early.
+    pub(crate) fn check_again(&self, account: AccountId) {
+        if self.host.get().is_some_and(|host| host.owner(account) == OwnerNode::Local) {
+            self.progress.lock().requested.push(account);
             self.wake_catch_up.notify_one();
         }
     }
@@ -140,7 +151,7 @@ struct CatchUpScan {
 }
 
 /// The accounts and users of each bucket.
-type UsersByBucket = BTreeMap<u16, Vec<(AccountId, UserName)>>;
+type UsersByBucket = BTreeMap<u16, Vec<(AccountId, Candidate)>>;
 
 /// This node's buckets with their epochs. A standalone node owns all buckets but has epochs only for those it
 /// has used.
@@ -160,7 +171,7 @@ impl CatchUpScan {
         let mut round = time::now();
         let mut again = USER_LIST_TTL;
         let mut began = None::<Instant>;
-        let mut list = UserList::default();
+        let mut list = Listing::default();
         // True if buckets were acquired since the users were listed. They may have users that the list lacks.
         let mut is_unsure = false;
 
@@ -194,6 +205,7 @@ impl CatchUpScan {
             }
             is_unsure |= listed != Some(looked) && !taken.is_empty();
 
+            self.queue_requested(&mut queue);
             while let Some(user) = queue.next() {
                 self.spawn_check(user).await;
                 if version.has_changed().unwrap_or(false) && looked.elapsed() > DEBOUNCE {
@@ -277,37 +289,63 @@ impl CatchUpScan {
                 }
                 () = tokio::time::sleep_until(until.into()) => return true,
                 () = self.replicator.wake_catch_up.notified() => return true,
+                () = self.await_names() => return true,
             }
         }
     }
 
+    /// Waits until the catalog, which is filled in the background after an upgrade, has some of the nameless
+    /// accounts. Requests their check.
+    async fn await_names(&self) {
+        let mut changes = self.host.catalog().changes();
+        loop {
+            {
+                let progress = &mut *self.replicator.progress.lock();
+                let named =
+                    progress.nameless.extract_if(|account| stored_entry(&*self.host, *account).is_some());
+                progress.requested.extend(named);
+                if !progress.requested.is_empty() {
+                    return;
+                }
+            }
+            // The catalog outlives the scan.
+            let _ = changes.changed().await;
+            tokio::time::sleep(DEBOUNCE).await;
+        }
+    }
+
+    fn queue_requested(&self, queue: &mut CatchUpQueue) {
+        let requested = std::mem::take(&mut self.replicator.progress.lock().requested);
+        for account in requested {
+            queue.add(Candidate::Stored(account), self.host.last_change(account));
+        }
+    }
+
     /// Lists the users by bucket, and publishes what the listing lacks.
-    async fn users(&self, list: &mut UserList) -> UsersByBucket {
+    async fn users(&self, list: &mut Listing) -> UsersByBucket {
         let error = list.refresh(&*self.host).await.err().map(|why| why.to_string());
         if let Some(why) = &error {
-            tracing::warn!(
-                why,
-                "cannot list users; only accounts that are in use or in the mail tree are replicated"
-            );
+            tracing::warn!(why, "cannot list users; homes that were never opened are not replicated");
         }
 
+        let Candidates { by_id, nameless } = list.candidates(&*self.host);
         let mut users = UsersByBucket::new();
-        for (account, user) in list.named() {
-            users.entry(account.bucket()).or_default().push((account, user.clone()));
+        for (account, user) in by_id {
+            users.entry(account.bucket()).or_default().push((account, user));
         }
 
         let one =
-            |(bucket, of): (&u16, &Vec<(AccountId, UserName)>)| Some((*bucket, of.first()?.0, of.len()));
+            |(bucket, of): (&u16, &Vec<(AccountId, Candidate)>)| Some((*bucket, of.first()?.0, of.len()));
         let mut progress = self.replicator.progress.lock();
         progress.buckets = Some(users.iter().filter_map(one).collect());
         progress.listing_error = error;
-        progress.nameless = list.nameless().collect();
+        progress.nameless = nameless;
         users
     }
 
     /// This node's buckets that have users.
     fn owned_buckets(&self, users: &UsersByBucket) -> BucketEpochs {
-        let is_here = |of: &[(AccountId, UserName)]| {
+        let is_here = |of: &[(AccountId, Candidate)]| {
             of.first().is_some_and(|(account, _)| self.host.owner(*account) == OwnerNode::Local)
         };
         let here = users.iter().filter(|(_, of)| is_here(of));
@@ -344,7 +382,7 @@ impl CatchUpScan {
         taken
     }
 
-    async fn spawn_check(&self, user: UserName) {
+    async fn spawn_check(&self, user: Candidate) {
         // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&self.concurrency).acquire_owned().await else { return };
         let replicator = Arc::clone(&self.replicator);
@@ -356,9 +394,14 @@ impl CatchUpScan {
             match looked {
                 Ok(()) => progress.at += 1,
                 Err(why) => {
-                    tracing::debug!(%user, why = why.to_string(), "catch-up check failed; it will be retried");
-                    progress.error = Some(format!("{user}: {why}"));
-                    progress.unopened.insert(user.as_str().to_owned());
+                    let name = user.name(&*host);
+                    tracing::debug!(
+                        user = name,
+                        why = why.to_string(),
+                        "catch-up check failed; it will be retried"
+                    );
+                    progress.error = Some(format!("{name}: {why}"));
+                    progress.unopened.insert(name);
                     progress.left.push(user);
                 }
             }
@@ -373,47 +416,34 @@ impl CatchUpScan {
 async fn check_account(
     replicator: &Arc<Replicator>,
     host: &dyn Host,
-    user: &UserName,
+    candidate: &Candidate,
 ) -> Result<(), ReplicationError> {
-    let record = host.auth().lookup(user.as_str()).await?;
-    let account = account_id(record.as_ref().map_or(user, |record| &record.account));
-    let name = record.as_ref().map_or(user, |record| &record.user).as_str();
-    if host.owner(account) != OwnerNode::Local {
-        return Ok(());
-    }
+    let Some(record) = &owned_user(host, candidate).await? else { return Ok(()) };
+    let account = account_id(&record.account);
+    let id = GenerationId::current(host.catalog(), account);
+    let name = record.user.as_str();
     for peer in replicator.peers.iter().filter(|peer| !peer.policy.sends(name)) {
-        peer.acked.settle(account);
+        peer.acked.settle(id);
     }
-
-    let strand = |why: &'static str| {
-        if host.last_record(account) > 0 {
-            replicator
-                .progress
-                .lock()
-                .stranded
-                .insert(account, StrandedAccount { user: name.to_owned(), why });
-        }
-    };
-    let Some(record) = &record else {
-        strand("the user database does not have this user; add the user, or run `roost account delete`");
-        return Ok(());
-    };
 
     let last = host.last_record(account);
     let unix_ms = time::unix_us() / 1000;
     let has_it = |peer: &Arc<PeerSite>| {
-        !peer.policy.sends(name) || (peer.acked.covers(account, last) && !peer.scrub.is_due(account, unix_ms))
+        !peer.policy.sends(name) || (peer.acked.covers(id, last) && !peer.scrub.is_due(account, unix_ms))
     };
     if last > 0 && replicator.peers.iter().all(has_it) {
         return Ok(());
     }
     // A user without a home directory has nothing to replicate.
     if !host.has_home(record).await? {
-        strand("its home is gone");
+        if last > 0 {
+            let stranded = StrandedAccount { user: name.to_owned(), why: "its home is gone" };
+            replicator.progress.lock().stranded.insert(id, stranded);
+        }
         return Ok(());
     }
 
-    replicator.progress.lock().stranded.remove(&account);
+    replicator.progress.lock().stranded.remove(&id);
     let account = host.open(record).await?;
     // Start the streams before the check completes, so that the account shows as behind until the peer
     // answers.
@@ -423,13 +453,33 @@ async fn check_account(
     Ok(())
 }
 
+/// The user for whom the account is opened. `None` if it is gone, or if this node does not own it.
+async fn owned_user(host: &dyn Host, candidate: &Candidate) -> Result<Option<UserRecord>, ReplicationError> {
+    let is_owned = |account| host.owner(account) == OwnerNode::Local;
+    match candidate {
+        Candidate::Listed(user) => {
+            let record = host.auth().lookup(user.as_str()).await?;
+            Ok(record.filter(|record| is_owned(account_id(&record.account))))
+        }
+        Candidate::Stored(account) if is_owned(*account) => {
+            // Opening a deleted account would create its next generation.
+            if let Some(entry) = stored_entry(host, *account) {
+                host.settle(&entry.record.key).await?;
+            }
+            let Some(entry) = stored_entry(host, *account) else { return Ok(None) };
+            Ok(Some(host.user_of(&entry).await?))
+        }
+        Candidate::Stored(_) => Ok(None),
+    }
+}
+
 /// The users that are waiting to be checked.
 #[derive(Default)]
 struct CatchUpQueue {
     /// The buckets that this node owned at the last ownership check.
     held: BucketEpochs,
     /// Ordered by the ownership check that queued the user, then by change time, both newest first.
-    waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, UserName)>,
+    waiting: BTreeSet<(Reverse<u64>, Reverse<u64>, Candidate)>,
     scan: u64,
 }
 
@@ -448,11 +498,11 @@ impl CatchUpQueue {
         taken
     }
 
-    fn add(&mut self, user: UserName, changed: u64) {
+    fn add(&mut self, user: Candidate, changed: u64) {
         self.waiting.insert((Reverse(self.scan), Reverse(changed), user));
     }
 
-    fn next(&mut self) -> Option<UserName> {
+    fn next(&mut self) -> Option<Candidate> {
         self.waiting.pop_first().map(|(.., user)| user)
     }
 
@@ -472,12 +522,13 @@ mod tests {
     fn acquire(queue: &mut CatchUpQueue, held: &[u16], users: &[(u16, &str, u64)]) {
         let taken = queue.set_owned(held.iter().map(|bucket| (*bucket, epoch(1))).collect());
         for (_, user, changed) in users.iter().filter(|(bucket, ..)| taken.contains(bucket)) {
-            queue.add(UserName::parse(user, None).unwrap(), *changed);
+            queue.add(Candidate::Listed(auth::UserName::parse(user, None).unwrap()), *changed);
         }
     }
 
     fn next(queue: &mut CatchUpQueue) -> Option<String> {
-        queue.next().map(|user| user.as_str().to_owned())
+        let Candidate::Listed(user) = queue.next()? else { return None };
+        Some(user.to_string())
     }
 
     #[test]

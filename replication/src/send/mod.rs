@@ -9,17 +9,17 @@
 pub(crate) mod acked;
 pub mod backoff;
 mod bodies;
+mod candidates;
 pub(crate) mod catch_up;
 pub(crate) mod in_flight;
+mod opening;
 pub mod rate_limit;
 pub(crate) mod relay;
 pub(crate) mod scheduler;
 pub(crate) mod semi_sync;
 pub(crate) mod stream;
 pub(crate) mod stream_end;
-mod user_list;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,10 +28,9 @@ use account::api::replication::{OutgoingRecord, PeerBacklog};
 use account::snapshot::VisibleVersion;
 use bytes::Bytes;
 use model::ownership::OwnerNode;
-use model::{AccountId, EntryId, ModSeq, ReplicaId, VersionVector};
-use rpc::peer::Channel;
+use model::{EntryId, ModSeq, ReplicaId, VersionVector};
 use rpc::replication::{
-    self as line_protocol, BatchAck, PIECE_BYTES_MAX, Receipt, ReplicationFrame, SiteCallError, StreamOpening,
+    self as line_protocol, BatchAck, PIECE_BYTES_MAX, Receipt, ReplicationFrame, SiteCallError,
 };
 use store::body::Body;
 
@@ -52,7 +51,7 @@ use stream_end::StreamEnd;
 /// An idle stream is closed after this long.
 const IDLE: Duration = Duration::from_secs(30);
 /// Maximum number of peer nodes tried while following redirects to the owner.
-const REDIRECTS_MAX: u32 = 4;
+pub(crate) const REDIRECTS_MAX: u32 = 4;
 /// Delay before restarting a stream that ended without a refusal.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 /// Interval between checks that the peer has returned operations lost in a local rollback.
@@ -73,7 +72,7 @@ const UNEXPECTED_REPLY: &str = "unexpected reply from the peer site";
 /// Wakes the account's stream to this peer, or starts one.
 pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, account: &Arc<dyn Replica>) {
     if !peer.policy.sends(account.user()) {
-        return peer.acked.settle(account.id());
+        return peer.acked.settle(account.generation_id());
     }
     let now_ms = time::unix_us() / 1000;
     let mut lines = peer.streams.lock();
@@ -81,6 +80,11 @@ pub(crate) fn wake_stream(replicator: &Arc<Replicator>, peer: &Arc<PeerSite>, ac
     if let Some(stream) = lines.get(&account.id()).filter(|stream| Arc::ptr_eq(&stream.account, account)) {
         return stream.notify_changed(now_ms);
     }
+    // A late notice from a closed handle must not displace the stream of the next one.
+    if account.has_moved() && lines.contains_key(&account.id()) {
+        return;
+    }
+
     let stream = Arc::new(ReplicationStream::new(Arc::clone(account)));
     stream.notify_changed(now_ms);
     lines.insert(account.id(), Arc::clone(&stream));
@@ -235,18 +239,7 @@ impl StreamSender {
                     );
                     self.stream.record_transient(why)
                 }
-                StreamEnd::UnknownUser(_) if self.has_no_user().await => {
-                    let user = &self.stream.user;
-                    let site = &self.peer.name;
-                    tracing::info!(
-                        user,
-                        site,
-                        "the user no longer exists at either site; unreplicated mail stays here"
-                    );
-                    self.unregister(&mut self.peer.streams.lock());
-                    return;
-                }
-                StreamEnd::Refused(why) | StreamEnd::UnknownUser(why) => {
+                StreamEnd::Refused(why) => {
                     let was_parked = self.stream.is_parked();
                     let wait = self.stream.record_refusal(why.clone());
                     // Log only once: thousands of accounts can be parked, each retrying every minute.
@@ -297,23 +290,19 @@ impl StreamSender {
         if self.stream.has_changes() && !self.has_moved() {
             return false;
         }
-        self.unregister(&mut lines);
-        true
-    }
 
-    fn unregister(&self, lines: &mut HashMap<AccountId, Arc<ReplicationStream>>) {
-        let account = self.stream.account.id();
-        if lines.get(&account).is_some_and(|stream| Arc::ptr_eq(stream, &self.stream)) {
-            lines.remove(&account);
-            self.peer.acks.forget(account);
+        let id = self.stream.account.generation_id();
+        if lines.get(&id.account).is_some_and(|stream| Arc::ptr_eq(stream, &self.stream)) {
+            lines.remove(&id.account);
+            self.peer.acks.forget(id);
+            if self.stream.lag(time::unix_us() / 1000).is_some() {
+                // The handle was closed with changes unsent, as by a rename.
+                self.peer.acked.forget(id);
+                drop(lines);
+                self.replicator.check_again(id.account);
+            }
         }
-    }
-
-    /// Whether the user is also unknown locally. If the user is added again, the catch-up scan resumes
-    /// replication.
-    async fn has_no_user(&self) -> bool {
-        let Some(host) = self.replicator.host.get() else { return false };
-        matches!(host.auth().lookup(&self.stream.user).await, Ok(None))
+        true
     }
 
     async fn serve(&self) -> StreamEnd {
@@ -431,9 +420,9 @@ impl StreamSender {
 
     fn record_caught_up(&self, there: &AckedState, lsn: u64) {
         if there.pending_bodies.is_empty() {
-            self.peer.acked.record(self.stream.account.id(), lsn);
+            self.peer.acked.record(self.stream.account.generation_id(), lsn);
         } else {
-            self.peer.acked.settle(self.stream.account.id());
+            self.peer.acked.settle(self.stream.account.generation_id());
         }
     }
 
@@ -653,46 +642,11 @@ impl StreamSender {
         }
     }
 
-    async fn open(&self, seen: &VersionVector) -> Result<OpenedStream, StreamEnd> {
-        let seen = wire::encode_version(seen).map_err(|error| StreamEnd::Refused(error.to_string()))?;
-        let user = self.stream.user.clone();
-        let slot = self.replicator.own.slot;
-        let account = Bytes::copy_from_slice(self.stream.account.id().as_bytes());
-        let host = self.replicator.host.get().ok_or(StreamEnd::NotOurs)?;
-        let deleted_us = host
-            .deleted_at(self.stream.account.id())
-            .await
-            .map_err(|error| StreamEnd::NotYet(error.to_string()))?;
-        let opening = StreamOpening { user, slot, seen: seen.into(), account, deleted_us };
-
-        let mut channel: Channel = self.peer.any.borrow().clone();
-        for round_trips in 1..=REDIRECTS_MAX {
-            let mut call = line_protocol::ReplicationCall::open(channel, &opening).await?;
-            match call.receipt().await? {
-                Receipt::Joined(joined) => {
-                    let (peer_state, resume_offsets) = decode_receipt(joined)?;
-                    self.peer.record_full(peer_state.is_full, self.replicator.now_ms());
-                    return Ok(OpenedStream { call, peer_state, resume_offsets, round_trips });
-                }
-                Receipt::Redirect { node, address } => {
-                    self.peer.nodes.set_address(node, address);
-                    let no_such = || StreamEnd::Refused(format!("node {node} has no address"));
-                    channel = self.peer.nodes.to(node).ok_or_else(no_such)?;
-                }
-                Receipt::NotYet(why) => return Err(StreamEnd::NotYet(why)),
-                Receipt::Unavailable(why) => return Err(StreamEnd::Refused(why)),
-                Receipt::UnknownUser(why) => return Err(StreamEnd::UnknownUser(why)),
-                Receipt::Answer(_) => return Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
-            }
-        }
-        Err(StreamEnd::NotYet("its nodes do not agree yet on who owns the account".into()))
-    }
-
     /// Records the peer's state and wakes semi-sync waiters.
     fn record_state(&self, has: &AckedState) {
         self.stream.set_peer_version(&has.seen);
         if self.is_semi_sync() {
-            self.peer.acks.record(self.stream.account.id(), has);
+            self.peer.acks.record(self.stream.account.generation_id(), has);
         }
     }
 
@@ -703,7 +657,7 @@ impl StreamSender {
     /// Messages that have a semi-sync waiter.
     fn urgent(&self) -> Vec<EntryId> {
         if self.is_semi_sync() {
-            self.peer.acks.waiting_entries(self.stream.account.id())
+            self.peer.acks.waiting_entries(self.stream.account.generation_id())
         } else {
             Vec::new()
         }
@@ -732,8 +686,7 @@ impl StreamSender {
                 Err(StreamEnd::Broken("the account has moved to another node there".into()))
             }
             Receipt::NotYet(why) => Err(StreamEnd::NotYet(why)),
-            Receipt::Unavailable(why) => Err(StreamEnd::Refused(why)),
-            Receipt::UnknownUser(why) => Err(StreamEnd::UnknownUser(why)),
+            Receipt::Unavailable(why) | Receipt::UnknownUser(why) => Err(StreamEnd::Refused(why)),
             Receipt::Answer(_) => Err(StreamEnd::Refused(UNEXPECTED_REPLY.into())),
         }
     }

@@ -8,9 +8,11 @@
 use std::collections::HashMap;
 
 use account::owner::replica::inbound::PENDING_BODIES_MAX;
-use model::{AccountId, Dot, EntryId, VersionVector};
+use model::{Dot, EntryId, VersionVector};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+
+use crate::host::GenerationId;
 
 /// One peer's acknowledgements and the requests that wait for them.
 #[derive(Default)]
@@ -18,7 +20,7 @@ pub(crate) struct PeerAcks(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    acked: HashMap<AccountId, AckedState>,
+    acked: HashMap<GenerationId, AckedState>,
     waiting: Vec<AckWaiter>,
 }
 
@@ -45,7 +47,7 @@ impl AckedState {
 }
 
 struct AckWaiter {
-    account: AccountId,
+    account: GenerationId,
     until: Dot,
     entries: Vec<EntryId>,
     done: oneshot::Sender<()>,
@@ -53,7 +55,7 @@ struct AckWaiter {
 
 impl PeerAcks {
     /// Records the peer's committed state and wakes the waiters that it satisfies.
-    pub(crate) fn record(&self, account: AccountId, has: &AckedState) {
+    pub(crate) fn record(&self, account: GenerationId, has: &AckedState) {
         let mut state = self.0.lock();
         state.acked.insert(account, has.clone());
         let covered = |one: &mut AckWaiter| one.account == account && has.covers(one);
@@ -64,19 +66,19 @@ impl PeerAcks {
     }
 
     /// Drops the account's latest receipt when its stream ends.
-    pub(crate) fn forget(&self, account: AccountId) {
+    pub(crate) fn forget(&self, account: GenerationId) {
         self.0.lock().acked.remove(&account);
     }
 
     /// The account's messages that have a waiter.
-    pub(crate) fn waiting_entries(&self, account: AccountId) -> Vec<EntryId> {
+    pub(crate) fn waiting_entries(&self, account: GenerationId) -> Vec<EntryId> {
         let state = self.0.lock();
         let waiting = state.waiting.iter().filter(|one| one.account == account && !one.done.is_closed());
         waiting.flat_map(|one| one.entries.iter().copied()).collect()
     }
 
     /// Waits until the peer has all operations up to `until` and the bodies of `entries`.
-    pub(crate) async fn wait_for(&self, account: AccountId, until: Dot, entries: Vec<EntryId>) {
+    pub(crate) async fn wait_for(&self, account: GenerationId, until: Dot, entries: Vec<EntryId>) {
         let (done, confirmed) = oneshot::channel();
         {
             let mut state = self.0.lock();
@@ -114,7 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiter_wakes_when_the_peer_acknowledges_its_operation() {
-        let (one, other) = (AccountId::from_bytes([1; 16]), AccountId::from_bytes([2; 16]));
+        let (one, other) = (GenerationId::from_bytes([1; 16]), GenerationId::from_bytes([2; 16]));
         let (dots, has) = operations();
         let confirmed = PeerAcks::default();
         confirmed.record(one, &has(1));
@@ -131,7 +133,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_is_unconfirmed_until_the_peer_has_its_body() {
-        let account = AccountId::from_bytes([1; 16]);
+        let account = GenerationId::from_bytes([1; 16]);
         let entry = |number: usize| EntryId::from_bytes((number as u128).to_be_bytes());
         let (dots, has) = operations();
         let confirmed = PeerAcks::default();

@@ -18,8 +18,6 @@ pub(crate) enum StreamEnd {
     NotYet(String),
     /// The peer refused the account, or a local error occurred that is not transient.
     Refused(String),
-    /// The peer lacks the user. That is a refusal, unless this site lacks the user too.
-    UnknownUser(String),
     /// Another node owns the account and replicates it.
     NotOurs,
 }
@@ -27,10 +25,7 @@ pub(crate) enum StreamEnd {
 impl From<StreamEnd> for ReplicationError {
     fn from(end: StreamEnd) -> Self {
         match end {
-            StreamEnd::Broken(why)
-            | StreamEnd::NotYet(why)
-            | StreamEnd::Refused(why)
-            | StreamEnd::UnknownUser(why) => Self::Peer(why),
+            StreamEnd::Broken(why) | StreamEnd::NotYet(why) | StreamEnd::Refused(why) => Self::Peer(why),
             StreamEnd::Idle | StreamEnd::NotOurs => Self::Moved,
         }
     }

@@ -9,6 +9,7 @@ mod uid_wait;
 
 use account::api::AccountResponse;
 use account::{Change, Refused, Request};
+use replication::host::Replica as _;
 use tokio::sync::oneshot;
 
 use super::Account;
@@ -85,6 +86,6 @@ impl Account {
     /// In the semi-synchronous modes, waits for a peer site to acknowledge the new messages. Returns `false`
     /// only if the mode is `semi-require` and no peer acknowledged them in time.
     async fn wait_for_peer_ack(&self, response: &AccountResponse) -> bool {
-        self.shared.replicator.wait_for_ack(self.id, &self.user, response).await
+        self.shared.replicator.wait_for_ack(self.generation_id(), &self.user, response).await
     }
 }

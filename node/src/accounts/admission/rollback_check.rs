@@ -16,7 +16,7 @@ use account::Request;
 use account::handle::AccountHandle;
 use model::{MailboxName, SiteId, VersionVector};
 use replication::agreement::Agreement;
-use replication::host::RETURN_WAIT;
+use replication::host::{RETURN_WAIT, Replica as _};
 use replication::replicator::Replicator;
 use tokio::sync::watch;
 
@@ -59,6 +59,8 @@ pub(in crate::accounts) struct RollbackCheck {
     agreeing: tokio::sync::Mutex<()>,
     /// True once this site has had everything that the peer sites had.
     has_arrived: AtomicBool,
+    /// True while an account that another site has created is still empty or partial here.
+    pub(in crate::accounts) awaits_first_copy: AtomicBool,
 }
 
 impl RollbackCheck {
@@ -77,6 +79,7 @@ impl RollbackCheck {
             known: Arc::new(known),
             agreeing: Default::default(),
             has_arrived: AtomicBool::new(false),
+            awaits_first_copy: AtomicBool::new(false),
         }
     }
 }
@@ -89,10 +92,10 @@ impl Account {
         let replicator = &self.shared.replicator;
         let until = time::now() + AGREEMENT_WAIT;
         let _agreeing = self.rollback_check.agreeing.lock().await;
-        let is_refilling = if_arriving == IfArriving::Refuse
-            && replicator.is_refilling()
+        let is_arriving = if_arriving == IfArriving::Refuse
+            && (replicator.is_refilling() || self.awaits_first_copy())
             && !self.rollback_check.has_arrived.load(Ordering::Acquire);
-        if !known.needs_agreement() && !is_refilling {
+        if !known.needs_agreement() && !is_arriving {
             return Ok(());
         }
 
@@ -100,7 +103,7 @@ impl Account {
         match agreement {
             Agreement::Reached => self.rollback_check.has_arrived.store(true, Ordering::Release),
             Agreement::Incomplete if if_arriving == IfArriving::Refuse => return Err(AccountError::Arriving),
-            Agreement::Unanswered if is_refilling => return Err(AccountError::Arriving),
+            Agreement::Unanswered if is_arriving => return Err(AccountError::Arriving),
             Agreement::Incomplete | Agreement::Unanswered | Agreement::Skipped => {}
         }
         if !known.needs_agreement() {

@@ -106,6 +106,10 @@ impl Account {
             return Ok(());
         }
 
+        if state == HomeState::New && entry.record.exists() && entry.stored().is_none() {
+            self.rollback_check.awaits_first_copy.store(true, Ordering::Release);
+        }
+
         // An account from before the catalog counts as older than all others.
         entry.record.create(if state == HomeState::New { time::unix_us() } else { 0 });
         let mut placement = self.placement(&entry, home);

@@ -379,10 +379,25 @@ impl Backend {
         }
     }
 
+    /// Runs a step of a login once this node knows what the peer sites have deleted and renamed.
+    fn after_catalogs(
+        &self,
+        ticket: Ticket,
+        step: impl Future<Output = (Ticket, BackendStep)> + Send + 'static,
+    ) -> BackendFuture {
+        let registry = Arc::clone(&self.services.registry);
+        Box::pin(async move {
+            match registry.replicator().await_catalogs().await {
+                Ok(()) => step.await,
+                Err(why) => (ticket, BackendStep::Opened(Err(LoginFailed::Unavailable(why.to_string())))),
+            }
+        })
+    }
+
     fn sasl_start(&self, ticket: Ticket, mechanism: String, initial: Option<Vec<u8>>) -> BackendFuture {
         let auth = Arc::clone(&self.services.auth);
         let facts = self.facts;
-        Box::pin(async move {
+        self.after_catalogs(ticket, async move {
             let begun = auth.begin(&mechanism, initial.as_deref(), facts, time::now()).await;
             (ticket, BackendStep::Sasl(begun.map(Box::new)))
         })
@@ -393,7 +408,7 @@ impl Backend {
             return Some(ready(ticket, BackendReply::Auth(AuthReply::Failed(LoginFailed::Credentials))));
         };
         let auth = Arc::clone(&self.services.auth);
-        Some(Box::pin(async move {
+        Some(self.after_catalogs(ticket, async move {
             let progress = auth.step(&mut exchange, &response, time::now()).await;
             (ticket, BackendStep::Sasl(Some(Box::new((exchange, progress)))))
         }))
@@ -402,7 +417,7 @@ impl Backend {
     fn login(&self, ticket: Ticket, user: Vec<u8>, password: Vec<u8>) -> BackendFuture {
         let auth = Arc::clone(&self.services.auth);
         let facts = self.facts;
-        Box::pin(async move {
+        self.after_catalogs(ticket, async move {
             let user = String::from_utf8_lossy(&user).into_owned();
             let password = auth::Password::new(String::from_utf8_lossy(&password).into_owned());
             (ticket, BackendStep::Login(auth.login(&user, &password, &facts, time::now()).await))
@@ -629,6 +644,12 @@ impl Services {
         if let Some(why) = self.standby.reason() {
             return Err(RecipientRefused::Unavailable(why.into()));
         }
+        self.registry
+            .replicator()
+            .await_catalogs()
+            .await
+            .map_err(|why| RecipientRefused::Unavailable(why.to_string()))?;
+
         let unavailable = |error: auth::Unavailable| RecipientRefused::Unavailable(error.to_string());
         let bare = without_detail(address, &self.recipient_delimiter);
         self.auth

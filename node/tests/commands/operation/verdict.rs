@@ -124,12 +124,17 @@ fn a_listing_that_fails_or_misleads_is_named_and_idle_accounts_are_still_copied(
 }
 
 #[test]
-fn an_account_without_a_user_is_named_until_it_is_deleted() {
+fn an_account_without_a_user_is_replicated_before_the_site_is_well() {
     let Pair { mut a, mut b, _pki } = with_unsent_mail();
-    a.set_users(format!("{ADA}:{{PLAIN}}secret::::::\n"));
+    for site in [&a, &b] {
+        site.set_users(format!("{ADA}:{{PLAIN}}secret::::::\n"));
+    }
     a.start_again();
     b.start_again();
-    await_verdict(&a, DEGRADED, &format!("account {GRACE} needs attention: not replicated"));
+    await_verdict(&a, WELL, "well");
+
+    b.set_users(format!("{GRACE}:{{PLAIN}}secret::::::\n"));
+    assert_eq!(b.inbox_subjects(GRACE), ["idle"]);
 
     a.roost(&["account", "delete", GRACE, "--yes"]).ok();
     await_verdict(&a, WELL, "well");

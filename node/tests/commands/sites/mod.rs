@@ -2,6 +2,7 @@
 
 mod alarms;
 mod bodies;
+mod catalog;
 mod clustered;
 mod conflict_reports;
 mod first_use;

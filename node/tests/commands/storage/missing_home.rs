@@ -26,6 +26,7 @@ fn an_account_without_its_home_is_offline_until_it_is_refilled() {
     assert!(!can_log_in(&a, &password) && !can_log_in(&a, "secret"));
     assert!(a.deliver_to(ADA, "refused").starts_with('4'));
 
+    b.set_users(format!("{ADA}:{{PLAIN}}secret\n{GRACE}:{{PLAIN}}secret\n"));
     let mut client = b.connect("imap");
     client.request(&format!("a LOGIN {GRACE} secret"), "a OK");
     shell(&b, "rm -r mail/example.org/grace");

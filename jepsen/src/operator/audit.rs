@@ -13,6 +13,7 @@ use testkit::proxy::Proxy;
 use testkit::wait;
 
 use super::clients::{identify, is_refusal};
+use super::journal::Journal;
 use super::model::{Account, MessageId, Model};
 use super::run::{IDLE_USER, Run};
 use super::site::{PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
@@ -45,14 +46,14 @@ impl Run {
         self.clients.pause()?;
 
         if self.model().people.iter().any(|person| person.withheld_from.is_some()) {
-            settle(|| self.verdicts())?;
+            settle(&self.journal, || self.verdicts())?;
             self.edit_users("no site is pending, so both get all users", |people| {
                 for person in people {
                     person.withheld_from = None;
                 }
             })?;
         }
-        settle(|| self.inspect())?;
+        settle(&self.journal, || self.inspect())?;
 
         self.model().sites_agree();
         self.names.sites_agree();
@@ -66,8 +67,9 @@ impl Run {
             let output = site.attempt("check")?;
             let health: Value = serde_json::from_slice(&output.stdout)?;
             if !output.status.success() && !reports_only_kept_accounts(&health) {
-                let problems = health.get("problems").unwrap_or(&health);
-                return Ok(Finding::Unsettled(format!("{} does not become well: {problems}", site.name())));
+                let problems = health["problems"].as_array().into_iter().flatten();
+                let reasons: Vec<_> = problems.filter_map(|problem| problem["reason"].as_str()).collect();
+                return Ok(Finding::Unsettled(format!("{} is not well: {reasons:?}", site.name())));
             }
         }
         Ok(Finding::Sound)
@@ -141,11 +143,14 @@ impl Run {
     }
 }
 
-fn settle(inspect: impl Fn() -> Result<Finding>) -> Result<()> {
+fn settle(journal: &Journal, inspect: impl Fn() -> Result<Finding>) -> Result<()> {
     let mut last = String::new();
     let outcome = wait::until(PATIENCE, || match inspect() {
         Ok(Finding::Sound) => Some(Ok(())),
         Ok(Finding::Unsettled(why)) => {
+            if why != last {
+                journal.note(format_args!("    waiting: {why}"));
+            }
             last = why;
             None
         }

@@ -86,6 +86,9 @@ enum Workload {
         /// Test the NFS bugs, with nodes running in guests
         #[arg(long)]
         nfs: bool,
+        /// Test the bugs that the operator test must find
+        #[arg(long, conflicts_with = "nfs")]
+        operator: bool,
         /// Add a line for each bug to this file
         #[arg(long)]
         list: Option<PathBuf>,
@@ -193,8 +196,15 @@ fn main() -> anyhow::Result<ExitCode> {
             }
             println!("{}", run()?);
         }
-        Workload::Bugs { seed, only, nfs, list } => {
-            bugs::run(&bugs::Options { seed, only, nfs, list })?;
+        Workload::Bugs { seed, only, nfs, operator, list } => {
+            let family = if nfs {
+                bugs::Family::Nfs
+            } else if operator {
+                bugs::Family::Operator
+            } else {
+                bugs::Family::Site
+            };
+            bugs::run(&bugs::Options { seed, only, family, list })?;
         }
         Workload::Garbage { case } => garbage(kind, case.as_deref())?,
         Workload::Site { options, slices, list } => return site(&options, slices, list.as_deref()),

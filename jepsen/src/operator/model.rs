@@ -45,7 +45,7 @@ pub(super) struct Person {
     pub(super) withheld_from: Option<SiteId>,
     /// The site of the operator's commands since the last audit. The other site may not know of them.
     pub(super) managed_at: Option<SiteId>,
-    /// Whether mail for the former name may still be on its way to the renamed account.
+    /// Whether mail of another account may still be on its way to this one.
     pub(super) is_merging: bool,
     pub(super) is_held: bool,
     pub(super) app_password: Option<String>,
@@ -149,6 +149,14 @@ impl Model {
         }
     }
 
+    pub(super) fn merge(&mut self, from: PersonId, into: PersonId) {
+        self.people[from].account = Account::Deleted;
+        self.people[into].is_merging = true;
+        for message in self.mail_of(from) {
+            message.owner = into;
+        }
+    }
+
     /// Records that a hold keeps the person's replicated mail from now on.
     pub(super) fn hold_mail(&mut self, person: PersonId) {
         for message in self.mail_of(person) {
@@ -173,6 +181,12 @@ impl Model {
             person.managed_at = None;
             person.is_merging = false;
         }
+    }
+
+    /// Whether the person has had the name of one who was deleted.
+    pub(super) fn may_have_inherited(&self, heir: PersonId) -> bool {
+        let mut deleted = self.people.iter().filter(|person| person.account == Account::Deleted);
+        deleted.any(|person| self.people[heir].has_had(&person.name))
     }
 
     fn inherits(&self, heir: PersonId, message: MessageId) -> bool {

@@ -138,6 +138,13 @@ impl Run {
         Some(Target { person, site })
     }
 
+    /// Picks another user whom a command at `site` can name.
+    pub(super) fn pick_colleague(&mut self, person: &Person, site: SiteId) -> Option<Person> {
+        let mut users = self.clients.users_at(site);
+        users.retain(|user| user.id != person.id && user.managed_at.is_none_or(|at| at == site));
+        self.rng.pick(&users).cloned()
+    }
+
     /// Tries the tasks at each active site that has the user.
     pub(super) fn visit(&self, person: PersonId, tasks: &[Task]) -> Result<()> {
         let person = self.model().people[person].clone();

@@ -92,12 +92,43 @@ pub const NFS_BUGS: [Bug; 4] = [
     Bug { name: "trust-o-excl", arguments: "newcomers --vers 3 --lease 10s", signs: &[SET, UID] },
 ];
 
+/// One bug for each check of the operator test. Each has its own control run with the same arguments.
+pub const OPERATOR_BUGS: [Bug; 4] = [
+    Bug {
+        name: "delete-unseen",
+        arguments: "operator --steps 10 --actions add,delete,cut",
+        signs: &["lost: "],
+    },
+    Bug {
+        name: "inherit-mail",
+        arguments: "operator --steps 10 --actions add,delete,recreate",
+        signs: &["exposed: "],
+    },
+    Bug {
+        name: "hold-ignored",
+        arguments: "operator --steps 6 --actions add,hold-and-delete,cut",
+        signs: &["held: "],
+    },
+    Bug {
+        name: "peers-ignored",
+        arguments: "operator --steps 10 --actions add,cut,reconnect,reset-site",
+        signs: &["verdict: "],
+    },
+];
+
+/// Which bugs are tested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Family {
+    Site,
+    Nfs,
+    Operator,
+}
+
 #[derive(Clone, Debug)]
 pub struct Options {
     pub seed: u64,
     pub only: Option<String>,
-    /// If true, tests `NFS_BUGS` instead of `BUGS`.
-    pub nfs: bool,
+    pub family: Family,
     /// Adds a line for each bug to this file.
     pub list: Option<PathBuf>,
 }
@@ -119,13 +150,17 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     )?;
     let server =
         server.canonicalize().with_context(|| format!("ROOST_BUGGY_BIN names {}", server.display()))?;
-    let all = if options.nfs { NFS_BUGS } else { BUGS };
+    let all = match options.family {
+        Family::Site => BUGS,
+        Family::Nfs => NFS_BUGS,
+        Family::Operator => OPERATOR_BUGS,
+    };
     let bugs: Vec<Bug> =
         all.into_iter().filter(|bug| options.only.as_ref().is_none_or(|only| only == bug.name)).collect();
     if bugs.is_empty() {
         bail!("unknown bug; choose one of {}", all.map(|bug| bug.name).join(", "));
     }
-    for look in if options.nfs { bugs.as_slice() } else { &CONTROL } {
+    for look in if options.family == Family::Site { &CONTROL } else { bugs.as_slice() } {
         let line = control(&server, *look, options.seed)?;
         report_line(&line, options)?;
     }

@@ -21,6 +21,10 @@ impl NodeContext {
         findings: &mut Vec<HealthFinding>,
         accounts: &mut Vec<(String, String)>,
     ) -> Vec<LinkReport> {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::PeersIgnored) {
+            return Vec::new();
+        }
         if self.replicator.defers_mail() && self.services.standby.reason().is_none() {
             findings.push(HealthFinding::new(
                 HealthLevel::Failing,

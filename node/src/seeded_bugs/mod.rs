@@ -18,6 +18,12 @@
 //! - `trust-flock`: the holder of a file lock on the account may write, regardless of bucket ownership and
 //!   witnesses.
 //! - `trust-o-excl`: an account belongs to the node that created its claim file with O_EXCL.
+//!
+//! Four more are for the checks of the operator test:
+//! - `delete-unseen`: a deletion also destroys the mail that it could not know of.
+//! - `inherit-mail`: a peer's deletion moves the account's mail to the next account of the name.
+//! - `hold-ignored`: a peer's deletion overrides a hold that it did not know of.
+//! - `peers-ignored`: the verdict leaves out the peer sites.
 
 pub mod claims;
 pub mod volume;
@@ -41,9 +47,13 @@ pub enum Bug {
     TrustReaddir,
     TrustFlock,
     TrustOExcl,
+    DeleteUnseen,
+    InheritMail,
+    HoldIgnored,
+    PeersIgnored,
 }
 
-const NAMES: [(&str, Bug); 8] = [
+const NAMES: [(&str, Bug); 12] = [
     ("ack-before-witness", Bug::AckBeforeWitness),
     ("epoch-check", Bug::EpochCheck),
     ("uid-reuse", Bug::UidReuse),
@@ -52,6 +62,10 @@ const NAMES: [(&str, Bug); 8] = [
     ("trust-readdir", Bug::TrustReaddir),
     ("trust-flock", Bug::TrustFlock),
     ("trust-o-excl", Bug::TrustOExcl),
+    ("delete-unseen", Bug::DeleteUnseen),
+    ("inherit-mail", Bug::InheritMail),
+    ("hold-ignored", Bug::HoldIgnored),
+    ("peers-ignored", Bug::PeersIgnored),
 ];
 
 static PLANTED: OnceLock<Option<Bug>> = OnceLock::new();

@@ -22,9 +22,7 @@ pub(super) fn share(run: &mut Run) -> Result<Step> {
     let Some(Target { person: host, site }) = run.pick_target(|person| !person.has_left) else {
         return Ok(Step::NotApplicable);
     };
-    let mut guests = run.clients.users_at(site);
-    guests.retain(|guest| guest.id != host.id && guest.managed_at.is_none_or(|at| at == site));
-    let Some(guest) = run.rng.pick(&guests) else { return Ok(Step::NotApplicable) };
+    let Some(guest) = run.pick_colleague(&host, site) else { return Ok(Step::NotApplicable) };
 
     run.model().people[host.id].guests.insert(guest.id);
     run.sites[site].roost(&format!(

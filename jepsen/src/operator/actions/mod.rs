@@ -50,6 +50,7 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "leave", weight: 2, when: When::Always, take: users::leave },
     Action { name: "delete", weight: 5, when: When::Always, take: users::delete },
     Action { name: "delete-home", weight: 1, when: When::Connected, take: users::delete_with_home },
+    Action { name: "merge", weight: 1, when: When::Always, take: users::merge },
     Action { name: "app-password", weight: 2, when: When::Always, take: access::add_app_password },
     Action { name: "share", weight: 2, when: When::Always, take: access::share },
     Action { name: "hold", weight: 3, when: When::Always, take: holds::set },

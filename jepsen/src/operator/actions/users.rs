@@ -145,6 +145,27 @@ fn remove_user(run: &Run, person: &Person) -> Result<()> {
     run.clients.wait_for(person.id)
 }
 
+/// Gives the mail of a person who leaves to a colleague.
+pub(super) fn merge(run: &mut Run) -> Result<Step> {
+    let Some(Target { person, site }) = run.pick_target(|person| !person.is_held && person.guests.is_empty())
+    else {
+        return Ok(Step::NotApplicable);
+    };
+    let Some(colleague) = run.pick_colleague(&person, site) else { return Ok(Step::NotApplicable) };
+    if run.model().may_have_inherited(person.id) {
+        return Ok(Step::NotApplicable);
+    }
+
+    maybe_deliver(run, &person)?;
+    remove_user(run, &person)?;
+    run.model().merge(person.id, colleague.id);
+    let reply =
+        run.sites[site].roost(&format!("account merge {} {}", person.address(), colleague.address()))?;
+
+    free_name(run, &person, site, &reply, Leftover::Nothing);
+    Ok(Step::Taken)
+}
+
 pub(super) fn delete(run: &mut Run) -> Result<Step> {
     let Some(Target { person, site }) = run.pick_target(|person| !person.is_held) else {
         return Ok(Step::NotApplicable);

@@ -79,6 +79,10 @@ impl<'a> Rescue<'a> {
 
     /// A site deletes no account under a hold, so a hold that it had seen was released there.
     fn unknown_hold(&self) -> Option<Vec<u8>> {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::HoldIgnored) {
+            return None;
+        }
         let hold = self.owner.legal_hold()?;
         let commands = self.removal.deletions().filter(|deletion| deletion.cause == DeletionCause::Command);
         let mut versions = commands.filter_map(|deletion| deletion.seen.as_ref());
@@ -86,10 +90,18 @@ impl<'a> Rescue<'a> {
     }
 
     fn merge_target(&self) -> Option<AccountRef> {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::InheritMail) {
+            return Some(self.removal.entry.record.current());
+        }
         super::queue::merged_into(&self.removal.entry.record, self.removal.on_disk)
     }
 
     fn is_known(&self, message: &StoredMessage) -> bool {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::DeleteUnseen) {
+            return true;
+        }
         self.removal.deletions().any(|deletion| match self.provenance {
             Provenance::Journal => could_know(deletion, message.creation, message.header.save_date),
             Provenance::JustAdopted => message.header.internal_date < second_of(deletion),

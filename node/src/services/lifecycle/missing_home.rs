@@ -37,7 +37,9 @@ const SAMPLE_HOMES: usize = 32;
 const SAMPLE_ACCOUNTS: usize = 4096;
 /// The digits of a time in UNIX microseconds.
 const TIME_DIGITS: usize = 16;
-const REFILL_WAIT: Duration = Duration::from_secs(60);
+/// A peer that has parked the account tries again within a minute.
+const REFILL_WAIT: Duration = Duration::from_secs(90);
+const REFILL_POLL: Duration = Duration::from_millis(200);
 
 /// Finds the removed homes that nobody asks for, and the copies whose time is over. Never returns.
 pub(super) async fn run(services: &Services) {
@@ -200,13 +202,20 @@ impl Services {
         {
             tokio::time::sleep(left.max(REFRESH)).await;
         }
-        match replicator.agree(&account.replica(), &VersionVector::default(), time::now() + REFILL_WAIT).await
-        {
-            Agreement::Reached => Ok(()),
-            Agreement::Skipped | Agreement::Unanswered | Agreement::Incomplete => {
-                Err(AccountError::Arriving.into())
+
+        // The streams were parked while the account was offline.
+        let replica = account.replica();
+        replicator.retry(&replica);
+        let until = time::now() + REFILL_WAIT;
+        while time::now() < until {
+            let agreement = replicator.agree(&replica, &VersionVector::default(), until).await;
+            let has_bodies = account.snapshot().is_some_and(|snapshot| snapshot.shown.is_some());
+            if agreement == Agreement::Reached && has_bodies {
+                return Ok(());
             }
+            tokio::time::sleep(REFILL_POLL).await;
         }
+        Err(AccountError::Arriving.into())
     }
 }
 

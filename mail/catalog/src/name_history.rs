@@ -152,12 +152,15 @@ fn freeings(record: &AccountRecord) -> Vec<Freeing> {
 
     for deletion in &record.deletions {
         let naming = record.namings.iter().rfind(|naming| naming.generation < deletion.at_us);
-        freeings.push(Freeing {
-            name: naming.map_or(&record.key, |naming| &naming.name).clone(),
+        let own = naming.map_or(&record.key, |naming| &naming.name);
+        let names =
+            if deletion.users.is_empty() { std::slice::from_ref(own) } else { deletion.users.as_slice() };
+        freeings.extend(names.iter().map(|name| Freeing {
+            name: name.clone(),
             at_us: deletion.at_us.max(naming.map_or(0, |naming| naming.at_us.saturating_add(1))),
             account: account(deletion.of),
             is_imported: deletion.seen.is_none() && deletion.cause == DeletionCause::Command,
-        });
+        }));
     }
     freeings
 }

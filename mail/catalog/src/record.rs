@@ -81,6 +81,8 @@ pub struct Deletion {
     /// The last operation of each replica that the deleting site had. `None` if it could not open the account.
     pub seen: Option<Vec<Dot>>,
     pub cause: DeletionCause,
+    /// The names that the deletion frees. Empty stands for the record's name.
+    pub users: Vec<UserName>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -168,8 +170,15 @@ impl AccountRecord {
     ) {
         let of = self.generation();
         let at_us = now_us.max(of.saturating_add(1));
-        self.deletions.insert(Deletion { at_us, of, site, seen, cause });
+        self.deletions.insert(Deletion { at_us, of, site, seen, cause, users: Vec::new() });
         self.claim(self.name().clone(), self.named_at_us(), NamingCause::Inherited);
+    }
+
+    /// Sets [`Deletion::users`] of the last deletion, which must not be stored yet.
+    pub fn set_deleted_users(&mut self, users: Vec<UserName>) {
+        if let Some(deletion) = self.deletions.pop_last() {
+            self.deletions.insert(Deletion { users, ..deletion });
+        }
     }
 
     /// Adds a naming to the current generation.

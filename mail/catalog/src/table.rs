@@ -113,6 +113,18 @@ impl Table {
         listed.map_or(own, |row| self.unpack(row))
     }
 
+    /// The names of an account's user. With `userdb_account`, the record's name may be another user's by now.
+    pub fn users_of(&self, entry: &Entry) -> Vec<UserName> {
+        let name = entry.record.name();
+        let mut users = vec![entry.user().clone()];
+        if name != entry.user()
+            && self.by_user.matching(&self.rows, name.as_str().as_bytes()).next().is_none()
+        {
+            users.push(name.clone());
+        }
+        users
+    }
+
     /// The accounts that exist and whose users sort after `user`, in that order.
     pub fn accounts_after(&self, user: &str) -> impl Iterator<Item = Entry> {
         let next = [user.as_bytes(), &[0]].concat();

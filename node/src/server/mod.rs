@@ -304,7 +304,6 @@ fn assemble(
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = storage_options::site_storage(&config, &keys)?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
-    let caches = config.node.state_dir.join("cache");
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
     let standby = Arc::new(Standby::new(&config, &fs));
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
@@ -328,7 +327,7 @@ fn assemble(
         personal_scripts: config.sieve.personal.clone(),
         usage_reports: UsageReports::new(&config.quota, &mut dicts, &fs, programs(WARNING_TIMEOUT)),
         claims: config.mail.root.join(".roost/stores"),
-        caches: fs.create_dir_all(&caches).map(|()| caches)?,
+        caches: caches::directory(&*fs, &config.node.state_dir)?,
         observe_us: u64::try_from(config.mail.observe.as_micros()).unwrap_or(u64::MAX),
         metrics: Arc::clone(&metrics),
         takeovers: TakeOvers::default(),

@@ -37,6 +37,13 @@ struct CacheFileUsage {
     used: SystemTime,
 }
 
+/// Returns the cache directory, which is created if it is missing.
+pub fn directory(fs: &dyn Fs, state_dir: &Path) -> nfs_compat::Result<PathBuf> {
+    let directory = state_dir.join("cache");
+    fs.create_dir_all(&directory)?;
+    Ok(directory)
+}
+
 /// Prunes the cache directory hourly until shutdown.
 pub async fn prune_periodically(fs: Arc<dyn Fs>, directory: PathBuf, mut ended: watch::Receiver<bool>) {
     loop {

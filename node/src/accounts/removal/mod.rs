@@ -136,7 +136,9 @@ impl Removal<'_> {
             None if found == Found::Unopened && !plan.has_files() => Some(Vec::new()),
             None => None,
         };
+        let users = shared.directory.catalog.read().users_of(&self.entry);
         self.entry.record.delete(time::unix_us(), Some(shared.site), seen, cause);
+        self.entry.record.set_deleted_users(users);
         shared.directory.commit(vec![self.entry.clone()])?;
 
         if is_merge && let Some(owner) = &owner {

@@ -59,6 +59,21 @@ fn rights_follow_a_rename_and_never_reach_the_next_user_of_a_name() {
 }
 
 #[test]
+fn a_deletion_ends_the_shares_of_a_user_with_userdb_account() {
+    let node = Node::start();
+    let line = |user, account| format!("{user}:{{PLAIN}}secret::::::userdb_account={account}\n");
+    node.set_users(line(LOVELACE, ADA) + &line(ADA, HOPPER) + &line(GRACE, GRACE));
+    let mut grace = login(&node, GRACE);
+    for guest in [ADA, LOVELACE] {
+        grace.request(&format!("SETACL INBOX {guest} lr"));
+        wait_until_listed(&mut login(&node, guest), GRACE);
+    }
+
+    node.roost(&["account", "delete", LOVELACE, "--yes"]).ok();
+    assert_eq!(entries(&mut grace), "ada lr");
+}
+
+#[test]
 fn a_guest_lists_a_shared_mailbox_under_the_present_name_of_its_owner() {
     let node = Node::start();
     add_users(&node);
@@ -110,7 +125,8 @@ fn a_deletion_at_another_node_ends_a_share_at_once() {
     let may_select = || {
         let mut client = nodes.connect(3, "imap").unwrap();
         client.request(&format!("login LOGIN {guest} secret"), "login OK");
-        client.request(&format!("select SELECT shared/{owner}/INBOX"), "select ").contains("select OK")
+        client.request(&format!("select SELECT shared/{owner}/INBOX"), "\nselect ");
+        client.read_until("\n").starts_with("OK")
     };
 
     for _ in 0..2 {

@@ -194,7 +194,8 @@ impl InboundStream<'_> {
             self.from.guards.release(&self.account, &self.from.name);
         }
         if !there.covers_all(&here) {
-            self.replicator.notify_changed(&self.account);
+            // An open stream must ask again, because the peer may have lost what it had acknowledged.
+            self.replicator.request_body_check(&self.from, &self.account);
         }
     }
 

@@ -254,6 +254,11 @@ impl Account {
         self.queue.lock().left
     }
 
+    /// Whether this handle is closed for good.
+    pub fn is_retired(&self) -> bool {
+        self.queue.lock().closed
+    }
+
     /// Refuses the queued requests and drops the owner. The last snapshot remains for the sessions that
     /// follow the account.
     fn mark_moved(&self) {
@@ -375,7 +380,7 @@ impl Account {
     /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
     fn setup(&self) -> Result<Setup, AccountError> {
         // A request that was queued while the account was closing must not open it again.
-        if self.queue.lock().closed {
+        if self.is_retired() {
             return Err(AccountError::Closed);
         }
         let epoch = self.granted_epoch()?;

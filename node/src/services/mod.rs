@@ -105,7 +105,7 @@ impl Services {
         let mut account = self.unopened(record).await?;
         if let Err(error) = account.ensure_open().await {
             // Boxed, because every session has a place for this future.
-            if !Box::pin(self.delete_if_removed(record, &account)).await {
+            if !Box::pin(self.may_open_again(record, &account)).await {
                 return Err(error);
             }
             account = self.unopened(record).await?;

@@ -8,6 +8,7 @@ use catalog::Entry;
 use model::user::account_id;
 
 use super::AccountAdminError;
+use crate::accounts::Account;
 use crate::accounts::error::AccountError;
 use crate::accounts::removal::{DeletionOrder, Removed};
 use crate::services::Services;
@@ -15,6 +16,8 @@ use crate::services::Services;
 const DELETED: &str = "the account was deleted";
 /// How long the next use of a name waits for the deleted account's mail to reach its target.
 const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+/// How long a session waits for a deletion or rename that is under way.
+const CHANGE_WAIT: Duration = Duration::from_secs(5);
 
 impl Services {
     pub(super) async fn finish_deletion(&self, key: &UserName) -> Result<(), AccountAdminError> {
@@ -23,6 +26,20 @@ impl Services {
         self.remove_account(user, None).await?;
         self.wait_for_transfers(entry.record.id(), TRANSFER_WAIT).await?;
         Ok(())
+    }
+
+    /// Whether an account that has failed to open is worth a second attempt, with a new handle.
+    pub(in crate::services) async fn may_open_again(
+        &self,
+        user: &UserRecord,
+        account: &Arc<Account>,
+    ) -> bool {
+        if account.is_retired() {
+            // A deletion or rename has closed it, and holds this lock until the handle has left the registry.
+            let is_over = tokio::time::timeout(CHANGE_WAIT, self.registry.changing.lock()).await.is_ok();
+            return is_over && !self.is_moving_or_remote(account.id);
+        }
+        self.delete_if_removed(user, account).await
     }
 
     /// Records `order`, and carries out the pending deletions of an account that this node owns.

@@ -113,11 +113,7 @@ impl Services {
 
     /// Deletes an account that has failed to open, if its home was removed and that means a deletion. Returns whether
     /// the account is deleted now.
-    pub(in crate::services) async fn delete_if_removed(
-        &self,
-        user: &UserRecord,
-        account: &Arc<Account>,
-    ) -> bool {
+    pub(super) async fn delete_if_removed(&self, user: &UserRecord, account: &Arc<Account>) -> bool {
         if !self.registry.storage().deletes_missing_homes || self.standby.reason().is_some() {
             return false;
         }

@@ -148,10 +148,10 @@ impl Resolver<'_> {
         self.directory.relative(if root == home.join("Maildir") { home } else { root })
     }
 
-    /// The account in a home according to the catalog, if that is unambiguous.
+    /// The account in a home according to the catalog, if that is unambiguous and the account is not about to leave.
     fn recorded_occupant(&self, home: &Path) -> Option<Entry> {
         let mut entries = self.directory.in_home(home);
-        entries.retain(|entry| !entry.is_deletion_pending());
+        entries.retain(|entry| !entry.is_deletion_pending() && !entry.is_rename_pending());
         <[Entry; 1]>::try_from(entries).ok().map(|[entry]| entry)
     }
 

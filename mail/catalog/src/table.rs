@@ -255,7 +255,7 @@ impl Table {
         if !entry.user().as_str().is_ascii() {
             self.accented.extend(entry.user().unaccented().map(|plain| (plain, row)));
         }
-        if entry.record.exists() && entry.record.name().local().contains("~kept-") {
+        if entry.record.exists() && entry.record.name().local().contains(model::user::KEPT_MARK) {
             self.kept.insert(row);
         } else {
             self.kept.remove(&row);

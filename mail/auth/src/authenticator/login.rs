@@ -221,8 +221,17 @@ impl Authenticator {
                     || facts.is_some_and(|facts| !owner.allows_address(facts.remote, facts.peer)))
         };
 
-        Ok(match self.resolve(move |users| users.find(&settings)).await? {
-            Some(owner) if forbids(&owner) => LoginOutcome::Disabled,
+        let found = self.resolve(move |users| {
+            let own = users.find_entry(&settings)?;
+            Ok((own.clone(), users.owner_of(own)?))
+        });
+        // The account may be named after an alias that reached it first.
+        let (own, owner) = found.await?;
+        if own.iter().chain(&owner).any(forbids) {
+            return Ok(LoginOutcome::Disabled);
+        }
+
+        Ok(match owner {
             Some(owner) => LoginOutcome::Ok(record(owner)),
             None if is_submission && lookup.login_user.is_none() => {
                 LoginOutcome::Ok(record(PassdbEntry { user, ..entry }))

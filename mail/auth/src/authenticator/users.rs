@@ -138,7 +138,12 @@ impl UserResolver {
 
     /// Returns the entry of the user to whom the name's account belongs.
     pub(super) fn find(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
-        let Some(entry) = self.find_entry(lookup)? else {
+        self.owner_of(self.find_entry(lookup)?)
+    }
+
+    /// The second half of [`Self::find`].
+    pub(super) fn owner_of(&self, entry: Option<PassdbEntry>) -> Result<Option<PassdbEntry>, Unavailable> {
+        let Some(entry) = entry else {
             return check_populated(&self.userdbs).map(|()| None);
         };
         self.storage.resolve(entry, &|name| self.unresolved(name)).map(Some)
@@ -151,6 +156,10 @@ impl UserResolver {
 
     pub(super) fn find_entry(&self, lookup: &Lookup) -> Result<Option<PassdbEntry>, Unavailable> {
         let user = &lookup.user;
+        if self.storage.is_reserved(user) {
+            return Ok(None);
+        }
+
         let Some(found) = first_entry(&self.userdbs, lookup)? else { return Ok(None) };
         let (mut owner, mut passdb) = self.usual_spelling(lookup, &found.0)?.unwrap_or(found);
 

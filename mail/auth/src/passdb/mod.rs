@@ -125,6 +125,10 @@ pub trait AccountStorage: Send + Sync {
     fn follow_returned_name(&self, entry: PassdbEntry) -> Result<PassdbEntry, Unavailable> {
         Ok(entry)
     }
+    /// Whether Roost has made this name up for an account, so that no user can have it.
+    fn is_reserved(&self, _name: &UserName) -> bool {
+        false
+    }
     /// Whether the catalog has an account of this name.
     fn has_account(&self, _user: &UserName) -> bool {
         false

@@ -206,7 +206,11 @@ impl UserSource for LdapUsers {
             })
         };
 
-        let found = dns(login)?;
+        let found = match dns(login) {
+            // A passdb that only binds may have no right to search.
+            Err(_) if !self.finds_all_users() => return Ok(false),
+            found => found?,
+        };
         Ok(found.len() == 1 && found == dns(&login.about(other))?)
     }
 

@@ -226,6 +226,15 @@ impl AccountStorage for AccountDirectory {
         Ok(self.at_returned_name(&entry)?.unwrap_or(entry))
     }
 
+    fn is_reserved(&self, name: &UserName) -> bool {
+        if !name.local().contains('~') {
+            return false;
+        }
+        let table = self.catalog.read();
+        let is_successor_key = table.renamed(name).is_none() && table.entry(name).record.name() != name;
+        is_successor_key || model::user::original_name(name.as_str()) != name.as_str()
+    }
+
     fn has_account(&self, user: &UserName) -> bool {
         self.catalog.read().named(user).record.exists()
     }

@@ -53,12 +53,13 @@ fn an_account_without_a_user_is_listed_and_gets_the_new_key() {
 
 #[test]
 fn a_hold_on_a_departed_user_binds_the_other_site_at_once() {
-    let Pair { a, b, .. } = &pair([("", ""); 2]);
+    let Pair { a, b, .. } = &mut pair([("", ""); 2]);
     a.save(ADA, "INBOX", MESSAGE);
     eventually("site b has the message", || (b.inbox_count(ADA) == 1).then_some(()));
-    for site in [a, b] {
-        site.set_users(ONLY_GRACE);
-    }
+    a.set_users(ONLY_GRACE);
+    b.set_users(ONLY_GRACE);
+    a.restart_adding("");
+    a.wait_for_peers(true);
 
     a.roost(&["hold", "set", ADA, "--reason", "case 7"]).ok();
     b.roost(&["account", "delete", ADA, "--yes"]).fails(77);

@@ -71,7 +71,7 @@ fn spellings_that_mariadb_equates_are_one_user() {
 fn all_names_of_an_ldap_entry_reach_one_mailbox() {
     let person = |uid: &str| {
         format!(
-            "dn: uid={uid},o=mail\nobjectClass: inetOrgPerson\ncn: x\nsn: {uid}\nuserPassword: secret\n\
+            "dn: uid={uid},o=mail\nobjectClass: inetOrgPerson\ncn: x\nsn: {uid}\nuserPassword: {{PLAIN}}secret\n\
              mail: {uid}@example.org\nmail: {uid}-info@example.org\n\n"
         )
     };
@@ -99,8 +99,9 @@ fn all_names_of_an_ldap_entry_reach_one_mailbox() {
     assert_eq!([ADA, "bob@example.org"].map(|name| node.inbox_count(name)), [2, 2]);
     assert_eq!(node.roost(&["account", "list", "--json"]).json().as_array().unwrap().len(), 3);
 
-    node.restart_with(&format!(",{home}"), "");
+    node.restart_with(&home, "=nologin=y");
     assert_one_mailbox(&node, &["joe-info@example.org", "joe@example.org"]);
+    assert_ne!(login(&node, "joe@example.org", "secret"), "OK");
 }
 
 #[test]
@@ -115,6 +116,15 @@ fn a_userdb_that_knows_every_name_gets_it_without_the_detail() {
     assert_eq!(names.map(|name| deliver(&node, name, "y")), [250; 3]);
     assert_eq!([ADA, names[1], names[2]].map(|name| node.inbox_count(name)), [1, 2, 1]);
     assert!(!node.path("mail/example.org/ada+shop").exists());
+
+    // The names that Roost makes up are never users.
+    node.roost(&["account", "rename", ADA, "lovelace@example.org"]).ok();
+    let listed = node.roost(&["account", "list", ADA, "--json"]).json();
+    let successor = listed[0]["home"].as_str().unwrap().rsplit('/').next().unwrap();
+    assert_eq!(
+        [successor, "ada~kept-1"].map(|local| deliver(&node, &format!("{local}@example.org"), "z")),
+        [550; 2]
+    );
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
@@ -17,6 +18,8 @@ use super::journal::Journal;
 use super::model::{Account, MessageId, Model};
 use super::run::{IDLE_USER, Run};
 use super::site::{PATIENCE, SITE_NAMES, SITES, Site, SiteId, create_empty, other};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// What `roost export --retained` gives for each account of a site.
 struct Exports(BTreeMap<String, BTreeSet<MessageId>>);
@@ -46,7 +49,7 @@ impl Run {
         self.clients.pause()?;
 
         if self.model().people.iter().any(|person| person.withheld_from.is_some()) {
-            settle(&self.journal, || self.verdicts())?;
+            settle(&self.journal, || self.connections())?;
             self.edit_users("no site is pending, so both get all users", |people| {
                 for person in people {
                     person.withheld_from = None;
@@ -61,12 +64,25 @@ impl Run {
         Ok(())
     }
 
+    /// A node that reaches its peer again must learn of deletions and renames before it serves a name.
+    fn connections(&self) -> Result<Finding> {
+        for site in &self.sites {
+            let links = links_of(site);
+            if links.is_empty() || links.iter().any(|link| link["up"] != true) {
+                return Ok(Finding::Unsettled(format!("{} does not reach its peer", site.name())));
+            }
+        }
+        Ok(Finding::Sound)
+    }
+
     fn verdicts(&self) -> Result<Finding> {
         // What a site receives can give it something to send, such as a UID.
         for site in self.sites.iter().chain(&self.sites) {
             let output = site.attempt("check")?;
             let health: Value = serde_json::from_slice(&output.stdout)?;
             if !output.status.success() && !reports_only_kept_accounts(&health) {
+                retry_parked(site)?;
+
                 let problems = health["problems"].as_array().into_iter().flatten();
                 let reasons: Vec<_> = problems.filter_map(|problem| problem["reason"].as_str()).collect();
                 return Ok(Finding::Unsettled(format!("{} is not well: {reasons:?}", site.name())));
@@ -145,7 +161,7 @@ impl Run {
 
 fn settle(journal: &Journal, inspect: impl Fn() -> Result<Finding>) -> Result<()> {
     let mut last = String::new();
-    let outcome = wait::until(PATIENCE, || match inspect() {
+    let outcome = wait::until_every(POLL_INTERVAL, PATIENCE, || match inspect() {
         Ok(Finding::Sound) => Some(Ok(())),
         Ok(Finding::Unsettled(why)) => {
             if why != last {
@@ -164,6 +180,26 @@ fn reports_only_kept_accounts(health: &Value) -> bool {
     let is_about_kept =
         |problem: &Value| problem["next_step"].as_str().is_some_and(|step| step.contains("account merge"));
     health["problems"].as_array().is_some_and(|problems| problems.iter().all(is_about_kept))
+}
+
+/// Each node's view of the peer site. Empty if the site does not answer.
+fn links_of(site: &Site) -> Vec<Value> {
+    let status = site.query("replication status").unwrap_or_default();
+    status.as_array().into_iter().flatten().map(|node| node["sites"][0].clone()).collect()
+}
+
+/// Saves the minute after which Roost would retry.
+fn retry_parked(site: &Site) -> Result<()> {
+    for link in links_of(site) {
+        for account in link["behind"].as_array().into_iter().flatten() {
+            if account["parked"] == true
+                && let Some(user) = account["user"].as_str()
+            {
+                site.attempt(&format!("replication retry {user}"))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn list_accounts(site: &Site) -> Result<BTreeSet<String>> {

@@ -13,9 +13,20 @@ pub(super) fn cut(run: &mut Run) -> Result<Step> {
 
     run.journal.note("  cut the link");
     run.each_link(Proxy::cut);
+    switch_link_to_cluster(run, "pause")?;
     run.model().link_is_cut();
     run.outage = Some(Outage::Cut);
     Ok(Step::Taken)
+}
+
+/// A cluster redirects its peer to the nodes' own addresses, past the proxies. So the peer pauses replication too.
+fn switch_link_to_cluster(run: &Run, verb: &str) -> Result<()> {
+    for (id, site) in run.sites.iter().enumerate() {
+        if site.nodes.len() > 1 {
+            run.sites[other(id)].roost(&format!("replication {verb} {}", site.name()))?;
+        }
+    }
+    Ok(())
 }
 
 /// Stops a site, and promotes the other if that is a standby.
@@ -41,6 +52,7 @@ pub(in crate::operator) fn end_outage(run: &mut Run) -> Result<Step> {
             run.journal.note("  heal the link");
             run.model().link_is_healed();
             run.each_link(Proxy::heal);
+            switch_link_to_cluster(run, "resume")?;
         }
     }
     Ok(Step::Taken)

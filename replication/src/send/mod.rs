@@ -388,6 +388,7 @@ impl StreamSender {
                         continue;
                     }
                     if self.stream.take_body_check() {
+                        had = Some(self.local_version().await?);
                         there = self.query_peer(&mut call).await?;
                         continue;
                     }

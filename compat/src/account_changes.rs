@@ -41,10 +41,8 @@ pub fn after_upgrade(binary: &Path, release: &Path) -> Result<()> {
 /// Runs the last release on the first node and this build on the others, and then upgrades that node.
 /// `sites` has the number of nodes of each site.
 pub fn side_by_side(builds: &Builds, sites: &'static [u8]) -> Result<()> {
-    let mut deployment = prepare(builds.current, sites)?;
-    deployment.nodes[0].binary = builds.previous.to_owned();
-
-    run(deployment, |deployment| {
+    run(prepare(builds.previous, sites)?, |deployment| {
+        restart(&mut deployment.nodes[1..], builds.current)?;
         for (node, users) in USERS.iter().enumerate() {
             users.fill(deployment)?;
             if sites.len() == 1 {

@@ -434,6 +434,11 @@ async fn check_account(
     if last > 0 && replicator.peers.iter().all(has_it) {
         return Ok(());
     }
+    if last == 0 {
+        // A store that is adopted before its deletion is known would count as new mail.
+        replicator.await_catalogs().await.map_err(|pending| ReplicationError::Peer(pending.to_string()))?;
+        host.settle(&record.account).await?;
+    }
     // A user without a home directory has nothing to replicate.
     if !host.has_home(record).await? {
         if last > 0 {

@@ -157,7 +157,7 @@ impl Site {
              [listen]\nimap = [\"{imap}\"]\nimaps = []\nlmtp = [\"{lmtp}\"]\npeer = \"{peer}\"\n\
              [auth]\nfailure_delay = \"0s\"\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n\
              [limits]\ndrain_timeout = \"1s\"\nvolume_reserve_percent = 0\n\
-             [cluster]\nsite = \"{site}\"\nlease = \"3s\"\n{members}\
+             [cluster]\nsite = \"{site}\"\n{members}\
              [cluster.tls]\nca = \"../pki/ca.pem\"\ncertificate = \"../pki/{site}-{id}.pem\"\nkey = \"../pki/{site}-{id}.key\"\n\
              [replication]\nslot = {slot}\nstandby = {standby}\nstandby_imap = {standby}\n\
              [[replication.site]]\nname = \"{peer_name}\"\nslot = {peer_slot}\npeers = {peers:?}\n",

@@ -16,6 +16,7 @@ use super::NodeContext;
 use super::bucket_probe::{BucketProbe, BucketState};
 use super::tokens::Tokens;
 use super::verdict::{HealthFinding, HealthLevel};
+use crate::accounts::Account;
 use crate::frontend::edge_protocol::EdgeStatus;
 use crate::frontend::tls::Resolver;
 use crate::telemetry::metrics::ByResult;
@@ -163,9 +164,28 @@ impl NodeContext {
         // The volume's monitor reports a volume that hangs.
         let _ = tokio::time::timeout(PROBE_WAIT, registry.look_for_missing_homes()).await;
 
-        let accounts = registry.accounts();
-        let own = accounts.iter().filter(|account| !self.services.is_moving_or_remote(account.id));
-        own.filter_map(|account| Some((account.user.clone(), account.trouble()?))).collect()
+        let mut troubled = Vec::new();
+        for account in registry.accounts() {
+            if let Some(why) = account.trouble()
+                && !self.services.is_moving_or_remote(account.id)
+                && !self.is_abandoned(&account).await
+            {
+                troubled.push((account.user.clone(), why));
+            }
+        }
+        troubled
+    }
+
+    /// Whether a name that a rename freed has left the user database without getting an account. It may have been
+    /// deferred in between, but there is nothing left to repair.
+    async fn is_abandoned(&self, account: &Account) -> bool {
+        let record = self.services.directory.catalog.read().entry(&account.key).record;
+        if record.exists() || record.named_at_us() == 0 {
+            return false;
+        }
+
+        let found = tokio::time::timeout(PROBE_WAIT, self.services.auth.lookup(&account.user)).await;
+        matches!(found, Ok(Ok(user)) if user.as_ref().is_none_or(|user| user.account != account.key))
     }
 
     /// A finding for each account that keeps mail for the operator to decide on. A legal hold is such a decision.

@@ -92,6 +92,7 @@ fn a_home_can_stay_and_the_old_name_can_remain_as_an_alias() {
     set_users(&node, "ada=1001 lovelace=1001");
     deliver(&node, "ada", "alias");
     assert_eq!(node.inbox_subjects(&at("lovelace")), ["before", "alias"]);
+    assert!(!node.roost(&["check"]).stdout.contains("needs attention"), "the deferral is over");
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl SiteCatalog for NodeContext {
     }
 
     async fn settle(&self, key: &UserName) -> Result<(), HostError> {
-        Ok(self.services.settle(key).await?)
+        Ok(self.services.settle_rename(key).await?)
     }
 
     async fn user_of(&self, entry: &Entry) -> Result<UserRecord, HostError> {

@@ -142,9 +142,10 @@ fn a_renamed_account_keeps_its_uids_at_both_sites_and_frees_the_old_name() {
     eventually("a has both", || ((a.inbox_count(LOVELACE), a.inbox_count(ADA)) == (2, 1)).then_some(()));
     b.stop();
     a.wait_for_peers(false);
-    assert!(
-        a.roost(&["account", "rename", LOVELACE, "byron@example.org"]).fails(75).contains("needs all sites")
-    );
+    let renamed = a.roost(&["account", "rename", LOVELACE, "byron@example.org", "--json"]).json();
+    assert_eq!(renamed["pending_sites"], serde_json::json!(["b"]));
+    b.start_again();
+    assert_eq!([b.inbox_count(LOVELACE), b.inbox_count("byron@example.org")], [0, 2]);
 }
 
 #[test]

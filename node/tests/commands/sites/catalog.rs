@@ -100,7 +100,7 @@ fn a_hold_and_a_late_deletion_reach_the_named_home_of_a_user_who_has_left() {
 
     b.stop();
     set_users([&a, &b], &[GRACE]);
-    a.roost(&["hold", "set", ADA]).ok();
+    a.roost(&["hold", "set", ADA, "--reason", "audit"]).ok();
     b.start_again();
     let is_held = |site: &Node| site.roost(&["hold", "list"]).ok().contains(ADA);
     eventually("b has the hold", || is_held(&b).then_some(()));

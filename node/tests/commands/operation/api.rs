@@ -144,7 +144,7 @@ fn schemathesis_finds_nothing() {
     run_schemathesis(&["--exclude-checks=ensure_resource_availability,use_after_free"]);
     run_schemathesis(&[
         "--exclude-path-regex=/mailboxes/.*/rename$",
-        "--exclude-name=DELETE /accounts/{user}",
+        "--exclude-name=DELETE /api/v1/accounts/{user}",
     ]);
 }
 

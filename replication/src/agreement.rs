@@ -61,6 +61,22 @@ impl Replicator {
         }
     }
 
+    /// Whether a reachable peer has a copy of the account, and may send all of it.
+    pub async fn can_refill(self: &Arc<Self>, account: &Arc<dyn Replica>) -> bool {
+        for peer in &self.peers {
+            let policy = &peer.policy;
+            if policy.accepts(account.user())
+                && policy.allows_any_origin()
+                && policy.may(SiteRole::Bodies)
+                && let Ok(there) = probe_peer(self, peer, account, &VersionVector::default()).await
+                && there.seen.iter().next().is_some()
+            {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Waits for the peers that only send, and therefore cannot be asked what they have.
     async fn await_first_copy(&self, account: &Arc<dyn Replica>, until: Instant) -> Agreement {
         let may_send = |peer: &Arc<PeerSite>| {

@@ -30,6 +30,16 @@ pub enum AccountError {
         "the home of the deleted account is not known. Add the user's entry again, or, if the home is gone, repeat `roost account delete` at this site"
     )]
     HomeUnknown,
+    #[error(
+        "the store {store} is missing. Mount it, or, if it is gone, repeat `roost account delete` at this site"
+    )]
+    StoreMissing { store: PathBuf },
+    #[error("an mbox file is locked or unreadable, and may have new mail: try again later")]
+    MboxUnread,
+    #[error(
+        "many homes are missing, which looks like an outage: mount the volume, or repair each user by name"
+    )]
+    ManyHomesMissing,
     #[error("the account was closed")]
     Closed,
     #[error("not open")]

@@ -52,10 +52,21 @@ impl AccountOperation for DeleteAccount {
         let was_deleted = !before.record.deletions.is_empty();
         check_changeable(context, user)?;
 
+        let name = user.name.as_str();
+        if let Some(heir) = services.heir_of(name, &before).await {
+            let why = format!(
+                "{heir} now uses the account of {name}: run `roost account rename {name} {heir}`, or delete {heir}"
+            );
+            return Err(AdminError::new(ErrorKind::Data, why));
+        }
+
         if before.is_deletion_pending() {
             match services.settle(&record.account).await {
-                // The command confirms that there is no home.
-                Ok(()) | Err(AccountAdminError::Account(AccountError::HomeUnknown)) => {}
+                // The command confirms that the home or the store is gone.
+                Ok(())
+                | Err(AccountAdminError::Account(
+                    AccountError::HomeUnknown | AccountError::StoreMissing { .. },
+                )) => {}
                 Err(error) => return Err(AdminError::try_again(error).for_user(record.user.as_str())),
             }
         }
@@ -156,11 +167,17 @@ impl AccountOperation for MergeAccount {
 
         let order =
             DeletionOrder { of: account.generation(), cause: DeletionCause::Merged { into: into.current() } };
-        services.remove_account(from.clone(), Some(order)).await.map_err(|error| failure(from, error))?;
+        let removed =
+            services.remove_account(from.clone(), Some(order)).await.map_err(|error| failure(from, error))?;
         tracing::info!(target: replication::AUDIT, user = from.user.as_str(), into = target.user.as_str(), "account merged");
 
         let complete = services.wait_for_transfers(account.id, MERGE_WAIT).await.unwrap_or(false);
         let AccountDeleted { user, pending_sites, .. } = announce(context, from).await;
+        if removed == Removed::SetAside {
+            let why =
+                format!("{user} was merged without some unreadable mail; its files are in .roost/aside");
+            return Err(AdminError::new(ErrorKind::Data, why));
+        }
         Ok(AccountMerged { user, into: target.user.to_string(), complete, pending_sites })
     }
 }

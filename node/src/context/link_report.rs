@@ -11,6 +11,8 @@ use super::verdict::{HealthFinding, HealthLevel, SET_CLOCKS, SKEW_S_MAX};
 const FIX_LISTING: &str =
     "Check iterate_query, or iterate_filter, iterate_attrs and the directory's size limit.";
 const RETRIED: &str = "Remove the cause. It is tried again every few seconds.";
+const FREE_TRANSFER: &str = "See the log of the target account's node. Upgrade it if it runs release 0.2.0.";
+const CLEAR_ASIDE: &str = "Recover the mail that you need, then remove the directory.";
 const AWAIT_REFILL: &str =
     "Keep clients at the other site. `roost replication status` there shows the progress.";
 
@@ -40,6 +42,17 @@ impl NodeContext {
         if let Some(why) = self.services.lifecycle.failures.lock().values().min() {
             let reason = format!("a deletion or rename cannot be finished: {why}");
             findings.push(HealthFinding::new(HealthLevel::Degraded, reason, RETRIED));
+        }
+
+        let leftovers = self.services.lifecycle.leftovers.lock().clone();
+        if let Some(directory) = leftovers.late_transfer {
+            let reason = format!("mail of a deleted account is still waiting in {}", directory.display());
+            findings.push(HealthFinding::new(HealthLevel::Degraded, reason, FREE_TRANSFER));
+        }
+        if let Some(directory) = leftovers.unreadable {
+            let reason =
+                format!("a deleted account could not be read, and is kept in {}", directory.display());
+            findings.push(HealthFinding::new(HealthLevel::Degraded, reason, CLEAR_ASIDE));
         }
 
         let mut reports = Vec::new();

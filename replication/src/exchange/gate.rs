@@ -3,11 +3,12 @@
 //! A node that was stopped or cut off may not know that a name has gone to another person.
 //!
 //! Invariants:
-//! - The gate opens when the peer is found to be down, or after a pull that began after the gate closed.
+//! - The gate opens when the peer is found to be down, after a pull that began after the gate closed, or when such
+//!   pulls keep failing.
 //! - Heartbeats and pulls never wait for a gate, so two sites cannot wait for each other.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -15,6 +16,8 @@ use crate::replicator::Replicator;
 
 /// Longer than it takes to find that a peer is down.
 const GATE_WAIT: Duration = Duration::from_secs(5);
+/// A peer from which pulls have failed for this long is treated like one that is down.
+const FAILING_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the list of accounts is still arriving from site {site}")]
@@ -37,12 +40,14 @@ pub(crate) struct Gate {
 struct GateState {
     is_open: bool,
     last: Closing,
+    failing_since: Option<Instant>,
 }
 
 impl Gate {
     pub(crate) fn close(&self) {
-        self.state
-            .send_modify(|state| *state = GateState { is_open: false, last: Closing(state.last.0 + 1) });
+        self.state.send_modify(|state| {
+            *state = GateState { is_open: false, last: Closing(state.last.0 + 1), failing_since: None }
+        });
     }
 
     pub(crate) fn open(&self) {
@@ -55,6 +60,20 @@ impl Gate {
     pub(super) fn closing(&self) -> Option<Closing> {
         let state = self.state.borrow();
         (!state.is_open).then_some(state.last)
+    }
+
+    /// Takes note of a failed pull, and opens the gate if they have failed for too long.
+    pub(super) fn note_failure(&self, closing: Closing, began: Instant, now: Instant) {
+        let mut since = now;
+        self.state.send_modify(|state| {
+            if state.last == closing {
+                since = *state.failing_since.get_or_insert(began);
+            }
+        });
+
+        if now.duration_since(since) >= FAILING_MAX {
+            self.open_after(closing);
+        }
     }
 
     /// Opens the gate, unless it was closed again.
@@ -101,6 +120,21 @@ impl Replicator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pulls_that_keep_failing_open_the_gate() {
+        let gate = Gate::default();
+        let start = crate::time::now();
+        let opens_at = |now| {
+            gate.note_failure(gate.closing().unwrap(), now, now);
+            gate.closing().is_none()
+        };
+        assert!(!opens_at(start));
+        assert!(opens_at(start + FAILING_MAX));
+
+        gate.close();
+        assert!(!opens_at(start + FAILING_MAX * 2));
+    }
 
     #[test]
     fn a_pull_that_began_before_the_peer_came_back_does_not_open_the_gate() {

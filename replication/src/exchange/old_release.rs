@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - A rename is sent with what its names lead to now, so repeating it never undoes a later one.
+//! - A rename that the node is seen to have is not repeated, because it could move the home of the name's next user.
 //! - A deletion that must keep the mail is sent only if this site had all that the node has. A stream's opening
 //!   would delete too, so it waits for that.
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use catalog::{AccountRecord, Deletion, DeletionCause, Entry, Generation, NamingCause, Table};
 use futures::future::select_ok;
-use model::user::UserName;
+use model::user::{UserName, account_id};
 use model::{AccountId, SiteId};
 use rpc::peer::Channel;
 use rpc::replication::{
@@ -124,8 +125,11 @@ impl Replicator {
         let node = OldNode { site, channel, entry, own_slot: self.own.slot };
         let changes = changes_of(&host.catalog().read(), entry);
         for change in changes {
-            let receipt = match change.change {
+            let receipt = match &change.change {
                 Change::Delete { .. } => node.delete(change).await?,
+                Change::Rename { successor, .. } if node.has_rename(&change.user, successor).await? => {
+                    continue;
+                }
                 Change::Rename { .. } => node.rename(change).await?,
             };
             if !matches!(receipt, Receipt::Joined(_)) {
@@ -182,6 +186,25 @@ impl OldNode<'_> {
             .all(|(replica, head)| merged.iter().any(|dot| dot.rid() == replica && dot.seq() >= head.seq)))
     }
 
+    /// The node checks where a stream's user leads before it looks for the owner. Generation 0 deletes nothing.
+    async fn has_rename(&self, from: &str, successor: &str) -> Result<bool, ReplicationError> {
+        match self.probe_account(from, account_id(&UserName::parse(successor, None)?), 0).await? {
+            Receipt::NotYet(why) if !why.starts_with(DELETED_THERE) => {
+                return Err(ReplicationError::Peer(why));
+            }
+            Receipt::Joined(_) | Receipt::Redirect { .. } | Receipt::NotYet(_) => return Ok(true),
+            Receipt::UnknownUser(_) | Receipt::Unavailable(_) | Receipt::Answer(_) => {}
+        }
+
+        // The freed name may have no user. A deletion under the last name shows that the renames have arrived.
+        let record = &self.entry.record;
+        if record.generation() == 0 || record.namings.iter().any(|naming| naming.generation > 0) {
+            return Ok(false);
+        }
+        let probed = self.probe(record.name().as_str(), 0).await?;
+        Ok(matches!(probed, Receipt::NotYet(why) if why.starts_with(DELETED_THERE)))
+    }
+
     async fn rename(&self, change: AccountChange) -> Result<Receipt, ReplicationError> {
         let receipt = replication::change(self.channel.clone(), change).await?;
         if !matches!(receipt, Receipt::Unavailable(_)) {
@@ -196,12 +219,21 @@ impl OldNode<'_> {
         Ok(if has_name { Receipt::Joined(BatchAck::default()) } else { receipt })
     }
 
-    /// Opens a stream only for its first receipt.
     async fn probe(&self, user: &str, generation: Generation) -> Result<Receipt, ReplicationError> {
+        self.probe_account(user, self.entry.record.id(), generation).await
+    }
+
+    /// Opens a stream only for its first receipt.
+    async fn probe_account(
+        &self,
+        user: &str,
+        account: AccountId,
+        generation: Generation,
+    ) -> Result<Receipt, ReplicationError> {
         let opening = StreamOpening {
             user: user.to_owned(),
             slot: self.own_slot,
-            account: Bytes::copy_from_slice(self.entry.record.id().as_bytes()),
+            account: Bytes::copy_from_slice(account.as_bytes()),
             deleted_us: generation,
             ..StreamOpening::default()
         };

@@ -49,6 +49,7 @@ pub(crate) async fn run(host: &dyn Host, peer: &PeerSite) {
                 Source::Nothing
             }
         };
+        let began = time::now();
         let fetched = match source {
             Source::Nothing => Ok(0),
             Source::ConnectedNode => {
@@ -66,7 +67,12 @@ pub(crate) async fn run(host: &dyn Host, peer: &PeerSite) {
                 }
                 peer.retry_refused(host).await
             }
-            Err(error) => Err(error),
+            Err(error) => {
+                if let Some(closing) = closing {
+                    exchange.gate.note_failure(closing, began, time::now());
+                }
+                Err(error)
+            }
         };
         peer.record_round(&mut exchange.state.lock().pull_error, outcome);
     }

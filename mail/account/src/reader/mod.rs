@@ -136,8 +136,8 @@ impl Reader {
     }
 
     /// Opens a body to send to a peer site.
-    pub fn open_body_ref(&self, held: &BodyRef) -> Result<Body, ReadError> {
-        Ok(self.format().open(held.mailbox, &held.base)?)
+    pub fn open_body_ref(&self, held: &BodyRef) -> nfs_compat::Result<Body> {
+        self.format().open(held.mailbox, &held.base)
     }
 
     /// Concatenates the messages in wire form, stopping before the first that is unreadable or has the wrong

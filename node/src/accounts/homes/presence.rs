@@ -126,6 +126,18 @@ impl Account {
         Ok(true)
     }
 
+    /// Whether there is mail in an mbox file outside the home, which the name's next user would adopt. Blocking.
+    pub(crate) fn has_outside_mbox(&self) -> Result<bool> {
+        let fs = &*self.shared.fs;
+        let Some(mbox) = self.storage_options()?.mbox else { return Ok(false) };
+        for file in mbox.files(fs)?.iter().filter(|file| !file.path.starts_with(self.home())) {
+            if fs.exists(&file.path)? && fs.metadata(&file.path)?.length > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Has the file server confirm that the journal is missing. Unlike a lookup, an attempt to create a directory is
     /// never answered from a cache. Blocking.
     pub(in crate::accounts) fn confirm_missing(&self) -> Result<bool> {

@@ -8,10 +8,12 @@
 //! - No file of the current generation or of another account is touched.
 //! - Files that cannot be read are destroyed only at the site where an operator asked for that.
 
+pub(crate) mod aside;
 mod plan;
 pub(crate) mod queue;
 mod rescue;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use account::{OpenError, Owner};
@@ -22,6 +24,7 @@ use store::paths::Home;
 use store::spool::Spool;
 
 use super::error::AccountError;
+use super::homes::files::names;
 use super::homes::notes::read_note;
 use super::{Account, now};
 use crate::time;
@@ -38,6 +41,8 @@ pub(crate) struct DeletionOrder {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Removed {
     Something,
+    /// Not all of it could be read, so its files are kept.
+    SetAside,
     Nothing,
 }
 
@@ -110,7 +115,9 @@ impl Removal<'_> {
         let shared = &self.account.shared;
         let mut found = self.look()?;
         if of != self.entry.record.generation()
-            || (self.entry.is_deletion_pending() && found == Found::Journal)
+            || (self.entry.is_deletion_pending()
+                && found == Found::Journal
+                && self.missing_store()?.is_none())
         {
             return Err(AccountError::Deleted);
         }
@@ -127,10 +134,17 @@ impl Removal<'_> {
         }
 
         let owner = self.open_unprotected(found, &cause)?;
+        let is_merge = matches!(cause, DeletionCause::Merged { .. });
+        if is_merge && owner.as_ref().is_some_and(|owner| !owner.has_all_mbox_mail(now())) {
+            return Err(AccountError::MboxUnread);
+        }
+
         let mut plan = self.survey(found)?;
+        if cause == DeletionCause::MissingHome {
+            plan.disposal = Disposal::KeepForHold;
+        }
         plan.prepare(&*shared.fs)?;
 
-        let is_merge = matches!(cause, DeletionCause::Merged { .. });
         let seen = match &owner {
             Some(owner) => Some(owner.last_operations()),
             None if found == Found::Unopened && !plan.has_files() => Some(Vec::new()),
@@ -204,7 +218,7 @@ impl Removal<'_> {
             DeletionCause::MissingHome => was_stored,
             DeletionCause::Merged { .. } => !was_stored,
         });
-        Ok(applies && self.account.is_home_removed()?)
+        Ok(applies && self.account.is_home_removed()? && !(was_stored && self.account.has_outside_mbox()?))
     }
 
     /// Queues the mail that must survive, and decides what happens to the files.
@@ -214,7 +228,7 @@ impl Removal<'_> {
                 && deletion.seen.is_none()
                 && !matches!(deletion.cause, DeletionCause::Merged { .. })
         });
-        let if_unreadable = if is_ordered_here { Disposal::Destroy } else { Disposal::KeepAside };
+        let if_unreadable = self.disposal_if_unreadable(found)?;
         if found != Found::Journal && self.has_witness && self.entry.stored().is_none() && !is_ordered_here {
             return Err(AccountError::HomeUnknown);
         }
@@ -230,6 +244,8 @@ impl Removal<'_> {
                     // These may be the next generation's, whose purge removes the objects that it does not need.
                     plan.objects.clear();
                     plan.disposal = Disposal::KeepAside;
+                } else if if_unreadable == Disposal::KeepForHold {
+                    plan.disposal = if_unreadable;
                 }
                 return Ok(plan);
             }
@@ -237,7 +253,7 @@ impl Removal<'_> {
 
         let disposal = match self.open() {
             Ok(owner) => Rescue::new(self, &owner, provenance).queue()?,
-            Err(error) if is_damage(&error) || is_ordered_here => {
+            Err(error) if is_damage(&error) || is_ordered_here || self.is_store_removed()? => {
                 tracing::warn!(user = self.account.user, %error, "cannot open a deleted account");
                 if_unreadable
             }
@@ -247,6 +263,40 @@ impl Removal<'_> {
         plan = self.survey(found)?;
         plan.disposal = disposal;
         Ok(plan)
+    }
+
+    fn disposal_if_unreadable(&self, found: Found) -> Result<Disposal, AccountError> {
+        let shared = &self.account.shared;
+        let is_commanded = self.deletions().any(|deletion| {
+            deletion.site == Some(shared.site)
+                && deletion.seen.is_none()
+                && deletion.cause == DeletionCause::Command
+        });
+        let is_routine = found == Found::Foreign
+            && shared.storage.deletes_missing_homes
+            && self.deletions().any(|deletion| deletion.cause == DeletionCause::MissingHome);
+
+        Ok(if is_commanded {
+            Disposal::Destroy
+        } else if is_routine && !self.account.may_be_protected()? {
+            Disposal::KeepForHold
+        } else {
+            Disposal::KeepAside
+        })
+    }
+
+    /// The root of an adopted store, if it is empty or absent.
+    fn missing_store(&self) -> Result<Option<PathBuf>, AccountError> {
+        let home = self.account.home_for_removal()?;
+        let Some(store) = home.configured_store() else { return Ok(None) };
+        Ok(names(&**self.fs(), &store.root)?.is_empty().then(|| store.root.clone()))
+    }
+
+    /// False if the store may only be unmounted, because the name's next user would adopt it on its return.
+    fn is_store_removed(&self) -> Result<bool, AccountError> {
+        let Some(store) = self.missing_store()? else { return Ok(false) };
+        let beside = names(&**self.fs(), store.parent().unwrap_or(&store))?;
+        Ok(!beside.is_empty() && !beside.iter().any(|name| store.ends_with(name)))
     }
 
     fn look(&self) -> Result<Found, AccountError> {
@@ -275,7 +325,9 @@ impl Removal<'_> {
     fn open(&self) -> Result<Owner, AccountError> {
         let fs = &*self.account.shared.fs;
         let home = self.account.home_for_removal()?;
-        home.check_mounted(fs)?;
+        if let Some(store) = self.missing_store()? {
+            return Err(AccountError::StoreMissing { store });
+        }
 
         let setup = self.account.setup_in(home, self.epoch)?;
         match Owner::open(setup.clone(), now()) {
@@ -298,7 +350,13 @@ impl Removal<'_> {
             tracing::warn!(user = account.user, %error, "cannot remove the notes of a finished deletion");
         }
         tracing::info!(target: AUDIT, user = account.user, account = %account.id, "account deleted");
-        Ok(if self.has_witness || plan.has_files() { Removed::Something } else { Removed::Nothing })
+        Ok(if plan.disposal == Disposal::KeepAside {
+            Removed::SetAside
+        } else if self.has_witness || plan.has_files() {
+            Removed::Something
+        } else {
+            Removed::Nothing
+        })
     }
 
     fn fs(&self) -> &Arc<dyn nfs_compat::Fs> {

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use store::body::Body;
 use store::paths::StorageOptions;
 
+use super::aside::{EXPIRING, note_elsewhere};
 use super::{Found, Removal};
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::files;
@@ -28,6 +29,8 @@ pub(super) enum Disposal {
     Destroy,
     /// The files may have mail that must survive, but cannot be read.
     KeepAside,
+    /// They belong to a missing home, which may only have been moved. They are kept for `mail.hold`.
+    KeepForHold,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -136,7 +139,7 @@ impl Removal<'_> {
             unless_missing(fs.rename(path, &path.with_file_name(&plan.bin).join(name)))?;
         }
 
-        if plan.disposal == Disposal::KeepAside && (plan.has_files() || !plan.objects.is_empty()) {
+        if plan.disposal != Disposal::Destroy && (plan.has_files() || !plan.objects.is_empty()) {
             self.keep_aside(plan)?;
         }
         if let Some(bucket) = account.storage_of_copy(account.id).bucket {
@@ -159,7 +162,9 @@ impl Removal<'_> {
     fn keep_aside(&self, plan: &RemovalPlan) -> Result<()> {
         let account = self.account;
         let fs = &**self.fs();
-        let aside = store::paths::aside(account.shared.directory.root()).join(self.label());
+        let expires = plan.disposal == Disposal::KeepForHold;
+        let label = if expires { format!("{EXPIRING}{}", self.label()) } else { self.label() };
+        let aside = store::paths::aside(account.shared.directory.root()).join(label);
         fs.create_dir_all(&aside)?;
 
         let mut kept_in = vec![aside.clone()];
@@ -167,6 +172,7 @@ impl Removal<'_> {
             let name = format!("roost-deleted-{}-{number}", time::unix_us());
             if unless_missing(fs.rename(bin, &aside.join(&name))).is_err() {
                 // The bin is on another volume.
+                note_elsewhere(fs, &aside, &bin.with_file_name(&name))?;
                 fs.rename(bin, &bin.with_file_name(&name))?;
                 kept_in.push(bin.with_file_name(name));
             }
@@ -181,6 +187,14 @@ impl Removal<'_> {
             }
         }
 
+        if expires {
+            tracing::info!(
+                user = account.user,
+                ?kept_in,
+                "the remains of a missing home are kept for mail.hold"
+            );
+            return Ok(());
+        }
         tracing::error!(
             user = account.user,
             ?kept_in,
@@ -191,7 +205,7 @@ impl Removal<'_> {
 }
 
 /// An earlier attempt may have done the step.
-fn unless_missing(step: Result<()>) -> Result<()> {
+pub(super) fn unless_missing(step: Result<()>) -> Result<()> {
     match step {
         Err(error) if error.is_not_found() => Ok(()),
         step => step,

@@ -4,6 +4,7 @@
 //! two that describe the target and the messages. It appears and disappears by one rename, and never changes.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use auth::UserName;
 use catalog::{AccountRecord, AccountRef, DeletionCause, Generation, Table, coding};
@@ -87,6 +88,12 @@ impl Transfer {
 
     pub(crate) fn is_from(&self, account: AccountId) -> bool {
         self.directory.to_string_lossy().ends_with(&account.to_string())
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        let name = self.directory.file_name().unwrap_or_default().to_string_lossy();
+        let began_us = name.split('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);
+        Duration::from_micros(time::unix_us().saturating_sub(began_us))
     }
 
     pub(crate) fn body_path(&self, message: &QueuedMessage) -> PathBuf {

@@ -2,8 +2,8 @@
 //!
 //! A deletion destroys only what it could know of. When in doubt, a message goes to the kept account.
 
+use account::Owner;
 use account::owner::admin::inventory::StoredMessage;
-use account::{Owner, ReadError};
 use auth::UserName;
 use catalog::{AccountRef, Deletion, DeletionCause};
 use model::user::{KEPT_MARK, REMOVED_MARK, original_name};
@@ -74,7 +74,8 @@ impl<'a> Rescue<'a> {
             &copied,
             &TransferTarget { into: None, otherwise: self.made_up_name(REMOVED_MARK)?, hold: None },
         )?;
-        Ok(self.disposal)
+
+        Ok(if self.owner.has_all_mbox_mail(now()) { self.disposal } else { Disposal::KeepAside })
     }
 
     /// A site deletes no account under a hold, so a hold that it had seen was released there.
@@ -151,10 +152,8 @@ impl<'a> Rescue<'a> {
     fn read(&self, message: &StoredMessage) -> Result<Option<Spooled>> {
         let read = match self.owner.reader().open_body_ref(&message.body) {
             Ok(body) => self.removal.spool.begin().finish_with(&body),
-            Err(ReadError::Gone | ReadError::Failed(_)) => return Ok(None),
-            Err(error @ ReadError::Unavailable(_)) => {
-                return Err(Error::new("read", self.removal.account.home(), std::io::Error::other(error)));
-            }
+            Err(error) if error.is_not_found() => return Ok(None),
+            Err(error) => Err(error),
         };
         match read {
             Err(error) if is_unmounted(&error) || error.source.raw_os_error().is_some() => Err(error),

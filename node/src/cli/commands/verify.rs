@@ -24,6 +24,7 @@ use crate::cli::output::Context;
 use crate::cli::per_user::{UserOutcome, report_each_user};
 use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
 use crate::cli::target::CommandTarget;
+use crate::services::lifecycle::missing_home::IfOutage;
 use crate::time::{self, format};
 
 /// How long a repair waits for the next message body from a peer site.
@@ -149,7 +150,8 @@ async fn verify(
     }
 
     if args.repair {
-        let refilled = context.running.services.refill_missing_home(&record).await;
+        let if_outage = if args.user.is_some() { IfOutage::Proceed } else { IfOutage::Refuse };
+        let refilled = context.running.services.refill_missing_home(&record, if_outage).await;
         refilled.map_err(|error| AdminError::try_again(error).for_user(record.user.as_str()))?;
     }
     let one = context.open(&record).await?;

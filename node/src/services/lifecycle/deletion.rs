@@ -1,5 +1,6 @@
 //! Closes an account for its deletion. [`crate::accounts::removal`] does the work on the volume.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use model::user::account_id;
 use super::AccountAdminError;
 use crate::accounts::Account;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::resolve::KEPT_HOMES;
 use crate::accounts::removal::{DeletionOrder, Removed};
 use crate::services::Services;
 
@@ -40,6 +42,28 @@ impl Services {
             return is_over && !self.is_moving_or_remote(account.id);
         }
         self.delete_if_removed(user, account).await
+    }
+
+    /// If `name` has no user, the user who reaches its account now. A user database that fails shows nobody.
+    pub(crate) async fn heir_of(&self, name: &str, entry: &Entry) -> Option<UserName> {
+        if entry.stored().is_none()
+            || entry.is_deletion_pending()
+            || self.auth.lookup(name).await.ok()?.is_some()
+        {
+            return None;
+        }
+
+        let listed = self.auth.users().await.unwrap_or_default();
+        let mut names: Vec<_> = listed.into_iter().map(|listed| listed.user).collect();
+        names.retain(|name| self.directory.catalog.read().named(name).stored().is_none());
+        for name in [entry.user()].into_iter().chain(&names) {
+            if let Ok(Some(user)) = self.auth.lookup(name.as_str()).await
+                && user.account == entry.record.key
+            {
+                return Some(user.user);
+            }
+        }
+        None
     }
 
     /// Records `order`, and carries out the pending deletions of an account that this node owns.
@@ -90,7 +114,12 @@ impl Services {
 
     /// The user's entry may be that of the name's next user already. It counts if the catalog has no location, or
     /// if the home was moved there.
-    async fn locate_files(&self, entry: &Entry, user: UserRecord) -> Result<UserRecord, AccountError> {
+    async fn locate_files(&self, entry: &Entry, mut user: UserRecord) -> Result<UserRecord, AccountError> {
+        // `mail.account_dir` need not apply to a user whose entry named a home.
+        if user.home.is_none() && self.homes.home(&user).is_err() {
+            user.home = Some(Path::new(KEPT_HOMES).join(user.account.as_str()));
+        }
+
         let recorded = self.directory.recorded_user(entry);
         let Some(recorded_home) = recorded.home.clone() else { return Ok(user) };
         let named_home = self.homes.home(&user)?;

@@ -41,6 +41,13 @@ const TIME_DIGITS: usize = 16;
 const REFILL_WAIT: Duration = Duration::from_secs(90);
 const REFILL_POLL: Duration = Duration::from_millis(200);
 
+/// What a refill does while many homes are missing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfOutage {
+    Refuse,
+    Proceed,
+}
+
 /// Finds the removed homes that nobody asks for, and the copies whose time is over. Never returns.
 pub(super) async fn run(services: &Services) {
     let mut after = String::new();
@@ -84,7 +91,11 @@ impl Services {
             missing_since.remove(&id);
         } else if missing_since.entry(id).or_insert_with(time::now).elapsed() >= GRACE {
             missing_since.remove(&id);
-            self.open_replica(&self.user_of(entry).await?).await?;
+            let user = self.user_of(entry).await?;
+            let account = self.unopened(&user).await?;
+            if account.generation() == entry.record.generation() && account.ensure_open().await.is_err() {
+                self.delete_if_removed(&user, &account).await;
+            }
         }
         Ok(())
     }
@@ -137,9 +148,11 @@ impl Services {
             return Ok(());
         }
 
-        let directory = Arc::clone(&self.directory);
         let missing = Arc::clone(account);
-        if on_volume(&self.threads, move || is_outage(&directory, &missing)).await? {
+        if on_volume(&self.threads, move || missing.has_outside_mbox()).await? {
+            return Err(AccountError::Protected("an mbox file outside its home still has mail").into());
+        }
+        if self.is_in_outage(account).await? {
             return Err(AccountError::Protected("many homes are missing, which looks like an outage").into());
         }
         self.check_not_moved(account).await?;
@@ -147,6 +160,12 @@ impl Services {
         let order = DeletionOrder { of: account.generation(), cause: DeletionCause::MissingHome };
         self.remove_account(user.clone(), Some(order)).await?;
         Ok(())
+    }
+
+    async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+        let directory = Arc::clone(&self.directory);
+        let missing = Arc::clone(account);
+        on_volume(&self.threads, move || is_outage(&directory, &missing)).await
     }
 
     async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
@@ -181,15 +200,24 @@ impl Services {
     }
 
     /// If the user's home was removed, starts it again with what the peer sites have.
-    pub(crate) async fn refill_missing_home(&self, user: &UserRecord) -> Result<(), AccountAdminError> {
+    pub(crate) async fn refill_missing_home(
+        &self,
+        user: &UserRecord,
+        if_outage: IfOutage,
+    ) -> Result<(), AccountAdminError> {
         let account = self.unopened(user).await?;
         let Err(offline) = account.ensure_open().await else { return Ok(()) };
         if !self.has_lost_home(&account).await? {
             return Ok(());
         }
 
+        if if_outage == IfOutage::Refuse && self.is_in_outage(&account).await? {
+            return Err(AccountError::ManyHomesMissing.into());
+        }
+
+        let replica = account.replica();
         let replicator = self.registry.replicator();
-        if replicator.unreported_peers(&account.user, 0).all(|is_up| !is_up) {
+        if !replicator.can_refill(&replica).await {
             return Err(offline.into());
         }
         self.check_not_moved(&account).await?;
@@ -200,7 +228,6 @@ impl Services {
         }
 
         // The streams were parked while the account was offline.
-        let replica = account.replica();
         replicator.retry(&replica);
         let until = time::now() + REFILL_WAIT;
         while time::now() < until {

@@ -4,7 +4,8 @@
 //! background or when the account is next asked for. Each step can be repeated after a crash.
 
 mod deletion;
-mod missing_home;
+mod leftovers;
+pub(crate) mod missing_home;
 mod rebuild;
 mod rename;
 mod transfer;
@@ -38,6 +39,7 @@ pub(crate) struct LifecycleState {
     renames: Mutex<rename::WatchedRenames>,
     /// Why the last attempt at each pending change has failed.
     pub(crate) failures: Mutex<HashMap<AccountId, String>>,
+    pub(crate) leftovers: Mutex<leftovers::Leftovers>,
 }
 
 /// Why an account was not deleted or renamed.
@@ -167,6 +169,7 @@ pub(crate) async fn run(services: Arc<Services>, locking: Locking, mut ended: wa
         () = maintain_files(&services, &locking) => {}
         () = follow_changes(&services) => {}
         () = transfer::run(&services) => {}
+        () = leftovers::run(&services) => {}
         () = missing_home::run(&services) => {}
         _ = ended.wait_for(|ended| *ended) => {}
     }

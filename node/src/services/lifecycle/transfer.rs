@@ -52,7 +52,7 @@ pub(super) async fn run(services: &Services) {
 }
 
 impl Services {
-    async fn list_transfers(&self) -> Result<Vec<Transfer>, AccountAdminError> {
+    pub(super) async fn list_transfers(&self) -> Result<Vec<Transfer>, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
         on_volume(&self.threads, move || Transfer::list(&*directory.fs, directory.root())).await
     }

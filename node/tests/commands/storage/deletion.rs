@@ -8,6 +8,7 @@ use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::pair::{Pair, pair};
 
 const LOVELACE: &str = "lovelace@example.org";
+pub(super) const MBOX_ENTRY: &str = "From a@b Mon Jan  1 00:00:00 2024\nSubject: spooled\n\ntext\n\n";
 
 #[track_caller]
 pub(super) fn deliver(node: &Node, user: &str, subject: &str) {
@@ -17,6 +18,15 @@ pub(super) fn deliver(node: &Node, user: &str, subject: &str) {
 
 pub(super) fn start_with_mail_keys(keys: &str) -> Node {
     Node::start_with("mail".as_ref(), &[keys.to_owned(), String::new(), String::new()])
+}
+
+/// Each INBOX is an mbox file in `run/spool`.
+pub(super) fn start_with_spool(keys: &str) -> Node {
+    let mut node = start_with_mail_keys(keys);
+    shell(&node, "mkdir -m 777 run/spool");
+    let location = format!("location = \"mbox:~/mail:INBOX={}/%n\"", node.path("run/spool").display());
+    super::configure(&mut node, &location);
+    node
 }
 
 /// The listed account whose name starts like this.
@@ -202,4 +212,70 @@ fn a_merge_reaches_an_account_on_another_node() {
     nodes.roost(owner % 3 + 1, &["account", "merge", &from, &into]).ok();
     let count = |user: &String| nodes.roost(1, &["fetch", user, "uid", "all"]).ok().matches("uid: ").count();
     assert_eq!([&from, &into].map(count), [0, 2]);
+}
+
+#[test]
+fn a_deletion_refuses_an_account_that_the_user_database_has_renamed() {
+    let node = Node::start();
+    node.set_users(with_home(&node, ADA, "one"));
+    deliver(&node, ADA, "old");
+    for (step, home) in [("true", "one"), ("mv mail/one mail/moved", "moved")] {
+        shell(&node, step);
+        node.set_users(with_home(&node, LOVELACE, home));
+        assert!(node.roost(&["account", "delete", ADA, "--yes"]).fails(65).contains("account rename"));
+    }
+
+    node.roost(&["account", "rename", ADA, LOVELACE]).ok();
+    assert_eq!(node.inbox_subjects(LOVELACE), ["old"]);
+}
+
+#[test]
+fn a_merge_waits_for_a_locked_spool() {
+    let node = start_with_spool("");
+    deliver(&node, ADA, "old");
+    node.write("run/spool/ada.lock", "");
+    node.write("run/spool/ada", MBOX_ENTRY);
+    node.roost(&["account", "merge", ADA, GRACE]).fails(75);
+
+    shell(&node, "rm run/spool/ada.lock");
+    node.roost(&["account", "merge", ADA, GRACE]).ok();
+    assert_eq!(node.inbox_count(GRACE), 2);
+}
+
+#[test]
+fn mail_that_a_merge_leaves_behind_is_reported() {
+    let node = start_with_mail_keys("format = \"sdbox\"\n");
+    deliver(&node, ADA, "old");
+    shell(&node, "grep -rl hello mail/example.org/ada/sdbox | xargs sed -i s/hello/jello/");
+    shell(&node, "cd mail/.roost && mkdir -p transfers/1-stuck && chown -R --reference . transfers");
+    node.roost(&["account", "merge", ADA, GRACE]).fails(65);
+
+    eventually("the verdict names both", || {
+        let verdict = node.roost(&["check"]).stdout;
+        (verdict.contains(".roost/aside") && verdict.contains("1-stuck")).then_some(())
+    });
+}
+
+#[test]
+fn a_peers_deletion_ends_without_a_store_or_a_default_home() {
+    let Pair { a, mut b, _pki } = pair([("", ""); 2]);
+    let with_store = |user| format!("{user}:{{PLAIN}}secret::::::userdb_mail=maildir:~/store\n");
+    b.set_users(with_store(ADA) + &with_store(GRACE));
+    fill_both(&a, &b, &[ADA, GRACE]);
+    b.stop();
+    a.wait_for_peers(false);
+    // Grace's store looks like a mount point.
+    shell(&b, "cd mail/example.org && rm -r ada/store && find grace/store -mindepth 1 -delete");
+
+    a.set_users(with_home(&a, "alan", "alan"));
+    a.save("alan", "INBOX", "Subject: old\r\n\r\n");
+    for user in [ADA, GRACE, "alan"] {
+        a.roost(&["account", "delete", user, "--yes"]).ok();
+    }
+
+    b.start_again();
+    eventually("b has deleted two", || (b.log().matches("account deleted").count() == 2).then_some(()));
+    assert!(b.path("mail/example.org/grace/.roost").exists());
+    b.roost(&["account", "delete", GRACE, "--yes"]).ok();
+    assert_eq!([b.inbox_count(ADA), b.inbox_count(GRACE)], [0, 0]);
 }

@@ -1,6 +1,8 @@
 //! Homes that a panel removes while their accounts are open.
 
-use super::deletion::{deliver, fill_both, listed, start_with_mail_keys, wait_for_account};
+use super::deletion::{
+    MBOX_ENTRY, deliver, fill_both, listed, start_with_mail_keys, start_with_spool, wait_for_account,
+};
 use super::shell;
 use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 use crate::fixtures::pair::{Pair, pair};
@@ -76,4 +78,49 @@ fn a_move_an_outage_and_a_hold_are_never_taken_for_a_deletion() {
     survives("example.org", "away");
     node.roost(&["hold", "set", ADA, "--reason", "case"]).ok();
     survives("example.org/ada", "away");
+}
+
+#[test]
+fn the_alternative_store_of_a_missing_home_is_kept_for_a_time() {
+    let mut node = start_with_mail_keys(&format!("{DELETE}format = \"sdbox\"\nalternative = \"run/old\"\n"));
+    shell(&node, "mkdir -m 777 run/old");
+    deliver(&node, ADA, "old");
+    node.roost(&["altmove", ADA, "--before", "2090-01-01"]).ok();
+    shell(&node, "mv mail/example.org/ada away");
+    assert!(can_log_in(&node, "secret"));
+
+    let is_kept = |node: &Node| !shell(node, "grep -rl 'Subject: old' mail run/old || true").is_empty();
+    assert!(is_kept(&node));
+    node.restart_with("[listen]", "hold = \"1s\"\n[listen]");
+    eventually("it expires", || {
+        assert!(!node.roost(&["check"]).stdout.contains("aside"));
+        (!is_kept(&node)).then_some(())
+    });
+}
+
+#[test]
+fn the_next_user_does_not_adopt_the_spool_of_a_missing_home() {
+    let node = start_with_spool(DELETE);
+    node.write("run/spool/ada", MBOX_ENTRY);
+    assert_eq!(node.inbox_count(ADA), 1);
+    shell(&node, "rm -r mail/example.org/ada");
+    assert!(!can_log_in(&node, "secret"));
+
+    node.roost(&["account", "delete", ADA, "--yes"]).ok();
+    assert_eq!(node.inbox_count(ADA), 0);
+}
+
+#[test]
+fn a_repair_accepts_no_loss_in_an_outage_or_without_a_peer_that_may_send() {
+    let Pair { mut a, b, _pki } = pair([("", ""); 2]);
+    fill_both(&a, &b, &[ADA, GRACE]);
+    shell(&a, "mv mail/example.org away");
+    assert_ne!(a.roost(&["verify", "--all", "--repair"]).code, 0);
+    assert!(!a.path("mail/example.org").exists());
+    a.roost(&["verify", "--repair", GRACE]).ok();
+
+    a.restart_with("peers = ", "direction = \"send\"\npeers = ");
+    a.wait_for_peers(true);
+    a.roost(&["verify", "--repair", ADA]).fails(75);
+    assert!(!a.path("mail/example.org/ada").exists());
 }

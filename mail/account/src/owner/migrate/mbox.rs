@@ -100,12 +100,23 @@ impl Owner {
         Ok(())
     }
 
+    /// False if an mbox file may have mail that has not been taken in.
+    pub fn has_all_mbox_mail(&self, now: Now) -> bool {
+        let Some(store) = &self.setup.home.storage.mbox else { return true };
+        let fs = &*self.setup.fs;
+        let is_taken_in = |file: &MboxFile| {
+            fs.metadata(&file.path).is_ok_and(|found| found.length == 0)
+                || matches!(store.scan(fs, file, self.mbox_cursor(file).as_ref(), now.unix_s()), Ok(None))
+        };
+        store.files(fs).is_ok_and(|files| files.iter().all(is_taken_in))
+    }
+
+    fn mbox_cursor(&self, file: &MboxFile) -> Option<MboxCursor> {
+        options().deserialize(self.image.state.metadata_value(&self.cursor_key(file))?).ok()
+    }
+
     fn follow_mbox(&mut self, now: Now, store: &MboxStore, file: &MboxFile) -> Result<(), Refused> {
-        let cursor: Option<MboxCursor> = self
-            .image
-            .state
-            .metadata_value(&self.cursor_key(file))
-            .and_then(|value| options().deserialize(value).ok());
+        let cursor = self.mbox_cursor(file);
         if let Some(cursor) = &cursor
             && !self.has_all_fingerprints(file)
             && let Some(earlier) = file.fingerprints_before(&*self.setup.fs, cursor).map_err(refused)?

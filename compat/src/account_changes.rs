@@ -73,6 +73,38 @@ pub fn across_rollback(builds: &Builds) -> Result<()> {
     })
 }
 
+/// Has a rename come up again after the account is deleted, and its former home has gone to the next user.
+pub fn after_replay(builds: &Builds) -> Result<()> {
+    let deployment = prepare(builds.previous, &[1, 1])?;
+    let users = format!("{ADA}:{{PLAIN}}{PASSWORD}\n{LOVELACE}:{{PLAIN}}{PASSWORD}::::lovelace\n");
+    std::fs::write(deployment.path("users"), &users)?;
+
+    run(deployment, |deployment| {
+        restart(&mut deployment.nodes[1..], builds.current)?;
+        let node = &deployment.nodes[1];
+        node.deliver(ADA, "ada")?;
+        expect(deployment, "ada", &["ada"])?;
+        eventually("the account is renamed", || node.json(&format!("account rename {ADA} {LOVELACE}")))?;
+
+        std::fs::write(deployment.path("users"), users.replacen('\n', "::::example.org/ada\n", 1))?;
+        restart(&mut deployment.nodes[..1], builds.previous)?;
+        restart(&mut deployment.nodes[1..], builds.current)?;
+        deployment.nodes[1].deliver(ADA, "successor")?;
+        expect(deployment, "ada", &["successor"])?;
+
+        // A deletion is sent after the renames before it.
+        for _ in 0..2 {
+            deployment.nodes[1].run(&format!("account delete {LOVELACE} --yes"), "")?;
+        }
+        ensure!(!deployment.path("data/mail-a/lovelace").exists(), "the deleted account has a home");
+        ensure!(
+            deployment.path("data/mail-a/example.org/ada/.roost").exists(),
+            "the successor's home has moved"
+        );
+        Ok(())
+    })
+}
+
 /// The local parts of the names in one deletion and one rename.
 struct Users {
     deleted: &'static str,

@@ -94,3 +94,9 @@ fn the_last_release_shares_deletions_and_renames_as_a_node() -> Result<()> {
 fn the_last_release_keeps_deletions_and_renames_after_a_rollback() -> Result<()> {
     with_last_release(account_changes::across_rollback)
 }
+
+#[test]
+#[ignore = "soak: needs a build of the last release"]
+fn the_last_release_is_not_sent_a_rename_twice() -> Result<()> {
+    with_last_release(account_changes::after_replay)
+}

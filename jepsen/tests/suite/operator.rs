@@ -11,5 +11,11 @@ fn an_operator_who_follows_the_manual_neither_loses_nor_exposes_mail() -> anyhow
     }
 
     let steps = testkit::size("ROOST_OPERATOR_STEPS", 20, 40);
-    operator::run(&Options { seed: Some(testkit::seed(1)), steps, runs: 1, actions: Vec::new(), keep: false })
+    operator::run(&Options {
+        seed: Some(testkit::seed(58_315)),
+        steps,
+        runs: 1,
+        actions: Vec::new(),
+        keep: false,
+    })
 }

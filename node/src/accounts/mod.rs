@@ -106,6 +106,7 @@ pub struct RegistryContext {
     pub monitor: Arc<VolumeMonitor>,
     pub threads: Arc<IoPool>,
     pub directory: Arc<AccountDirectory>,
+    pub auth: Arc<auth::Authenticator>,
     /// The namespace prefix of other users' mailboxes. `None` if sharing is disabled.
     pub sharing: Option<model::MailboxName>,
     pub slots: AccountSlots,

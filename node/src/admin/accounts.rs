@@ -31,17 +31,31 @@ pub(crate) struct AccountEntry {
     pub(crate) has_user: Option<bool>,
 }
 
+pub(crate) struct AccountList {
+    pub(crate) entries: Vec<AccountEntry>,
+    /// Why users without an account may be missing.
+    pub(crate) failure: Option<AdminError>,
+}
+
 impl SiteOperation for ListAccounts {
     type Reply = Vec<AccountEntry>;
     const COMMAND: &str = "account list";
     const OPERANDS: &[&str] = &["user"];
 
     async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        let AccountList { entries, failure } = self.list(context).await?;
+        failure.map_or(Ok(entries), Err)
+    }
+}
+
+impl ListAccounts {
+    pub(crate) async fn list(&self, context: &AdminContext) -> Result<AccountList, AdminError> {
         let mut after = self.after.clone().unwrap_or_default();
         let limit = self.limit.unwrap_or(usize::MAX);
         if let Some(user) = &self.user {
             let entry = AccountEntry::named(context, user).await?;
-            return Ok(if entry.user > after && limit > 0 { vec![entry] } else { Vec::new() });
+            let entries = if entry.user > after && limit > 0 { vec![entry] } else { Vec::new() };
+            return Ok(AccountList { entries, failure: None });
         }
 
         // This costs a request for each file of the catalog, so further pages do without.
@@ -67,17 +81,10 @@ impl SiteOperation for ListAccounts {
             after = last.user.to_string();
         }
 
-        if let Some(failure) = failure {
-            // An outage is worth another try. A listing that the server refuses is not.
-            context.running.services.auth.check_readable().await.map_err(AdminError::try_again)?;
-            context.warn(failure).await?;
-        }
         entries.truncate(limit);
-        Ok(entries)
+        Ok(AccountList { entries, failure })
     }
-}
 
-impl ListAccounts {
     /// `None` if the account is gone, or appears under another name.
     async fn entry_of(
         &self,

@@ -18,7 +18,8 @@ pub(crate) struct Listing {
 
 pub(crate) struct FoundUser {
     pub(crate) record: UserRecord,
-    /// Whether a user database leads to the account.
+    /// Whether a user database leads to the account. After a failure, `record` lacks the user's settings, so the
+    /// account must not be opened with it.
     pub(crate) has_user: Result<bool, Unavailable>,
 }
 

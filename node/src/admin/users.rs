@@ -84,7 +84,9 @@ impl AdminContext {
         self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
         let services = &self.running.services;
         if let Some(entry) = AccountId::parse_hex(name).and_then(|id| self.existing(id)) {
-            return Ok(self.user_of(&entry).await.record);
+            let found = self.user_of(&entry).await;
+            found.has_user.map_err(AdminError::try_again)?;
+            return Ok(found.record);
         }
 
         let missing = match services.auth.lookup(name).await {

@@ -6,7 +6,7 @@ use model::ownership::OwnerNode;
 use model::user::account_id;
 use model::wildcard;
 
-use crate::admin::listing::Listing;
+use crate::admin::listing::{FoundUser, Listing};
 use crate::admin::users::is_pattern;
 use crate::admin::{AdminContext, AdminError, ErrorKind};
 
@@ -47,29 +47,52 @@ pub(crate) enum SelectedUser {
     Found(UserRecord),
     /// It is looked up when its turn comes, because it may be renamed or deleted until then.
     Listed(ListedUser),
+    /// Like `Listed`, but it is skipped if the account has no user.
+    IfCurrent(ListedUser),
 }
 
 impl SelectedUser {
     pub(crate) fn name(&self) -> &UserName {
         match self {
-            Self::Found(UserRecord { user, .. }) | Self::Listed(ListedUser { user, .. }) => user,
+            Self::Found(UserRecord { user, .. })
+            | Self::Listed(ListedUser { user, .. })
+            | Self::IfCurrent(ListedUser { user, .. }) => user,
         }
     }
 
     pub(crate) fn owner(&self, context: &AdminContext) -> OwnerNode {
-        let (Self::Found(UserRecord { account, .. }) | Self::Listed(ListedUser { account, .. })) = self;
+        let (Self::Found(UserRecord { account, .. })
+        | Self::Listed(ListedUser { account, .. })
+        | Self::IfCurrent(ListedUser { account, .. })) = self;
         context.running.services.router.owner(account_id(account))
     }
 
     pub(crate) async fn find(self, context: &AdminContext) -> Result<Option<UserRecord>, AdminError> {
-        match self {
-            Self::Found(record) => Ok(Some(record)),
-            Self::Listed(listed) => Ok(context.find_listed(&listed).await?.map(|found| found.record)),
-        }
+        let needs_user = matches!(self, Self::IfCurrent(_));
+        let listed = match self {
+            Self::Found(record) => return Ok(Some(record)),
+            Self::Listed(listed) | Self::IfCurrent(listed) => listed,
+        };
+
+        let Some(FoundUser { record, has_user }) = context.find_listed(&listed).await? else {
+            return Ok(None);
+        };
+        let has_user = has_user.map_err(AdminError::try_again)?;
+        Ok((has_user || !needs_user).then_some(record))
     }
 }
 
 impl SelectedUsers {
+    /// Makes a wildcard skip the accounts without a user. Their mail is changed only if they are named.
+    pub(crate) fn only_current(mut self) -> Self {
+        for user in &mut self.users {
+            if let SelectedUser::Listed(listed) = user {
+                *user = SelectedUser::IfCurrent(listed.clone());
+            }
+        }
+        self
+    }
+
     pub(crate) fn are_local(&self, context: &AdminContext) -> bool {
         self.users.iter().all(|user| user.owner(context) == OwnerNode::Local)
     }

@@ -23,7 +23,7 @@ pub(super) fn open(
     fs: &Arc<dyn Fs>,
     keys: &Arc<KeyFiles>,
     directory: &Arc<AccountDirectory>,
-) -> Result<(Authenticator, Dicts, Option<Arc<Hooks>>)> {
+) -> Result<(Arc<Authenticator>, Dicts, Option<Arc<Hooks>>)> {
     let start = |dict: &config::Dict| {
         Ok((dict.name.clone(), QueuedDict::start(&dict.name, options::dict(dict, keys)?)))
     };
@@ -40,7 +40,7 @@ pub(super) fn open(
     let auth = Authenticator::new(config.auth.options(secret), Arc::clone(fs), directory.clone(), &open);
     let mut auth = auth.map_err(|error| Misconfigured(error.to_string()))?;
     auth.login_hook = hooks.clone().map(Hooks::login_hook);
-    Ok((auth, dicts, hooks))
+    Ok((Arc::new(auth), dicts, hooks))
 }
 
 pub fn script_options(config: &Config, keys: &Arc<KeyFiles>, dicts: &Dicts) -> ScriptOptions {

@@ -298,7 +298,6 @@ fn assemble(
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
     let watch = Arc::<VolumeMonitor>::default();
-
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
@@ -334,6 +333,7 @@ fn assemble(
         monitor: Arc::clone(&watch),
         threads: Arc::clone(&threads),
         directory: Arc::clone(&directory),
+        auth: Arc::clone(&auth),
         slots: FileLimit::current().account_slots(),
         virtuals: search_options::virtual_mailboxes(&config),
         indexer: search_options::indexer(&config, &keys, &storage).map_err(Misconfigured::of)?,
@@ -348,7 +348,7 @@ fn assemble(
     let mut filter = Filter::new(&config, &name, names, sharing.clone(), volume, dicts.clone(), programs)?;
     filter.hooks = hooks;
     let services = Services {
-        auth: Arc::new(auth),
+        auth,
         registry: Registry::new(shared, Arc::clone(pool)),
         spool,
         threads,

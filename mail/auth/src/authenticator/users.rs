@@ -165,10 +165,13 @@ impl UserResolver {
 
         for _ in 0..ALIASES_MAX {
             let Some(target) = owner.alias_of.take() else { break };
-            match first_entry(&self.userdbs, &lookup.settings_of(target))? {
+            match first_entry(&self.userdbs, &lookup.settings_of(target.clone()))? {
                 Some(found) => (owner, passdb) = found,
                 // The entry keeps the name under which other nodes and sites can find it.
-                None => check_populated(&self.userdbs)?,
+                None if describes_user(&owner) => check_populated(&self.userdbs)?,
+                None => {
+                    return Err(Unavailable(format!("user={target} in the entry of {user} names no user")));
+                }
             }
         }
         if owner.alias_of.is_some() {
@@ -271,6 +274,11 @@ impl UserResolver {
         }
         Ok(None)
     }
+}
+
+/// Whether an entry that returns another name is that user's own, and not just a pointer to it.
+fn describes_user(entry: &PassdbEntry) -> bool {
+    entry.home.is_some() || entry.mail.is_some() || entry.returned.as_ref().is_some_and(|name| name.is_bare)
 }
 
 pub(super) fn first_entry<'a>(

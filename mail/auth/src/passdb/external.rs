@@ -53,6 +53,11 @@ pub trait UserSource: Send + Sync {
 
     /// See [`Passdb::equates`]. A row has no identity, so its password stands for it.
     fn equates(&self, login: &Lookup, other: &UserName) -> Result<bool, Unavailable> {
+        // Without the password, such a database may give one answer for all names.
+        if self.needs_password() && login.password().is_empty() {
+            return Ok(false);
+        }
+
         let password_of = |user: &UserName| -> Result<Option<String>, Unavailable> {
             let row = self.fetch(&login.about(user))?.filter(|row| row.is_verified != Some(false));
             let stored = row.map(|mut row| row.fields.remove("password").unwrap_or_default());

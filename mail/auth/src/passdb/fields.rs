@@ -103,6 +103,7 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     }
     let is_named = ["user", "username", "domain"].into_iter().any(|key| field(key).is_some());
     let target = if is_named { name("user", &spelled)? } else { entry.user.clone() };
+    let is_bare = !spelled.contains('@');
     // This adds the realm.
     spelled.push_str(&target.as_str()[spelled.len()..]);
 
@@ -111,7 +112,7 @@ pub(super) fn apply(entry: &mut PassdbEntry, home: &str, realm: Option<&str>) ->
     let returned = if spelled == entry.user.as_str() {
         None
     } else {
-        Some(ReturnedName { home: home_of(template, &spelled)?, name: spelled })
+        Some(ReturnedName { home: home_of(template, &spelled)?, name: spelled, is_bare })
     };
 
     // Dovecot 2.4 has two fields for the location.

@@ -68,6 +68,8 @@ pub struct PassdbEntry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReturnedName {
     pub name: String,
+    /// Whether the name came without a domain, as an LDAP `uid` does.
+    pub is_bare: bool,
     /// The entry's home, with this name for its variables.
     pub home: Option<PathBuf>,
 }

@@ -91,6 +91,10 @@ impl Database {
         Ok(self.driver.query(&formatted)?.map(|mut entry| {
             // All names that reach an entry with a home are one user. Otherwise each name has its own account.
             if entry.home.is_none() {
+                // A spelling of the rewritten name says nothing about the paths of the original one.
+                if entry.alias_of.is_none() && entry.user != lookup.user {
+                    entry.returned = None;
+                }
                 entry.user = lookup.user.clone();
                 entry.account = self.storage.renamed(&entry.user).unwrap_or_else(|| entry.user.clone());
             }

@@ -1,5 +1,6 @@
 //! The checks and waits around a request to an account's owner.
 
+mod grantees;
 mod quorum_wait;
 pub(super) mod rescans;
 pub mod rollback_check;
@@ -26,7 +27,10 @@ impl Account {
     }
 
     /// Like [`Self::request`], for mail that this site has already and must not lose.
-    pub(crate) async fn request_even_on_standby(&self, request: Request) -> Result<AccountResponse, Refused> {
+    pub(crate) async fn request_even_on_standby(
+        &self,
+        mut request: Request,
+    ) -> Result<AccountResponse, Refused> {
         let monitor = &self.shared.monitor;
         let is_scan = request.is_scan();
         if monitor.is_suspended() {
@@ -41,8 +45,11 @@ impl Account {
             return Ok(response);
         }
         self.make_stable(&request).await;
-        if matches!(&request, Request::Change(Change::Grant { grants, .. }) if !grants.is_empty()) {
+        if let Request::Change(Change::Grant { mailbox, grants }) = &mut request
+            && !grants.is_empty()
+        {
             self.refresh_users().await?;
+            self.resolve_grantees(mailbox, grants).await?;
         }
 
         // The volume may have been suspended during those waits.

@@ -20,7 +20,7 @@ use super::directory::AccountDirectory;
 impl AccountDirectory {
     /// The entry with the paths of its returned name, if the account belongs there.
     pub(super) fn at_returned_name(&self, entry: &PassdbEntry) -> Result<Option<PassdbEntry>, Unavailable> {
-        let Some(ReturnedName { name, home }) = &entry.returned else { return Ok(None) };
+        let Some(ReturnedName { name, home, .. }) = &entry.returned else { return Ok(None) };
         let location = entry.mail.as_deref().or(self.location.as_ref().map(MailLocation::text));
         let mail = location.and_then(|text| respelled(text, entry.user.as_str(), name));
         let mut spelled = PassdbEntry {

@@ -160,7 +160,11 @@ fn first_line(file: &std::path::Path, what: &str) -> Result<String, AdminError> 
 
 pub(crate) async fn run(context: &Context, command: &DsyncCommand) -> Result<Exit, AdminError> {
     let source = command.source();
-    let chosen = resolve_users(context, &source.whom, source.user.as_slice(), UserPosition::First).await?;
+    let mut chosen =
+        resolve_users(context, &source.whom, source.user.as_slice(), UserPosition::First).await?;
+    if matches!(peer_site(context, source), Ok(None)) {
+        chosen = chosen.only_current();
+    }
     let many = chosen.many;
 
     // Skipped mail sets the exit code only if no account failed, because a script must repeat those.

@@ -29,7 +29,9 @@ impl ExpungeArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &ExpungeArgs) -> Result<Exit, AdminError> {
-    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
+    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First)
+        .await?
+        .only_current();
     let expunge = ExpungeMessages { query: chosen.rest.clone() };
     // These errors would repeat for every user. Only an owner's clock matters.
     if chosen.are_local(context) {

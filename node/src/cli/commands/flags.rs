@@ -55,7 +55,7 @@ pub(crate) async fn run(context: &Context, command: FlagsCommand) -> Result<Exit
         FlagsCommand::Replace(args) => (FlagEdit::Replace, args),
     };
 
-    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?.only_current();
     let Some((flags, query)) = chosen.rest.split_first() else {
         return Err(AdminError::usage("specify FLAGS, such as '\\Seen Work'"));
     };

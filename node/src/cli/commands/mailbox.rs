@@ -136,7 +136,10 @@ impl MailboxCommand {
 
 pub(crate) async fn run(context: &Context, command: MailboxCommand) -> Result<Exit, AdminError> {
     let UserAndOperands { whom, words } = command.operands();
-    let chosen = resolve_users(context, whom, words, UserPosition::FirstOrLast).await?;
+    let mut chosen = resolve_users(context, whom, words, UserPosition::FirstOrLast).await?;
+    if !matches!(command, MailboxCommand::List(_) | MailboxCommand::Status(_)) {
+        chosen = chosen.only_current();
+    }
     let words = chosen.rest.clone();
 
     match command {

@@ -36,7 +36,7 @@ impl MoveArgs {
 }
 
 pub(crate) async fn run(context: &Context, args: &MoveArgs) -> Result<Exit, AdminError> {
-    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
+    let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?.only_current();
     let Some((mailbox, query)) = chosen.rest.split_first() else {
         return Err(AdminError::usage("specify the destination MAILBOX"));
     };

@@ -73,7 +73,9 @@ impl SieveCommand {
 pub(crate) async fn run(context: &Context, command: SieveCommand) -> Result<Exit, AdminError> {
     match command {
         SieveCommand::List(args) => {
-            let chosen = resolve_users(context, &args.whom, &args.words, UserPosition::First).await?;
+            // `doveadm` also takes the users for its changes from this list.
+            let chosen =
+                resolve_users(context, &args.whom, &args.words, UserPosition::First).await?.only_current();
             run_for_each(context, chosen, &ListScripts, list_text).await
         }
         SieveCommand::Get(args) => get(context, args).await,

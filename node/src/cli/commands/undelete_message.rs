@@ -40,7 +40,9 @@ pub(crate) async fn run(context: &Context, args: &UndeleteArgs) -> Result<Exit, 
     let name =
         |name: &String| MailboxName::new(name).map_err(|error| AdminError::usage(format!("{name}: {error}")));
     let into = args.into.as_ref().map(name).transpose()?;
-    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First).await?;
+    let chosen = resolve_users(context, &args.which.whom, &args.which.words, UserPosition::First)
+        .await?
+        .only_current();
     let typed = ParsedQuery::parse(&chosen.rest, time::unix_s())?;
     for_each_account(context, chosen, |one| {
         let typed = typed.clone();

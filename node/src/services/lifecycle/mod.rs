@@ -8,6 +8,7 @@ mod leftovers;
 pub(crate) mod missing_home;
 mod rebuild;
 mod rename;
+mod retention_names;
 mod transfer;
 
 use std::collections::HashMap;
@@ -168,6 +169,7 @@ pub(crate) async fn run(services: Arc<Services>, locking: Locking, mut ended: wa
         () = rebuild::run(&services, &locking) => {}
         () = maintain_files(&services, &locking) => {}
         () = follow_changes(&services) => {}
+        () = retention_names::run(&services) => {}
         () = transfer::run(&services) => {}
         () = leftovers::run(&services) => {}
         () = missing_home::run(&services) => {}

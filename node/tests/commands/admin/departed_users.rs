@@ -44,11 +44,57 @@ fn an_account_without_a_user_is_listed_and_gets_the_new_key() {
     node.set_users(format!("{ONLY_GRACE}{ADA}:::::::user={GRACE}\n"));
     let listed = node.roost(&["account", "list", "--json"]).json();
     assert_eq!(node.inbox_subjects(listed[0]["account"].as_str().unwrap()), ["old"]);
+}
 
+#[test]
+fn no_account_is_opened_without_its_settings_during_an_outage() {
+    let node = Node::start();
+    node.save(ADA, "INBOX", MESSAGE);
     std::fs::remove_file(node.path("users")).unwrap();
-    let fetched = node.roost(&["fetch", "-A", "hdr.subject", "all"]);
-    assert!(fetched.stdout.contains("subject: old"), "{fetched:?}");
-    assert!(fetched.fails(75).contains("cannot list"));
+
+    let quotas = node.roost(&["quota", "get", "-A"]);
+    assert_eq!(quotas.stdout, "");
+    assert!(quotas.fails(75).contains(ADA));
+}
+
+#[test]
+fn a_wildcard_changes_no_mail_of_an_account_without_a_user() {
+    let node = Node::start();
+    for user in [ADA, GRACE] {
+        node.roost(&["mailbox", "create", user, "Old"]).ok();
+        node.save(user, "INBOX", MESSAGE);
+    }
+    node.set_users(ONLY_GRACE);
+
+    for command in [
+        "flags add -A \\Seen mailbox INBOX all",
+        "move -A Old mailbox INBOX all",
+        "expunge -u *@example.org mailbox INBOX all",
+        "doveadm expunge -A mailbox INBOX all",
+        "mailbox delete -A Old",
+    ] {
+        assert!(!node.roost(&command.split(' ').collect::<Vec<_>>()).ok().contains(ADA), "{command}");
+    }
+    assert_eq!([ADA, GRACE].map(|user| node.inbox_count(user)), [1, 0]);
+
+    node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
+    assert_eq!(node.inbox_count(ADA), 0);
+}
+
+#[test]
+fn a_share_outlives_an_earlier_deletion_that_only_a_note_records() {
+    let mut node = Node::start();
+    let listed = node.roost(&["account", "list", GRACE, "--json"]).json();
+    node.save(ADA, "INBOX", MESSAGE);
+    node.set_users(format!("{ADA}:{{PLAIN}}x\n"));
+    let note = format!("mail/.roost/deleted/{}", listed[0]["account"].as_str().unwrap());
+    node.write(&note, "1700000000000000\n1\n");
+    node.restart_adding("");
+
+    node.roost(&["acl", "set", ADA, "INBOX", "user=grace", "read"]).ok();
+    node.set_users(format!("{ONLY_GRACE}{ADA}:{{PLAIN}}x\n"));
+    node.save(GRACE, "INBOX", MESSAGE);
+    assert_eq!(node.roost(&["acl", "rights", ADA, "INBOX", GRACE]).ok().trim(), "read");
 }
 
 #[test]

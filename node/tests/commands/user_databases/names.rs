@@ -213,3 +213,82 @@ fn a_new_account_gets_the_store_that_its_mail_field_names() {
     node.restart_adding("");
     assert_eq!([ADA, bob].map(|user| node.inbox_subjects(user)), [["m0"]; 2]);
 }
+
+const INFO: &str = "info@example.org";
+
+/// A node whose only database has `rows` of an address, a returned name and a home.
+fn node_with_rows(rows: &str, keys: &str) -> Option<Node> {
+    let mut node = has_tool("/usr/bin/sqlite3").then(Node::start)?;
+    let rows = rows.replace('~', node.path("mail").to_str().unwrap());
+    sqlite(&node, &format!("CREATE TABLE people (address, user, home); INSERT INTO people VALUES {rows}"));
+
+    let query = "SELECT user, home, '{PLAIN}x' AS password FROM people WHERE address = '%u'";
+    use_keys(
+        &mut node,
+        &format!("driver = 'sql'\nurl = 'sqlite:users.db'\npassword_query = {query:?}\n{keys}"),
+    );
+    Some(node)
+}
+
+#[test]
+fn shares_and_a_rename_reach_an_account_that_an_alias_opened_first() {
+    let rows = format!("('{ADA}', NULL, '~/1'), ('{INFO}', NULL, '~/1'), ('{GRACE}', NULL, NULL)");
+    let Some(mut node) = node_with_rows(&rows, "") else { return };
+    assert_one_mailbox(&node, &[INFO, ADA]);
+
+    node.roost(&["acl", "set", GRACE, "INBOX", "anyone", "lookup"]).ok();
+    for (change, rights) in [(&["set", "read", "-lookup"][..], "read"), (&["delete"], "lookup")] {
+        node.roost(&[&["acl", change[0], "--", GRACE, "INBOX", "user=ada"], &change[1..]].concat()).ok();
+        assert_eq!(node.roost(&["acl", "rights", GRACE, "INBOX", INFO]).ok().trim(), rights);
+    }
+
+    node.restart_adding(&format!("[[retention]]\nusers = ['{ADA}']\nkeep = '7y'"));
+    eventually("the warning", || node.log().contains("retention rule names an alias").then_some(()));
+
+    node.roost(&["account", "rename", INFO, ADA]).ok();
+    for name in [ADA, INFO] {
+        assert_eq!(deliver(&node, name, "new"), 250);
+        assert_eq!(node.roost(&["account", "list", name, "--json"]).json()[0]["user"], ADA);
+    }
+    assert_eq!(node.inbox_count(ADA), 4);
+    node.roost(&["account", "delete", ADA, "--yes"]).fails(77);
+}
+
+#[test]
+fn mail_for_a_dangling_alias_is_deferred() {
+    let rows = format!("('{INFO}', '{ADA}', NULL), ('{GRACE}', 'u17', NULL)");
+    let Some(mut node) = node_with_rows(&rows, "") else { return };
+    node.restart_with("[auth]\n", "[auth]\ndefault_realm = 'example.org'\n");
+    assert_eq!([INFO, GRACE].map(|name| deliver(&node, name, "x")), [451, 250]);
+}
+
+#[test]
+fn the_letter_case_of_a_rewritten_name_does_not_move_the_home() {
+    let Some(node) = node_with_rows("('ada', 'Ada', NULL)", "username_format = '%n'") else { return };
+    old_maildir(&node, "example.org/ada/Maildir");
+    assert_eq!(node.inbox_subjects(ADA), ["old"]);
+}
+
+#[test]
+fn a_failed_listing_covers_the_accounts_and_is_reported() {
+    let keys = "iterate_query = 'SELECT user FROM absent'";
+    let Some(node) = node_with_rows(&format!("('{ADA}', NULL, NULL)"), keys) else { return };
+    assert_eq!(deliver(&node, ADA, "x"), 250);
+
+    for command in [&["quota", "get", "-A"][..], &["account", "list"]] {
+        let output = node.roost(command);
+        assert!(output.stdout.contains(ADA), "{output:?}");
+        assert!(output.fails(75).contains("cannot list"));
+    }
+}
+
+#[test]
+fn a_script_that_finds_every_name_does_not_equate_spellings() {
+    let mut node = Node::start();
+    let function = |name| format!("function {name}() return dovecot.auth.PASSDB_RESULT_OK, '' end\n");
+    node.write("auth.lua", &["auth_passdb_lookup", "auth_password_verify"].map(function).concat());
+    use_keys(&mut node, "driver = 'lua'\npath = 'auth.lua'");
+
+    assert_one_mailbox(&node, &["jose@example.org"]);
+    assert_one_mailbox(&node, &["josé@example.org"]);
+}

@@ -382,7 +382,7 @@ impl Owner {
                 }
             } else if let Some(placement) = self.image.state.place_of(entry) {
                 filled.push((entry, self.stage_pending(now, (entry, placement.mailbox), &header, &body)?));
-            } else if let Some(mailbox) = self.kept_in(entry, now) {
+            } else if let Some(mailbox) = self.kept_or_written_off_in(entry, now) {
                 // A damaged file may still have the old base name.
                 let new = self.new_body(now, entry, header.size, header.wire_size);
                 filled.push((entry, self.stage_new_body(mailbox, &header, new, &body)?));

@@ -20,8 +20,16 @@ use crate::owner::{Now, Owner};
 impl Owner {
     /// The last mailbox of an entry, if it is kept mail.
     pub(crate) fn kept_in(&self, entry: EntryId, now: Now) -> Option<MailboxId> {
+        if self.image.kept.written_off.contains(&entry) {
+            return None;
+        }
+        self.kept_or_written_off_in(entry, now)
+    }
+
+    /// A body that was written off is no longer requested, but is stored if it still arrives.
+    pub(crate) fn kept_or_written_off_in(&self, entry: EntryId, now: Now) -> Option<MailboxId> {
         let state = &self.image.state;
-        if !self.keeps_mail() || self.image.kept.written_off.contains(&entry) {
+        if !self.keeps_mail() {
             return None;
         }
         if let Some(gone) = self.image.expunged.get(&entry) {

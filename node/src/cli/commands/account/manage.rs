@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::admin::AdminError;
-use crate::admin::accounts::{AccountEntry, ListAccounts};
+use crate::admin::accounts::{AccountEntry, AccountList, ListAccounts};
 use crate::admin::deletion::{AccountDeleted, AccountMerged, DeleteAccount, MergeAccount};
 use crate::admin::rename::{AccountRenamed, RenameAccount};
 use crate::cli::exit::Exit;
@@ -57,7 +57,14 @@ pub(super) async fn list(context: &Context, args: ListArgs) -> Result<Exit, Admi
     let text = |entries: &Vec<_>| {
         table(["USER", "ACCOUNT", "USED", "HOME", "HAS USER"], &entries.iter().map(row).collect::<Vec<_>>())
     };
-    context.on_site(ListAccounts { user: args.user, after: args.after, limit: args.limit }, text).await
+
+    let operation = ListAccounts { user: args.user, after: args.after, limit: args.limit };
+    let AccountList { entries, failure } = operation.list(context).await?;
+    context.respond(text(&entries), serde_json::json!(entries)).await?;
+
+    let Some(failure) = failure else { return Ok(Exit::Ok) };
+    context.warn(&failure).await?;
+    Ok(Exit::Error(failure.kind))
 }
 
 pub(super) async fn delete(context: &Context, args: DeleteArgs) -> Result<Exit, AdminError> {

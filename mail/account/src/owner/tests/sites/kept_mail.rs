@@ -236,3 +236,21 @@ fn kept_mail_that_no_site_has_is_reported_until_the_loss_is_accepted() {
         assert_eq!(damaged(site), []);
     }
 }
+
+#[test]
+fn a_kept_body_that_arrives_after_its_loss_was_accepted_is_stored() {
+    let mut pair = pair_of(StoreKind::Maildir);
+    set_hold(&mut pair.a, Some("case"));
+    deliver_and_expunge(&mut pair.a, "late");
+    pair.sync();
+    pair.a.wipe(Volume::Private);
+    pair.a.call(SyncRequest::Merge(Box::new(pair.b.state().into())));
+    let SyncReply::Status(status) = pair.a.call(SyncRequest::Status) else { panic!("bad reply") };
+
+    pair.a.run(Maintenance::Restore(Restore::ExpungeMissingBodies));
+    let body = pair.a.world.spool_octets(wire("late").as_bytes()).unwrap();
+    let bodies = vec![(status.pending_bodies[0], body)];
+    pair.a.call(SyncRequest::ReceiveBodies { from: pair.b.world.site, bodies });
+    wait(&mut pair.a, 9);
+    assert_eq!(exported(&mut pair.a), ["INBOX: late"]);
+}

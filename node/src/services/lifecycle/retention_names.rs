@@ -1,0 +1,34 @@
+//! Warns of retention rules that have no effect, because they name an alias instead of its account.
+
+use std::time::Duration;
+
+use crate::services::Services;
+
+/// A name can become an alias at any time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+pub(super) async fn run(services: &Services) {
+    services.searched_homes().await;
+    loop {
+        for rule in &services.registry.storage().retention {
+            for name in rule.users.iter().filter(|name| !name.contains(['*', '?'])) {
+                check(services, name.trim(), rule.keep.0).await;
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn check(services: &Services, name: &str, keep: Duration) {
+    let Ok(Some(found)) = services.auth.lookup(name).await else { return };
+    let record = services.directory.catalog.read().entry(&found.account).record;
+
+    let mut names = record.former_names(record.generation()).chain([&found.user]);
+    if names.all(|name| services.registry.storage().retention_of(name.as_str()) < keep) {
+        tracing::warn!(
+            alias = name,
+            user = found.user.as_str(),
+            "a retention rule names an alias, and keeps nothing for it; add the user to the rule"
+        );
+    }
+}

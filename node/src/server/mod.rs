@@ -298,13 +298,13 @@ fn assemble(
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
     let watch = Arc::<VolumeMonitor>::default();
+
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));
     let storage = storage_options::site_storage(&config, &keys)?;
     let spool = Arc::new(start_spool(&config, &fs, &storage, time::unix_us())?);
     let threads = Arc::new(IoPool::start(Arc::clone(&watch))?);
-    let standby = Arc::new(Standby::new(&config, &fs));
     let programs = |timeout| Programs::new(&config_file, timeout, config.limits.message_size.0);
     let events = search_options::events(&config, &keys, &metrics, &storage, hooks.clone())
         .map_err(Misconfigured::of)?;
@@ -313,7 +313,7 @@ fn assemble(
         fs: Arc::clone(&fs),
         site: SiteId::new(config.replication.slot).context("replication.slot is above 15")?,
         replicator: Arc::clone(&replicator),
-        standby: Arc::clone(&standby),
+        standby: Arc::new(Standby::new(&config, &fs)),
         node: config.node.id,
         volume: volume::kind(&config.mail.root, config.cluster.member.0.len())?,
         witness: witness.clone(),
@@ -349,6 +349,7 @@ fn assemble(
     filter.hooks = hooks;
     let services = Services {
         auth,
+        standby: Arc::clone(&shared.standby),
         registry: Registry::new(shared, Arc::clone(pool)),
         spool,
         threads,
@@ -367,7 +368,6 @@ fn assemble(
         metrics: Arc::clone(&metrics),
         router,
         departures: Departures::default(),
-        standby,
         local_shared: LocalSharedQueue::default(),
         sharing,
         names,

@@ -316,6 +316,11 @@ fn resolve(mut loser: AccountRecord, winner: &AccountRecord) -> Option<NameConfl
         return Some(NameConflict::Merge { from: loser.current(), into: winner.current() });
     }
 
+    // The successor's record has arrived before that of the rename.
+    if loser.successor_key(loser.name()).is_ok_and(|successor| successor == winner.key) {
+        return None;
+    }
+
     loser.displace().ok()?;
     Some(NameConflict::Displace(loser))
 }

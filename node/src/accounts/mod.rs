@@ -207,6 +207,8 @@ struct Queue {
     closed: bool,
     /// True if the account was closed because it moved or was retired.
     left: bool,
+    /// True if the account was closed for a deletion or a rename.
+    is_retiring: bool,
 }
 
 impl Account {

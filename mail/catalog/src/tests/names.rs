@@ -48,6 +48,15 @@ fn an_older_account_that_a_rename_did_not_know_of_is_not_merged() {
 }
 
 #[test]
+fn a_successor_that_arrives_before_its_rename_displaces_nobody() {
+    let [mut a, mut b]: [Table; 2] = Default::default();
+    commit(&mut b, create(&mut a, "ada", 1));
+    rename(&mut a, "ada", "lovelace", 2);
+    commit(&mut b, create(&mut a, "ada", 3));
+    assert_eq!(b.name_conflicts(), []);
+}
+
+#[test]
 fn two_people_who_were_given_one_name_keep_their_accounts_apart() {
     let [mut a, mut b]: [Table; 2] = Default::default();
     let ada = create(&mut a, "ada", 1);

@@ -64,8 +64,8 @@ impl Account {
         let waits = uid_wait::waits_for_uids(&request);
         let (sender, answer) = oneshot::channel();
         if !self.schedule(|queue| queue.waiting.push((request, sender))) {
-            let left = self.queue.lock().left;
-            return Err(if left {
+            let queue = self.queue.lock();
+            return Err(if queue.left || queue.is_retiring {
                 Refused::NotOwner
             } else {
                 Refused::Unavailable("this node is stopping".into())

@@ -59,6 +59,8 @@ impl Registry {
             return Err(AccountError::Busy);
         }
 
+        // From now on a request is told to find the account again, and not that the node is stopping.
+        account.queue.lock().is_retiring = true;
         let done = work.await;
 
         let mut accounts = self.open.lock();

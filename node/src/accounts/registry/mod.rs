@@ -65,10 +65,6 @@ impl Registry {
         self.shared.site
     }
 
-    pub(crate) fn storage(&self) -> &super::homes::storage::SiteStorage {
-        &self.shared.storage
-    }
-
     pub fn replicator(&self) -> &Arc<replication::replicator::Replicator> {
         &self.shared.replicator
     }

@@ -75,7 +75,7 @@ impl SelectedUser {
         };
 
         let Some(FoundUser { record, has_user }) = context.find_listed(&listed).await? else {
-            return Ok(None);
+            return Err(AdminError::no_user(listed.user.as_str()));
         };
         let has_user = has_user.map_err(AdminError::try_again)?;
         Ok((has_user || !needs_user).then_some(record))
@@ -162,13 +162,20 @@ async fn matching(
     services.searched_homes().await;
     services.refresh_catalog().await.map_err(AdminError::try_again)?;
 
-    let Listing { mut users, failure } = context.listing("", None).await;
-    users.retain(|listed| wildcard::matches(pattern, listed.user.as_str()));
+    let Listing { users: all, failure } = context.listing("", None).await;
+    let mut users = Vec::new();
+    for listed in all.into_iter().filter(|listed| wildcard::matches(pattern, listed.user.as_str())) {
+        // A listing can have names that no lookup finds, such as disabled users.
+        let has_account = services.directory.catalog.read().entry(&listed.account).record.exists();
+        if has_account || !matches!(services.auth.lookup(listed.user.as_str()).await, Ok(None)) {
+            users.push(SelectedUser::Listed(listed));
+        }
+    }
+
     if users.is_empty() {
         return Err(failure
             .unwrap_or_else(|| AdminError::new(ErrorKind::NoUser, format!("no user matches {pattern}"))));
     }
 
-    let users = users.into_iter().map(SelectedUser::Listed).collect();
     Ok(SelectedUsers { users, failure, many: true, rest: words.to_vec() })
 }

@@ -78,6 +78,11 @@ impl NodeContext {
                 lag_seconds: link.lag_seconds,
             });
         }
+
+        if reports.iter().any(|link| link.has_sent_all) && self.services.may_have_mail_in_transit() {
+            let reason = "a change of accounts is still being carried out".to_owned();
+            findings.push(HealthFinding::new(HealthLevel::Unknown, reason, "Check again in a few seconds."));
+        }
         reports
     }
 }

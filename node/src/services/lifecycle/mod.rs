@@ -38,6 +38,8 @@ pub(crate) struct LifecycleState {
     /// True once the homes have been searched for accounts that the catalog lacks.
     is_searched: watch::Sender<bool>,
     renames: Mutex<rename::WatchedRenames>,
+    /// The catalog's changes since the queue of transfers was found empty. `None` while it is not.
+    drained: Mutex<Option<watch::Receiver<()>>>,
     /// Why the last attempt at each pending change has failed.
     pub(crate) failures: Mutex<HashMap<AccountId, String>>,
     pub(crate) leftovers: Mutex<leftovers::Leftovers>,

@@ -36,6 +36,9 @@ pub(super) async fn run(services: &Services) {
     let mut logged = HashSet::new();
     loop {
         let listed = services.list_transfers().await;
+        let is_drained = listed.as_ref().is_ok_and(Vec::is_empty);
+        *services.lifecycle.drained.lock() = is_drained.then(|| changes.clone());
+
         for transfer in listed.iter().flatten() {
             if let Err(error) = services.import_transfer(transfer).await
                 && logged.insert(transfer.directory.clone())
@@ -46,12 +49,25 @@ pub(super) async fn run(services: &Services) {
         }
 
         tokio::time::sleep(DEBOUNCE).await;
-        let wait = if listed.is_ok_and(|listed| listed.is_empty()) { Duration::MAX } else { REFRESH };
+        let wait = if is_drained { Duration::MAX } else { REFRESH };
         let _ = tokio::time::timeout(wait, changes.changed()).await;
     }
 }
 
 impl Services {
+    /// Whether a deleted account may have mail that is in no other account yet, and so does not replicate.
+    pub(crate) fn may_have_mail_in_transit(&self) -> bool {
+        let table = self.directory.catalog.read();
+        let mut pending = table.pending().iter().filter_map(|id| table.get(*id));
+        pending.any(|entry| entry.is_deletion_pending())
+            || self
+                .lifecycle
+                .drained
+                .lock()
+                .as_ref()
+                .is_none_or(|changes| changes.has_changed().unwrap_or(true))
+    }
+
     pub(super) async fn list_transfers(&self) -> Result<Vec<Transfer>, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
         on_volume(&self.threads, move || Transfer::list(&*directory.fs, directory.root())).await

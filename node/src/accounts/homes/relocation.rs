@@ -34,9 +34,8 @@ impl AccountDirectory {
         Ok(store.map_or_else(|| home.to_owned(), |store| store.root))
     }
 
-    pub(crate) fn move_home(&self, account: &Account, to: &Path) -> Result<(), AccountError> {
+    pub(crate) fn move_home(&self, account: &Account, from: &Path, to: &Path) -> Result<(), AccountError> {
         let fs = &*self.fs;
-        let from = account.home();
         account.granted_epoch()?;
         if self.journal_in(from)? != Some(account.id) {
             return Ok(());

@@ -41,7 +41,14 @@ impl Services {
             let is_over = tokio::time::timeout(CHANGE_WAIT, self.registry.changing.lock()).await.is_ok();
             return is_over && !self.is_moving_or_remote(account.id);
         }
-        self.delete_if_removed(user, account).await
+
+        match self.move_to_next_user(account).await {
+            Ok(is_moved) => is_moved || self.delete_if_removed(user, account).await,
+            Err(error) => {
+                tracing::warn!(user = account.user, %error, "cannot move a reused name's account to its new home");
+                false
+            }
+        }
     }
 
     /// If `name` has no user, the user who reaches its account now. A user database that fails shows nobody.

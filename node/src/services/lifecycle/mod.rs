@@ -9,6 +9,7 @@ pub(crate) mod missing_home;
 mod rebuild;
 mod rename;
 mod retention_names;
+mod reused_name;
 mod transfer;
 
 use std::collections::HashMap;

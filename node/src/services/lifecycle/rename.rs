@@ -114,7 +114,7 @@ impl Services {
         let closed = Arc::clone(&account);
         let home = wanted.clone();
         let work = self.threads.run_to_completion(move || {
-            directory.move_home(&closed, &home)?;
+            directory.move_home(&closed, closed.home(), &home)?;
             directory.confirm_home(&entry, &home)
         });
         self.sessions.kick(&account.user, RENAMED);

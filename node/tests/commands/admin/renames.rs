@@ -137,6 +137,20 @@ fn renaming_a_user_with_userdb_account_leaves_the_user_of_the_first_name_alone()
 }
 
 #[test]
+fn a_next_user_with_another_home_is_served_although_the_former_one_came_back() {
+    let node = Node::start();
+    set_users(&node, "ada=1001");
+    deliver(&node, "ada", "first");
+    node.roost(&["account", "delete", &at("ada"), "--yes"]).ok();
+    node.connect("imap").request(&format!("a LOGIN {} x", at("ada")), "a OK");
+
+    set_users(&node, "ada=1002");
+    deliver(&node, "ada", "second");
+    assert_eq!(node.inbox_subjects(&at("ada")), ["second"]);
+    assert!(!node.path("mail/1001").exists());
+}
+
+#[test]
 fn a_store_keeps_its_account_when_its_first_name_passes_to_another_person() {
     let node = Node::start();
     set_users(&node, "info=example.org/info ada=example.org/info");

@@ -1,0 +1,85 @@
+//! Gives a name's next user the account that was opened between a deletion and the removal of the former user.
+//!
+//! One reconnecting client creates that account in the former home. If the next user's entry names another home, the
+//! account would be offline.
+
+use std::sync::Arc;
+
+use catalog::Entry;
+
+use super::{AccountAdminError, on_volume};
+use crate::accounts::Account;
+use crate::accounts::error::AccountError;
+use crate::accounts::homes::relocation::is_vacant;
+use crate::services::Services;
+
+/// An account that was created this soon after a deletion may have been opened for the former user.
+const REOPENED_WITHIN_US: u64 = 24 * 3600 * 1_000_000;
+
+impl Services {
+    /// Moves such an account to the home in which it has failed to open. Returns whether to open it again.
+    pub(super) async fn move_to_next_user(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+        let entry = self.directory.catalog.read().entry(&account.key);
+        let Some(placement) = entry.stored() else { return Ok(false) };
+        if !is_reopened(&entry) || placement.home == self.directory.relative(account.home()) {
+            return Ok(false);
+        }
+
+        let _one = self.registry.changing.lock().await;
+        if account.is_retired() {
+            return Ok(true);
+        }
+
+        let from = self.directory.absolute(&placement.home);
+        let directory = Arc::clone(&self.directory);
+        let homes = [from.clone(), account.home().to_owned()];
+        let id = account.id;
+        let can_move = on_volume(&self.threads, move || {
+            let [from, to] = &homes;
+            Ok(directory.journal_in(from).is_ok_and(|found| found == Some(id))
+                && is_vacant(&*directory.fs, to)?)
+        });
+        if !can_move.await? || self.has_alias(account).await? {
+            return Ok(false);
+        }
+
+        let directory = Arc::clone(&self.directory);
+        let closed = Arc::clone(account);
+        let registry = Arc::clone(&self.registry);
+        let threads = Arc::clone(&self.threads);
+        // The account would stay closed if this were cancelled.
+        let moved = tokio::spawn(async move {
+            let account = Arc::clone(&closed);
+            let work = threads.run_to_completion(move || directory.move_home(&closed, &from, closed.home()));
+            registry.retire(&account, work).await??
+        });
+        moved.await.map_err(AccountError::from)??;
+        tracing::info!(user = account.user, home = %account.home().display(), "a reused name's account has moved to its new home");
+        Ok(true)
+    }
+
+    /// Whether another listed name leads to the account, which then stays with that name.
+    async fn has_alias(&self, account: &Account) -> Result<bool, auth::Unavailable> {
+        for listed in self.auth.users().await? {
+            let own = self.directory.catalog.read().entry(&listed.account);
+            if own.stored().is_none()
+                && self
+                    .auth
+                    .lookup(listed.user.as_str())
+                    .await?
+                    .is_some_and(|user| user.account == account.key)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn is_reopened(entry: &Entry) -> bool {
+    let generation = entry.record.generation();
+    let is_soon = |at_us: u64| at_us.abs_diff(generation) < REOPENED_WITHIN_US;
+    generation > 0
+        && !entry.is_deletion_pending()
+        && entry.record.created.is_some_and(|created| is_soon(created.at_us))
+}

@@ -76,8 +76,14 @@ pub fn across_rollback(builds: &Builds) -> Result<()> {
 /// Has a rename come up again after the account is deleted, and its former home has gone to the next user.
 pub fn after_replay(builds: &Builds) -> Result<()> {
     let deployment = prepare(builds.previous, &[1, 1])?;
-    let users = format!("{ADA}:{{PLAIN}}{PASSWORD}\n{LOVELACE}:{{PLAIN}}{PASSWORD}::::lovelace\n");
-    std::fs::write(deployment.path("users"), &users)?;
+    let root = deployment.path("data/mail-a").display().to_string();
+    let users = format!("{ADA}:{{PLAIN}}{PASSWORD}\n{LOVELACE}:{{PLAIN}}{PASSWORD}::::{root}/lovelace\n");
+    std::fs::write(deployment.path("users-a"), &users)?;
+
+    // A named home is an absolute path, so the old site needs its own user database.
+    let configuration = deployment.nodes[0].file("toml");
+    let text = std::fs::read_to_string(&configuration)?;
+    std::fs::write(configuration, text.replace("path = \"users\"", "path = \"users-a\""))?;
 
     run(deployment, |deployment| {
         restart(&mut deployment.nodes[1..], builds.current)?;
@@ -86,7 +92,8 @@ pub fn after_replay(builds: &Builds) -> Result<()> {
         expect(deployment, "ada", &["ada"])?;
         eventually("the account is renamed", || node.json(&format!("account rename {ADA} {LOVELACE}")))?;
 
-        std::fs::write(deployment.path("users"), users.replacen('\n', "::::example.org/ada\n", 1))?;
+        let users = users.replacen('\n', &format!("::::{root}/example.org/ada\n"), 1);
+        std::fs::write(deployment.path("users-a"), users)?;
         restart(&mut deployment.nodes[..1], builds.previous)?;
         restart(&mut deployment.nodes[1..], builds.current)?;
         deployment.nodes[1].deliver(ADA, "successor")?;

@@ -147,7 +147,7 @@ impl Node {
         Self { imap, pop3, lmtp, managesieve, http, peer, site, id, binary, directory, process: None }
     }
 
-    fn file(&self, extension: &str) -> PathBuf {
+    pub(crate) fn file(&self, extension: &str) -> PathBuf {
         self.directory.join(format!("{}{}.{extension}", self.site, self.id))
     }
 

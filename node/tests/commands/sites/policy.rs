@@ -109,15 +109,18 @@ fn sites_connected_through_a_third_share_one_uid_sequence() {
 fn a_message_that_takes_long_on_a_narrow_link_holds_up_no_other() {
     let Pair { a, b, _pki } = pair([("", "bandwidth = \"1M\"\n"), ("", "")]);
     a.wait_for_peers(true);
-    assert!(a.deliver_to(GRACE, "first").starts_with("250 "));
-    eventually("both have the account", || (b.inbox_count(GRACE) == 1).then_some(()));
+    // The first look at a new account would wait for its mail.
+    for user in [ADA, GRACE] {
+        assert!(a.deliver_to(user, "first").starts_with("250 "));
+        eventually("both have the account", || (b.inbox_count(user) == 1).then_some(()));
+    }
     let long = format!("Subject: long\r\n\r\n{}", "not short at all\r\n".repeat(200_000));
     let started = Instant::now();
     a.save(ADA, "INBOX", &long);
     assert!(a.deliver_to(GRACE, "short").starts_with("250 "));
     eventually("the short one is there", || (b.inbox_count(GRACE) == 2).then_some(()));
-    assert_eq!(b.inbox_count(ADA), 0, "and the long one is not");
-    eventually("the long one is, too", || (b.inbox_count(ADA) == 1).then_some(()));
+    assert_eq!(b.inbox_count(ADA), 1, "and the long one is not");
+    eventually("the long one is, too", || (b.inbox_count(ADA) == 2).then_some(()));
     assert!(started.elapsed() > Duration::from_secs(3), "{:?} for 3.4 MiB", started.elapsed());
 }
 

@@ -64,6 +64,24 @@ impl Run {
         Ok(())
     }
 
+    /// While the link is cut, `roost check` may be well only if nothing is left to send.
+    pub(super) fn audit_during_cut(&self) -> Result<()> {
+        let is_well = || anyhow::Ok(matches!(self.verdicts()?, Finding::Sound));
+        if !is_well()? {
+            return Ok(());
+        }
+
+        self.clients.pause()?;
+        // An export fails for a person whom only one site knows.
+        if is_well()?
+            && let Ok(exports) = self.export_sites()
+        {
+            SITES.into_iter().try_for_each(|site| check_verdict(&self.model(), site, &exports))?;
+        }
+        self.clients.resume();
+        Ok(())
+    }
+
     /// A node that reaches its peer again must learn of deletions and renames before it serves a name.
     fn connections(&self) -> Result<Finding> {
         for site in &self.sites {
@@ -97,7 +115,7 @@ impl Run {
         }
 
         self.each_link(Proxy::cut);
-        let exports = self.sites.iter().map(|site| self.export_all(site)).collect::<Result<Vec<_>>>();
+        let exports = self.export_sites();
         self.each_link(Proxy::heal);
         let exports = match exports {
             Ok(exports) => exports,
@@ -117,6 +135,10 @@ impl Run {
             }
         }
         Ok(Finding::Sound)
+    }
+
+    fn export_sites(&self) -> Result<Vec<Exports>> {
+        self.sites.iter().map(|site| self.export_all(site)).collect()
     }
 
     fn export_all(&self, site: &Site) -> Result<Exports> {

@@ -111,7 +111,7 @@ pub const OPERATOR_BUGS: [Bug; 4] = [
     },
     Bug {
         name: "peers-ignored",
-        arguments: "operator --steps 10 --actions add,cut,reconnect,reset-site",
+        arguments: "operator --steps 10 --actions add,cut,reconnect",
         signs: &["verdict: "],
     },
 ];

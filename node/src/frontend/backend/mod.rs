@@ -497,7 +497,12 @@ impl Backend {
             Ok(LocatedAccount::Remote(user)) => {
                 return AuthReply::Remote(RemoteLogin { user, final_data: None });
             }
-            Err(failed) => return AuthReply::Failed(failed),
+            Err(failed) => {
+                if let LoginFailed::Unavailable(why) = &failed {
+                    tracing::info!(why, "login deferred");
+                }
+                return AuthReply::Failed(failed);
+            }
         };
         let Some(snapshot) = account.snapshot() else {
             return AuthReply::Failed(LoginFailed::Unavailable("the account was closed".into()));

@@ -66,7 +66,8 @@ impl Client {
         user: &str,
         sightings: &mut ObservedUids,
     ) -> Result<(), String> {
-        let mut session = Session::login_as(address, user);
+        // A site defers the login while a new account is still arriving.
+        let mut session = Session::try_login(address, user, "secret")?;
         session.request("ENABLE QRESYNC");
         let listed = names(&session.request("LIST \"\" \"*\""));
         let subscribed = names(&session.request("LSUB \"\" \"*\""));

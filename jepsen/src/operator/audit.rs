@@ -64,16 +64,19 @@ impl Run {
         Ok(())
     }
 
-    /// While the link is cut, `roost check` may be well only if nothing is left to send.
+    /// Once a cut has been noticed, `roost check` may be well only if nothing is left to send. Before that, it
+    /// tolerates changes that are on their way.
     pub(super) fn audit_during_cut(&self) -> Result<()> {
-        let is_well = || anyhow::Ok(matches!(self.verdicts()?, Finding::Sound));
-        if !is_well()? {
-            return Ok(());
-        }
-
         self.clients.pause()?;
+        settle(&self.journal, || {
+            Ok(match self.connections()? {
+                Finding::Sound => Finding::Unsettled("verdict: no site notices the cut".to_owned()),
+                Finding::Unsettled(_) => Finding::Sound,
+            })
+        })?;
+
         // An export fails for a person whom only one site knows.
-        if is_well()?
+        if let Finding::Sound = self.verdicts()?
             && let Ok(exports) = self.export_sites()
         {
             SITES.into_iter().try_for_each(|site| check_verdict(&self.model(), site, &exports))?;

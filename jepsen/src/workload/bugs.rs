@@ -111,7 +111,7 @@ pub const OPERATOR_BUGS: [Bug; 4] = [
     },
     Bug {
         name: "peers-ignored",
-        arguments: "operator --steps 10 --actions add,cut,reconnect",
+        arguments: "operator --steps 10 --actions add,cut,audit-cut",
         signs: &["verdict: "],
     },
 ];

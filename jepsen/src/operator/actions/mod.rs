@@ -71,6 +71,7 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "reconnect", weight: 9, when: When::Parted, take: end_outage },
     Action { name: "kill", weight: 2, when: When::Always, take: outages::kill_node },
     Action { name: "audit", weight: 2, when: When::Connected, take: audit },
+    Action { name: "audit-cut", weight: 2, when: When::Cut, take: audit_during_cut },
 ];
 
 pub(super) fn populate(run: &mut Run) -> Result<()> {
@@ -112,5 +113,10 @@ pub(super) fn take_one(run: &mut Run, step: u64, only: &[String]) -> Result<()> 
 
 fn audit(run: &mut Run) -> Result<Step> {
     run.audit()?;
+    Ok(Step::Taken)
+}
+
+fn audit_during_cut(run: &mut Run) -> Result<Step> {
+    run.audit_during_cut()?;
     Ok(Step::Taken)
 }

@@ -49,8 +49,6 @@ pub(in crate::operator) fn end_outage(run: &mut Run) -> Result<Step> {
         None => return Ok(Step::NotApplicable),
         Some(Outage::Stopped(site)) => bring_back(run, site)?,
         Some(Outage::Cut) => {
-            run.audit_during_cut()?;
-
             run.journal.note("  heal the link");
             run.model().link_is_healed();
             run.each_link(Proxy::heal);

@@ -13,6 +13,8 @@ use crate::fixtures::pair::pair;
 
 /// A user whose mail reveals when a site has stopped waiting for its peer to assign UIDs.
 const PROBE: &str = "probe@example.org";
+/// The first use of an account is deferred if the peer needs seconds to answer, as it would for all rows at once.
+const NEW_ACCOUNTS_AT_ONCE: usize = 12;
 
 /// Failure messages by row name. The first access runs all rows.
 static FAILURES: LazyLock<BTreeMap<&str, Vec<String>>> = LazyLock::new(|| {
@@ -41,10 +43,16 @@ fn run_rows(rows: &[&'static Row]) -> BTreeMap<&'static str, Vec<String>> {
         });
     }
     let mut error: BTreeMap<_, _> = rows.iter().map(|row| (row.name, Vec::new())).collect();
+
+    let mut unprepared = std::mem::take(&mut plays).into_iter();
+    while unprepared.len() > 0 {
+        let next = unprepared.by_ref().take(NEW_ACCOUNTS_AT_ONCE).collect();
+        plays.extend(run_phase(next, sites, ConflictScenario::prepare, &mut error));
+    }
+
     let mut each = |act| {
         plays = run_phase(std::mem::take(&mut plays), sites, act, &mut error);
     };
-    each(ConflictScenario::prepare);
     partition(sites);
     each(ConflictScenario::diverge);
     both.b.roost(&["replication", "resume", "a"]).ok();
@@ -74,7 +82,8 @@ fn run_phase(
         let ended = begun.into_iter().filter_map(|(row, user, acting)| match acting.join() {
             Ok(play) => Some(play),
             Err(panic) => {
-                let text = panic.downcast_ref::<String>().map_or("it panicked", String::as_str);
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("it panicked");
                 error.entry(row).or_default().push(format!("{user}: {text}"));
                 None
             }

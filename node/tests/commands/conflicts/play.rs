@@ -177,7 +177,10 @@ impl ConflictScenario {
         for command in commands.split("; ") {
             let (verb, rest) = command.split_once(' ').unwrap_or((command, ""));
             match verb {
-                "DELIVER" => assert!(site.deliver_to(&self.user, rest).starts_with("250 ")),
+                "DELIVER" => {
+                    let reply = site.deliver_to(&self.user, rest);
+                    assert!(reply.starts_with("250 "), "{reply}");
+                }
                 "APPEND" => {
                     let (mailbox, subject) = rest.rsplit_once(' ').unwrap();
                     session.append(mailbox, "", DATE, &format!("Subject: {subject}\r\n\r\nhello\r\n"));

@@ -23,10 +23,6 @@ impl NodeContext {
         findings: &mut Vec<HealthFinding>,
         accounts: &mut Vec<(String, String)>,
     ) -> Vec<LinkReport> {
-        #[cfg(feature = "seeded-bugs")]
-        if crate::seeded_bugs::has(crate::seeded_bugs::Bug::PeersIgnored) {
-            return Vec::new();
-        }
         if self.replicator.defers_mail() && self.services.standby.reason().is_none() {
             findings.push(HealthFinding::new(
                 HealthLevel::Failing,
@@ -57,6 +53,10 @@ impl NodeContext {
 
         let mut reports = Vec::new();
         for (link, evidence) in self.replicator.status(None).into_iter().zip(self.replicator.evidence()) {
+            #[cfg(feature = "seeded-bugs")]
+            if !link.up && crate::seeded_bugs::has(crate::seeded_bugs::Bug::PeersIgnored) {
+                continue;
+            }
             findings.extend(link_findings(&link, &evidence));
 
             let unsent = |why: &str| format!("not replicated to site {}: {why}", link.site);

@@ -21,6 +21,7 @@ pub(crate) mod listing;
 pub(crate) mod login;
 pub(crate) mod mailboxes;
 pub(crate) mod messages;
+pub(crate) mod moment;
 pub(crate) mod passwords;
 pub(crate) mod query;
 pub(crate) mod quota;

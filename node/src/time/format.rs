@@ -40,7 +40,11 @@ pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
     {
         return Some(unix_s);
     }
+    Some(now_unix_s.saturating_sub(parse_age_s(typed)?))
+}
 
+/// Parses an age such as `30d` or `2 weeks` into seconds.
+pub(crate) fn parse_age_s(typed: &str) -> Option<i64> {
     let unit_at = typed.find(|character: char| !character.is_ascii_digit())?;
     let (number, unit) = typed.split_at(unit_at);
     let unit_s = match unit.trim().to_ascii_lowercase().as_str() {
@@ -51,7 +55,7 @@ pub(crate) fn parse(typed: &str, now_unix_s: i64) -> Option<i64> {
         "w" | "week" | "weeks" => 7 * DAY_S,
         _ => return None,
     };
-    Some(now_unix_s.saturating_sub(number.parse::<i64>().ok()?.saturating_mul(unit_s)))
+    Some(number.parse::<i64>().ok()?.saturating_mul(unit_s))
 }
 
 /// Parses a date in IMAP or ISO 8601 form.

@@ -83,3 +83,12 @@ pub(crate) fn is_host_and_port(text: &str) -> bool {
         !bare.is_empty() && plausible && port.parse::<u16>().is_ok_and(|port| port > 0)
     })
 }
+
+/// Whether `url` has one of the schemes and a host, and neither credentials nor a query.
+pub(crate) fn is_url(url: &str, schemes: &[&str]) -> bool {
+    url.trim().split_once("://").is_some_and(|(scheme, rest)| {
+        schemes.contains(&scheme.to_ascii_lowercase().as_str())
+            && rest.starts_with(|first| first != '/')
+            && !rest.contains([' ', '@', '?'])
+    })
+}

@@ -39,7 +39,9 @@ impl Config {
             )
             .chain(self.events.webhook.iter().flat_map(|hook| &hook.secret))
             .chain(&self.mail.objects.access_key)
-            .chain(&self.mail.objects.secret_key);
+            .chain(&self.mail.objects.secret_key)
+            .chain(&self.backup.access_key)
+            .chain(&self.backup.secret_key);
 
         let files = databases()
             .map(|entry| &entry.dovecot_file)

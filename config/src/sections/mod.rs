@@ -5,6 +5,7 @@
 mod acl;
 mod api;
 mod auth;
+mod backup;
 mod cluster;
 mod dict;
 mod events;
@@ -30,6 +31,7 @@ use crate::section::{Tables, section};
 pub use acl::Acl;
 pub use api::{Api, ApiToken};
 pub use auth::{Auth, PassdbEntry};
+pub use backup::{Backup, BackupDestination, BackupKeep};
 pub use cluster::{Cluster, ClusterTls, Member};
 pub use dict::{Dict, DictMap};
 pub use events::{Events, Webhook};
@@ -83,6 +85,8 @@ section! {
         events: Events = Events::default(),
         /// Periods for which removed mail is kept. Must be the same on all nodes and at all sites.
         retention: Tables<Retention> = Tables::default(),
+        /// Backups of the running site. Must be the same on all nodes of a site.
+        backup: Backup = Backup::default(),
         /// Mailboxes that users share with each other.
         acl: Acl = Acl::default(),
         /// Resource limits and timeouts.
@@ -115,6 +119,7 @@ pub(crate) fn check(config: &Config, reader: &mut Reader<'_>) {
     search::check(&config.search, reader);
     events::check(&config.events, reader);
     retention::check(&config.retention, reader);
+    backup::check(config, reader);
     acl::check(&config.acl, reader);
     limits::check(&config.limits, reader);
     metrics::check(&config.metrics, reader);

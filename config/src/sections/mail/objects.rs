@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use auth::passdb::SecretText;
 
 use super::Mail;
+use crate::check::is_url;
 use crate::file::Reader;
 use crate::section::section;
 use crate::value::{MailFormat, Size};
@@ -44,13 +45,4 @@ pub(super) fn check(mail: &Mail, reader: &mut Reader<'_>) {
     if objects.url.is_some() && (objects.access_key.is_none() || objects.secret_key.is_none()) {
         reader.complain_at("mail.objects.url", "a bucket needs access_key and secret_key");
     }
-}
-
-/// Whether `url` has one of the schemes and a host, and neither credentials nor a query.
-fn is_url(url: &str, schemes: &[&str]) -> bool {
-    url.trim().split_once("://").is_some_and(|(scheme, rest)| {
-        schemes.contains(&scheme.to_ascii_lowercase().as_str())
-            && rest.starts_with(|first| first != '/')
-            && !rest.contains([' ', '@', '?'])
-    })
 }

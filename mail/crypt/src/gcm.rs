@@ -23,6 +23,11 @@ impl MessageKey {
         Self(rand::random())
     }
 
+    /// Returns an independent key for each salt, so that one wrapped secret can protect many messages.
+    pub fn derive(&self, salt: &[u8]) -> Self {
+        Self(pbkdf2::pbkdf2_hmac_array::<sha2::Sha256, MATERIAL_BYTES>(&self.0, salt, 1))
+    }
+
     /// Decrypts or encrypts the bytes at `offset` of the message. It does not authenticate them.
     pub fn apply(&self, data: &mut [u8], offset: u64) {
         // Counter 1 masks the tag, and the message starts at counter 2.

@@ -13,7 +13,7 @@ use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore as _, Result
 use reqwest::header::{HeaderMap, HeaderValue};
 use tls_trust::{Authorities, Check};
 
-use crate::{Options, TIMEOUT};
+use crate::{Access, TIMEOUT};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -31,8 +31,8 @@ impl HttpConnector for SharedConnections {
 }
 
 impl S3Client {
-    pub(crate) fn new(bucket: &str, options: &Options) -> io::Result<Self> {
-        let private = match &options.ca_pem {
+    pub(crate) fn new(bucket: &str, access: &Access) -> io::Result<Self> {
+        let private = match &access.ca_pem {
             Some(pem) => {
                 Authorities::from_pem(pem).ok_or_else(|| io::Error::other("ca has no PEM certificate"))?
             }
@@ -51,13 +51,13 @@ impl S3Client {
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
-            .with_region(options.region.trim())
-            .with_access_key_id(options.access_key.trim())
-            .with_secret_access_key(options.secret_key.trim())
+            .with_region(access.region.trim())
+            .with_access_key_id(access.access_key.trim())
+            .with_secret_access_key(access.secret_key.trim())
             .with_allow_http(true)
             .with_http_connector(SharedConnections(HttpClient::new(http)))
             .with_retry(RetryConfig { backoff, max_retries: 4, retry_timeout: TIMEOUT });
-        if let Some(endpoint) = &options.endpoint {
+        if let Some(endpoint) = &access.endpoint {
             builder = builder.with_endpoint(endpoint.trim());
         }
         Ok(Self(builder))

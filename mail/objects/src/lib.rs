@@ -5,6 +5,7 @@
 mod cache;
 mod client;
 mod reader;
+mod tree;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,15 +24,17 @@ use tokio::sync::{Semaphore, oneshot};
 
 use cache::{BLOCK_BYTES, BlockCache};
 use client::S3Client;
+pub use tree::ObjectTree;
 
-/// The time for a request with its retries. An upload gets another second for each block.
+/// The time for a request with its retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The requests that may wait for a server whose last request failed. Others fail at once, and keep no thread.
 const PROBES_MAX: usize = 4;
 /// The most keys in one listing or deletion.
 const PAGE_KEYS: usize = 1000;
 
-pub struct Options {
+/// Where a bucket is, and how to connect to it.
+pub struct Access {
     /// `s3://BUCKET/PREFIX`.
     pub url: String,
     pub endpoint: Option<String>,
@@ -39,6 +42,10 @@ pub struct Options {
     pub access_key: String,
     pub secret_key: String,
     pub ca_pem: Option<Vec<u8>>,
+}
+
+pub struct Options {
+    pub access: Access,
     pub site: String,
     pub cache_directory: PathBuf,
     pub cache_bytes: u64,
@@ -46,13 +53,19 @@ pub struct Options {
 
 /// The bucket of a site.
 pub struct SiteBucket {
+    connection: Arc<Connection>,
+    prefix: String,
+    cache: BlockCache,
+}
+
+/// Runs the requests to one bucket.
+struct Connection {
     client: S3Client,
     store: Arc<dyn ObjectStore>,
     /// `s3://BUCKET`, for error messages.
     address: String,
     prefix: String,
     runtime: Handle,
-    cache: BlockCache,
     is_failing: AtomicBool,
     probes: Arc<Semaphore>,
     /// The runtime ends when this is dropped.
@@ -62,9 +75,27 @@ pub struct SiteBucket {
 impl SiteBucket {
     /// Sends no request, so a node starts while the server is down.
     pub fn new(options: Options, fs: Arc<dyn Fs>) -> io::Result<Arc<Self>> {
-        let location = options.url.trim().split_once("://").map_or("", |(_, rest)| rest);
+        let connection = Connection::new(&options.access)?;
+        let prefix = format!("{}/{}", connection.prefix, options.site);
+        let cache = BlockCache::new(fs, options.cache_directory, options.cache_bytes);
+        Ok(Arc::new(Self { connection, prefix, cache }))
+    }
+
+    /// Whether the last request failed.
+    pub fn is_failing(&self) -> bool {
+        self.connection.is_failing.load(Ordering::Relaxed)
+    }
+
+    pub fn of_account(self: &Arc<Self>, account: impl std::fmt::Display) -> Arc<dyn Bucket> {
+        Arc::new(AccountBucket { site: Arc::clone(self), prefix: format!("{}/{account}", self.prefix) })
+    }
+}
+
+impl Connection {
+    fn new(access: &Access) -> io::Result<Arc<Self>> {
+        let location = access.url.trim().split_once("://").map_or("", |(_, rest)| rest);
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let client = S3Client::new(name, &options)?;
+        let client = S3Client::new(name, access)?;
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -76,26 +107,37 @@ impl SiteBucket {
             store: Arc::new(client.store()?),
             client,
             address: format!("s3://{name}"),
-            prefix: format!("{prefix}/{}", options.site),
+            prefix: prefix.to_owned(),
             runtime: handle,
-            cache: BlockCache::new(fs, options.cache_directory, options.cache_bytes),
             is_failing: AtomicBool::new(false),
             probes: Arc::new(Semaphore::new(PROBES_MAX)),
             _running: running,
         }))
     }
 
-    /// Whether the last request failed.
-    pub fn is_failing(&self) -> bool {
-        self.is_failing.load(Ordering::Relaxed)
-    }
-
-    pub fn of_account(self: &Arc<Self>, account: impl std::fmt::Display) -> Arc<dyn Bucket> {
-        Arc::new(AccountBucket { site: Arc::clone(self), prefix: format!("{}/{account}", self.prefix) })
-    }
-
     fn path(&self, key: &Key) -> PathBuf {
         format!("{}/{key}", self.address).into()
+    }
+
+    fn upload(self: &Arc<Self>, key: &Key, bytes: Bytes) -> Result<Upload> {
+        let store = self
+            .client
+            .store_for_upload(&bytes)
+            .map_err(|error| unavailable("write", &self.path(key), &error.to_string()))?;
+        let target = key.clone();
+
+        let limit = time_for(bytes.len());
+        let request = async move { store.put(&target, bytes.into()).await.map(drop) };
+        Ok(Box::new(self.start("write", key, limit, request)?))
+    }
+
+    fn delete(self: &Arc<Self>, prefix: &Key, keys: &[Key]) -> Result<()> {
+        for keys in keys.chunks(PAGE_KEYS) {
+            let request = self.client.clone().delete(keys.to_vec());
+            let wait = self.start("delete in", prefix, TIMEOUT * 3, request)?;
+            wait()?;
+        }
+        Ok(())
     }
 
     /// Starts a request, and returns a function that waits for its result.
@@ -110,7 +152,7 @@ impl SiteBucket {
         T: Send + 'static,
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let site = Arc::clone(self);
+        let connection = Arc::clone(self);
         let path = self.path(key);
         let probe = if self.is_failing.load(Ordering::Relaxed) {
             let permit = Arc::clone(&self.probes).try_acquire_owned();
@@ -130,7 +172,8 @@ impl SiteBucket {
                 Err(_) => Err(unavailable(operation, &path, "the object storage did not answer in time")),
             };
 
-            site.is_failing
+            connection
+                .is_failing
                 .store(result.as_ref().is_err_and(|error| !error.is_not_found()), Ordering::Relaxed);
             drop(probe);
             result
@@ -142,6 +185,11 @@ impl SiteBucket {
             })
         })
     }
+}
+
+/// A transfer gets another second for each block.
+fn time_for(bytes: usize) -> Duration {
+    TIMEOUT + Duration::from_secs((bytes / BLOCK_BYTES) as u64)
 }
 
 fn unavailable(operation: &'static str, path: &Path, why: &str) -> Error {
@@ -168,15 +216,7 @@ impl Bucket for AccountBucket {
         let key = self.key(name);
         let bytes = Bytes::from(bytes);
         let site = Arc::clone(&self.site);
-        let store = site
-            .client
-            .store_for_upload(&bytes)
-            .map_err(|error| unavailable("write", &site.path(&key), &error.to_string()))?;
-        let target = key.clone();
-        let payload = bytes.clone().into();
-
-        let limit = TIMEOUT + Duration::from_secs((bytes.len() / BLOCK_BYTES) as u64);
-        let wait = site.start("write", &key, limit, async move { store.put(&target, payload).await })?;
+        let wait = site.connection.upload(&key, bytes.clone())?;
         Ok(Box::new(move || {
             wait()?;
             // New mail is the most likely to be read.
@@ -194,12 +234,12 @@ impl Bucket for AccountBucket {
     fn list(&self) -> Result<Vec<(String, u64)>> {
         let prefix = self.key("");
         let mut all = Vec::new();
-        let mut pages = self.site.store.list(Some(&prefix)).chunks(PAGE_KEYS).boxed();
+        let mut pages = self.site.connection.store.list(Some(&prefix)).chunks(PAGE_KEYS).boxed();
         loop {
             let next = async move {
                 Ok((pages.next().await.into_iter().flatten().collect::<Result<Vec<_>, _>>()?, pages))
             };
-            let (page, rest) = self.site.start("list", &prefix, TIMEOUT, next)?()?;
+            let (page, rest) = self.site.connection.start("list", &prefix, TIMEOUT, next)?()?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -212,16 +252,10 @@ impl Bucket for AccountBucket {
     }
 
     fn delete(&self, names: &[String]) -> Result<()> {
-        for names in names.chunks(PAGE_KEYS) {
-            let keys: Vec<Key> = names.iter().map(|name| self.key(name)).collect();
-            for key in &keys {
-                self.site.cache.remove(key);
-            }
-
-            let request = self.site.client.clone().delete(keys);
-            let wait = self.site.start("delete in", &self.key(""), TIMEOUT * 3, request)?;
-            wait()?;
+        let keys: Vec<Key> = names.iter().map(|name| self.key(name)).collect();
+        for key in &keys {
+            self.site.cache.remove(key);
         }
-        Ok(())
+        self.site.connection.delete(&self.key(""), &keys)
     }
 }

@@ -29,7 +29,7 @@ struct ObjectReader {
 }
 
 pub(crate) fn open(site: Arc<SiteBucket>, key: Key, use_cache: bool) -> Result<Box<dyn File>> {
-    let path = site.path(&key);
+    let path = site.connection.path(&key);
     let mut reader = ObjectReader { site, key, use_cache, download: None };
     let (size, first) = reader.block(0)?;
     let state = Mutex::new((reader, 0, first));
@@ -64,7 +64,7 @@ impl ObjectReader {
             return Ok(cached);
         }
 
-        let store = Arc::clone(&self.site.store);
+        let store = Arc::clone(&self.site.connection.store);
         let key = self.key.clone();
         let start = number * BLOCK_BYTES as u64;
         let request = async move {
@@ -87,11 +87,15 @@ impl ObjectReader {
             .await
         };
 
-        let mut download = self.site.start("read", &self.key, TIMEOUT, request)?()?;
+        let mut download = self.site.connection.start("read", &self.key, TIMEOUT, request)?()?;
         let size = download.object_size;
         let length = size.saturating_sub(start).min(BLOCK_BYTES as u64) as usize;
         if download.received.len() < length {
-            return Err(unavailable("read", &self.site.path(&self.key), "the response ended early"));
+            return Err(unavailable(
+                "read",
+                &self.site.connection.path(&self.key),
+                "the response ended early",
+            ));
         }
 
         let block = download.received.split_to(length).freeze();

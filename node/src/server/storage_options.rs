@@ -68,13 +68,16 @@ pub fn bucket(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<SiteBucket>
     else {
         return Ok(None);
     };
-    let options = objects::Options {
+    let access = objects::Access {
         url: url.clone(),
         endpoint: endpoint.clone(),
         region: region.clone(),
         access_key: secret("mail.objects.access_key", access, keys)?,
         secret_key: secret("mail.objects.secret_key", key, keys)?,
         ca_pem: ca.as_ref().map(|path| keys.read(&DiskFs::new(), path)).transpose()?,
+    };
+    let options = objects::Options {
+        access,
         site: config.cluster.site.clone(),
         cache_directory: config.node.state_dir.join("objects"),
         cache_bytes: cache.0,

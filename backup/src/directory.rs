@@ -1,0 +1,91 @@
+//! A directory as the destination of backups. It needs neither links nor locks.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nfs_compat::{EntryKind, ErrorKind, Fs, Result};
+use store::body::Body;
+use store::bucket::{FileTree, Listing};
+
+pub struct Directory {
+    fs: Arc<dyn Fs>,
+    root: PathBuf,
+}
+
+impl Directory {
+    pub fn new(fs: Arc<dyn Fs>, root: PathBuf) -> Self {
+        Self { fs, root }
+    }
+}
+
+impl FileTree for Directory {
+    fn address(&self) -> String {
+        self.root.display().to_string()
+    }
+
+    fn create_directory(&self, directory: &str) -> Result<()> {
+        self.fs.create_dir_all(&self.root.join(directory))
+    }
+
+    fn write(&self, directory: &str, name: &str, bytes: Vec<u8>) -> Result<()> {
+        nfs_compat::publish(&*self.fs, &self.root.join(directory), name, &bytes)
+    }
+
+    fn read(&self, path: &str, offset: u64, length: usize) -> Result<Vec<u8>> {
+        let path = self.root.join(path);
+        let file = match self.fs.open(&path) {
+            // Another node may just have written it.
+            Err(error) if error.is_not_found() => {
+                self.fs.revalidate(&path)?;
+                self.fs.open(&path)?
+            }
+            opened => opened?,
+        };
+        Body::new(file, true).read_stored(offset, length)
+    }
+
+    fn list(&self, directory: &str) -> Result<Listing> {
+        let directory = self.root.join(directory);
+        self.fs.revalidate(&directory)?;
+
+        let mut listing = Listing::default();
+        for entry in if_present(self.fs.read_dir(&directory))?.unwrap_or_default() {
+            let Ok(name) = entry.name.into_string() else { continue };
+            if entry.kind == EntryKind::Directory {
+                listing.directories.push(name);
+            } else if let Some(metadata) = if_present(self.fs.metadata(&directory.join(&name)))? {
+                match metadata.kind {
+                    EntryKind::File => listing.files.push((name, metadata.length)),
+                    EntryKind::Directory => listing.directories.push(name),
+                    EntryKind::Other => {}
+                }
+            }
+        }
+        Ok(listing)
+    }
+
+    fn remove(&self, directory: &str, names: &[String]) -> Result<()> {
+        let directory = self.root.join(directory);
+        // A killed process may not have synced the names of the files that replace these.
+        self.fs.sync_dir(&directory)?;
+
+        for name in names {
+            if_present(self.fs.unlink(&directory.join(name)))?;
+        }
+        self.fs.sync_dir(&directory)
+    }
+
+    fn remove_directory(&self, directory: &str) -> Result<()> {
+        match self.fs.remove_dir(&self.root.join(directory)) {
+            Err(error) if matches!(error.kind, ErrorKind::NotEmpty | ErrorKind::NotFound) => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+pub(crate) fn if_present<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -23,7 +23,7 @@
 //! - `delete-unseen`: a deletion also destroys the mail that it could not know of.
 //! - `inherit-mail`: a peer's deletion moves the account's mail to the next account of the name.
 //! - `hold-ignored`: a peer's deletion overrides a hold that it did not know of.
-//! - `peers-ignored`: the verdict leaves out the peer sites.
+//! - `peers-ignored`: the verdict leaves out a peer site that is down.
 
 pub mod claims;
 pub mod volume;

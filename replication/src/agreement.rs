@@ -36,6 +36,17 @@ pub enum Agreement {
     Incomplete,
 }
 
+/// What a reachable peer can send to a site that has lost part of an account, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PeerCopy {
+    Absent,
+    /// The peer lacks changes or bodies.
+    Behind,
+    /// This site does not know which changes it had.
+    Unproven,
+    Complete,
+}
+
 impl Replicator {
     /// Waits until every peer site has the operations in `offered`, and this site has all that each peer had by then.
     pub async fn agree(
@@ -61,8 +72,13 @@ impl Replicator {
         }
     }
 
-    /// Whether a reachable peer has a copy of the account, and may send all of it.
-    pub async fn can_refill(self: &Arc<Self>, account: &Arc<dyn Replica>) -> bool {
+    /// The best copy at a reachable peer that may send all of it. `had` is this site's version before its loss.
+    pub async fn best_copy(
+        self: &Arc<Self>,
+        account: &Arc<dyn Replica>,
+        had: Option<&VersionVector>,
+    ) -> PeerCopy {
+        let mut best = PeerCopy::Absent;
         for peer in &self.peers {
             let policy = &peer.policy;
             if policy.accepts(account.user())
@@ -71,10 +87,15 @@ impl Replicator {
                 && let Ok(there) = probe_peer(self, peer, account, &VersionVector::default()).await
                 && there.seen.iter().next().is_some()
             {
-                return true;
+                best = best.max(match had {
+                    _ if !there.pending_bodies.is_empty() => PeerCopy::Behind,
+                    Some(had) if there.seen.covers_all(had) => PeerCopy::Complete,
+                    Some(_) => PeerCopy::Behind,
+                    None => PeerCopy::Unproven,
+                });
             }
         }
-        false
+        best
     }
 
     /// Waits for the peers that only send, and therefore cannot be asked what they have.

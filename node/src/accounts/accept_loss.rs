@@ -2,19 +2,22 @@
 //! volume.
 //!
 //! Invariants:
-//! - A normal open is tried first. If it succeeds, nothing is missing and no loss is accepted.
+//! - No loss is accepted for an account that opens normally.
+//! - A restored account that is closed skips its UIDs before it takes in any mail.
 //! - A loss is not accepted while this host may still have a stale view of the volume.
 
 use std::time::Duration;
 
-use account::Owner;
 use account::owner::recovery::accept_loss::{LossReport, open_after_restore};
+use account::{OpenError, Owner, Setup};
+use model::Uid;
 use store::volume_io::NotRun;
 use tokio::sync::oneshot;
 
 use super::{Account, now};
 use crate::accounts::error::AccountError;
 use crate::time;
+use crate::volume::restored::RestoredTree;
 
 /// The operation that the operator requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +26,9 @@ pub enum LossAction {
     Report,
     /// Accept the loss and open the account.
     Accept,
-    /// Continue after the whole site was restored from a backup, even though nothing appears to be missing.
+    /// Open the account, for a peer site to send what is missing.
+    Refill,
+    /// Continue after a restore from a backup, whether or not anything appears to be missing.
     Restored,
 }
 
@@ -38,8 +43,6 @@ pub struct LossStatus {
     pub missing: LossReport,
     /// The time left until the data is declared lost.
     pub retry_time_left: Option<Duration>,
-    /// True if the loss has been accepted.
-    pub accepted: bool,
 }
 
 impl Account {
@@ -54,71 +57,143 @@ impl Account {
         receiver.await.unwrap_or(Err(AccountError::MovedOrStopping))
     }
 
+    /// The time until missing changes count as lost. `None` if the account is not waiting for any.
+    pub fn retry_time_left(&self) -> Option<Duration> {
+        self.opening.time_left()
+    }
+
     /// Executes a loss request on the worker thread. Returns the owner to keep.
     pub(super) fn handle_loss_request(
         &self,
-        owner: Option<Box<Owner>>,
+        mut owner: Option<Box<Owner>>,
         request: LossRequest,
     ) -> Option<Box<Owner>> {
-        let opened = owner.map_or_else(|| self.open_owner().ok().flatten(), Some);
-        let (owner, result) = match opened {
-            Some(owner) if request.wanted == LossAction::Restored => match self.reopen_after_restore(owner) {
-                Ok(owner) => (Some(owner), Ok(None)),
-                Err(why) => (None, Err(why)),
-            },
-            Some(owner) => (Some(owner), Ok(None)),
-            None => match self.inspect_or_accept_loss(request.wanted == LossAction::Accept) {
-                Ok((owner, status)) => {
-                    let is_lacking = request.wanted == LossAction::Restored && status.is_some();
-                    (owner, if is_lacking { Err(AccountError::LossNotAccepted) } else { Ok(status) })
-                }
-                Err(why) => (None, Err(why)),
-            },
-        };
+        let result = self.act_on_loss(&mut owner, request.wanted);
         // The caller may have stopped waiting.
         let _ = request.reply.send(result);
         owner
     }
 
-    fn reopen_after_restore(&self, owner: Box<Owner>) -> Result<Box<Owner>, AccountError> {
-        let began = time::now();
-        self.close_owner(Some(owner));
-        let setup = self.setup()?;
-        let epoch = setup.fencing.epoch;
-        let owner = open_after_restore(setup, now())?;
-        Ok(self.activate(owner, epoch, began))
-    }
-
-    fn inspect_or_accept_loss(
+    fn act_on_loss(
         &self,
-        accept: bool,
-    ) -> Result<(Option<Box<Owner>>, Option<LossStatus>), AccountError> {
-        let began = time::now();
-        let setup = self.setup()?;
-        let Some(missing) = LossReport::assess(&setup)? else {
-            return Ok((None, None));
-        };
-
-        let retry_time_left = self.opening.time_left();
-        let mut status = LossStatus { missing, retry_time_left, accepted: false };
-        if !accept || retry_time_left.is_some() {
-            return Ok((None, Some(status)));
+        owner: &mut Option<Box<Owner>>,
+        wanted: LossAction,
+    ) -> Result<Option<LossStatus>, AccountError> {
+        if wanted == LossAction::Restored {
+            self.close_owner(owner.take());
+            *owner = Some(self.open_restored()?);
+        }
+        if owner.is_some() {
+            return Ok(None);
         }
 
-        let epoch = setup.fencing.epoch;
-        let owner = status.missing.clone().accept(setup, now())?;
-        self.opening.reset(&self.shared.metrics);
+        let Some(status) = self.assess_loss()? else { return Ok(None) };
+        if status.retry_time_left.is_none() {
+            let missing = status.missing.clone();
+            match wanted {
+                LossAction::Report | LossAction::Restored => {}
+                LossAction::Accept => *owner = Some(self.accept_loss(missing)?),
+                LossAction::Refill => {
+                    self.rollback_check.restart();
+                    *owner = Some(self.recover_with(|setup| missing.refill(setup, now()))?);
+                }
+            }
+        }
+        Ok(Some(status))
+    }
 
-        let LossReport { witness, proven_lsn, .. } = &status.missing;
+    /// Examines the closed account, and leaves it closed.
+    fn assess_loss(&self) -> Result<Option<LossStatus>, AccountError> {
+        let Some(missing) = LossReport::assess(&self.setup()?)? else { return Ok(None) };
+
+        // The attempt revalidates this host's view, and starts the retry period.
+        match self.open_intact() {
+            Ok(owner) => {
+                self.close_owner(Some(owner));
+                Ok(None)
+            }
+            Err(error) if error.is_loss() || matches!(error, AccountError::StaleView) => {
+                Ok(Some(LossStatus { missing, retry_time_left: self.retry_time_left() }))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn accept_loss(&self, missing: LossReport) -> Result<Box<Owner>, AccountError> {
+        let witnessed = missing.witness.map(|witness| witness.lsn);
+        let proven = missing.proven_lsn;
+        let owner = self.recover_with(|setup| missing.accept(setup, now()))?;
+
         tracing::warn!(
             user = %self.user,
             account = %self.id,
-            witnessed = witness.map(|witness| witness.lsn),
-            proven = proven_lsn,
+            witnessed,
+            proven,
             "the operator accepted the loss: the account continues with the remaining data"
         );
+        Ok(owner)
+    }
 
-        status.accepted = true;
-        Ok((Some(self.activate(owner, epoch, began)), Some(status)))
+    /// The tree's mark, if the account has not been opened since the stopped site was restored. Blocking.
+    pub(super) fn pending_restore(&self) -> Result<Option<&RestoredTree>, AccountError> {
+        match &self.shared.restored {
+            Some(tree) if tree.is_pending(&*self.shared.fs, self.id)? => Ok(Some(tree)),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    pub(super) fn open_in_restored_tree(&self) -> Result<Box<Owner>, AccountError> {
+        // A home that the restored catalog lists may be on a volume that is not mounted.
+        let is_listed = self.shared.directory.catalog.read().entry(&self.key).stored().is_some();
+        if is_listed && self.is_home_removed()? { self.open_unused() } else { self.open_restored() }
+    }
+
+    fn open_restored(&self) -> Result<Box<Owner>, AccountError> {
+        match self.assess_loss()? {
+            Some(LossStatus { retry_time_left: Some(_), .. }) => Err(AccountError::StaleView),
+            Some(LossStatus { missing, .. }) => self.accept_loss(missing),
+            None if self.find_home()?.has_journal(&*self.shared.fs)? => {
+                self.recover_with(|setup| open_after_restore(setup, now()))
+            }
+            None => self.open_unused(),
+        }
+    }
+
+    /// Opens an account of which the backup has no journal. Fails if it has a witness.
+    fn open_unused(&self) -> Result<Box<Owner>, AccountError> {
+        let owner = self.open_intact()?;
+        let snapshot = owner.snapshot();
+        let mut views = snapshot.mailboxes.values().filter_map(|mailbox| mailbox.view.as_ref());
+
+        // Another server's store keeps its UIDVALIDITY, and may have been adopted once before.
+        if views.any(|view| view.uid_next > Uid::FIRST) {
+            self.close_owner(Some(owner));
+            return self.recover_with(|setup| open_after_restore(setup, now()));
+        }
+        self.finish_restore().inspect_err(|_| self.mark_closed())?;
+        Ok(owner)
+    }
+
+    fn recover_with(
+        &self,
+        open: impl FnOnce(Setup) -> Result<Owner, OpenError>,
+    ) -> Result<Box<Owner>, AccountError> {
+        let began = time::now();
+        let setup = self.setup()?;
+        let epoch = setup.fencing.epoch;
+        self.discard_virtual_maps()?;
+
+        let mut owner = open(setup)?;
+        self.opening.reset(&self.shared.metrics);
+        self.count_heals(&mut owner);
+        self.finish_restore()?;
+        Ok(self.activate(owner, epoch, began))
+    }
+
+    fn finish_restore(&self) -> Result<(), AccountError> {
+        if let Some(tree) = self.pending_restore()? {
+            tree.finish(&*self.shared.fs, self.id)?;
+        }
+        Ok(())
     }
 }

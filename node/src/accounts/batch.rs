@@ -126,6 +126,7 @@ impl Account {
             if let Some(open) = &mut owner {
                 open.hand_over(now());
                 self.finish_batch(open);
+                self.note_last_version(open);
             }
             self.queue.lock().held = true;
             // The handover stopped waiting, so the bucket stays and the account resumes.
@@ -239,6 +240,7 @@ impl Account {
         if let Some(mut owner) = owner {
             owner.close(now());
             self.count_heals(&mut owner);
+            self.note_last_version(&owner);
         }
         self.mark_closed();
     }

@@ -75,8 +75,6 @@ pub enum AccountError {
     DataLost { advice: String },
     #[error("offline (durability): {error}. {advice}")]
     Offline { error: Box<OpenError>, advice: String },
-    #[error("something is missing: see `roost account accept-loss USER --dry-run`")]
-    LossNotAccepted,
     /// The failure of one attempt to open, which all its waiters receive.
     #[error(transparent)]
     CatalogPending(#[from] replication::CatalogPending),
@@ -97,12 +95,22 @@ pub enum AccountError {
     #[error(transparent)]
     Fs(#[from] nfs_compat::Error),
     #[error(transparent)]
+    Virtual(#[from] account::virtual_mailbox::VirtualError),
+    #[error(transparent)]
     NotRun(#[from] store::volume_io::NotRun),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }
 
 impl AccountError {
+    /// True if the account is offline because acknowledged changes are missing.
+    pub(crate) fn is_loss(&self) -> bool {
+        if let Self::Shared(error) = self {
+            return error.is_loss();
+        }
+        matches!(self, Self::DataLost { .. } | Self::Offline { .. })
+    }
+
     /// True for a problem with the account's own files or settings, as opposed to the state of the cluster.
     pub(super) fn needs_operator(&self) -> bool {
         matches!(

@@ -64,6 +64,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::time;
 use crate::volume::io_pool::IoPool;
 use crate::volume::monitor::VolumeMonitor;
+use crate::volume::restored::RestoredTree;
 use admission::rollback_check;
 use homes::{caches, storage};
 use observers::{announce, attention, text_index, virtuals};
@@ -83,6 +84,7 @@ pub struct RegistryContext {
     pub standby: Arc<Standby>,
     pub node: u8,
     pub volume: Volume,
+    pub restored: Option<RestoredTree>,
     pub witness: Arc<dyn Witness>,
     pub epochs: Arc<dyn EpochSource>,
     pub limits: Limits,
@@ -166,6 +168,8 @@ pub struct Account {
     pub maildrop: Arc<maildrop::Maildrop>,
     /// Held during an import from another server.
     pub importing: tokio::sync::Mutex<()>,
+    /// Held while the peer sites are asked for what the home has lost.
+    pub(crate) refilling: tokio::sync::Mutex<()>,
     /// Serializes deliveries that depend on the Sieve history.
     pub sieve_locks: SieveLocks,
     pub activity: Arc<AccountActivity>,
@@ -214,6 +218,7 @@ struct Queue {
 impl Account {
     /// Creates the entry for an account that is not open yet.
     fn closed(registry: &Registry, key: &UserName, user: &str, location: AccountLocation) -> Arc<Self> {
+        let rollback_check = rollback_check::RollbackCheck::new(&registry.shared, user, &location);
         Arc::new_cyclic(|this| Self {
             id: model::user::account_id(key),
             key: key.clone(),
@@ -237,6 +242,7 @@ impl Account {
             messages: Arc::default(),
             maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
+            refilling: tokio::sync::Mutex::default(),
             sieve_locks: SieveLocks::default(),
             activity: Arc::default(),
             quota: AccountQuota::default(),
@@ -248,7 +254,7 @@ impl Account {
             times: AccountTimers::default(),
             troubles: Mutex::default(),
             opening: AccountOpener::default(),
-            rollback_check: rollback_check::RollbackCheck::new(&registry.shared.replicator, user),
+            rollback_check,
         })
     }
 
@@ -366,6 +372,13 @@ impl Account {
     }
 
     fn open_owner(&self) -> Result<Option<Box<Owner>>, AccountError> {
+        match self.pending_restore()? {
+            Some(_) => self.open_in_restored_tree().map(Some),
+            None => self.open_intact().map(Some),
+        }
+    }
+
+    fn open_intact(&self) -> Result<Box<Owner>, AccountError> {
         let began = time::now();
         let open =
             |setup: &Setup| self.opening.open(setup, &self.shared.metrics, |wait| self.schedule_reopen(wait));
@@ -377,7 +390,7 @@ impl Account {
             setup = self.setup()?;
             owner = open(&setup)?;
         }
-        Ok(Some(self.activate(owner, setup.fencing.epoch, began)))
+        Ok(self.activate(owner, setup.fencing.epoch, began))
     }
 
     /// Builds the owner's setup, under the epoch with which this node holds the account's bucket.
@@ -394,9 +407,6 @@ impl Account {
         let shared = &self.shared;
         let fs = Arc::clone(&shared.fs);
         let home = home.with_scripts(self.script_paths()).with_storage(self.storage_options()?);
-        if !shared.virtuals.is_empty() {
-            *self.virtuals.directory.lock() = home.roost_dir().join("virtual");
-        }
 
         let witness = Arc::clone(&shared.witness);
         #[cfg(feature = "seeded-bugs")]

@@ -19,6 +19,7 @@ pub(crate) mod health;
 pub(crate) mod holds;
 pub(crate) mod listing;
 pub(crate) mod login;
+pub(crate) mod losses;
 pub(crate) mod mailboxes;
 pub(crate) mod messages;
 pub(crate) mod moment;

@@ -7,6 +7,7 @@ use super::cluster::status::GetClusterStatus;
 use super::deletion::{DeleteAccount, MergeAccount};
 use super::health::CheckSite;
 use super::holds::{ReleaseHold, SetHold};
+use super::losses::{AcceptLoss, MarkRestored, ReportLoss};
 use super::mailboxes::{CreateMailboxes, DeleteMailboxes, RenameMailbox, UndeleteMailbox};
 use super::passwords::{AddPassword, PasswordsForLogin, RevokePassword};
 use super::quota::{GetQuota, RecalcQuota};
@@ -43,6 +44,9 @@ fn account_operations_travel_as_their_commands() {
     check(for_ada(MergeAccount { into: "grace".to_owned() }), "account merge -- ada grace");
     check(for_ada(DeleteAccount), "account delete --yes -- ada");
     check(for_ada(RenameAccount { new_name: text() }), "account rename -- ada -x");
+    check(for_ada(MarkRestored), "account restored -- ada");
+    check(for_ada(ReportLoss), "account accept-loss --dry-run -- ada");
+    check(for_ada(AcceptLoss), "account accept-loss --yes -- ada");
     check(for_ada(RetryReplication), "replication retry -- ada");
     check(for_ada(PasswordsForLogin), "password list --for-login -- ada");
     check(for_ada(RevokePassword { label: text() }), "password revoke -- ada -x");

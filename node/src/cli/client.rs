@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rpc::admin::{AdminClient, CallError, ConnectError, Event};
 
+use super::commands::account::{AccountCommand, recover};
 use super::commands::auth::AuthCommand;
 use super::commands::sieve::SieveCommand;
 use super::exit::{Exit, eprint_line};
@@ -27,6 +28,15 @@ pub(crate) fn run(command: &Command, globals: &Globals, words: Vec<OsString>) ->
     }
 
     let socket = socket?;
+    if let Command::Account(AccountCommand::Restored(users)) = command
+        && users.are_all()
+        && (globals.socket.is_none() || globals.config.is_some())
+        && std::os::unix::net::UnixStream::connect(&socket)
+            .is_err_and(|error| error.kind() != std::io::ErrorKind::PermissionDenied)
+    {
+        return recover::restored_while_stopped(globals);
+    }
+
     let arguments = arguments(command, globals, words)?;
     let takes_input =
         matches!(command, Command::Save(_) | Command::Deliver(_) | Command::Sieve(SieveCommand::Put(_)));

@@ -13,6 +13,7 @@ pub mod databases;
 pub mod edge_service;
 pub mod http;
 mod join_site;
+pub(crate) mod mark_restored;
 pub mod options;
 pub mod peer_listener;
 pub mod privileges;
@@ -316,6 +317,7 @@ fn assemble(
         standby: Arc::new(Standby::new(&config, &fs)),
         node: config.node.id,
         volume: volume::kind(&config.mail.root, config.cluster.member.0.len())?,
+        restored: volume::restored::RestoredTree::find(&*fs, &config.mail.root)?,
         witness: witness.clone(),
         epochs: witness,
         limits: options::limits(&config),

@@ -105,13 +105,15 @@ impl Services {
         let mut account = self.unopened(record).await?;
         if let Err(error) = account.ensure_open().await {
             // Boxed, because every session has a place for this future.
-            if !Box::pin(self.may_open_again(record, &account)).await {
+            let is_refilled = error.is_loss() && Box::pin(self.refill_older_home(&account)).await;
+            if !is_refilled && !Box::pin(self.may_open_again(record, &account)).await {
                 return Err(error);
             }
             account = self.unopened(record).await?;
             account.ensure_open().await?;
         }
 
+        account.begin_peer_wait();
         self.quotas.apply(&account, record.user.as_str(), &record.extra);
         Ok(account)
     }

@@ -201,7 +201,7 @@ pub fn vacate(fs: &dyn Fs, root: &Path, incarnation: u32) -> Result<()> {
 }
 
 /// Watches for a sign of life from another host. No clocks are compared, so they need not agree.
-fn is_silent(fs: &dyn Fs, root: &Path) -> Result<bool> {
+pub fn is_silent(fs: &dyn Fs, root: &Path) -> Result<bool> {
     if !volume::is_on_network(root)? {
         return Ok(true);
     }

@@ -11,6 +11,7 @@ pub mod metered_fs;
 pub mod monitor;
 pub mod nfs_traffic;
 pub mod nosync_fs;
+pub mod restored;
 pub mod startup_check;
 
 use std::path::{Path, PathBuf};

@@ -45,6 +45,7 @@ use crate::owner::ops::uid::Renumbered;
 use crate::owner::persist::commit::{CommitFailure, CommitLog};
 use crate::owner::persist::writeback::Timers;
 use crate::owner::recovery::missing_bodies::VanishedFiles;
+use crate::owner::recovery::outside_stores::Postponed;
 use crate::owner::recovery::read_failures::SuspectBodies;
 use crate::owner::recovery::uncommitted::UncommittedTail;
 use crate::owner::replica::conflicts::Conflicts;
@@ -141,6 +142,7 @@ struct RecoveryState {
     uncommitted: UncommittedTail,
     /// True during recovery from a journal loss, when clients may know the files under other UIDs.
     lost_state: bool,
+    postponed: Postponed,
     /// Damage reports that have not been collected yet.
     healed: Vec<Healed>,
     suspects: SuspectBodies,
@@ -198,6 +200,7 @@ impl Owner {
                 initial_high_water: inherited,
                 uncommitted: UncommittedTail::default(),
                 lost_state: false,
+                postponed: Postponed::Nothing,
                 healed: Vec::new(),
                 suspects: SuspectBodies::default(),
             },
@@ -221,6 +224,7 @@ impl Owner {
 
     /// Executes and commits requests in order. Returns one result for each.
     pub fn commit(&mut self, now: Now, batch: Vec<Request>) -> Vec<Result<AccountResponse, Refused>> {
+        self.resume_postponed(now);
         self.prepare_for(now, &batch);
 
         let mut answers = Vec::with_capacity(batch.len());

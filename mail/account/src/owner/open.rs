@@ -157,15 +157,16 @@ impl Owner {
     }
 
     /// Adopts what is on disk, and then brings the store in line with the journal.
-    fn reconcile_store(&mut self, now: Now, is_new: bool) -> Result<(), OpenError> {
-        if is_new {
-            self.detect_lost_journal(now)?;
-        } else {
-            self.resume_recovery_scan(now)?;
-        }
-
+    pub(crate) fn reconcile_store(&mut self, now: Now, is_new: bool) -> Result<(), OpenError> {
         let refused = |refused: Refused| OpenError::NotStored(refused.to_string());
-        self.adopt_store(now, is_new).map_err(refused)?;
+        if !self.postpone_search(now, is_new)? {
+            if is_new {
+                self.detect_lost_journal(now)?;
+            } else {
+                self.resume_recovery_scan(now)?;
+            }
+            self.adopt_store(now, is_new).map_err(refused)?;
+        }
         if is_new {
             self.report_invalid_names()?;
         }
@@ -407,6 +408,7 @@ impl LoadedAccount {
             after: corruption.after.iter().map(|entry| entry.record.clone()).collect(),
             after_lsns: corruption.after.iter().map(|entry| entry.lsn).collect(),
             has_gap: false,
+            is_refilled: false,
             lsn: JournalLoss::highest_lsn(corruption.before.iter().chain(&corruption.after), expected),
             proven_lsn: 0,
         };

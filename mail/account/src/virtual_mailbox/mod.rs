@@ -24,6 +24,7 @@ use crate::reader::query::Query;
 use crate::reader::{ReadError, Reader};
 use crate::snapshot::{MailboxEntry, MailboxKind, MailboxView, Snapshot};
 use refresh::LoadedMailbox;
+pub use uid_map::discard_map;
 
 pub struct VirtualDefinition {
     pub name: MailboxName,
@@ -180,6 +181,11 @@ impl VirtualMailbox {
         *published = Some(PublishedView { view: Arc::clone(&loaded.view), sources, origins });
         *slot = Some(loaded);
         Ok(())
+    }
+
+    /// Makes the next refresh start from the stored map. Waits for a running one.
+    pub fn forget_map(&self) {
+        *self.loaded.lock() = None;
     }
 
     /// Frees the memory, unless a refresh is running. No session may be using the mailbox.

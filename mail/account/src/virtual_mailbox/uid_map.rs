@@ -76,14 +76,7 @@ impl UidMap {
         identity: [u8; 32],
     ) -> Result<Self, VirtualError> {
         context.fs.create_dir_all(&directory)?;
-        context.fs.revalidate(&directory)?;
-        let last_file = context
-            .fs
-            .read_dir(&directory)?
-            .iter()
-            .filter_map(|entry| entry.name.to_string_lossy().parse().ok())
-            .max()
-            .unwrap_or(0);
+        let last_file = last_file(context.fs, &directory)?;
 
         let mut newest = None;
         let mut rows = Vec::new();
@@ -153,6 +146,22 @@ impl UidMap {
         }
         Ok(())
     }
+}
+
+/// Ends a map with a file that matches no definition, so that its mailbox gets another UIDVALIDITY.
+pub fn discard_map(fs: &dyn Fs, directory: &Path) -> Result<(), VirtualError> {
+    let last_file = last_file(fs, directory)?;
+    let Some(file) = read_file(fs, &directory.join(last_file.to_string()))? else { return Ok(()) };
+
+    let head = MapHead { identity: [0; 32], ..file.head };
+    UidMap { head, rows: Vec::new(), directory: directory.to_owned(), last_file, last_whole: None }
+        .save(fs, &[])
+}
+
+fn last_file(fs: &dyn Fs, directory: &Path) -> nfs_compat::Result<u64> {
+    fs.revalidate(directory)?;
+    let entries = fs.read_dir(directory)?;
+    Ok(entries.iter().filter_map(|entry| entry.name.to_string_lossy().parse().ok()).max().unwrap_or(0))
 }
 
 /// Returns `None` if the file is missing or damaged.

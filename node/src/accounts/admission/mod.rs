@@ -1,6 +1,7 @@
 //! The checks and waits around a request to an account's owner.
 
 mod grantees;
+mod peer_wait;
 mod quorum_wait;
 pub(super) mod rescans;
 pub mod rollback_check;

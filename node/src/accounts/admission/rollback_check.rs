@@ -14,14 +14,16 @@ use std::time::Duration;
 
 use account::Request;
 use account::handle::AccountHandle;
+use account::owner::recovery::outside_stores::Postponed;
 use model::{MailboxName, SiteId, VersionVector};
 use replication::agreement::Agreement;
 use replication::host::{RETURN_WAIT, Replica as _};
-use replication::replicator::Replicator;
 use tokio::sync::watch;
 
-use crate::accounts::Account;
+use super::peer_wait;
 use crate::accounts::error::AccountError;
+use crate::accounts::homes::AccountLocation;
+use crate::accounts::{Account, RegistryContext};
 use crate::time;
 
 /// Maximum wait for the peer sites' reports, which normally take one round trip.
@@ -61,11 +63,14 @@ pub(in crate::accounts) struct RollbackCheck {
     has_arrived: AtomicBool,
     /// True while an account that another site has created is still empty or partial here.
     pub(in crate::accounts) awaits_first_copy: AtomicBool,
+    /// True while the wait of [`peer_wait`] runs.
+    pub(super) awaits_peers: watch::Sender<bool>,
 }
 
 impl RollbackCheck {
     /// The initial state when this node begins serving an account.
-    pub(in crate::accounts) fn new(replicator: &Replicator, user: &str) -> Self {
+    pub(in crate::accounts) fn new(shared: &RegistryContext, user: &str, location: &AccountLocation) -> Self {
+        let replicator = &shared.replicator;
         let (pending, known) = match replicator.replicates(user) {
             false => (RollbackWait::Settled, account::owner::replica::rollback::RollbackState::confirmed()),
             true if replicator.has_strict_uids => {
@@ -73,6 +78,8 @@ impl RollbackCheck {
             }
             true => (RollbackWait::Unheard, account::owner::replica::rollback::RollbackState::default()),
         };
+        known.postpone(peer_wait::initially_postponed(shared, user, location));
+
         Self {
             wait: watch::Sender::new(pending),
             confirmed_by: Default::default(),
@@ -80,7 +87,16 @@ impl RollbackCheck {
             agreeing: Default::default(),
             has_arrived: AtomicBool::new(false),
             awaits_first_copy: AtomicBool::new(false),
+            awaits_peers: watch::Sender::new(false),
         }
+    }
+
+    /// Starts the check again, because the account has lost changes that a peer will send back.
+    pub(in crate::accounts) fn restart(&self) {
+        self.wait.send_replace(RollbackWait::Returning);
+        self.confirmed_by.store(0, Ordering::Release);
+        self.has_arrived.store(false, Ordering::Release);
+        self.awaits_first_copy.store(true, Ordering::Release);
     }
 }
 
@@ -88,6 +104,10 @@ impl Account {
     /// Gives a replicated account its missing INBOX and configured mailboxes: those of a peer site if one has them, and otherwise
     /// new ones, which the peers acknowledge before a client sees them.
     pub async fn agree_on_mailboxes(self: &Arc<Self>, if_arriving: IfArriving) -> Result<(), AccountError> {
+        // The postponed work can bring mailboxes and mail.
+        let mut awaits_peers = self.rollback_check.awaits_peers.subscribe();
+        let _ = tokio::time::timeout(AGREEMENT_WAIT, awaits_peers.wait_for(|awaits| !awaits)).await;
+
         let known = &self.rollback_check.known;
         let replicator = &self.shared.replicator;
         let until = time::now() + AGREEMENT_WAIT;
@@ -139,6 +159,10 @@ impl Account {
             self.schedule(|queue| queue.tick = true);
         }
         if !answering.contains(&true) {
+            // This site's own changes say how far its mbox files were read.
+            if self.rollback_check.known.postponed() == Postponed::NewMboxMail {
+                self.end_peer_wait();
+            }
             self.end_rollback_wait();
         }
     }

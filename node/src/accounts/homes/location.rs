@@ -187,6 +187,8 @@ impl Account {
         self.shared.epochs.forget(self.id, epoch)?;
         caches::remove(&*self.shared.fs, &self.shared.caches, self.id);
         self.remove_text_index();
+        // A note that stays is older than any later witness.
+        let _ = self.shared.fs.unlink(&self.version_file());
         Ok(())
     }
 }

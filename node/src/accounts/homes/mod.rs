@@ -5,6 +5,7 @@ pub mod caches;
 pub mod directory;
 pub mod files;
 pub mod journal_scan;
+mod last_version;
 mod linked_store;
 mod location;
 pub mod notes;

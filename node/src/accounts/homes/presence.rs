@@ -62,6 +62,7 @@ impl Account {
         let home = self.home().display();
         tracing::warn!(user = self.user, %home, "the home of an open account was removed or replaced; the account is closed");
         self.troubles.lock().is_home_gone = true;
+        self.note_last_version(&owner);
         self.mark_closed();
         None
     }

@@ -4,6 +4,7 @@ use std::any::Any;
 
 use account::owner::state::paging::PageUnreadable;
 use account::{Owner, Reader};
+use store::heal::DamageKind;
 
 use crate::accounts::Account;
 use crate::accounts::homes::caches;
@@ -13,6 +14,11 @@ impl Account {
     pub(in crate::accounts) fn count_heals(&self, owner: &mut Owner) {
         for healed in owner.take_healed() {
             self.shared.metrics.heals.get_or_create(&ByKind { kind: healed.kind.name() }).inc();
+            if healed.kind == DamageKind::Backup
+                && let Err(error) = self.discard_virtual_maps()
+            {
+                tracing::error!(user = self.user, %error, "cannot remove the restored UID maps of virtual mailboxes; they may reuse UIDs");
+            }
         }
     }
 

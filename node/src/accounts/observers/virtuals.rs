@@ -4,12 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use account::virtual_mailbox::{RefreshContext, VirtualDefinition, VirtualMailbox};
+use account::virtual_mailbox::{
+    RefreshContext, VirtualDefinition, VirtualError, VirtualMailbox, discard_map,
+};
 use account::{Reader, Refused};
 use model::{MailboxId, MailboxName};
-use parking_lot::Mutex;
 
 use crate::accounts::Account;
+use crate::accounts::homes::files::names;
 use crate::time;
 
 /// Opening a virtual mailbox scans all mailboxes for other programs' changes at most this often.
@@ -18,8 +20,6 @@ const RESCAN_US: u64 = 10_000_000;
 #[derive(Default)]
 pub struct AccountVirtuals {
     pub all: Vec<VirtualMailbox>,
-    /// Where the UID maps are. It is known once the account has been opened.
-    pub(in crate::accounts) directory: Mutex<PathBuf>,
     rescanned_us: AtomicU64,
 }
 
@@ -34,6 +34,24 @@ impl AccountVirtuals {
 }
 
 impl Account {
+    fn virtual_maps(&self) -> PathBuf {
+        self.home().join(".roost").join("virtual")
+    }
+
+    /// Gives each virtual mailbox a new UIDVALIDITY, because a UID map from a backup would reuse UIDs. Blocking.
+    pub(in crate::accounts) fn discard_virtual_maps(&self) -> Result<(), VirtualError> {
+        let fs = &*self.shared.fs;
+        let maps = self.virtual_maps();
+        for name in names(fs, &maps)? {
+            discard_map(fs, &maps.join(name))?;
+        }
+
+        for mailbox in &self.virtuals.all {
+            mailbox.forget_map();
+        }
+        Ok(())
+    }
+
     /// Makes a reader find the messages of virtual mailboxes.
     pub fn virtual_reader(self: &Arc<Self>, reader: Reader) -> Reader {
         let this = Arc::clone(self);
@@ -89,10 +107,9 @@ impl Account {
             return Ok(());
         }
 
-        let directory = self.virtuals.directory.lock().clone();
         let context = RefreshContext {
             fs: &*self.shared.fs,
-            directory,
+            directory: self.virtual_maps(),
             site: self.shared.site,
             now: time::wall(),
             reader,

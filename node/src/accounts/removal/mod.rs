@@ -330,6 +330,7 @@ impl Removal<'_> {
         }
 
         let setup = self.account.setup_in(home, self.epoch)?;
+        self.account.end_peer_wait();
         match Owner::open(setup.clone(), now()) {
             Err(OpenError::Behind(shortfall)) => shortfall.revalidate(fs)?,
             opened => return Ok(opened?),

@@ -14,6 +14,7 @@ use crate::admin::cluster::status::GetClusterStatus;
 use crate::admin::deletion::{DeleteAccount, MergeAccount};
 use crate::admin::health::CheckSite;
 use crate::admin::holds::{LegalHold, ListHolds, ReleaseHold, SetHold};
+use crate::admin::losses::{AcceptLoss, MarkRestored, ReportLoss};
 use crate::admin::mailboxes::{
     CreateMailboxes, DeleteMailboxes, GetMailboxStatus, MailboxSummary, RenameMailbox, StatusDetail,
     SubscribeMailboxes, UndeleteMailbox, UnsubscribeMailboxes, parse_name, parse_special_use,
@@ -69,6 +70,15 @@ fn account_routes() -> Vec<ApiRoute> {
             .account(|merge: MergeAccount| Ok(merge)),
         post("/accounts/{user}/rename", "Give an account to another user name")
             .account(|rename: RenameAccount| Ok(rename)),
+        get("/accounts/{user}/loss", "Report the acknowledged data that an account has lost")
+            .account(|NoParameters {}| Ok(ReportLoss)),
+        post("/accounts/{user}/accept-loss", "Continue without the data that an account has lost")
+            .account(|NoParameters {}| Ok(AcceptLoss)),
+        post(
+            "/accounts/{user}/restored",
+            "Record that an account's files were restored, so that no UID is reused",
+        )
+        .account(|NoParameters {}| Ok(MarkRestored)),
         post("/accounts/{user}/kick", "Disconnect a user's sessions").handler(KickUser::COMMAND, kick),
         get("/accounts/{user}/quota", "Get the usage and limits").account(|NoParameters {}| Ok(GetQuota)),
         post("/accounts/{user}/quota/recalc", "Rescan the account and get its usage")

@@ -15,7 +15,7 @@ use auth::UserRecord;
 use catalog::{DeletionCause, Entry};
 use model::user::REMOVED_MARK;
 use model::{AccountId, VersionVector};
-use replication::agreement::Agreement;
+use replication::agreement::{Agreement, PeerCopy};
 
 use super::{AccountAdminError, on_volume};
 use crate::accounts::Account;
@@ -162,13 +162,13 @@ impl Services {
         Ok(())
     }
 
-    async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+    pub(super) async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
         let missing = Arc::clone(account);
         on_volume(&self.threads, move || is_outage(&directory, &missing)).await
     }
 
-    async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+    pub(super) async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let missing = Arc::clone(account);
         Ok(on_volume(&self.threads, move || missing.is_home_removed()).await?
             && self.registry.has_witness(account.id).await?)
@@ -217,23 +217,22 @@ impl Services {
 
         let replica = account.replica();
         let replicator = self.registry.replicator();
-        if !replicator.can_refill(&replica).await {
+        let copy = self.peer_copy(&account).await?;
+        if copy == PeerCopy::Absent {
             return Err(offline.into());
         }
         self.check_not_moved(&account).await?;
 
-        while let Some(left) = account.losses(LossAction::Accept).await?.and_then(|loss| loss.retry_time_left)
-        {
-            tokio::time::sleep(left.max(REFRESH)).await;
-        }
-
-        // The streams were parked while the account was offline.
-        replicator.retry(&replica);
+        self.begin_refill(&account).await?;
         let until = time::now() + REFILL_WAIT;
         while time::now() < until {
             let agreement = replicator.agree(&replica, &VersionVector::default(), until).await;
             let has_bodies = account.snapshot().is_some_and(|snapshot| snapshot.shown.is_some());
             if agreement == Agreement::Reached && has_bodies {
+                // Clients may know UIDs that the peer never saw.
+                if copy != PeerCopy::Complete {
+                    account.losses(LossAction::Restored).await?;
+                }
                 return Ok(());
             }
             tokio::time::sleep(REFILL_POLL).await;

@@ -6,6 +6,7 @@
 mod deletion;
 mod leftovers;
 pub(crate) mod missing_home;
+mod older_home;
 mod rebuild;
 mod rename;
 mod retention_names;

@@ -113,6 +113,9 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
     assert_eq!(send("POST ~/kick", 200)["kicked"], 1);
     send("DELETE ~/passwords/phone", 200);
     assert_ne!(login(&api.node, ADA, password), "OK");
+    assert_eq!(send("GET ~/loss", 200)["missing"], Value::Null);
+    assert_eq!(send("POST ~/accept-loss", 200)["accepted"], false);
+    assert_eq!(send("POST ~/restored", 200)["put_back"], true);
     send(r#"POST ~/hold {"reason": "case 7"}"#, 200);
     assert_eq!(send("GET /holds", 200)["items"][0]["reason"], "case 7");
     send("DELETE ~", 409);

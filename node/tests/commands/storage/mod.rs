@@ -11,6 +11,7 @@ mod maildirs;
 mod mbox;
 mod missing_home;
 mod objects;
+mod older_copy;
 mod on_nfs;
 mod restore;
 mod retention;

@@ -78,7 +78,7 @@ impl Owner {
     /// Takes in new mail for one mailbox, or for all. A file that cannot be read now is tried again at the next call.
     pub(crate) fn follow_mboxes(&mut self, now: Now, only: Option<MailboxId>) -> Result<(), Refused> {
         let Some(store) = self.setup.home.storage.mbox.clone() else { return Ok(()) };
-        if self.setup.sites.is_standby() {
+        if self.setup.sites.is_standby() || self.postpone_mboxes() {
             return Ok(());
         }
 

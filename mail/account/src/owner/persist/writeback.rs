@@ -62,6 +62,7 @@ pub(crate) struct Timers {
 impl Owner {
     /// Runs the background work that is due.
     pub fn tick(&mut self, now: Now) {
+        self.resume_postponed(now);
         if !self.is_healthy() || self.has_pending() {
             return;
         }

@@ -126,7 +126,14 @@ impl LossReport {
 
     /// Opens the account with the remaining data, on the operator's instruction.
     pub fn accept(self, setup: Setup, now: Now) -> Result<Owner, OpenError> {
-        open_with_loss(setup, self.witness.as_ref(), now)
+        open_with_loss(setup, self.witness.as_ref(), LostChanges::Gone, now)
+    }
+
+    /// Opens the account with the remaining data, for a peer site to send the rest. Until the caller confirms their
+    /// arrival, new UIDs are assigned as after the restore of a site ([`crate::owner::replica::rollback`]).
+    pub fn refill(self, setup: Setup, now: Now) -> Result<Owner, OpenError> {
+        setup.rollback.await_refill();
+        open_with_loss(setup, self.witness.as_ref(), LostChanges::AtPeer, now)
     }
 }
 
@@ -135,12 +142,27 @@ impl LossReport {
 /// resynchronize all flags and removals.
 pub fn open_after_restore(setup: Setup, now: Now) -> Result<Owner, OpenError> {
     let witness = setup.fencing.witness.read(setup.account)?;
-    open_with_loss(setup, witness.as_ref(), now)
+    open_with_loss(setup, witness.as_ref(), LostChanges::Gone, now)
 }
 
-fn open_with_loss(setup: Setup, witness: Option<&Witnessed>, now: Now) -> Result<Owner, OpenError> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LostChanges {
+    Gone,
+    AtPeer,
+}
+
+fn open_with_loss(
+    setup: Setup,
+    witness: Option<&Witnessed>,
+    lost: LostChanges,
+    now: Now,
+) -> Result<Owner, OpenError> {
     let stalls = setup.fencing.watched.stalls();
     let mut start = LoadedAccount::read_remaining(&setup, witness)?;
+    if let Some(loss) = &mut start.loss {
+        loss.is_refilled = lost == LostChanges::AtPeer;
+    }
+
     // The lost segments may be from the current epoch, and their names must not be reused.
     let named = witness.map(|witness| witness.mark().name());
     start.found.newest = start.found.newest.max(named);
@@ -176,6 +198,7 @@ impl LoadedAccount {
             after: Vec::new(),
             after_lsns: Vec::new(),
             has_gap: false,
+            is_refilled: false,
             lsn: JournalLoss::highest_lsn(entries.iter(), mark.as_ref()),
             proven_lsn: 0,
         };

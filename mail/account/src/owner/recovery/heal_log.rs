@@ -138,6 +138,13 @@ impl Owner {
 
     pub(crate) fn report_journal_loss(&mut self, loss: &JournalLoss) {
         let journal = self.setup.home.journal();
+        if loss.is_refilled {
+            let wrong = "the home lacks acknowledged changes";
+            let done = "they are restored from another site";
+            let healed = Healed::new(DamageKind::Backup, journal.display(), wrong, done);
+            return self.report_damage(healed.with_loss("nothing that had reached that site"));
+        }
+
         let (kind, file) = match loss.segment {
             Some(segment) => (DamageKind::JournalCorrupt, journal.join(segment.to_string())),
             None => (DamageKind::Backup, journal),

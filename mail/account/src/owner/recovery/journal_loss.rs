@@ -39,6 +39,8 @@ pub(crate) struct JournalLoss {
     pub(crate) after_lsns: Vec<u64>,
     /// True if records are missing before or among those in `after`.
     pub(crate) has_gap: bool,
+    /// True if a peer site sends the lost changes back. Skipping their UIDs would renumber those messages.
+    pub(crate) is_refilled: bool,
     /// No LSN up to this one is reused.
     pub(crate) lsn: u64,
     /// The last intact record before the damage.
@@ -93,16 +95,24 @@ impl Owner {
         self.publish();
         // An owner that starts from a checkpoint does not look for staged bodies.
         self.apply_writeback(now);
-        self.recover_staged(now)?;
+        if loss.is_refilled && self.may_postpone_search() && self.setup.format.is_search_pending()? {
+            self.recovery.lost_state = false;
+        } else {
+            self.recover_staged(now)?;
+        }
         self.sync_placed(now)?;
 
         // Flag changes and removals may be lost too, so clients must resynchronize completely.
         let modseq = self.stamp(now).into();
         self.image.modseq_map = ModSeqMap::starting_at(modseq);
         self.image.view_builder = self.image.view_builder.with_history_reset(&self.image.state, modseq);
-        let mailboxes: Vec<_> = self.image.state.mailboxes().map(|(id, _)| id).collect();
-        for id in mailboxes {
-            self.skip_uids(now, id);
+        if loss.is_refilled {
+            self.replication.recovers_own_operations = true;
+        } else {
+            let mailboxes: Vec<_> = self.image.state.mailboxes().map(|(id, _)| id).collect();
+            for id in mailboxes {
+                self.skip_uids(now, id);
+            }
         }
         drop(self.take_records()?);
 
@@ -216,6 +226,11 @@ impl Owner {
             "resuming the scan for messages that survived a journal loss",
             "the previous scan did not finish",
         );
+        self.begin_recovery_scan(now)
+    }
+
+    /// Searches the store of an intact journal for messages without a record.
+    pub(crate) fn begin_recovery_scan(&mut self, now: Now) -> Result<(), OpenError> {
         self.recovery.lost_state = true;
         // The store must know the mailboxes first.
         self.image.writeback.reconcile_all = true;

@@ -7,5 +7,6 @@ pub(crate) mod journal_loss;
 pub(crate) mod journal_repair;
 pub(crate) mod kept_bodies;
 pub(crate) mod missing_bodies;
+pub mod outside_stores;
 pub(crate) mod read_failures;
 pub(crate) mod uncommitted;

@@ -20,6 +20,7 @@ use rand::RngExt;
 
 use crate::api::now::Now;
 use crate::owner::recovery::journal_loss::UID_HIGH;
+use crate::owner::recovery::outside_stores::Postponed;
 use crate::owner::{Owner, seed};
 
 /// The size of the random part of an incarnation jump, so that restoring the same backup twice is likely to
@@ -48,6 +49,7 @@ pub struct RollbackState {
     needs_agreement: AtomicBool,
     /// The greatest UIDVALIDITY of a deleted account with the same name.
     uid_validity: AtomicU32,
+    postponed: Mutex<Postponed>,
 }
 
 impl Default for RollbackState {
@@ -58,6 +60,7 @@ impl Default for RollbackState {
             is_strict: false,
             needs_agreement: AtomicBool::default(),
             uid_validity: AtomicU32::default(),
+            postponed: Mutex::default(),
         }
     }
 }
@@ -92,6 +95,22 @@ impl RollbackState {
     pub fn confirm(&self) -> bool {
         self.has_names.store(true, Ordering::Release);
         self.floors().take().is_some()
+    }
+
+    /// Withdraws the confirmation, because the account has lost changes that a peer will send back.
+    pub(crate) fn await_refill(&self) {
+        *self.floors() = Some(UidFloors::new());
+        self.require_agreement();
+        self.postpone(Postponed::Everything);
+    }
+
+    /// The work that waits until the peers have sent what they have.
+    pub fn postponed(&self) -> Postponed {
+        *self.postponed.lock()
+    }
+
+    pub fn postpone(&self, work: Postponed) {
+        *self.postponed.lock() = work;
     }
 
     /// Whether the node has to agree on the account's new mailboxes with the peer sites before it serves the account.

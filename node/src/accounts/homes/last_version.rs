@@ -1,0 +1,79 @@
+//! Remembers, outside its home, which changes a replicated account had when it was closed.
+//!
+//! A witness shows that a home has lost changes, but not which. With this note, a peer's version vector shows whether
+//! that peer has them all.
+//!
+//! Invariant: a note counts only if it is as new as the witness. It is not synced, because a missing, torn or outdated
+//! one merely leaves the decision to the operator.
+
+use std::path::{Path, PathBuf};
+
+use account::Owner;
+use model::VersionVector;
+use nfs_compat::Fs;
+use serde::{Deserialize, Serialize};
+
+use crate::accounts::Account;
+use crate::accounts::error::AccountError;
+use crate::volume;
+
+const DIRECTORY: &str = "versions";
+const NOTE_BYTES_MAX: u64 = 1 << 20;
+
+/// The contents of the JSON file `ROOT/.roost/versions/ID`.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct VersionNote {
+    lsn: u64,
+    modseq: u64,
+    seen: VersionVector,
+}
+
+impl Account {
+    pub(super) fn version_file(&self) -> PathBuf {
+        volume::directory(self.shared.directory.root()).join(DIRECTORY).join(self.id.to_string())
+    }
+
+    /// Records the owner's committed version. Blocking.
+    pub(in crate::accounts) fn note_last_version(&self, owner: &Owner) {
+        let snapshot = owner.snapshot();
+        let Some(shown) = &snapshot.shown else { return };
+        if !self.shared.replicator.replicates(&self.user) || !owner.is_healthy() || !self.may_serve() {
+            return;
+        }
+
+        let fs = &*self.shared.fs;
+        let file = self.version_file();
+        let note = VersionNote { lsn: snapshot.lsn, modseq: shown.modseq.0, seen: shown.seen.clone() };
+        if read(fs, &file).as_ref() != Some(&note)
+            && let Ok(bytes) = serde_json::to_vec(&note)
+            && let Err(error) = replace(fs, &file, &bytes)
+        {
+            tracing::debug!(user = self.user, %error, "cannot note the version of a closed account");
+        }
+    }
+
+    /// All changes that the account has committed at this site, if they are known. Blocking.
+    pub(crate) fn last_version(&self) -> Result<Option<VersionVector>, AccountError> {
+        let Some(witness) = self.shared.witness.read(self.id)? else { return Ok(None) };
+        let file = self.version_file();
+        self.shared.fs.revalidate(&file)?;
+
+        let is_current =
+            |note: &VersionNote| note.lsn >= witness.lsn && note.modseq >= witness.high_water.modseq;
+        Ok(read(&*self.shared.fs, &file).filter(is_current).map(|note| note.seen))
+    }
+}
+
+fn read(fs: &dyn Fs, file: &Path) -> Option<VersionNote> {
+    serde_json::from_slice(&fs.read(file, NOTE_BYTES_MAX).ok()?).ok()
+}
+
+fn replace(fs: &dyn Fs, file: &Path, bytes: &[u8]) -> nfs_compat::Result<()> {
+    // If either step matters and fails, so does the creation.
+    if fs.unlink(file).is_err()
+        && let Some(directory) = file.parent()
+    {
+        let _ = fs.create_dir(directory);
+    }
+    fs.create(file)?.write_at(bytes, 0)
+}

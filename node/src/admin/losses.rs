@@ -1,0 +1,241 @@
+//! Lets an account continue after its volume has lost data or was restored from a backup.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use account::handle::AccountHandle;
+use account::owner::recovery::accept_loss::LossReport;
+use auth::UserRecord;
+use model::MailboxName;
+use replication::agreement::PeerCopy;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::users::TargetUser;
+use super::{AccountOperation, AdminContext, AdminError, ErrorKind};
+use crate::accounts::Account;
+use crate::accounts::accept_loss::{LossAction, LossStatus};
+
+#[derive(Serialize)]
+pub(crate) struct MarkRestored;
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RestoredReply {
+    /// True once no UID from after the backup can be used again
+    put_back: bool,
+}
+
+impl AccountOperation for MarkRestored {
+    type Reply = RestoredReply;
+    const COMMAND: &str = "account restored";
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let account = unopened(context, &user.record).await?;
+        let is_refilled = match losses(&account, LossAction::Report).await? {
+            Some(loss) => try_refill(context, &account, &loss).await?,
+            None => false,
+        };
+        if !is_refilled {
+            losses(&account, LossAction::Restored).await?;
+        }
+
+        context.open(&user.record).await?;
+        Ok(RestoredReply { put_back: true })
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct ReportLoss;
+
+#[derive(Serialize)]
+pub(crate) struct AcceptLoss;
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct LossReply {
+    pub(crate) user: String,
+    /// Null if the journal is intact
+    pub(crate) missing: Option<MissingChanges>,
+    pub(crate) accepted: bool,
+    /// The messages with which the account continues
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) messages: Option<u64>,
+    #[serde(skip)]
+    pub(crate) mailboxes: usize,
+    /// The listed messages whose files are missing, by mailbox
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) without_files: Option<BTreeMap<String, u64>>,
+    /// The messages that were damaged before the store was adopted, by mailbox
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) spoilt: Option<BTreeMap<String, u64>>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MissingChanges {
+    /// The last acknowledged change, if it is known
+    pub(crate) witness: Option<CommitPoint>,
+    /// What the volume has instead
+    pub(crate) found: String,
+    /// The last record that remains
+    pub(crate) proven_lsn: u64,
+    pub(crate) mailboxes: u64,
+    pub(crate) messages: u64,
+    /// The remaining messages that have no file
+    pub(crate) without_bytes: u64,
+    /// The message files that have no record, and would get new UIDs
+    pub(crate) unnamed_files: u64,
+    /// What the reachable peer sites have; null if none has the account
+    pub(crate) peer_copy: Option<CopyAtPeer>,
+    /// The time until a stale view of the volume is ruled out
+    pub(crate) retry_seconds: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct CommitPoint {
+    pub(crate) epoch: String,
+    segment: u16,
+    pub(crate) file: String,
+    pub(crate) length: u32,
+    pub(crate) lsn: u64,
+    pub(crate) hash: String,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum CopyAtPeer {
+    Behind,
+    Unproven,
+    Complete,
+}
+
+impl AccountOperation for ReportLoss {
+    type Reply = LossReply;
+    const COMMAND: &str = "account accept-loss --dry-run";
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let account = unopened(context, &user.record).await?;
+        match losses(&account, LossAction::Report).await? {
+            Some(loss) => describe(context, &account, &loss).await,
+            None => review_bodies(context, &user.record, LossAction::Report).await,
+        }
+    }
+}
+
+impl AccountOperation for AcceptLoss {
+    type Reply = LossReply;
+    const COMMAND: &str = "account accept-loss --yes";
+
+    async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
+        let account = unopened(context, &user.record).await?;
+        let Some(loss) = losses(&account, LossAction::Report).await? else {
+            return review_bodies(context, &user.record, LossAction::Accept).await;
+        };
+
+        let reply = describe(context, &account, &loss).await?;
+        if !try_refill(context, &account, &loss).await? {
+            losses(&account, LossAction::Accept).await?;
+        }
+
+        // The scan adds the message files that have no record.
+        let snapshot = context.open(&user.record).await?.account.rescan().await?;
+        Ok(LossReply {
+            accepted: true,
+            messages: Some(snapshot.messages),
+            mailboxes: snapshot.mailboxes.len(),
+            ..reply
+        })
+    }
+}
+
+async fn unopened(context: &AdminContext, record: &UserRecord) -> Result<Arc<Account>, AdminError> {
+    let services = &context.running.services;
+    services.homes.home(record).map_err(|error| AdminError::new(ErrorKind::Config, error.to_string()))?;
+    services.unopened(record).await.map_err(|why| AdminError::try_again(why).for_user(record.user.as_str()))
+}
+
+async fn losses(account: &Account, action: LossAction) -> Result<Option<LossStatus>, AdminError> {
+    account.losses(action).await.map_err(|why| AdminError::try_again(why).for_user(&account.user))
+}
+
+/// Returns true if a peer sends everything, so that nothing is lost and no UID has to change.
+async fn try_refill(
+    context: &AdminContext,
+    account: &Arc<Account>,
+    loss: &LossStatus,
+) -> Result<bool, AdminError> {
+    if let Some(seconds) = retry_seconds(loss) {
+        return Err(AdminError::try_again(format!(
+            "{}: this may be an old view of the volume, so nothing was changed: repeat the command in {seconds} s",
+            account.user
+        )));
+    }
+    Ok(context.running.services.refill_older_home(account).await)
+}
+
+fn retry_seconds(loss: &LossStatus) -> Option<u64> {
+    loss.retry_time_left.map(|left| left.as_secs() + 1)
+}
+
+async fn describe(
+    context: &AdminContext,
+    account: &Arc<Account>,
+    loss: &LossStatus,
+) -> Result<LossReply, AdminError> {
+    let peer_copy = match context.running.services.peer_copy(account).await.map_err(AdminError::try_again)? {
+        PeerCopy::Absent => None,
+        PeerCopy::Behind => Some(CopyAtPeer::Behind),
+        PeerCopy::Unproven => Some(CopyAtPeer::Unproven),
+        PeerCopy::Complete => Some(CopyAtPeer::Complete),
+    };
+
+    let LossReport { witness, found, proven_lsn, mailboxes, messages, without_bytes, unnamed } =
+        loss.missing.clone();
+    let witness = witness.map(|witness| CommitPoint {
+        epoch: witness.epoch.to_string(),
+        segment: witness.segment,
+        file: witness.segment_name(),
+        length: witness.length,
+        lsn: witness.lsn,
+        hash: format!("{:016x}", witness.hash),
+    });
+
+    let missing = MissingChanges {
+        witness,
+        found,
+        proven_lsn,
+        mailboxes,
+        messages,
+        without_bytes,
+        unnamed_files: unnamed,
+        peer_copy,
+        retry_seconds: retry_seconds(loss),
+    };
+    Ok(LossReply { user: account.user.clone(), missing: Some(missing), ..LossReply::default() })
+}
+
+/// Handles missing message files in an account whose journal is intact.
+async fn review_bodies(
+    context: &AdminContext,
+    record: &UserRecord,
+    action: LossAction,
+) -> Result<LossReply, AdminError> {
+    let account = context.open(record).await?.account;
+    account.rescan().await?;
+
+    let accepted = action == LossAction::Accept;
+    let damaged = account.review_legacy_damage(accepted).await?;
+    let lost = if accepted {
+        account.expunge_missing_bodies().await?
+    } else {
+        account.count_missing_bodies().await?
+    };
+
+    let reply = LossReply { user: record.user.to_string(), ..LossReply::default() };
+    if lost.is_empty() && damaged.is_empty() {
+        return Ok(reply);
+    }
+    Ok(LossReply { accepted, without_files: Some(by_name(lost)), spoilt: Some(by_name(damaged)), ..reply })
+}
+
+fn by_name(counts: BTreeMap<MailboxName, u64>) -> BTreeMap<String, u64> {
+    counts.into_iter().map(|(name, count)| (name.as_str().to_owned(), count)).collect()
+}

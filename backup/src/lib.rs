@@ -9,6 +9,7 @@ mod check;
 mod cipher;
 mod directory;
 mod error;
+pub mod fuzz;
 mod keep;
 mod manifest;
 mod names;
@@ -18,6 +19,8 @@ mod repack;
 mod repository;
 mod runs;
 mod save;
+#[cfg(test)]
+mod tests;
 
 pub use bodies::Bodies;
 pub use check::{Checked, LostBody};

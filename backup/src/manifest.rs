@@ -8,7 +8,7 @@ use std::time::Duration;
 use catalog::Entry;
 use crypt::KeyId;
 use model::op::EntryHeader;
-use model::{AccountState, VersionVector};
+use model::{AccountState, Stamp, VersionVector};
 use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockReader, BlockWriter};
@@ -24,17 +24,31 @@ pub const RESTORED_AT: &str = "/private/vendor/roost/restored-at";
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     version: VersionVector,
+    newest: Stamp,
     restored_at_us: u64,
 }
 
 impl History {
     pub(crate) fn of(state: &AccountState) -> Self {
         let note = state.metadata_value(RESTORED_AT).and_then(|note| str::from_utf8(note).ok()?.parse().ok());
-        Self { version: state.version().clone(), restored_at_us: note.unwrap_or(0) }
+        Self {
+            version: state.version().clone(),
+            newest: state.newest_stamp(),
+            restored_at_us: note.unwrap_or(0),
+        }
     }
 
-    pub(crate) fn continues(&self, earlier: &Self) -> bool {
-        self.version.covers_all(&earlier.version) || self.restored_at_us > earlier.restored_at_us
+    pub(crate) fn is_continued_by(&self, state: &AccountState) -> bool {
+        let was_restored = Self::of(state).restored_at_us > self.restored_at_us;
+        was_restored || state.version().covers_all(&self.version) && !self.is_rewritten_by(state)
+    }
+
+    /// A site without peers does not notice that it has lost operations, and uses their numbers again. Its version
+    /// then overtakes this one, but it has messages with old numbers and new stamps. Peers merge such forks.
+    fn is_rewritten_by(&self, state: &AccountState) -> bool {
+        let is_alone = state.version().iter().all(|(replica, _)| replica.site() == state.clock().site());
+        let mut creations = state.entries().map(|(_, entry)| entry.creation());
+        is_alone && creations.any(|(stamp, dot)| stamp > self.newest && self.version.covers(dot))
     }
 }
 
@@ -184,10 +198,21 @@ impl Repository {
 
     /// Reads only the start of a manifest.
     pub fn summary(&self, account: AccountKey, backup: FileId) -> Result<Summary> {
+        let read = |file: &StoredFile| {
+            let mut reader = BlockReader::new(self, file);
+            reader.skip_value()?;
+            reader.value()
+        };
+
         let path = format!("{}/{}", account.directory(), backup.name(MANIFEST));
-        let mut reader = BlockReader::new(self, &StoredFile { id: backup, path, size: u64::MAX });
-        reader.skip_value()?;
-        reader.value()
+        match read(&StoredFile { id: backup, path, size: u64::MAX }) {
+            // S3 refuses a range beyond the end, so only the real size shows that the file was cut short.
+            Err(error @ Error::Destination(_)) => {
+                let manifests = self.files(&account.directory())?.manifests;
+                read(manifests.iter().find(|file| file.id == backup).ok_or(error)?)
+            }
+            summary => summary,
+        }
     }
 
     /// Reads the newest sound backup that is not later than `at_us`. A missing key is an error.

@@ -92,7 +92,7 @@ impl Repository {
         let files = self.files(&account.directory())?;
         if request.if_diverged == IfDiverged::Fail
             && let Some(earlier) = self.last_history(&files.manifests)?
-            && !History::of(request.state).continues(&earlier)
+            && !earlier.is_continued_by(request.state)
         {
             return Err(Error::Diverged);
         }

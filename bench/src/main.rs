@@ -8,6 +8,7 @@
 #![expect(clippy::disallowed_methods, reason = "a black-box harness uses real files and clocks")]
 
 mod account_catalog;
+mod backup;
 mod bounds;
 mod chart;
 mod compare_nfs;
@@ -124,6 +125,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         println!("{:<18} {}", database_logins::NAME, database_logins::ABOUT);
         println!("{:<18} {}", text_search::NAME, text_search::ABOUT);
         println!("{:<18} {}", account_catalog::NAME, account_catalog::ABOUT);
+        println!("{:<18} {}", backup::NAME, backup::ABOUT);
         println!("{:<18} {}", storage::NAME, storage::ABOUT);
         println!("{:<18} {}", isolation::NAME, isolation::ABOUT);
         println!("{:<18} {}", provider::NAME, provider::ABOUT);
@@ -148,6 +150,9 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     if only == account_catalog::NAME {
         return account_catalog::measure(Stores::open(&arguments.data)?.path());
+    }
+    if only == backup::NAME {
+        return backup::measure(&Stores::open(&arguments.data)?, arguments.messages);
     }
     if only == storage::NAME {
         return storage::measure(Stores::open(&arguments.data)?.path());

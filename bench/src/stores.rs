@@ -15,6 +15,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::Write as _;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -89,7 +90,7 @@ impl Stores {
         count: u64,
     ) -> anyhow::Result<()> {
         match format {
-            Format::Maildir => self.link(&home(root, number)?.join("Maildir"), count),
+            Format::Maildir => self.link(&home(root, number)?.join("Maildir"), 0..count),
             Format::Mdbox => {
                 ensure!(number == 0, "only user 0 can have a generated mdbox");
                 let kept = self.mdbox(kind, count)?;
@@ -98,14 +99,14 @@ impl Stores {
         }
     }
 
-    /// Creates a Maildir with hard links to the first `count` messages.
-    fn link(&self, maildir: &Path, count: u64) -> anyhow::Result<()> {
-        self.write_messages(count)?;
+    /// Creates a Maildir with hard links to these messages.
+    pub(crate) fn link(&self, maildir: &Path, numbers: Range<u64>) -> anyhow::Result<()> {
+        self.write_messages(&numbers)?;
         make_dir(maildir)?;
         for part in MAILDIR {
             make_dir(&maildir.join(part))?;
         }
-        for number in 0..count {
+        for number in numbers {
             let (from, name) = self.file(number);
             fs::hard_link(from, maildir.join("cur").join(name))?;
         }
@@ -118,10 +119,10 @@ impl Stores {
         (shard.join(number.to_string()), format!("{}:2,{}", base_name(number), flags(number)))
     }
 
-    fn write_messages(&self, count: u64) -> anyhow::Result<()> {
+    fn write_messages(&self, numbers: &Range<u64>) -> anyhow::Result<()> {
         let owner = unprivileged()?;
         make_dir(&self.data.join("messages"))?;
-        for first in (0..count).step_by(usize::try_from(SHARD)?) {
+        for first in (numbers.start / SHARD * SHARD..numbers.end).step_by(usize::try_from(SHARD)?) {
             let (path, _) = self.file(first);
             let shard = path.parent().context("no directory")?;
             let making = shard.with_extension("making");
@@ -157,7 +158,7 @@ impl Stores {
         let making = tempfile::Builder::new().prefix("making-").tempdir_in(&self.data)?;
         chown_to_server(making.path())?;
         let (from, root) = (making.path().join("from"), making.path().join("root"));
-        self.link(&from, count)?;
+        self.link(&from, 0..count)?;
         make_dir(&root)?;
         let mut server = Server::start(Setup {
             users: 1,

@@ -22,6 +22,7 @@ use crate::api::import::{Import, ImportChanges, ImportNote, ImportOutcome, Impor
 use crate::api::replication::{
     BlockedRemoval, BodyRef, PeerBacklog, ReceivedRecord, SentPositions, SyncReply, SyncRequest, SyncStatus,
 };
+use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan};
 use crate::api::{
     AccountResponse, Append, AppendedUids, Change, Expunge, HomesMoved, MailboxRef, Maintenance, Numbering,
     Refused, Reply, Request, Scan,
@@ -168,6 +169,20 @@ pub trait AccountHandle: Send + Sync {
         let response = self.request(Maintenance::Restore(Restore::Undelete { mailbox, name }).into()).await?;
         let Reply::Restored(Restored::Undeleted(count)) = response.reply else { return Err(wrong_reply()) };
         Ok(count)
+    }
+
+    /// Sends [`Restore::PlanUndo`].
+    async fn plan_undo(&self, since_ms: u64) -> Result<UndoPlan, Refused> {
+        let response = self.request(Maintenance::Restore(Restore::PlanUndo { since_ms }).into()).await?;
+        let Reply::Restored(Restored::UndoPlan(plan)) = response.reply else { return Err(wrong_reply()) };
+        Ok(plan)
+    }
+
+    /// Sends [`Restore::Undo`].
+    async fn undo(&self, step: UndoMailbox) -> Result<UndoCounts, Refused> {
+        let response = self.request(Maintenance::Restore(Restore::Undo(step)).into()).await?;
+        let Reply::Restored(Restored::Undone(counts)) = response.reply else { return Err(wrong_reply()) };
+        Ok(counts)
     }
 
     /// Sends [`Restore::Unexpunge`], and returns the number of messages restored.

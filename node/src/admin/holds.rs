@@ -99,7 +99,7 @@ async fn change(
 }
 
 /// The operator's next command may go to another site.
-async fn wait_for_peers(context: &AdminContext, one: &OpenAccount) -> Result<(), AdminError> {
+pub(super) async fn wait_for_peers(context: &AdminContext, one: &OpenAccount) -> Result<(), AdminError> {
     let replicator = &context.running.replicator;
     let replica = one.account.replica();
     let version = replica.sync_status().await?.version;

@@ -35,6 +35,7 @@ pub(crate) mod sites;
 pub(crate) mod sync;
 #[cfg(test)]
 mod tests;
+pub(crate) mod undo;
 pub(crate) mod users;
 pub(crate) mod wire;
 

@@ -58,7 +58,7 @@ pub(crate) async fn expunged(
     {
         return Err(AdminError::new(
             ErrorKind::NotFound,
-            "expunged messages are not kept here: mail.hold_expunged is \"0s\". If their files vanished here, try at another site",
+            "expunged messages are not kept here: mail.hold_expunged is \"0s\". `roost undo` reaches five minutes back. If their files vanished here, try at another site",
         ));
     }
     Ok(mailboxes.into_iter().collect())

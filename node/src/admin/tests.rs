@@ -14,6 +14,7 @@ use super::quota::{GetQuota, RecalcQuota};
 use super::rename::RenameAccount;
 use super::sessions::{KickUser, ListSessions};
 use super::sites::{DemoteSite, PauseReplication, RetryReplication, RoleChange};
+use super::undo::UndoRemovals;
 use super::{AccountOperation, ErrorKind, wire};
 use crate::cli::Cli;
 
@@ -39,6 +40,10 @@ fn for_ada(operation: impl AccountOperation) -> Vec<String> {
 fn account_operations_travel_as_their_commands() {
     check(for_ada(SetHold { reason: text() }), "hold set --reason=-x -- ada");
     check(for_ada(ReleaseHold), "hold release -- ada");
+    check(
+        for_ada(UndoRemovals { since: "2026-12-01".parse().unwrap(), dry_run: false }),
+        "undo --since=2026-12-01 -- ada",
+    );
     check(for_ada(GetQuota), "quota get -- ada");
     check(for_ada(RecalcQuota), "quota recalc -- ada");
     check(for_ada(MergeAccount { into: "grace".to_owned() }), "account merge -- ada grace");

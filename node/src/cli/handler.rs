@@ -41,11 +41,15 @@ impl CommandRunner for AdminCommands {
 }
 
 async fn run(running: Arc<NodeContext>, call: Call, input: Input, events: Events) -> u8 {
-    let Call { arguments, forwarded } = call;
+    let Call { mut arguments, forwarded } = call;
     let outcome = match Cli::from_arguments(&arguments) {
         Ok(cli) => {
             if forwarded.is_none() {
                 audit(&cli.command, &arguments);
+            }
+
+            if let Command::Undo(args) = &cli.command {
+                args.since.replace_in(&mut arguments, "--since");
             }
 
             let admin = AdminContext::connected(running, events.clone(), input, forwarded);

@@ -135,6 +135,7 @@ pub(crate) enum Command {
     Expunge(commands::expunge::ExpungeArgs),
     /// Restore expunged messages
     Undelete(commands::undelete_message::UndeleteArgs),
+    Undo(commands::undo::UndoArgs),
     /// Move messages to a mailbox
     Move(commands::move_messages::MoveArgs),
     /// Change flags of messages
@@ -273,6 +274,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Search(_)
         | Command::Expunge(_)
         | Command::Undelete(_)
+        | Command::Undo(_)
         | Command::Move(_)
         | Command::Flags(_)
         | Command::Save(_)
@@ -315,6 +317,7 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         Command::Search(args) => commands::search::run(context, &args).await,
         Command::Expunge(args) => commands::expunge::run(context, &args).await,
         Command::Undelete(args) => commands::undelete_message::run(context, &args).await,
+        Command::Undo(args) => commands::undo::run(context, &args).await,
         Command::Move(args) => commands::move_messages::run(context, &args).await,
         Command::Flags(command) => commands::flags::run(context, command).await,
         Command::Deliver(args) => commands::deliver::run(context, &args).await,

@@ -56,6 +56,7 @@ impl Command {
             Self::Search(args) => args.target(),
             Self::Expunge(args) => args.target(),
             Self::Undelete(args) => args.target(),
+            Self::Undo(args) => args.target(),
             Self::Move(args) => args.target(),
             Self::Flags(command) => command.target(),
             Self::Save(args) => args.target(),
@@ -129,6 +130,7 @@ impl Command {
             | Self::Search(_)
             | Self::Expunge(_)
             | Self::Undelete(_)
+            | Self::Undo(_)
             | Self::Move(_)
             | Self::Flags(_)
             | Self::Save(_)

@@ -7,6 +7,7 @@ use model::state::EntryExplanation;
 use model::{EntryId, MailboxId, MailboxName, ModSeq, Uid};
 use store::format::dbox::DboxKind;
 
+use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan};
 use crate::snapshot::MailboxView;
 
 /// Selects the messages to explain.
@@ -67,6 +68,10 @@ pub enum Restore {
     ListDeletedMailboxes,
     /// Restores a deleted mailbox under `name`.
     Undelete { mailbox: MailboxId, name: MailboxName },
+    /// Lists what was removed since this UNIX time. Read-only.
+    PlanUndo { since_ms: u64 },
+    /// Carries out a part of that plan.
+    Undo(UndoMailbox),
     /// Lists the expunged messages that can be restored. Read-only.
     ListExpunged,
     /// Lists all mail that no mailbox shows. Read-only.
@@ -85,6 +90,8 @@ pub enum Restored {
     DeletedMailboxes(Vec<RetainedMailbox>),
     /// The number of messages restored.
     Undeleted(u64),
+    UndoPlan(UndoPlan),
+    Undone(UndoCounts),
     Expunged(ExpungedMail),
     Hidden(Box<HiddenMail>),
     /// Why the account must not be deleted.

@@ -14,6 +14,7 @@ pub mod now;
 pub mod open_retry;
 pub mod replication;
 pub mod scripts;
+pub mod undo;
 
 use std::sync::Arc;
 

@@ -211,6 +211,10 @@ impl Hold {
         let mut space = MOVES_MAX;
         for (slot, path) in self.slots()? {
             if (slot + 1).saturating_mul(SLOT_S) <= before_unix_s {
+                // A purge of a full volume also removes the current slot.
+                if self.slot.load(Ordering::Relaxed) == slot {
+                    self.slot.store(NO_SLOT, Ordering::Relaxed);
+                }
                 let swept = self.remove_tree(&path, may_go)?;
                 removed += swept.removed;
                 if swept.kept > 0 && slot % SLOTS_PER_DAY != 0 && space > 0 {

@@ -61,7 +61,7 @@ impl Account {
         }
         if troubles.removals_since_us.is_some_and(|since_us| age(since_us) < REMEMBER) {
             return Some(
-                "many messages were just removed; if that was a mistake, see `roost undelete`".to_owned(),
+                "many messages were just removed; if that was a mistake, see `roost undo`".to_owned(),
             );
         }
         None

@@ -42,5 +42,6 @@ pub(crate) mod stats;
 pub(crate) mod uid;
 pub(crate) mod uid_home;
 pub(crate) mod undelete_message;
+pub(crate) mod undo;
 pub(crate) mod verify;
 pub(crate) mod who;

@@ -1,5 +1,6 @@
 //! `roost undelete` restores expunged messages that are still retained.
 
+use account::api::undo::UndoMailbox;
 use account::handle::AccountHandle;
 use clap::Args;
 use futures::FutureExt as _;
@@ -17,7 +18,7 @@ use crate::cli::select_users::{UserAndQuery, UserPosition, resolve_users};
 use crate::cli::target::CommandTarget;
 use crate::time;
 
-/// Restore messages expunged within `mail.hold_expunged`; `roost fetch --expunged` lists them
+/// Restore expunged messages that are still kept; `roost fetch --expunged` lists them
 #[derive(Debug, Args)]
 #[command(
     override_usage = "roost undelete [OPTIONS] <USER> <QUERY>...\n       roost undelete [OPTIONS] -A <QUERY>..."
@@ -63,21 +64,19 @@ async fn restore_messages(
     let found = search_in(one, expunged(context, one).await?, typed).await?;
     let snapshot = one.snapshot()?;
     let is_there = |name: &MailboxName| snapshot.by_name(name).is_some_and(|entry| entry.view.is_some());
-    let names = match &into {
-        Some(into) => vec![into],
-        None => found.iter().map(|found| &found.name).collect(),
-    };
-    let gone: Vec<_> = names.into_iter().filter(|name| !is_there(name)).map(MailboxName::as_str).collect();
-    if !gone.is_empty() {
-        let why = format!(
-            "nothing was restored: there is no mailbox {}; choose another one with --into",
-            gone.join(", ")
-        );
+    if let Some(into) = into.as_ref().filter(|into| !is_there(into)) {
+        let why = format!("nothing was restored: there is no mailbox {into}; choose another one with --into");
         return Err(AdminError::new(ErrorKind::NotFound, why));
     }
 
     let mut back = 0;
     for found in &found {
+        if into.is_none() && !is_there(&found.name) {
+            let deleted =
+                UndoMailbox { mailbox: found.view.id, name: found.name.clone(), messages: Vec::new() };
+            one.account.undo(deleted).await?;
+        }
+
         let entries: Vec<EntryId> = found.messages.iter().map(|message| message.entry).collect();
         for entries in entries.chunks(CHANGE_BATCH) {
             let into = into.as_ref().unwrap_or(&found.name).clone();

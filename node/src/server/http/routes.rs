@@ -27,6 +27,7 @@ use crate::admin::sites::{
     DemoteSite, GetReplicationStatus, NodePeers, PauseReplication, PromoteSite, ResumeReplication,
     RetryReplication, RoleChange,
 };
+use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation as _, AdminError, SiteOperation as _};
 
 pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> =
@@ -90,6 +91,8 @@ fn account_routes() -> Vec<ApiRoute> {
         post("/accounts/{user}/mailboxes/{name}/rename", "Rename a mailbox").account(rename_mailbox),
         post("/accounts/{user}/undelete-mailbox", "Restore a deleted mailbox")
             .account(|OneMailbox { name }| Ok(UndeleteMailbox { wanted: name, new_name: None })),
+        post("/accounts/{user}/undo", "Bring back the mail that was removed since a time")
+            .account(|undo: UndoRemovals| Ok(undo)),
         post("/accounts/{user}/subscriptions", "Subscribe to a mailbox")
             .account(|OneMailbox { name }| Ok(SubscribeMailboxes { names: vec![parse_name(&name)?] })),
         delete("/accounts/{user}/subscriptions/{name}", "Unsubscribe from a mailbox")

@@ -7,5 +7,6 @@ pub mod inventory;
 mod left_out;
 pub(crate) mod purge;
 pub mod restore;
+mod undo;
 pub mod verify;
 pub mod verify_progress;

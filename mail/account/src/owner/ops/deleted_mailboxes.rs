@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::op::{Append, EntryHeader, QualifiedUid};
-use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp};
+use model::{DeliveryKey, EntryId, Flag, MailboxId, MailboxName, Op, Stamp};
 use store::format::Source;
 
 use crate::api::Refused;
@@ -67,9 +67,10 @@ impl Owner {
     pub(crate) fn expire_retained(&mut self, now: Now) {
         let held = self.retained_mailboxes(now);
         let over: Vec<_> = self.image.deleted.extract_if(.., |id, _| !held.contains(id)).collect();
-        for (id, _) in over {
+        for (id, deleted_ms) in over {
             for (_, known, _) in self.image.state.hidden_in(id) {
                 self.release_body(id, &known.header().base, now);
+                self.image.removals.note_released(deleted_ms);
             }
         }
         self.expire_expunged(now);
@@ -103,8 +104,12 @@ impl Owner {
             })
         };
 
+        let mut emptied: BTreeSet<_> = self.retained_expunged(now).map(|(_, gone, _)| gone.mailbox).collect();
+        emptied.retain(|id| self.image.state.mailbox(*id).is_some_and(|mailbox| !mailbox.is_live()));
+
         let held = self.retained_mailboxes(now).into_iter().filter_map(held);
-        let mut held: Vec<_> = held.filter(|held| held.messages > 0).collect();
+        let mut held: Vec<_> =
+            held.filter(|held| held.messages > 0 || emptied.contains(&held.mailbox)).collect();
         held.sort_by(|a, b| (&a.name, a.deleted).cmp(&(&b.name, b.deleted)));
         held
     }
@@ -142,17 +147,7 @@ impl Owner {
         }
 
         let messages = self.retained_in(id);
-        if self.image.view_builder.name_of(&self.image.state, id).is_none() {
-            self.check_new_name(name)?;
-            self.check_mailboxes(1)?;
-            self.check_space()?;
-            let uid_validity = self.new_uid_validity(now.unix_s())?;
-            let stamp = self.stamp(now);
-            self.claim_undeleted(stamp, id, name, uid_validity)?;
-            // Commit first, because bodies are staged in the mailbox's directory.
-            self.finish_batch(now, Vec::new());
-            self.check_healthy()?;
-        }
+        self.recreate_deleted(now, id, name)?;
 
         self.check_message_limit(id, messages.len())?;
         let uids = self.restored_uids(id, &messages)?;
@@ -166,6 +161,28 @@ impl Owner {
         old.retain(|entry| !missing.contains(entry));
         self.issue_expunge_exact(stamp, &old);
         Ok(count - missing.len() as u64)
+    }
+
+    /// Recreates a deleted mailbox as `name`, empty, unless it exists.
+    pub(crate) fn recreate_deleted(
+        &mut self,
+        now: Now,
+        id: MailboxId,
+        name: &MailboxName,
+    ) -> Result<(), Refused> {
+        if self.mailbox_exists(id) {
+            return Ok(());
+        }
+        self.check_new_name(name)?;
+        self.check_mailboxes(1)?;
+        self.check_space()?;
+
+        let uid_validity = self.new_uid_validity(now.unix_s())?;
+        let stamp = self.stamp(now);
+        self.claim_undeleted(stamp, id, name, uid_validity)?;
+        // Commit first, because bodies are staged in the mailbox's directory.
+        self.finish_batch(now, Vec::new());
+        self.check_healthy()
     }
 
     /// Copies retained messages into a mailbox, omitting the flags listed in the last argument. Returns the
@@ -193,7 +210,9 @@ impl Owner {
             let keywords = state.keywords(message.entry).into_iter().map(Flag::Keyword);
             let flags = state.system_flags(message.entry).iter().map(Flag::System).chain(keywords);
             let flags = flags.filter(|flag| !without.contains(flag)).collect();
-            let header = EntryHeader { base, delivery: None, ..message.header };
+            // If two sites restore the message, their copies count as one delivery, and only one is shown (V7).
+            let delivery = Some(DeliveryKey::derive(message.entry.as_bytes(), ""));
+            let header = EntryHeader { base, delivery, ..message.header };
             let append = Append { entry, mailbox: id, header, flags, uid };
             self.issue(stamp, Op::Copy { source: message.entry, append });
         }

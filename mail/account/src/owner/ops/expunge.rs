@@ -19,6 +19,7 @@ impl Owner {
             messages.into_iter().map(|message| (Some(message.uid), message.entry)).collect()
         };
         let by_mail_program = matches!(which, Expunge::Deleted | Expunge::DeletedAmong(_));
+        let by_pop3 = matches!(which, Expunge::These(_));
 
         let mut gone: Vec<(Option<Uid>, EntryId)> = match which {
             Expunge::Deleted => {
@@ -47,6 +48,9 @@ impl Owner {
             let is_marked =
                 |entry: &EntryId| self.image.state.system_flags(*entry).contains(SystemFlag::Deleted);
             let marked: Vec<_> = entries.iter().copied().filter(is_marked).collect();
+            if !by_pop3 || self.empties_old_mailbox(now, numbered.mailbox, &entries) {
+                self.count_removals(stamp, entries.len());
+            }
             self.issue_expunge(stamp, &entries);
             if by_mail_program {
                 self.note_removals(now, numbered.mailbox, entries.len() as u64);

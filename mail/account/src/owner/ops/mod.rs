@@ -10,6 +10,7 @@ pub(crate) mod expunge;
 pub(crate) mod flags;
 pub(crate) mod limits;
 pub(crate) mod mailboxes;
+pub(crate) mod mass_removal;
 pub mod metadata;
 mod other_users;
 pub mod retained_messages;

@@ -4,6 +4,7 @@
 //! - For [`Limits::hold_expunged`](crate::owner::setup::Limits::hold_expunged) after an expunge at any site, the
 //!   message stays in the state without a mailbox, and the store keeps its body. It is invisible to clients
 //!   and uses no quota.
+//! - The messages of a mass removal (`mass_removal`) stay likewise for `Limits::hold`.
 //! - If the volume is full, the owner releases retained messages at its next check.
 //! - A legal hold or retention period ([`super::retention`]) overrides both limits. So does the protection of
 //!   messages whose files vanished at another site (`recovery::inferred_removals`).
@@ -49,6 +50,11 @@ impl ExpungedEntry {
     pub(crate) fn unseen(mailbox: MailboxId, uid: Uid) -> Self {
         Self { mailbox, uid, stamp: Stamp::ZERO, is_kept_back: false, is_back: false }
     }
+
+    /// Whether the message is still away, and the time of its removal is known.
+    pub(crate) fn can_be_undone(&self) -> bool {
+        !self.is_back && self.stamp != Stamp::ZERO
+    }
 }
 
 /// Counts the removals in the current window.
@@ -87,7 +93,8 @@ impl Owner {
         has_space: bool,
     ) -> bool {
         let is_within = |period| gone.stamp != Stamp::ZERO && now.is_within(gone.stamp.unix_ms(), period);
-        let is_held = has_space && is_within(self.setup.limits.hold_expunged);
+        let is_mass_removal = is_within(self.setup.limits.hold) && self.image.removals.is_marked(gone.stamp);
+        let is_held = has_space && (is_mass_removal || is_within(self.setup.limits.hold_expunged));
         let is_last_copy = is_within(self.setup.limits.hold) && self.may_be_last_copy(entry);
         !gone.is_back && (is_held || is_last_copy || self.must_keep(entry, now))
     }
@@ -121,16 +128,27 @@ impl Owner {
             .image
             .expunged
             .iter()
-            .filter(|(entry, gone)| !self.is_within_retention(**entry, gone, expiry, has_room));
+            .filter(|(entry, gone)| !self.is_within_retention(**entry, gone, expiry, has_room))
+            .filter(|(_, gone)| !has_room || !self.is_in_grace(gone, expiry));
         let over: Vec<_> = over.map(|(entry, gone)| (*entry, *gone)).collect();
 
         for (entry, gone) in over {
-            self.image.expunged.remove(&entry);
+            self.forget_expunged(entry);
             if gone.is_kept_back
                 && let Some(known) = self.image.state.entry(entry)
             {
                 self.release_body(gone.mailbox, &known.header().base, now);
             }
+        }
+        self.prune_removal_notes(expiry);
+    }
+
+    /// Stops retaining a message. An undo that reaches back to its removal is incomplete from now on.
+    pub(crate) fn forget_expunged(&mut self, entry: EntryId) {
+        if let Some(gone) = self.image.expunged.remove(&entry)
+            && gone.can_be_undone()
+        {
+            self.image.removals.note_released(gone.stamp.unix_ms());
         }
     }
 
@@ -236,7 +254,7 @@ impl Owner {
         for entry in &missing {
             // The loss of kept mail stays reported.
             if self.kept_in(*entry, now).is_none() {
-                self.image.expunged.remove(entry);
+                self.forget_expunged(*entry);
             }
         }
         Ok((count - missing.len()) as u64)
@@ -264,18 +282,18 @@ impl Owner {
 
         if !burst.is_logged && is_burst(burst.removed, burst.of) {
             burst.is_logged = true;
-            let is_kept = !self.setup.limits.hold_expunged.max(self.setup.limits.retention).is_zero()
-                || self.image.state.metadata_value(super::retention::LEGAL_HOLD).is_some();
-            let advice = if is_kept {
-                "`roost undelete` restores them"
+            let limits = &self.setup.limits;
+            let is_held = self.has_free_space() && !limits.hold.max(limits.hold_expunged).is_zero();
+            let advice = if is_held || self.keeps_mail() {
+                "`roost undo` restores them"
             } else {
-                "they cannot be restored, because mail.hold_expunged is 0"
+                "only a backup has them, because mail.hold is 0 or the volume is full"
             };
             tracing::warn!(
                 account = %self.setup.account,
                 user = self.setup.user,
-                removed = burst.removed,
-                of = burst.of,
+                removed = self.burst.removed,
+                of = self.burst.of,
                 "many messages were removed within five minutes; if that was a mistake: {advice}"
             );
         }

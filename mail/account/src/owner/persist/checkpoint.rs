@@ -28,6 +28,7 @@ use crate::owner::persist::commit::CheckpointFailure;
 use crate::owner::replica::modseq_map;
 use crate::owner::state::error::ImageError;
 use crate::owner::state::kept_notes::KeptNotes;
+use crate::owner::state::removal_notes::RemovalNotes;
 use crate::owner::state::view_builder::{self, SavedView, ViewBuilder};
 use crate::owner::state::writeback_queue::{FileInMailbox, SavedWriteback, WritebackQueue};
 use crate::owner::state::{AccountImage, options};
@@ -200,6 +201,9 @@ impl AccountImage {
                 &self.expunged,
             ),
         )?;
+        if !self.removals.is_empty() {
+            return append_encoded(bytes, &(&self.kept, &self.removals));
+        }
         if self.kept.is_empty() { Ok(bytes) } else { append_encoded(bytes, &self.kept) }
     }
 
@@ -266,6 +270,7 @@ impl AccountImage {
         let (announced, _): (AnnouncedUidNext, modseq_map::OldModSeqMap) = decode_next(&mut bytes)?;
         let (modseq_map, lost, deleted, expunged) = decode_next(&mut bytes)?;
         let kept = if bytes.is_empty() { KeptNotes::default() } else { decode_next(&mut bytes)? };
+        let removals = if bytes.is_empty() { RemovalNotes::default() } else { decode_next(&mut bytes)? };
         let mut view_builder = view_builder(&state, without_body, &announced);
         view_builder.pending.lost = lost;
 
@@ -286,6 +291,7 @@ impl AccountImage {
             deleted,
             expunged,
             kept,
+            removals,
             links: Vec::new(),
             paging: None,
         })

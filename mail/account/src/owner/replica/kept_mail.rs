@@ -103,7 +103,7 @@ impl Owner {
             if stored.contains(&entry) {
                 self.image.note_unseen_expunge(entry, mailbox, None);
             } else {
-                self.image.expunged.remove(&entry);
+                self.forget_expunged(entry);
             }
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod kept_notes;
 pub mod paging;
 pub(crate) mod pending;
 pub(crate) mod pending_uid;
+pub(crate) mod removal_notes;
 pub(crate) mod view_builder;
 pub(crate) mod writeback_queue;
 
@@ -21,12 +22,14 @@ use model::{
     AccountId, AccountState, EntryId, MailboxId, ModSeq, Op, Record, SiteId, Stamp, Uid, VersionVector,
 };
 
+use crate::owner::ops::mass_removal::{MASS_REMOVAL, ORDINARY_MAX};
 use crate::owner::ops::retained_messages::ExpungedEntry;
 use crate::owner::persist::checkpoint::CheckpointLink;
 use crate::owner::replica::modseq_map::{self, ModSeqMap};
 use crate::owner::state::error::ImageError;
 use crate::owner::state::kept_notes::KeptNotes;
 use crate::owner::state::paging::PagingState;
+use crate::owner::state::removal_notes::RemovalNotes;
 use crate::owner::state::view_builder::ViewBuilder;
 use crate::owner::state::writeback_queue::WritebackQueue;
 
@@ -40,6 +43,7 @@ pub(crate) struct AccountImage {
     /// Retained expunged messages ([`crate::owner::ops::retained_messages`]).
     pub(crate) expunged: BTreeMap<EntryId, ExpungedEntry>,
     pub(crate) kept: KeptNotes,
+    pub(crate) removals: RemovalNotes,
     /// The checkpoint chain that the image was read from or written to, oldest first. If it is empty, the
     /// next checkpoint is a full one ([`crate::owner::persist::checkpoint`]).
     pub(crate) links: Vec<CheckpointLink>,
@@ -51,6 +55,8 @@ struct UnseenTarget {
     entry: EntryId,
     mailbox: MailboxId,
     uid: Option<Uid>,
+    /// False if the deletion of its mailbox has already removed it from sight.
+    is_placed: bool,
 }
 
 impl AccountImage {
@@ -64,6 +70,7 @@ impl AccountImage {
             deleted: BTreeMap::new(),
             expunged: BTreeMap::new(),
             kept: KeptNotes::default(),
+            removals: RemovalNotes::default(),
             links: Vec::new(),
             paging: None,
         }
@@ -89,8 +96,17 @@ impl AccountImage {
                     self.deleted.insert(*mailbox, record.stamp.unix_ms());
                 }
                 self.note_expunged(&effects.entries, record.stamp);
-                for UnseenTarget { entry, mailbox, uid } in unseen {
+                for UnseenTarget { entry, mailbox, uid, is_placed } in unseen {
                     self.note_unseen_expunge(entry, mailbox, uid);
+                    if is_placed {
+                        self.expunged.entry(entry).and_modify(|gone| gone.stamp = record.stamp);
+                    }
+                }
+                if foreign && matches!(record.op, Op::Expunge { .. }) {
+                    self.removals.arrivals.insert(record.stamp, Stamp::from_u64(record.modseq.0).unix_ms());
+                }
+                if matches!(&record.op, Op::Metadata { mailbox: None, key, .. } if key == MASS_REMOVAL) {
+                    self.mark_mass_removal(record.stamp.unix_ms());
                 }
                 if let Op::Copy { source, .. } = &record.op {
                     self.expunged.entry(*source).and_modify(|gone| gone.is_back = true);
@@ -154,6 +170,19 @@ impl AccountImage {
         }
     }
 
+    fn mark_mass_removal(&mut self, time_ms: u64) {
+        self.removals.marks.insert(time_ms);
+        // The store cannot reclaim the bodies that it was already told of, so it must be told again in the end.
+        for gone in self.expunged.values_mut() {
+            gone.is_kept_back |= self.removals.is_marked(gone.stamp);
+        }
+    }
+
+    /// The number of messages that all sites have ever removed.
+    fn removed_total(&self) -> u64 {
+        self.state.removed_total().values().fold(0, |all, count| all.saturating_add(*count))
+    }
+
     fn unseen_targets(&self, op: &Op) -> Vec<UnseenTarget> {
         let Op::Expunge { entries } = op else { return Vec::new() };
         let unseen = entries.iter().filter(|(entry, _)| self.visible(*entry).is_none());
@@ -161,7 +190,8 @@ impl AccountImage {
             let mailbox = self.state.mailbox_of_tag(*entry, *observed.last()?)?;
             let uid = self.state.uids_of(*entry).find(|(id, _)| *id == mailbox).map(|(_, (_, uid))| uid);
             let is_message = !self.state.is_removed(*entry) && self.state.shown_duplicate(*entry).is_none();
-            is_message.then_some(UnseenTarget { entry: *entry, mailbox, uid })
+            let is_placed = self.state.place_of(*entry).is_some();
+            is_message.then_some(UnseenTarget { entry: *entry, mailbox, uid, is_placed })
         });
         targets.collect()
     }
@@ -236,6 +266,7 @@ impl AccountImage {
     ) -> Result<(), StateMergeError> {
         let live: Vec<_> =
             self.state.mailboxes().filter(|(_, mailbox)| mailbox.is_live()).map(|(id, _)| id).collect();
+        let removed_before = self.removed_total();
         let without_body = &mut self.view_builder.pending.without_body;
         let mut new = |entry: EntryId, header: &EntryHeader| {
             without_body.insert(entry);
@@ -248,6 +279,17 @@ impl AccountImage {
         let deleted_ms = Stamp::from_u64(modseq.0).unix_ms();
         self.deleted.extend(live.into_iter().filter(|id| !is_live(id)).map(|id| (id, deleted_ms)));
         self.note_expunged(&effects.entries, Stamp::from_u64(modseq.0));
+
+        // Nor does it say who removed mail, or have the bodies of removed mail that this site never showed.
+        let has_left =
+            |entry: &&EntryId| self.state.place_of(**entry).is_none() && self.visible(**entry).is_some();
+        let left = effects.entries.iter().filter(has_left).collect::<BTreeSet<_>>().len();
+        if left > ORDINARY_MAX {
+            self.mark_mass_removal(deleted_ms);
+        }
+        if self.removed_total().saturating_sub(removed_before) > left as u64 {
+            self.removals.note_released(deleted_ms);
+        }
 
         // The state omits messages that were added and removed before the merge. Clients of peer sites may
         // know them, and so may local clients if this site was restored from a backup.

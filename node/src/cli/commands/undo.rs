@@ -1,0 +1,102 @@
+//! `roost undo` brings back the messages and mailboxes that were removed since a time.
+
+use auth::UserRecord;
+use clap::Args;
+use futures::FutureExt as _;
+use serde_json::json;
+
+use crate::admin::moment::Moment;
+use crate::admin::undo::{MailboxUndone, RemovalsUndone, UndoRemovals};
+use crate::admin::{AccountOperation as _, AdminError, ErrorKind};
+use crate::cli::exit::Exit;
+use crate::cli::output::Context;
+use crate::cli::per_user::{UserOutcome, report_each_user};
+use crate::cli::select_users::{UserPosition, UserSelector, resolve_users};
+use crate::cli::target::CommandTarget;
+
+/// Bring back the messages and mailboxes that were removed since a time
+///
+/// Needs no backup, only adds, and can be repeated. Deleted mailboxes and mass removals are kept for `mail.hold`,
+/// and other expunged messages for five minutes or `mail.hold_expunged`. If some mail is no longer kept, the rest
+/// comes back and the command exits with 65.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "roost undo [OPTIONS] --since <TIME> <USER>\n       roost undo [OPTIONS] --since <TIME> -A"
+)]
+pub(crate) struct UndoArgs {
+    #[command(flatten)]
+    whom: UserSelector,
+    #[arg(value_name = "USER", required_unless_present_any = ["all", "pattern"], conflicts_with_all = ["all", "pattern"])]
+    user: Option<String>,
+    /// A time in RFC 3339, a date in UTC, or an age such as 2h
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Moment,
+    /// Only report what would come back
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl UndoArgs {
+    pub(crate) fn target(&self) -> CommandTarget<'_> {
+        CommandTarget::Chosen {
+            selector: &self.whom,
+            words: self.user.as_slice(),
+            place: UserPosition::First,
+        }
+    }
+}
+
+pub(crate) async fn run(context: &Context, args: &UndoArgs) -> Result<Exit, AdminError> {
+    let undo = &UndoRemovals { since: args.since, dry_run: args.dry_run };
+    undo.check()?;
+    let chosen = resolve_users(context, &args.whom, args.user.as_slice(), UserPosition::First).await?;
+    let many = chosen.many;
+
+    let step = |record: UserRecord| {
+        async move {
+            if many && !context.has_account(&record).await? {
+                return Ok(None);
+            }
+            let user = record.user.to_string();
+            let reply = undo.run(context, &record.into()).await?;
+
+            let mut exit = Exit::Ok;
+            for gap in gaps(&reply) {
+                context.warn(format!("{user}: {gap}. Try at another site, or use `roost restore`")).await?;
+                exit = Exit::Error(ErrorKind::Data);
+            }
+            Ok(Some(UserOutcome { text: text(&user, &reply), value: json!(reply), exit }))
+        }
+        .boxed()
+    };
+    report_each_user(context, chosen.only_current(), Some("undo"), &step).await
+}
+
+fn gaps(reply: &RemovalsUndone) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if reply.lost > 0 {
+        gaps.push(format!("the bodies of {} removed messages are missing here", reply.lost));
+    }
+    if let Some(until) = &reply.not_kept_until {
+        gaps.push(format!("some mail that was removed before {until} is no longer kept here"));
+    }
+    gaps
+}
+
+fn text(user: &str, reply: &RemovalsUndone) -> String {
+    let mut text = if reply.mailboxes.is_empty() {
+        format!("{user}: found nothing to bring back\n")
+    } else {
+        let outcome = if reply.dry_run { "would come back" } else { "are back" };
+        format!("{user}: {} messages {outcome}\n", reply.messages)
+    };
+
+    for MailboxUndone { mailbox, recreated, messages } in &reply.mailboxes {
+        text +=
+            &format!("  {mailbox}: {messages}{}\n", if *recreated { ", and the mailbox itself" } else { "" });
+    }
+    if reply.present > 0 {
+        text += &format!("  {} removed messages still have a copy in the account\n", reply.present);
+    }
+    text
+}

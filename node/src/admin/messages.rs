@@ -62,7 +62,7 @@ impl AccountOperation for ExpungeMessages {
     }
 }
 
-/// Reclaims the space of expunged messages in an mdbox or sdbox.
+/// Reclaims the space of expunged messages.
 #[derive(Serialize)]
 pub(crate) struct PurgeAccount;
 
@@ -73,6 +73,8 @@ pub(crate) struct AccountPurged {
     pub(crate) waiting_bytes: u64,
     /// True if the account has just been opened, and changed shortly before.
     pub(crate) all_wait: bool,
+    #[serde(skip)]
+    pub(crate) retained_bytes: u64,
 }
 
 impl AccountOperation for PurgeAccount {
@@ -85,13 +87,18 @@ impl AccountOperation for PurgeAccount {
 
         // Several requests let deliveries run in between.
         let mut bytes = 0;
+        let mut has_waited = false;
         loop {
             let freed = one.account.purge().await?;
-            if freed.octets == 0 {
+            if freed.is_urgent && !has_waited && (freed.is_early || freed.waiting_octets > 0) {
+                has_waited = true;
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            } else if freed.octets == 0 {
                 return Ok(AccountPurged {
                     bytes,
                     waiting_bytes: freed.waiting_octets,
                     all_wait: freed.is_early,
+                    retained_bytes: freed.retained_octets,
                 });
             }
             bytes += freed.octets;

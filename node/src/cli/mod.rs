@@ -151,7 +151,7 @@ pub(crate) enum Command {
     Release(commands::release::ReleaseArgs),
     /// Move old mail to the alternative storage, or back
     Altmove(commands::altmove::AltmoveArgs),
-    /// Reclaim the space of expunged messages in an mdbox or sdbox
+    /// Reclaim the space of expunged messages
     Purge(commands::purge::PurgeArgs),
     Convert(commands::convert::ConvertArgs),
     /// Set, release and list legal holds

@@ -55,7 +55,7 @@ section! {
         /// With "0s", changes are detected only when the client asks, so idle sessions put no load on the
         /// file server.
         observe: Duration = Duration::from_secs(10),
-        /// How long a deleted mailbox and its messages are retained for `roost mailbox undelete`. They use
+        /// How long deleted mailboxes and the messages of a mass removal are retained for `roost undo`. They use
         /// space on the volume but do not count towards the quota. "0s" disables retention.
         hold: Duration = Duration::from_hours(7 * 24),
         /// How long expunged messages are retained for `roost undelete`. If users download and delete their

@@ -14,11 +14,13 @@ use crate::cli::select_users::{SelectedUser, UserPosition, UserSelector, resolve
 use crate::cli::target::CommandTarget;
 use crate::time::trusted;
 
-/// Reclaim the space of expunged messages in an mdbox or sdbox
+/// Reclaim the space of expunged messages
 ///
 /// Deletes files with no live messages, and rewrites files in which more than half the space, and at least 1
 /// MiB, is unused. Skips data that was removed or written in the last five minutes, or that can still be
 /// undeleted. Clients are not affected. Accounts in use are purged automatically after a removal.
+///
+/// On a full volume, it frees expunged mail at once, unless a legal hold or a retention period keeps it.
 #[derive(Debug, Args)]
 #[command(override_usage = "roost purge [OPTIONS] <USER>\n       roost purge [OPTIONS] -A")]
 pub(crate) struct PurgeArgs {
@@ -52,8 +54,11 @@ pub(crate) async fn run(context: &Context, args: &PurgeArgs) -> Result<Exit, Adm
     run_for_each(context, chosen, &PurgeAccount, text).await
 }
 
-fn text(&AccountPurged { bytes, waiting_bytes, all_wait }: &AccountPurged) -> String {
+fn text(&AccountPurged { bytes, waiting_bytes, all_wait, retained_bytes }: &AccountPurged) -> String {
     let mut text = format!("{bytes} bytes are free\n");
+    if retained_bytes > 0 {
+        text += &format!("{retained_bytes} bytes of removed mail are kept, and can still be restored\n");
+    }
     if all_wait {
         text += "all files have to wait: the account has just been opened, and changed shortly before";
     } else if waiting_bytes > 0 {

@@ -91,6 +91,8 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
     send(r#"POST ~/mailboxes/Old/rename {"new_name": "New"}"#, 200);
     send("DELETE ~/mailboxes/Old", 404);
     send("DELETE ~/mailboxes/New", 200);
+    let undone = send(r#"POST ~/undo {"since": "1h", "dry_run": true}"#, 200);
+    assert_eq!(undone["mailboxes"][1]["mailbox"], "New");
     for request in [
         "POST /accounts/*/kick",
         "GET /accounts/-A/quota",

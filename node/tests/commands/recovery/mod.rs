@@ -5,3 +5,4 @@ mod faults;
 mod healing;
 mod last_segment;
 mod mail_recovery;
+mod undo;

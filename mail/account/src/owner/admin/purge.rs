@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Like an automatic purge, it keeps bodies that a reader may still use (L-UN) and those that can be
 //!   restored.
+//! - On a full volume it waits for no reader, and keeps only deleted mailboxes, kept mail and last copies.
 
 use std::sync::Arc;
 
@@ -15,6 +16,8 @@ use crate::owner::Owner;
 use crate::owner::persist::commit::CommitFailure;
 use crate::owner::persist::writeback::hold_cutoff;
 
+/// The hold has a directory for each minute, and a sweep takes only those that have ended.
+const HOLD_SLOT_S: i64 = 60;
 const CLOCK_IN_DOUBT: &str = "autoexpunge waits, because this host's clock has jumped or is ahead of another site's. \
     Correct the clocks; if they are right, add --trust-clock";
 
@@ -26,7 +29,25 @@ impl Owner {
             self.commit_now(now)?;
         }
 
-        let freed = self.purge_store(now)?;
+        let is_urgent = !self.has_free_space();
+        let retained = self.image.expunged.len();
+        self.expire_retained(now);
+        // Otherwise the next owner, which has space again, would list messages whose bodies are gone.
+        self.image.kept.needs_checkpoint |= is_urgent && self.image.expunged.len() < retained;
+
+        let before = if is_urgent { now.unix_s() } else { hold_cutoff(now) };
+        let slots_before = if is_urgent { before + HOLD_SLOT_S } else { before };
+        let swept = self
+            .unlink_unused(now, slots_before)
+            .map_err(|error| CommitFailure::not_stored(&error).refused())?;
+        let freed = self.purge_store(now, before)?;
+        let freed = Freed {
+            octets: freed.octets + swept,
+            retained_octets: self.retained_octets(now),
+            is_urgent,
+            ..freed
+        };
+
         // The caller repeats the request until nothing is freed, so the error comes last.
         if freed.octets == 0 && self.is_autoexpunge_due(now) {
             return Err(Refused::Unavailable(CLOCK_IN_DOUBT.to_owned()));
@@ -38,7 +59,12 @@ impl Owner {
         self.next_autoexpunge().is_some_and(|due_us| due_us <= now.unix_us)
     }
 
-    fn purge_store(&self, now: Now) -> Result<Freed, Refused> {
+    fn retained_octets(&self, now: Now) -> u64 {
+        let entries = self.retained_messages(now).into_keys();
+        entries.filter_map(|entry| Some(self.image.state.entry(entry)?.header().size)).sum()
+    }
+
+    fn purge_store(&self, now: Now, before: i64) -> Result<Freed, Refused> {
         // A Maildir has no shared files to purge.
         let Some(dbox) = Arc::clone(&self.setup.format).into_dbox() else {
             return Ok(Freed::default());
@@ -48,7 +74,6 @@ impl Owner {
         // would always have to wait.
         let changed_ms = Stamp::from_u64(self.recovery.initial_high_water.modseq).unix_ms();
         let quiet = Now { unix_us: changed_ms.saturating_mul(1000) };
-        let before = hold_cutoff(now);
         let quiet = quiet.unix_s();
 
         let all = || self.needed_bases(now);

@@ -260,11 +260,15 @@ impl Owner {
         let count = messages.len();
         self.check_message_limit(id, count)?;
         let uids = self.assign_uids(id, count)?.with_validity().collect();
-        let mut hidden: Vec<_> = messages.iter().map(|message| message.entry).collect();
+        let mut sources: Vec<_> = messages.iter().map(|message| message.entry).collect();
         let without = [Flag::System(SystemFlag::Deleted), vanished_flag()];
         let (stamp, missing) = self.restore_copies(now, id, messages, uids, &without)?;
 
-        hidden.retain(|entry| !missing.contains(entry) && !self.image.state.is_removed(*entry));
+        let state = &self.image.state;
+        sources.retain(|entry| !missing.contains(entry));
+        let twins = sources.iter().flat_map(|entry| state.duplicates_of(*entry));
+        let mut hidden: Vec<_> = twins.chain(sources.iter().copied()).collect();
+        hidden.retain(|entry| !state.is_removed(*entry) && state.place_of(*entry).is_none());
         self.issue_expunge_exact(stamp, &hidden);
 
         counts.restored = (count - missing.len()) as u64;

@@ -6,7 +6,7 @@
 //! - A checkpoint is written only when all bodies are placed, so an owner that starts from it need not look
 //!   for them.
 
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use model::{EntryId, MailboxId, MailboxName, Op, Uid};
 use store::format::Flags;
+use store::format::maildir::named_size;
 
 use crate::api::now::Now;
 use crate::api::{Refused, Reply};
@@ -555,7 +556,14 @@ impl Owner {
         }
     }
 
-    fn sweep_store(&mut self, now: Now) {
+    fn sweep_store(&self, now: Now) {
+        if let Err(error) = self.unlink_unused(now, hold_cutoff(now)) {
+            tracing::warn!(account = %self.setup.account, %error, "cannot sweep old files; will retry");
+        }
+    }
+
+    /// Unlinks the unused files that left their mailboxes before a time. Returns the sizes that their names state.
+    pub(crate) fn unlink_unused(&self, now: Now, before_unix_s: i64) -> nfs_compat::Result<u64> {
         let held = self.retained_messages(now);
         let state = &self.image.state;
         let foreign = LazyCell::new(|| {
@@ -566,9 +574,16 @@ impl Owner {
             Some(entry) => state.place_of(entry).is_some() || held.contains_key(&entry),
             None => foreign.contains(base),
         };
-        if let Err(error) = self.setup.format.sweep(hold_cutoff(now), self.setup.fencing.epoch, &is_live) {
-            tracing::warn!(account = %self.setup.account, %error, "cannot sweep old files; will retry");
-        }
+
+        let octets = Cell::new(0_u64);
+        let files = self.setup.format.sweep(before_unix_s, self.setup.fencing.epoch, &|base| {
+            let stays = is_live(base);
+            if !stays {
+                octets.set(octets.get().saturating_add(named_size(base).unwrap_or(0)));
+            }
+            stays
+        })?;
+        Ok(if files == 0 { 0 } else { octets.get() })
     }
 
     fn reclaim_space(&mut self, now: Now) {

@@ -34,4 +34,5 @@ mod stale;
 mod stale_renames;
 mod stalls;
 mod steps;
+mod undo;
 mod world;

@@ -115,6 +115,10 @@ pub struct Freed {
     pub waiting_octets: u64,
     /// True if no file was examined, because an earlier owner may have removed messages too recently.
     pub is_early: bool,
+    /// Bytes of removed messages that the owner retains.
+    pub retained_octets: u64,
+    /// True if the owner found the volume full. What has to wait then does so only until the next second.
+    pub is_urgent: bool,
 }
 
 /// The result of purging one file, with the bytes freed.
@@ -144,8 +148,8 @@ impl Dbox {
         let waiting_octets = self.removed.lock().octets;
         match pass {
             Some(PurgePass { freed: 0, failure: Some(error), .. }) => Err(error),
-            Some(pass) => Ok(Freed { octets: pass.freed, waiting_octets, is_early: false }),
-            None => Ok(Freed { octets: 0, waiting_octets, is_early: true }),
+            Some(pass) => Ok(Freed { octets: pass.freed, waiting_octets, ..Freed::default() }),
+            None => Ok(Freed { waiting_octets, is_early: true, ..Freed::default() }),
         }
     }
 

@@ -29,7 +29,7 @@ impl Reply {
         self.status.code_words(name).or_else(|| told.next_back())
     }
 
-    fn code_number(&self, name: &str) -> Option<u64> {
+    pub fn code_number(&self, name: &str) -> Option<u64> {
         self.code(name)?.first()?.parse().ok()
     }
 

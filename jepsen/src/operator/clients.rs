@@ -39,6 +39,15 @@ pub(super) enum Task {
 const TASKS: [Task; 7] =
     [Task::Deliver, Task::Deliver, Task::DeliverToAlias, Task::Append, Task::Move, Task::Expunge, Task::Read];
 
+/// A mailbox as a client caches it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mailbox {
+    pub(super) uid_validity: u32,
+    pub(super) messages: BTreeMap<u32, MessageId>,
+}
+
+pub(super) type Mailboxes = BTreeMap<String, Mailbox>;
+
 pub(super) struct Clients {
     pub(super) model: Mutex<Model>,
     ports: [Vec<Ports>; 2],
@@ -140,14 +149,7 @@ impl Clients {
 
     /// Repeats a task until it succeeds.
     pub(super) fn insist(&self, site: SiteId, person: &Person, task: Task) -> Result<()> {
-        let outcome = wait::until(PATIENCE, || match self.perform(site, person, task) {
-            Err(error) if is_refusal(&error) => None,
-            outcome => Some(outcome),
-        });
-        outcome.unwrap_or_else(|| {
-            let last = self.perform(site, person, task);
-            last.with_context(|| format!("{} does not serve {}", SITE_NAMES[site], person.name))
-        })
+        until_served(site, person, || self.perform(site, person, task))
     }
 
     fn perform(&self, site: SiteId, person: &Person, task: Task) -> Result<()> {
@@ -227,11 +229,8 @@ impl Clients {
     /// Returns the mail in the person's own mailboxes. Also tries the shares and app passwords of other people.
     pub(super) fn read(&self, site: SiteId, person: &Person) -> Result<BTreeSet<MessageId>> {
         let mut imap = self.login(site, person)?;
-        let mut found = BTreeSet::new();
-        for mailbox in imap.list()?.iter().filter(|mailbox| !mailbox.starts_with("shared/")) {
-            imap.command(&format!("EXAMINE {}", quoted(mailbox)))?;
-            found.extend(self.fetch(&mut imap, site, person)?.into_values());
-        }
+        let mailboxes = self.own_mailboxes(&mut imap, site, person)?;
+        let found = mailboxes.into_values().flat_map(|mailbox| mailbox.messages.into_values()).collect();
 
         let people = self.model.lock().people.clone();
         for stranger in people.iter().filter(|stranger| stranger.id != person.id) {
@@ -251,6 +250,22 @@ impl Clients {
         Ok(found)
     }
 
+    /// Reads the person's own mailboxes as soon as the site serves them.
+    pub(super) fn mailboxes(&self, site: SiteId, person: &Person) -> Result<Mailboxes> {
+        until_served(site, person, || self.own_mailboxes(&mut self.login(site, person)?, site, person))
+    }
+
+    fn own_mailboxes(&self, imap: &mut Imap, site: SiteId, person: &Person) -> Result<Mailboxes> {
+        let mut mailboxes = Mailboxes::new();
+        for name in imap.list()?.into_iter().filter(|name| !name.starts_with("shared/")) {
+            let reply = imap.command(&format!("EXAMINE {}", quoted(&name)))?;
+            let uid_validity =
+                reply.code_number("UIDVALIDITY").context("EXAMINE gives no UIDVALIDITY")?.try_into()?;
+            mailboxes.insert(name, Mailbox { uid_validity, messages: self.fetch(imap, site, person)? });
+        }
+        Ok(mailboxes)
+    }
+
     /// Returns the messages of the selected mailbox by their UIDs.
     fn fetch(&self, imap: &mut Imap, site: SiteId, reader: &Person) -> Result<BTreeMap<u32, MessageId>> {
         let mut found = BTreeMap::new();
@@ -266,6 +281,16 @@ impl Clients {
         }
         Ok(found)
     }
+}
+
+fn until_served<T>(site: SiteId, person: &Person, attempt: impl Fn() -> Result<T>) -> Result<T> {
+    let outcome = wait::until(PATIENCE, || match attempt() {
+        Err(error) if is_refusal(&error) => None,
+        outcome => Some(outcome),
+    });
+    outcome.unwrap_or_else(|| {
+        attempt().with_context(|| format!("{} does not serve {}", SITE_NAMES[site], person.name))
+    })
 }
 
 pub(super) fn is_refusal(error: &anyhow::Error) -> bool {

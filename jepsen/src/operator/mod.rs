@@ -6,12 +6,15 @@
 //! - `exposed`: no user ever reads another person's mail.
 //! - `held`: held mail can be exported at each site.
 //! - `verdict`: when `roost check` says that all is well on a quiet system, the other site has everything.
+//! - `restored`: a restore or an undo gives each mailbox exactly the messages that it had.
+//! - `uids`: after a [`disaster`], mail has its old UIDs, and none that a client has seen is used again.
 //!
 //! The seed determines the configuration and the operator's choices, but not what the clients do in between.
 
 mod actions;
 mod audit;
 mod clients;
+mod disaster;
 mod journal;
 mod model;
 mod names;
@@ -23,9 +26,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use testkit::databases::DatabaseProcess;
 
 use actions::ACTIONS;
 use journal::Journal;
@@ -45,6 +49,9 @@ pub struct Options {
     /// Take only these actions instead of all
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(ACTIONS.iter().map(|action| action.name)))]
     pub actions: Vec<String>,
+    /// Keep the backups in MinIO. At the end, destroy both sites and restore them from there
+    #[arg(long)]
+    pub disaster: bool,
     /// Keep a run's directory even if the run passes
     #[arg(long)]
     pub keep: bool,
@@ -84,12 +91,20 @@ fn run_seed(seed: u64, options: &Options) -> Result<String> {
     if !options.actions.is_empty() {
         replay += &format!(" --actions {}", options.actions.join(","));
     }
+    if options.disaster {
+        replay += " --disaster";
+    }
     let history = std::fs::read_to_string(steps)?;
     bail!("{history}\n{error:#}\nrun it again: {replay}\nlogs and volumes are in {}", dir.path().display())
 }
 
 fn operate(seed: u64, options: &Options, dir: &Path, journal: Journal) -> Result<String> {
-    let mut run = Run::start(seed, dir, journal)?;
+    let backup_server = if options.disaster {
+        Some(DatabaseProcess::minio(false).context("--disaster needs MinIO")?)
+    } else {
+        None
+    };
+    let mut run = Run::start(seed, dir, backup_server.as_ref().map(|server| server.port), journal)?;
     actions::populate(&mut run)?;
 
     for step in 1..=options.steps {
@@ -99,6 +114,9 @@ fn operate(seed: u64, options: &Options, dir: &Path, journal: Journal) -> Result
 
     actions::end_outage(&mut run)?;
     run.audit()?;
+    if options.disaster {
+        disaster::strike_and_recover(&mut run)?;
+    }
     for site in &mut run.sites {
         site.check_processes()?;
     }

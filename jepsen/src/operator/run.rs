@@ -49,7 +49,7 @@ pub(super) struct Target {
 }
 
 impl Run {
-    pub(super) fn start(seed: u64, dir: &Path, journal: Journal) -> Result<Self> {
+    pub(super) fn start(seed: u64, dir: &Path, backup_port: Option<u16>, journal: Journal) -> Result<Self> {
         let mut rng = SeedRng::substream(seed, 0);
         let settings = Settings::pick(&mut rng);
         journal.note(format_args!("seed {seed}: {settings:?}"));
@@ -76,6 +76,7 @@ impl Run {
         for site in SITES {
             let peers = run.sites[other(site)].nodes.iter().map(|node| node.proxy.address().to_string());
             run.sites[site].peers = peers.collect();
+            run.sites[site].backup_port = backup_port;
             run.sites[site].start()?;
         }
         Ok(run)

@@ -64,6 +64,10 @@ pub(super) struct Site {
     /// The numbers of the private keys for the next start. The last one encrypts new mail.
     pub(super) keys: Range<u32>,
     pub(super) bucket: Option<DatabaseProcess>,
+    /// The port of the S3 server that takes the backups. Without one, they go to a directory.
+    pub(super) backup_port: Option<u16>,
+    /// Whether all accounts have been saved to the current destination.
+    pub(super) has_backup: bool,
     journal: Journal,
 }
 
@@ -86,9 +90,21 @@ impl Site {
         }
 
         let bucket = if settings.format == OBJECTS { DatabaseProcess::minio(false) } else { None };
-        let mut site =
-            Self { id, settings, dir, nodes, console: 0, peers: Vec::new(), keys: 0..0, bucket, journal };
+        let mut site = Self {
+            id,
+            settings,
+            dir,
+            nodes,
+            console: 0,
+            peers: Vec::new(),
+            keys: 0..0,
+            bucket,
+            backup_port: None,
+            has_backup: false,
+            journal,
+        };
         site.empty_volumes()?;
+        create_empty(&site.dir.join("backups"))?;
         if settings.is_encrypted {
             site.add_key();
         }
@@ -119,6 +135,7 @@ impl Site {
     pub(super) fn add_key(&mut self) {
         encryption_keys(&self.dir.join(format!("key{}", self.keys.end)), P256);
         self.keys.end += 1;
+        self.has_backup = false;
     }
 
     fn node_file(&self, node: usize, extension: &str) -> PathBuf {
@@ -144,6 +161,18 @@ impl Site {
         keys
     }
 
+    /// Old backups need the old private key, which the operator removes. So each key has its own destination.
+    fn backup_keys(&self) -> String {
+        let name = format!("backups/{}{}", self.name(), self.keys.end);
+        match self.backup_port {
+            None => format!("to = \"{name}\"\n"),
+            Some(port) => format!(
+                "to = \"s3://mail/{name}\"\nendpoint = \"http://127.0.0.1:{port}\"\n\
+                 access_key = \"roost\"\nsecret_key = \"roost-secret\"\n"
+            ),
+        }
+    }
+
     fn config(&self, node: usize) -> String {
         let Ports { imap, lmtp, peer } = self.nodes[node].ports;
         let mut members = String::new();
@@ -153,7 +182,7 @@ impl Site {
 
         format!(
             "[node]\nid = {id}\nname = \"{site}{id}\"\nstate_dir = \"state/{id}\"\nadmin_socket = \"{site}{id}.sock\"\n{run_as}\
-             [mail]\n{mail}\
+             [mail]\n{mail}[backup]\n{backup}\
              [listen]\nimap = [\"{imap}\"]\nimaps = []\nlmtp = [\"{lmtp}\"]\npeer = \"{peer}\"\n\
              [auth]\nfailure_delay = \"0s\"\n[[auth.passdb]]\ndriver = \"passwd-file\"\npath = \"users\"\n\
              [limits]\ndrain_timeout = \"1s\"\nvolume_reserve_percent = 0\n\
@@ -165,6 +194,7 @@ impl Site {
             site = self.name(),
             run_as = run_as(),
             mail = self.mail_keys(),
+            backup = self.backup_keys(),
             slot = self.id,
             standby = self.settings.is_standby,
             peer_name = SITE_NAMES[other(self.id)],
@@ -204,6 +234,25 @@ impl Site {
         self.note(&format!("kill -9 node {}", node + 1));
         self.check_processes()?;
         self.nodes[node].process = None;
+        Ok(())
+    }
+
+    /// Kills all nodes, and loses the volumes and the bucket of the mail.
+    pub(super) fn destroy(&mut self) -> Result<()> {
+        for node in 0..self.nodes.len() {
+            self.kill(node)?;
+        }
+
+        self.note("lose all storage");
+        if self.bucket.take().is_some() {
+            self.bucket = DatabaseProcess::minio(false);
+        }
+        self.empty_volumes()
+    }
+
+    pub(super) fn back_up(&mut self) -> Result<()> {
+        self.roost("backup create -A")?;
+        self.has_backup = true;
         Ok(())
     }
 

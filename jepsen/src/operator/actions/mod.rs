@@ -5,6 +5,7 @@
 //! audit reads everything.
 
 mod access;
+mod backups;
 mod holds;
 mod outages;
 mod recovery;
@@ -64,8 +65,16 @@ pub(super) const ACTIONS: &[Action] = &[
     Action { name: "back-up", weight: 4, when: When::Connected, take: recovery::back_up },
     Action { name: "restore-site", weight: 4, when: When::Connected, take: recovery::restore_site },
     Action { name: "reset-site", weight: 2, when: When::Connected, take: recovery::reset_site },
-    Action { name: "restore-folder", weight: 1, when: When::Connected, take: recovery::restore_folder },
+    Action { name: "restore-folder", weight: 1, when: When::Connected, take: backups::restore_folder },
     Action { name: "repair-home", weight: 1, when: When::Connected, take: recovery::repair_home },
+    Action { name: "backup-create", weight: 5, when: When::Connected, take: backups::create },
+    Action { name: "backup-prune", weight: 3, when: When::Connected, take: backups::prune },
+    Action { name: "backup-check", weight: 2, when: When::Connected, take: backups::check },
+    Action { name: "restore-all", weight: 4, when: When::Connected, take: backups::restore_all },
+    Action { name: "restore-mail", weight: 1, when: When::Connected, take: backups::restore_mail },
+    Action { name: "restore-account", weight: 2, when: When::Connected, take: backups::restore_account },
+    Action { name: "restore-emptied", weight: 4, when: When::Connected, take: backups::restore_emptied_site },
+    Action { name: "undo", weight: 2, when: When::Connected, take: backups::undo },
     Action { name: "cut", weight: 5, when: When::Connected, take: outages::cut },
     Action { name: "stop", weight: 5, when: When::Connected, take: outages::stop_site },
     Action { name: "reconnect", weight: 9, when: When::Parted, take: end_outage },

@@ -1,4 +1,4 @@
-//! Backups, restores and repairs (`docs/recover/`).
+//! Copies of whole volumes, resets and repairs (`docs/recover/`).
 //!
 //! Mail that has not replicated is lost with its volume. So data is destroyed only after an audit, while the clients pause.
 
@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::Step;
-use crate::operator::clients::{FOLDER, Task};
+use crate::operator::clients::Task;
 use crate::operator::run::{Run, Target};
 use crate::operator::site::{SITE_NAMES, Site, SiteId, create_empty, other};
 
@@ -62,6 +62,11 @@ pub(super) fn reset_site(run: &mut Run) -> Result<Step> {
     run.audit_and_pause()?;
 
     let id = run.pick_running_site();
+    empty_site(run, id)?;
+    refill(run, id)
+}
+
+pub(super) fn empty_site(run: &mut Run, id: SiteId) -> Result<()> {
     let site = &mut run.sites[id];
     site.stop()?;
     site.note("empty the volumes");
@@ -70,33 +75,13 @@ pub(super) fn reset_site(run: &mut Run) -> Result<Step> {
 
     // Unlike a restored site, an empty one defers its clients by itself.
     run.clients.resume();
-    refill(run, id)
+    Ok(())
 }
 
 fn refill(run: &mut Run, site: SiteId) -> Result<Step> {
     if run.rng.once_in(2) {
         run.sites[other(site)].roost(&format!("dsync sync -A --with {}", SITE_NAMES[site]))?;
     }
-    run.audit()?;
-    Ok(Step::Taken)
-}
-
-/// Backs up an account, deletes a folder and restores it.
-pub(super) fn restore_folder(run: &mut Run) -> Result<Step> {
-    let Some(Target { person, site }) = run.pick_target(|person| !person.has_left) else {
-        return Ok(Step::NotApplicable);
-    };
-    run.clients.insist(site, &person, Task::Append)?;
-    run.audit_and_pause()?;
-
-    let site = &run.sites[site];
-    let user = person.address();
-    let backup = site.dir.join("account-backup");
-    create_empty(&backup)?;
-    site.roost(&format!("release {user} --to maildir {}", backup.display()))?;
-    site.roost(&format!("mailbox delete {user} {FOLDER}"))?;
-    site.roost(&format!("dsync sync {user} --with {} --mailbox {FOLDER}", backup.display()))?;
-
     run.audit()?;
     Ok(Step::Taken)
 }

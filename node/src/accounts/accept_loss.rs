@@ -186,6 +186,9 @@ impl Account {
         let mut owner = open(setup)?;
         self.opening.reset(&self.shared.metrics);
         self.count_heals(&mut owner);
+
+        // A home that was missing enters the catalog only now.
+        self.find_home()?;
         self.finish_restore()?;
         Ok(self.activate(owner, epoch, began))
     }

@@ -144,12 +144,17 @@ fn a_recovered_site_takes_only_new_mail_from_its_spool() {
     };
     let wait_for = |node: &Node, subjects: &str| {
         wait_for_login(node);
-        eventually(subjects, || (node.inbox_subjects(ADA).concat() == subjects).then_some(()));
+        eventually(subjects, || {
+            Session::login(&imap(node)).request("SELECT INBOX");
+            (node.inbox_subjects(ADA).concat() == subjects).then_some(())
+        });
     };
     append(a, "1");
     append(a, "2");
+    a.edit_config("[log]", &format!("{VIRTUAL}\n[log]"));
     configure(a, &format!("location = \"mbox:~/mail:INBOX={}/%n\"", a.path("spool").display()));
     wait_for(a, "12");
+    let uid_validity = virtual_uid_validity(a);
     while_stopped(a, "mkdir older && cp -a mail state older");
 
     a.roost(&["expunge", ADA, "mailbox", "INBOX", "subject", "1"]).ok();
@@ -162,6 +167,8 @@ fn a_recovered_site_takes_only_new_mail_from_its_spool() {
         while_stopped(a, script);
         assert_recovers(a, b, &before);
     }
+    assert_ne!(virtual_uid_validity(a), uid_validity);
+
     append(a, "4");
     wait_for(a, "234");
 }

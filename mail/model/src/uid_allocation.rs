@@ -90,6 +90,16 @@ pub fn peer_uid_bound(greatest: u32) -> u32 {
     horizon_above(greatest).saturating_add(STRIPE * u32::from(SITES_MAX))
 }
 
+/// Returns the UID at which a site resumes from a backup that is `age_ms` old and whose highest UID is `greatest`.
+///
+/// The result rises with the age, so that a second restore skips the UIDs assigned since the first: by 6,000 of the
+/// site's own UIDs an hour after a day, and by 300 after a year. A constant rate would use up too many.
+pub fn after_restore(greatest: u32, site: SiteId, age_ms: u64) -> Option<u32> {
+    let skipped = u32::try_from(age_ms.saturating_mul(1024).isqrt()).ok()?;
+    let stripe = peer_uid_bound(greatest).checked_add((skipped / BLOCK).checked_mul(STRIPE)?)?;
+    next_own(stripe, site)?.checked_add(skipped % BLOCK)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -133,6 +133,11 @@ impl VersionVector {
         other.of(site).any(|(rid, head)| head.seq > self.seq(rid))
     }
 
+    /// Whether both have operations of one replica. An account that began anew has none of its former ones.
+    pub fn shares_history(&self, other: &Self) -> bool {
+        other.iter().any(|(rid, _)| self.seq(rid) > 0)
+    }
+
     /// The last operation of a site's latest incarnation.
     pub fn last_of(&self, site: SiteId) -> Option<Dot> {
         let latest = self.of(site).max_by_key(|(rid, _)| rid.incarnation());

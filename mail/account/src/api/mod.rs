@@ -12,6 +12,7 @@ mod late_uids;
 pub mod metadata;
 pub mod now;
 pub mod open_retry;
+pub mod reinstate;
 pub mod replication;
 pub mod scripts;
 pub mod undo;

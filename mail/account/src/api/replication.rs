@@ -16,6 +16,8 @@ pub enum SyncRequest {
     ApplyReceived { from: SiteId, received: Vec<ReceivedRecord>, shown: Option<VisibleVersion> },
     /// Merge a peer's state, or the parts of it that differ.
     Merge(Box<PartialState>),
+    /// Put back a part of a backup.
+    Reinstate(super::reinstate::Reinstate),
     /// Store pending or missing bodies. An empty body in place of a message says that the peer does not keep it.
     ReceiveBodies { from: SiteId, bodies: Vec<(EntryId, Arc<Spooled>)> },
     /// Of these bodies, which could not be sent, return those of removed mail that this site does not keep.

@@ -3,3 +3,4 @@
 pub mod altmove;
 pub mod dump;
 pub mod offline;
+pub mod saved;

@@ -230,12 +230,11 @@ fn replica_of(image: &AccountImage, setup: &Setup, now: Now) -> ReplicaId {
     own.max().filter(|rid| rid.incarnation() > 0).unwrap_or_else(|| first_replica(setup, now))
 }
 
-/// The replica id of a new account. With peer sites, the account may be new only because this site lost it,
-/// and the peers still have its old operations (R-JR6). The incarnation is therefore picked at random from
-/// half a million.
+/// The replica id of a new account. The account may be new only because this site lost it, and a peer or a
+/// backup still has its old operations (R-JR6). The incarnation is therefore picked at random from half a million.
 fn first_replica(setup: &Setup, now: Now) -> ReplicaId {
-    let incarnation = if setup.sites.count() > 0 { seed(setup, now) % FIRST_INCARNATIONS } else { 0 };
-    ReplicaId::new(setup.site, 1 + incarnation as u32)
+    let drawn = (seed(setup, now) % FIRST_INCARNATIONS) as u32;
+    ReplicaId::new(setup.site, 1 + drawn.max(setup.rollback.incarnation_floor()))
 }
 
 impl LoadedAccount {

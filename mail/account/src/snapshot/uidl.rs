@@ -69,6 +69,10 @@ impl UidlFormat {
         }
     }
 
+    pub(crate) fn has_file_name(&self) -> bool {
+        self.0.contains(&UidlToken::Base)
+    }
+
     /// The message's stored id if that is valid, otherwise the formatted one.
     pub fn uidl(&self, validity: UidValidity, message: &MessageView) -> String {
         if let Some(stored) = message.uidl.as_deref().filter(|stored| is_uidl(stored)) {

@@ -296,6 +296,10 @@ impl Mailbox {
         *greatest = uid.get().max(*greatest);
     }
 
+    pub(super) fn forget_uid_validity(&mut self) {
+        self.uid_validity = None;
+    }
+
     pub(super) fn note_exposed(&mut self, exposed_next: u32) {
         self.exposed_next = exposed_next.max(self.exposed_next);
     }

@@ -110,6 +110,16 @@ impl AccountState {
         Ok(self.effects_of(changed, effects))
     }
 
+    /// Lets the live mailboxes of `theirs` keep their UIDVALIDITY in the merge that must follow, even if the local
+    /// one is greater. No other site may have this state.
+    pub fn yield_uid_validities(&mut self, theirs: &Self) {
+        for (id, ours) in &mut self.facts.mailboxes {
+            if theirs.mailbox(*id).is_some_and(Mailbox::is_live) {
+                ours.forget_uid_validity();
+            }
+        }
+    }
+
     /// Returns the local items that merging `parts` would remove.
     pub fn removals_by(&self, parts: &PartialState) -> InferredRemovals {
         let theirs = &parts.state;

@@ -9,4 +9,5 @@ pub(crate) mod kept_bodies;
 pub(crate) mod missing_bodies;
 pub mod outside_stores;
 pub(crate) mod read_failures;
+mod reinstate;
 pub(crate) mod uncommitted;

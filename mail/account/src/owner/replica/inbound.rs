@@ -460,7 +460,7 @@ impl Owner {
         Ok(self.sync_status(now))
     }
 
-    fn commit_merge(&mut self, now: Now) -> Result<(), Refused> {
+    pub(crate) fn commit_merge(&mut self, now: Now) -> Result<(), Refused> {
         self.restore_revived(now);
         self.publish();
         self.apply_writeback(now);

@@ -28,6 +28,7 @@ impl Owner {
                 self.apply_received(now, from, received)?
             }
             SyncRequest::Merge(theirs) => self.merge(now, &theirs)?,
+            SyncRequest::Reinstate(step) => self.reinstate(now, step)?,
             SyncRequest::ReceiveBodies { from, bodies } => self.receive_bodies(now, from, bodies)?,
             SyncRequest::Decline(unsent) => SyncReply::Declined(self.decline_bodies(now, unsent)),
             SyncRequest::Status => self.sync_status(now),

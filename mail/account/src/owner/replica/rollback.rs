@@ -50,6 +50,8 @@ pub struct RollbackState {
     /// The greatest UIDVALIDITY of a deleted account with the same name.
     uid_validity: AtomicU32,
     postponed: Mutex<Postponed>,
+    /// The last incarnation of this site in a backup that is about to be restored.
+    incarnation: AtomicU32,
 }
 
 impl Default for RollbackState {
@@ -61,6 +63,7 @@ impl Default for RollbackState {
             needs_agreement: AtomicBool::default(),
             uid_validity: AtomicU32::default(),
             postponed: Mutex::default(),
+            incarnation: AtomicU32::default(),
         }
     }
 }
@@ -84,6 +87,15 @@ impl RollbackState {
 
     pub(crate) fn uid_validity_floor(&self) -> u32 {
         self.uid_validity.load(Ordering::Relaxed)
+    }
+
+    /// If the account is new, its first incarnation is above this one.
+    pub fn exceed_incarnation(&self, incarnation: u32) {
+        self.incarnation.fetch_max(incarnation, Ordering::Relaxed);
+    }
+
+    pub(crate) fn incarnation_floor(&self) -> u32 {
+        self.incarnation.load(Ordering::Relaxed)
     }
 
     /// Whether UID assignment is suspended at this site.

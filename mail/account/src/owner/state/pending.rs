@@ -33,6 +33,8 @@ pub(crate) struct PendingMessages {
     pub(crate) early: BTreeSet<EntryId>,
     /// True if the record being applied makes the `early` entries visible without waiting any longer.
     pub(crate) overtakes: bool,
+    /// True while a backup is merged. Messages then wait for lower UIDs even in a mailbox with a new UIDVALIDITY.
+    pub(crate) orders_new_views: bool,
     /// Entries that had a body but were not visible when the account was opened.
     pub(crate) hidden: Vec<(EntryId, MailboxId)>,
     /// Cached UIDs of the entries whose body is pending. Cleared when one of them changes.

@@ -369,7 +369,7 @@ impl ViewBuilder {
         let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
         for entry in entries {
             // No client has seen the new view, so no UID can be late.
-            self.apply_entry(state, entry, modseq, false, writeback);
+            self.apply_entry(state, entry, modseq, self.pending.orders_new_views, writeback);
         }
         self.pending.returned.retain(|entry| !before.contains(entry));
         if let Some(draft) = self.drafts.get_mut(&id) {

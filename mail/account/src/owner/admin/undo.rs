@@ -19,7 +19,9 @@ use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan};
 use crate::owner::ops::append::refused_by_disk;
 use crate::owner::ops::deleted_mailboxes::RetainedMessage;
 use crate::owner::recovery::inferred_removals::vanished_flag;
+use crate::owner::state::removal_notes::WINDOW_MS;
 use crate::owner::{Now, Owner};
+use crate::snapshot::MessageView;
 
 /// How and when a message left its mailbox.
 #[derive(Clone, Copy)]
@@ -176,7 +178,7 @@ impl Owner {
         for (id, view) in self.image.view_builder.views() {
             for message in view.iter() {
                 if let Some(times) = arrivals.get_mut(&(names.get(&id), message.content.id())) {
-                    times.push(Stamp::from_u64(message.modseq.0));
+                    times.push(self.arrival(&message));
                 }
             }
         }
@@ -198,6 +200,12 @@ impl Owner {
             state.duplicates_of(gone.entry).into_iter().all(|twin| state.place_of(twin).is_none())
                 && deliveries.insert((gone.mailbox, key, (!key.is_bound()).then_some(gone.content)))
         });
+    }
+
+    /// When a message appeared in its mailbox. If another site put it there, only an upper bound is known.
+    fn arrival(&self, message: &MessageView) -> Stamp {
+        let placed = self.image.state.place_of(message.entry).map(|placement| placement.stamp);
+        placed.filter(|stamp| stamp.site() == self.setup.site).unwrap_or(Stamp::from_u64(message.modseq.0))
     }
 
     /// Drops what a client without MOVE leaves behind: the source of a copy that still exists, and the copy in Trash
@@ -230,6 +238,7 @@ impl Owner {
             let is_successor = |copy: &PlacedCopy| {
                 copy.mailbox != gone.mailbox
                     && copy.created > gone.created
+                    && copy.created.unix_ms() + WINDOW_MS > gone.removal.unix_ms()
                     && !gone.removal.precedes(copy.created)
             };
             let has_moved = copies.get(&gone.message).is_some_and(|copies| copies.iter().any(is_successor));

@@ -18,13 +18,19 @@ use crate::owner::{Now, Owner};
 
 /// The account metadata key of a mark. Only the time of the write matters.
 pub(crate) const MASS_REMOVAL: &str = "/private/vendor/roost/mass-removal";
-/// More removals than this within five minutes are a mass removal. The account's size plays no part, because a
-/// client that expunges one by one never removes a large share of a large account in that time.
-pub(crate) const ORDINARY_MAX: usize = 100;
+/// More removals than this within five minutes are a mass removal however large the account is, because a client
+/// that expunges one by one never removes a large share of a large account in that time.
+const ORDINARY_MAX: usize = 100;
+/// The same limit for a removal of most of an account.
+const ORDINARY_EMPTYING_MAX: usize = 20;
 /// A removal that goes on gets a new mark after this time.
 const MARK_EVERY_MS: u64 = 60_000;
 /// A POP3 client that downloads and deletes finds no mail of this age.
 const POP3_OLD_S: i64 = 7 * 24 * 60 * 60;
+
+pub(crate) fn is_massive(removed: usize, remaining: usize) -> bool {
+    removed > remaining.clamp(ORDINARY_EMPTYING_MAX, ORDINARY_MAX)
+}
 
 impl Owner {
     /// Counts messages that are about to be expunged, and issues a mark if they are part of a mass removal.
@@ -36,8 +42,10 @@ impl Owner {
         counted.drain(..counted.len().saturating_sub(ORDINARY_MAX + 1));
         counted.retain(|removed_ms| now_ms.saturating_sub(*removed_ms) < WINDOW_MS);
 
+        let remaining =
+            usize::try_from(self.snapshot.messages).unwrap_or(usize::MAX).saturating_sub(messages);
         let notes = &mut self.image.removals;
-        let is_mass_removal = counted.len() > ORDINARY_MAX || notes.is_marked(stamp);
+        let is_mass_removal = is_massive(counted.len(), remaining) || notes.is_marked(stamp);
         notes.counted = Some(counted);
         if is_mass_removal && !notes.has_mark_near(now_ms, MARK_EVERY_MS) {
             self.issue(stamp, Op::Metadata { mailbox: None, key: MASS_REMOVAL.to_owned(), value: None });

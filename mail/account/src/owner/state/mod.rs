@@ -22,7 +22,7 @@ use model::{
     AccountId, AccountState, EntryId, MailboxId, ModSeq, Op, Record, SiteId, Stamp, Uid, VersionVector,
 };
 
-use crate::owner::ops::mass_removal::{MASS_REMOVAL, ORDINARY_MAX};
+use crate::owner::ops::mass_removal::{MASS_REMOVAL, is_massive};
 use crate::owner::ops::retained_messages::ExpungedEntry;
 use crate::owner::persist::checkpoint::CheckpointLink;
 use crate::owner::replica::modseq_map::{self, ModSeqMap};
@@ -284,7 +284,8 @@ impl AccountImage {
         let has_left =
             |entry: &&EntryId| self.state.place_of(**entry).is_none() && self.visible(**entry).is_some();
         let left = effects.entries.iter().filter(has_left).collect::<BTreeSet<_>>().len();
-        if left > ORDINARY_MAX {
+        let shown: usize = self.view_builder.views().map(|(_, view)| view.len() as usize).sum();
+        if is_massive(left, shown.saturating_sub(left)) {
             self.mark_mass_removal(deleted_ms);
         }
         if self.removed_total().saturating_sub(removed_before) > left as u64 {

@@ -148,7 +148,7 @@ fn a_removal_in_small_steps_is_kept_from_its_first_message_across_restarts() {
 
 #[test]
 fn an_undo_says_that_mail_is_no_longer_kept() {
-    for (messages, days) in [(100, 1), (101, 8)] {
+    for (messages, days) in [(20, 1), (101, 8)] {
         let mut account = Account::with_inbox(StoreKind::Maildir, messages);
         account.expunge("INBOX", 1..=messages);
         let afterwards = account.now_ms();
@@ -159,6 +159,18 @@ fn an_undo_says_that_mail_is_no_longer_kept() {
         assert_eq!(files(&account.world, Path::new("/mail/ada/.roost/hold")), 0);
         assert_eq!(account.undo(0), Undone::Only(0));
         assert_eq!(account.undo(afterwards), Undone::All(0));
+    }
+}
+
+#[test]
+fn a_mass_removal_is_over_a_hundred_messages_or_most_of_a_small_account() {
+    for (removed, of, expected) in
+        [(21, 41, Undone::All(21)), (21, 42, Undone::Only(0)), (101, 210, Undone::All(101))]
+    {
+        let mut account = Account::with_inbox(StoreKind::Mdbox, removed);
+        account.create("Rest", of - removed);
+        account.expunge("INBOX", 1..=removed);
+        assert_eq!(account.after_days(1).undo(0), expected);
     }
 }
 
@@ -226,9 +238,10 @@ fn only_a_copy_that_took_its_place_keeps_a_message_away() {
     for mailbox in ["Beside", "Moved", "Trash"] {
         account.create(mailbox, 0);
     }
+    let since = account.now_ms();
     account.copy(1, "Beside");
 
-    let since = account.now_ms();
+    account.world.later(3600);
     account.copy(2, "Moved");
     account.copy(3, "Trash");
     account.copy(4, "INBOX");

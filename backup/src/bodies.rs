@@ -3,13 +3,14 @@
 //! A part can have several copies. The one in the newest pack is its *primary* copy, and a reader tries that first.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use model::ContentId;
 
 use crate::block::BlockReader;
 use crate::error::if_readable;
+use crate::manifest::BodyList;
 use crate::names::StoredFile;
 use crate::pack::{BodyBlock, Pack, Part};
 use crate::{AccountKey, BodyId, Error, Repository, Result};
@@ -54,7 +55,9 @@ pub struct Bodies {
 impl Repository {
     /// Reads the indexes of the account's packs. Choose the backup first.
     pub fn bodies(&self, account: AccountKey) -> Result<Bodies> {
-        Bodies::open(self, account, &self.files(&account.directory())?.packs)
+        let open = || Bodies::open(self, account, &self.files(&account.directory())?.packs);
+        let bodies = open()?;
+        if bodies.is_outdated() { open() } else { Ok(bodies) }
     }
 }
 
@@ -129,6 +132,21 @@ impl Bodies {
             return Err(Error::NoBody(body.content).into());
         }
         Ok(())
+    }
+
+    /// Whether a pack has gone since the listing, which may then lack its replacement.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.packs.iter().any(|pack| matches!(pack.fault, Some(Error::Missing(_))))
+    }
+
+    /// The faults that the next backup can repair. A lost body that only earlier backups list is not among them.
+    pub(crate) fn repairable(&self, newest: &BodyList) -> Vec<Error> {
+        let has_source = |copies: &&[PartCopy]| copies.iter().any(|copy| !copy.is_damaged);
+        let packs: BTreeSet<_> = self.by_part().filter(has_source).map(|copies| copies[0].pack()).collect();
+        let faults = packs.into_iter().filter_map(|pack| self.packs[pack].fault.clone());
+
+        let lost = newest.saved.iter().find(|body| !self.contains(body.id));
+        faults.chain(lost.map(|body| Error::NoBody(body.id.content))).collect()
     }
 
     fn find(&self, part: Part) -> Range<usize> {

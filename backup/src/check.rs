@@ -1,6 +1,6 @@
 //! Reads and verifies every file. It needs no lock: a file that vanishes meanwhile has been pruned.
 //!
-//! If the backups were opened for writing, a damaged account gets a note that makes the next backup repair it.
+//! If the backups were opened for writing, an account gets a note if the next backup can repair its damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +46,10 @@ impl Repository {
         let manifests = self.files(&account.directory())?.manifests;
         let mut stored = self.bodies(account)?;
         stored.verify(|_| true)?;
+        if stored.is_outdated() {
+            stored = self.bodies(account)?;
+            stored.verify(|_| true)?;
+        }
 
         let mut checked = Checked { backups: manifests.len() as u64, ..Checked::default() };
         for file in manifests.iter().chain(stored.packs.iter().map(|pack| &pack.file)) {
@@ -55,11 +59,10 @@ impl Repository {
 
         let mut lost = BTreeMap::new();
         let mut needed_packs = BTreeSet::new();
+        let mut newest = None;
         for file in &manifests {
-            let Some(manifest) = or_note(Manifest::open_verified(self, file), &mut checked.problems)? else {
-                continue;
-            };
-            for body in manifest.bodies.saved {
+            newest = or_note(Manifest::open_verified(self, file), &mut checked.problems)?;
+            for body in newest.iter().flat_map(|manifest| &manifest.bodies.saved) {
                 needed_packs
                     .extend(body.id.parts().map_while(|part| stored.primary(part)).map(|copy| copy.pack()));
                 if !stored.contains(body.id) {
@@ -81,7 +84,8 @@ impl Repository {
         }
 
         checked.ignore_pruned();
-        if checked.is_damaged() || !has_all_bodies {
+        let is_repairable = newest.is_none_or(|newest| !stored.repairable(&newest.bodies).is_empty());
+        if is_repairable && (checked.is_damaged() || !has_all_bodies) {
             checked.problems.extend(self.request_repair(account).err());
         }
         Ok(checked)

@@ -54,11 +54,19 @@ impl Repository {
         let mut pruned = Pruned { kept_backups: files.manifests.len() as u64, ..Pruned::default() };
         self.remove(&directory, &files.temporary, &mut pruned)?;
 
+        let last_us = files.manifests.last().or(files.packs.last()).map_or(0, |file| file.id.time_us);
+        let has_ended =
+            rules.deleted_at_us.is_some_and(|at_us| !rules.keep.reaches(at_us.max(last_us), rules.now_us));
+
         let mut newest = None;
         if let Some(file) = files.manifests.last() {
             newest = or_note(Manifest::open_verified(self, file), &mut pruned.problems)?;
             if newest.is_none() {
-                self.request_repair(account)?;
+                if has_ended {
+                    pruned.problems.insert(0, unknown_retention(&directory));
+                } else if rules.deleted_at_us.is_none() {
+                    self.request_repair(account)?;
+                }
                 return Ok(pruned);
             }
         }
@@ -68,9 +76,6 @@ impl Repository {
             return Ok(Pruned { is_held: true, ..pruned });
         }
 
-        let last_us = files.manifests.last().or(files.packs.last()).map_or(0, |file| file.id.time_us);
-        let has_ended =
-            rules.deleted_at_us.is_some_and(|at_us| !rules.keep.reaches(at_us.max(last_us), rules.now_us));
         let until_us = (!has_ended).then_some(u64::MAX);
         let selection = self.select(&files.manifests, until_us, rules, protection)?;
         pruned.removed_backups = selection.expired.len() as u64;
@@ -159,4 +164,10 @@ impl Repository {
         }
         Ok(())
     }
+}
+
+fn unknown_retention(directory: &str) -> Error {
+    let why = "the last backup of this deleted account is unreadable, so its retention period is unknown; \
+               remove the directory if the mail may go";
+    nfs_compat::Error::new("prune", directory.as_ref(), std::io::Error::other(why)).into()
 }

@@ -12,12 +12,14 @@ use crate::error::if_readable;
 use crate::keep::DAY_US;
 use crate::manifest::Manifest;
 use crate::pack::{PACK_BYTES, PackWriter};
-use crate::{AccountKey, Bodies, BodyId, Error, Pruned, Repository, Result};
+use crate::{AccountKey, Bodies, BodyId, Pruned, Repository, Result};
 
 /// A younger pack is left alone.
 pub(crate) const SETTLED_US: u64 = DAY_US;
 /// How long a pack outlives its replacement, for programs that have listed the directory and are still copying it.
 const OVERLAP_US: u64 = DAY_US / 24;
+/// A pack with little waste is rewritten only at this age.
+const WASTE_KEPT_US: u64 = 30 * DAY_US;
 const SMALL_PACK_BYTES: u64 = PACK_BYTES as u64 / 4;
 const SMALL_PACKS_MAX: usize = 8;
 
@@ -34,8 +36,8 @@ pub(crate) struct Repacker<'a> {
 struct PackUse {
     /// It has the primary copy of a needed part.
     is_needed: bool,
-    /// It has anything else.
-    has_waste: bool,
+    needed_bytes: usize,
+    wasted_bytes: usize,
     /// The other packs with the primary copies of its needed parts.
     replaced_by: BTreeSet<usize>,
 }
@@ -51,12 +53,9 @@ impl Repacker<'_> {
 
         // Removing comes first, because the destination may be full.
         self.remove(&unneeded, &uses, pruned)?;
-        self.rewrite(&needed, &uses, pruned)?;
+        self.rewrite(&self.choose(&needed, &uses), pruned)?;
 
-        let needed_packs = self.stored.packs.iter().zip(&uses).filter(|(_, usage)| usage.is_needed);
-        pruned.problems.extend(needed_packs.filter_map(|(pack, _)| pack.fault.clone()));
-        let lost = self.newest.bodies.saved.iter().find(|body| !self.stored.contains(body.id));
-        pruned.problems.extend(lost.map(|body| Error::NoBody(body.id.content)));
+        pruned.problems = self.stored.repairable(&self.newest.bodies);
         if !pruned.problems.is_empty() {
             self.repository.request_repair(self.account)?;
         }
@@ -73,11 +72,16 @@ impl Repacker<'_> {
         for copies in self.stored.by_part() {
             let primary = copies[0].pack();
             let is_needed = self.needed.contains(&copies[0].part.body);
-            uses[primary].is_needed |= is_needed;
-            uses[primary].has_waste |= !is_needed;
+            let length = copies[0].part.length();
+            if is_needed {
+                uses[primary].is_needed = true;
+                uses[primary].needed_bytes += length;
+            } else {
+                uses[primary].wasted_bytes += length;
+            }
 
             for copy in &copies[1..] {
-                uses[copy.pack()].has_waste = true;
+                uses[copy.pack()].wasted_bytes += length;
                 if is_needed {
                     uses[copy.pack()].replaced_by.insert(primary);
                 }
@@ -90,7 +94,6 @@ impl Repacker<'_> {
         for (pack, usage) in self.stored.packs.iter().zip(&mut uses) {
             if pack.fault.is_some() {
                 usage.is_needed |= lacks_bodies;
-                usage.has_waste = true;
                 usage.replaced_by.clone_from(&all_needed);
             }
         }
@@ -112,14 +115,29 @@ impl Repacker<'_> {
         self.repository.remove(&self.account.directory(), safe.map(|pack| &packs[*pack].file), pruned)
     }
 
-    fn rewrite(&mut self, needed: &[usize], uses: &[PackUse], pruned: &mut Pruned) -> Result<()> {
+    fn choose(&self, needed: &[usize], uses: &[PackUse]) -> BTreeSet<usize> {
         let packs = &self.stored.packs;
-        let mut chosen: BTreeSet<usize> =
-            needed.iter().copied().filter(|pack| uses[*pack].has_waste).collect();
+        let key = self.repository.cipher.key();
+        let is_urgent = |pack: &&usize| {
+            let has_old_key = key.is_some() && packs[**pack].key != key;
+            has_old_key || uses[**pack].wasted_bytes * 3 > uses[**pack].needed_bytes
+        };
+        let (mut urgent, mut others): (Vec<usize>, Vec<usize>) = needed.iter().partition(is_urgent);
+
+        // Replaced packs take space until the next prune, so these take turns.
+        others.retain(|pack| uses[*pack].wasted_bytes > 0 && self.age_us(*pack) >= WASTE_KEPT_US);
+        others.sort_by_key(|pack| packs[*pack].file.id.time_us);
+        others.truncate(packs.len().div_ceil(4));
+
         let small = needed.iter().filter(|pack| packs[**pack].file.size < SMALL_PACK_BYTES);
         if small.clone().count() > SMALL_PACKS_MAX {
-            chosen.extend(small);
+            urgent.extend(small);
         }
+        urgent.into_iter().chain(others).collect()
+    }
+
+    fn rewrite(&mut self, chosen: &BTreeSet<usize>, pruned: &mut Pruned) -> Result<()> {
+        let packs = &self.stored.packs;
         let Some(last) = chosen.last() else { return Ok(()) };
 
         let mut writer =

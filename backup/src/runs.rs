@@ -1,4 +1,5 @@
-//! Run files: what one node knew at the end of one run. Their values are the [`Run`] and the catalog's entries.
+//! Run files: what one node knew at the end of one run. Their values are the [`Run`], the earlier runs
+//! whose key the node lacked, and the catalog's entries.
 //!
 //! They spare the next run from looking at unchanged accounts, and record deletions. A restore works without them.
 
@@ -9,7 +10,7 @@ use model::ContentId;
 use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockReader, BlockWriter};
-use crate::error::{if_readable, or_note};
+use crate::error::if_readable;
 use crate::keep::DAY_US;
 use crate::names::{RUN, RUNS, StoredFile};
 use crate::{AccountKey, Error, FileId, Keep, Pruned, Repository, Result};
@@ -43,6 +44,16 @@ pub struct SavedCatalog {
     pub problems: Vec<Error>,
 }
 
+/// How reading the catalog from the runs went.
+#[derive(Default)]
+struct Gathered {
+    has_run: bool,
+    /// The errors of the runs after the last readable one.
+    problems: Vec<Error>,
+    /// The runs that must be read once their key is back.
+    locked: Vec<FileId>,
+}
+
 /// The newest file of each node, newest first.
 fn newest_of_nodes(runs: &[StoredFile]) -> impl Iterator<Item = &StoredFile> {
     let mut nodes = BTreeSet::new();
@@ -55,16 +66,11 @@ impl Repository {
         self.require_writable()?;
         let runs = self.files(RUNS)?.runs;
         let mut carried = BTreeMap::new();
-        for file in runs.iter().rev() {
-            let read = self.read_run(file, &mut |entry| {
-                if !entry.record.deletions.is_empty() || !entry.record.namings.is_empty() {
-                    carried.entry(entry.record.key.clone()).or_insert(entry);
-                }
-            });
-            if if_readable(read)?.is_some() {
-                break;
+        let gathered = self.gather(&runs, &mut |entry| {
+            if !entry.record.deletions.is_empty() || !entry.record.namings.is_empty() {
+                carried.entry(entry.record.key.clone()).or_insert_with(|| entry.clone()).merge(entry);
             }
-        }
+        })?;
 
         let sequence = runs.last().map_or(1, |file| file.id.sequence.saturating_add(1));
         let hash = ContentId::of(run.node.as_bytes());
@@ -72,6 +78,7 @@ impl Repository {
         let mut file =
             BlockWriter::new(self, RUNS, &FileId { sequence, time_us: run.time_us, tag }.name(RUN))?;
         file.value(run)?;
+        file.value(&gathered.locked)?;
 
         let merged = catalog.into_iter().map(|mut entry| {
             if let Some(earlier) = carried.remove(&entry.record.key) {
@@ -87,14 +94,43 @@ impl Repository {
         file.finish().map(drop)
     }
 
-    pub(crate) fn read_run(&self, file: &StoredFile, take: &mut dyn FnMut(Entry)) -> Result<Run> {
+    /// Reads the catalog of the last readable run, and of the runs that its writer could not read.
+    fn gather(&self, runs: &[StoredFile], take: &mut dyn FnMut(Entry)) -> Result<Gathered> {
+        let mut gathered = Gathered::default();
+        let mut wanted = BTreeSet::new();
+        for file in runs.iter().rev() {
+            if gathered.has_run && !wanted.contains(&file.id) {
+                continue;
+            }
+            match self.read_run(file, take) {
+                Ok(locked) => {
+                    gathered.has_run = true;
+                    wanted.extend(locked);
+                }
+                Err(error) if error.is_unreadable() => {
+                    if !error.is_damage() {
+                        gathered.locked.push(file.id);
+                    }
+                    if !gathered.has_run {
+                        gathered.problems.push(error);
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(gathered)
+    }
+
+    /// Returns the runs whose key the writer lacked.
+    pub(crate) fn read_run(&self, file: &StoredFile, take: &mut dyn FnMut(Entry)) -> Result<Vec<FileId>> {
         let mut reader = BlockReader::new(self, file);
-        let run = reader.value()?;
+        reader.value::<Run>()?;
+        let locked = reader.value()?;
         loop {
             let entries: Vec<Entry> = reader.value()?;
             if entries.is_empty() {
                 reader.skip_rest()?;
-                return Ok(run);
+                return Ok(locked);
             }
             for entry in entries {
                 take(entry);
@@ -120,17 +156,15 @@ impl Repository {
     /// The catalog of the last run that is not later than `at_us`. Manifests supply the accounts that it lacks.
     pub fn catalog_at(&self, at_us: Option<u64>) -> Result<SavedCatalog> {
         let at_us = at_us.unwrap_or(u64::MAX);
+        let mut runs = self.files(RUNS)?.runs;
+        runs.retain(|file| file.id.time_us <= at_us);
+
         let mut table = Table::default();
-        let mut problems = Vec::new();
-        for file in self.files(RUNS)?.runs.iter().rev().filter(|file| file.id.time_us <= at_us) {
-            let read = self.read_run(file, &mut |entry| {
-                table.merge(entry);
-            });
-            match read {
-                Ok(_) => break,
-                Err(error) if error.is_damage() => problems.push(error),
-                Err(error) => return Err(error),
-            }
+        let Gathered { has_run, mut problems, .. } = self.gather(&runs, &mut |entry| {
+            table.merge(entry);
+        })?;
+        if !has_run && let Some(no_key) = problems.iter().find(|problem| !problem.is_damage()) {
+            return Err(no_key.clone());
         }
 
         let is_outdated = !problems.is_empty();
@@ -150,7 +184,7 @@ impl Repository {
     pub fn prune_runs(&self, keep: Keep, now_us: u64) -> Result<Pruned> {
         self.require_writable()?;
         let files = self.files(RUNS)?;
-        let newest: BTreeSet<_> = newest_of_nodes(&files.runs).map(|file| file.id).collect();
+        let mut wanted: BTreeSet<_> = newest_of_nodes(&files.runs).map(|file| file.id).collect();
         let mut pruned = Pruned::default();
         let mut expired: Vec<_> =
             files.temporary.iter().filter(|file| file.id.time_us.abs_diff(now_us) > DAY_US).collect();
@@ -158,15 +192,15 @@ impl Repository {
         let mut until_us = u64::MAX;
         for file in files.runs.iter().rev() {
             let time_us = file.id.time_us;
-            let has_marks = newest.contains(&file.id) && keep.reaches(time_us, now_us);
-            if !has_marks && !keep.covers(time_us, until_us, now_us) {
+            let is_wanted = wanted.contains(&file.id) && keep.reaches(time_us, now_us);
+            if !is_wanted && !keep.covers(time_us, until_us, now_us) {
                 expired.push(file);
-            } else if or_note(self.read_run(file, &mut drop), &mut pruned.problems)?.is_some() {
+            } else if let Some(locked) = if_readable(self.read_run(file, &mut drop))? {
+                wanted.extend(locked);
                 until_us = time_us;
             }
         }
 
-        pruned.problems.retain(|problem| !matches!(problem, Error::Missing(_)));
         self.remove(RUNS, expired, &mut pruned)?;
         Ok(pruned)
     }

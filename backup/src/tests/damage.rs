@@ -127,7 +127,7 @@ fn a_missing_key_is_no_damage() {
 
     site.delete();
     site.now_us += 99 * DAY_US;
-    site.prune_twice().unwrap();
+    assert!(site.prune_twice().unwrap().problems[0].to_string().contains("remove the directory"));
     assert_eq!(site.check().files, 2);
 }
 
@@ -138,4 +138,18 @@ fn nonsense_with_a_valid_checksum_is_survived() {
         let untouched = vec![0; usize::from(random[2] % 64)];
         fuzz::files(&[&[random[0], random[1] % 5], &untouched[..], &random[3..]].concat());
     }
+}
+
+#[test]
+fn a_loss_in_an_earlier_backup_is_reported_but_asks_for_no_further_repair() {
+    let mut site = Site::saved(&[100, 100]);
+    site.flip(&site.files().packs[0].path, 50);
+    site.check();
+    site.now_us += 5 * DAY_US;
+    site.mail.pop();
+    site.save().unwrap();
+
+    assert!(site.prune_twice().unwrap().problems.is_empty());
+    assert_eq!(site.check().lost.len(), 1);
+    assert!(site.repository.accounts_to_repair().unwrap().is_empty());
 }

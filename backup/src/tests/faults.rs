@@ -46,10 +46,10 @@ fn a_fault_at_any_step_of_a_prune_harms_nothing() {
         site.assert_restores();
 
         site.prune_twice().unwrap();
-        site.sim.crash(step.call);
-        site.assert_restores();
         assert_eq!(site.contents().len(), 3);
         assert!(!site.shows(&text(0, 100)));
+        site.sim.crash(step.call);
+        site.assert_restores();
     });
     assert!(calls > 30);
 }

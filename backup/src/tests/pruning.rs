@@ -126,3 +126,19 @@ fn the_packs_of_a_killed_backup_go_after_the_next_one() {
     assert!(!site.shows(&text(1, 100)));
     site.assert_restores();
 }
+
+#[test]
+fn a_little_waste_goes_after_a_month() {
+    let mut site = Site::saved(&[100, 1000]);
+    let removed = site.mail.remove(0);
+    site.save().unwrap();
+
+    site.now_us += 29 * DAY_US;
+    site.prune_twice().unwrap();
+    assert!(site.shows(&removed));
+
+    site.now_us += DAY_US;
+    site.prune_twice().unwrap();
+    assert!(!site.shows(&removed));
+    site.assert_restores();
+}

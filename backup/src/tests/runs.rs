@@ -61,3 +61,23 @@ fn old_runs_go_and_so_do_those_of_a_node_that_has_left() {
     site.repository.prune_runs(KEEP, site.now_us + 900 * DAY_US).unwrap();
     assert_eq!(site.repository.last_runs().unwrap(), [second]);
 }
+
+#[test]
+fn a_site_that_ran_without_its_key_buries_no_deletion() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut site = Site::saved(&[10]);
+    site.use_keys(&[&key]);
+    site.delete();
+    let run = site.end_run("a1");
+
+    site.use_keys(&[]);
+    assert!(matches!(site.repository.catalog_at(None), Err(Error::NoKey(_))));
+    site.repository.write_run(&run, []).unwrap();
+    site.repository.write_run(&run, []).unwrap();
+    assert_eq!(site.repository.prune_runs(KEEP, site.now_us + DAY_US).unwrap().removed_files, 1);
+
+    site.use_keys(&[&key]);
+    assert_eq!(entry_at(&site, None).unwrap(), site.entry);
+    site.repository.write_run(&run, []).unwrap();
+    assert_eq!(entry_at(&site, None).unwrap(), site.entry);
+}

@@ -366,12 +366,16 @@ impl ViewBuilder {
         self.add_draft(Draft::of(view));
         writeback.lists.insert(id);
 
+        // Changing views revives no message. One that an earlier record revived may still lack its body.
+        let returned_earlier = std::mem::take(&mut self.pending.returned);
         let entries: Vec<_> = state.entries_in(id).map(|(entry, ..)| entry).collect();
         for entry in entries {
             // No client has seen the new view, so no UID can be late.
             self.apply_entry(state, entry, modseq, self.pending.orders_new_views, writeback);
         }
         self.pending.returned.retain(|entry| !before.contains(entry));
+        self.pending.returned.extend(returned_earlier);
+
         if let Some(draft) = self.drafts.get_mut(&id) {
             draft.exposed_next.0 = draft.exposed_next.1;
         }

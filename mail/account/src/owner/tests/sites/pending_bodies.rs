@@ -150,3 +150,30 @@ fn uidnext_stays_above_an_expunged_message_after_a_crash_with_a_pending_body() {
     assert_eq!(snapshot.by_id(inbox).unwrap().1.view.as_ref().unwrap().uid_next.get(), high + 1);
     assert!(pair.agree().texts("INBOX")[0].0 > high);
 }
+
+#[test]
+fn a_purged_body_is_fetched_if_one_batch_revives_its_message_and_raises_uidvalidity() {
+    let mut trio = three::Trio::new(Volume::Shared);
+    let sent = trio.sites[0].world.deliver("revived", 1);
+    trio.sites[0].run(sent);
+    trio.agree();
+    [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(one, other)| trio.link(one, other, false));
+
+    let [mover, creator, remover] = &mut trio.sites;
+    let inbox = id_of(mover.owner(), "INBOX");
+    mover.run(Change::Create { name: name("Box"), special_use: None });
+    mover.run(Change::Move { from: inbox.into(), uids: uids(&[1]), to: name("Box") });
+    remover.run(Change::Expunge { mailbox: inbox.into(), which: Expunge::Exactly(uids(&[1])) });
+
+    for site in [&mut *mover, &mut *creator, &mut *remover] {
+        site.world.later(1000);
+        let now = site.world.now;
+        site.owner().tick(now);
+    }
+    creator.run(Change::Create { name: name("Box"), special_use: None });
+    send(creator, mover, usize::MAX);
+    send(mover, remover, usize::MAX);
+
+    trio.link_all();
+    assert_eq!(trio.agree().texts("Box").len(), 1);
+}

@@ -198,7 +198,7 @@ impl Fs for ProcessFs {
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
         self.pass_to_change(to)?.rename(from, to)?;
-        self.view.iter().for_each(|view| view.invalidate_parent(from));
+        self.view.iter().for_each(|view| view.renamed(from, to));
         Ok(())
     }
 

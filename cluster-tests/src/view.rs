@@ -97,8 +97,47 @@ impl HostView {
         }
     }
 
+    /// Follows a rename by this host. A kernel caches a listing by inode, so it moves with its directory.
+    pub fn renamed(&self, from: &Path, to: &Path) {
+        self.invalidate_parent(from);
+
+        let mut listings = self.listings();
+        let moved: Vec<_> = listings.extract_if(|path, _| path.starts_with(from)).collect();
+        listings.retain(|path, _| !path.starts_with(to));
+        for (path, listing) in moved {
+            if let Ok(below) = path.strip_prefix(from) {
+                listings.insert(to.join(below), listing);
+            }
+        }
+    }
+
     pub fn forget(&self) {
         self.listings().clear();
         self.client.clear_stale();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::process::{ProcessFs, UnlinkTrace};
+
+    #[test]
+    fn a_stale_listing_moves_with_the_directory_that_the_host_renames() {
+        let volume = SimFs::new(1);
+        let host = ProcessFs::new(&volume, Arc::default(), UnlinkTrace::default(), None)
+            .with_host_cache(HostView::new(&volume));
+        let count = |directory| host.read_dir(Path::new(directory)).unwrap().len();
+        volume.create_dir_all(Path::new("/a/new")).unwrap();
+        assert_eq!(count("/a/new"), 0);
+
+        volume.create_dir_all(Path::new("/b/new")).unwrap();
+        volume.create(Path::new("/a/new/unseen")).unwrap();
+        volume.create(Path::new("/b/new/message")).unwrap();
+        host.rename(Path::new("/a"), Path::new("/aside")).unwrap();
+        host.rename(Path::new("/b"), Path::new("/a")).unwrap();
+
+        assert_eq!(count("/a/new"), 1);
+        assert_eq!(count("/aside/new"), 0, "the listing is as stale as before");
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! - Before a message is considered removed, its base name is searched for in the hold and in every mailbox.
+//!   The directory that lacks it must have the mailbox's id.
 //! - It must also stay missing for longer than an NFS client caches a listing. A node that listed the mailbox
 //!   before it owned the account may still see that listing (J5).
 //! - It must also be missing from a forced fresh listing, because an NFSv3 client can keep a stale one
@@ -216,11 +217,21 @@ impl Owner {
         id: MailboxId,
         missing: &mut Vec<MessageView>,
     ) -> nfs_compat::Result<()> {
-        if !self.is_shared() {
+        if !self.is_shared() || missing.is_empty() {
             return Ok(());
         }
 
         let format = Arc::clone(&self.setup.format);
+        // A stale owner has put another directory under this name, so the listing proves nothing.
+        if let Some(maildir) = format.maildir()
+            && maildir.is_displaced(id)?
+        {
+            self.image.writeback.reconcile_all = true;
+            format.observe_again(id);
+            missing.clear();
+            return Ok(());
+        }
+
         for (other, _) in self.existing_mailboxes() {
             if missing.is_empty() {
                 break;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nfs_compat::Fs;
+use nfs_compat::sim::{NfsClient, NfsOptions, NfsVersion};
 
 use super::world::*;
 use crate::api::fencing::Volume;
@@ -196,4 +197,46 @@ fn a_missing_file_is_expunged_only_after_cached_listings_expire() {
     world.later(70);
     rescan(&mut world, &mut owner, None);
     assert_eq!(owner.snapshot().messages, 0);
+}
+
+/// The successor deletes Box, creates it again and moves the message there. The stale owner then sets that
+/// directory aside, to make room for the Box that it knows. Returns the successor and its picture before that.
+fn with_displaced_mailbox() -> (World, Owner, Picture) {
+    let (mut world, mut late, mut owner) = two_owners();
+    world.run(&mut owner, Change::Delete { name: name("Box") });
+    world.run(&mut owner, Change::Create { name: name("Box"), special_use: None });
+    moved(&mut world, &mut owner, "INBOX", "Box");
+    world.run(&mut owner, Maintenance::Flush);
+    let before = picture(&owner);
+
+    late.image.writeback.reconcile_all = true;
+    late.apply_writeback(world.now);
+    file_in(&world, &format!("..roost-moving-{}/new", id_of(&owner, "Box")));
+    (world, owner, before)
+}
+
+#[test]
+fn the_next_owner_reads_a_displaced_mailbox_through_an_nfs_cache() {
+    for version in [NfsVersion::V3, NfsVersion::V4] {
+        let (mut world, _owner, before) = with_displaced_mailbox();
+        world.fs = Arc::new(NfsClient::mount(&world.sim, NfsOptions::default_of(version)));
+        assert_eq!(picture(&world.open()), before);
+    }
+}
+
+#[test]
+fn a_displaced_mailbox_stays_readable() {
+    let (_world, owner, before) = with_displaced_mailbox();
+    assert_eq!(picture(&owner), before);
+}
+
+#[test]
+fn scans_of_a_displaced_mailbox_expunge_nothing_and_move_it_back() {
+    let (mut world, mut owner, before) = with_displaced_mailbox();
+    for _ in 0..4 {
+        rescan(&mut world, &mut owner, Some("Box"));
+        world.later(70);
+    }
+    assert_eq!(picture(&owner), before);
+    file_in(&world, ".Box/new");
 }

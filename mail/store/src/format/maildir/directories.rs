@@ -78,6 +78,14 @@ impl Maildir {
         }
     }
 
+    /// Lists the directories of all mailboxes, including those moved aside.
+    pub(super) fn all_directories(&self) -> Result<Vec<PathBuf>> {
+        let entries = self.root_entries()?;
+        let named = layout::mailboxes_among(&*self.fs, &self.root, &entries)?;
+        let aside = entries.iter().filter(|entry| is_aside(entry)).map(|entry| self.root.join(&entry.name));
+        Ok(named.into_iter().map(|(_, directory)| directory).chain(aside).collect())
+    }
+
     /// Gives each wanted mailbox its directory. Returns the mailboxes that had none.
     pub(super) fn reconcile(
         &self,
@@ -151,6 +159,11 @@ impl Maildir {
         self.retire_deleted(carried, &changed, is_gone, now_unix_s)?;
         *self.reconciled.lock() = Some(arranged);
         Ok(true)
+    }
+
+    /// Whether the directory that is read for this mailbox no longer has its id.
+    pub fn is_displaced(&self, id: MailboxId) -> Result<bool> {
+        Ok(self.verified_directory(id)?.is_none())
     }
 
     /// Returns a mailbox's cached directory, if it still contains the mailbox's id.

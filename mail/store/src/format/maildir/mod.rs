@@ -223,7 +223,7 @@ impl Maildir {
             Err(error) if error.is_not_found() && filename::read_own(base).is_some() => {}
             Err(_) | Ok(_) => return Ok((held?, "".into())),
         }
-        for (_, directory) in layout::scan(&*self.fs, &self.root)? {
+        for directory in self.all_directories()? {
             if let Some(path) = self.hold.find_in_mailbox(&directory, base)? {
                 let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
                 let suffix = name.and_then(|name| name.strip_prefix(base).map(Arc::from));

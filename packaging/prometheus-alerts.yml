@@ -86,6 +86,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} needs a new {{ $labels.certificate }} certificate within 14 days."
+      - alert: RoostBackupProblem
+        expr: roost_backup_problem == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.kind }} backups. Run roost check."
       - alert: RoostLoginsUnavailable
         expr: rate(roost_auth_logins_total{result="unavailable"}[5m]) > 0
         for: 10m

@@ -41,6 +41,7 @@ pub fn run(
 
     let silent = startup_check::log_if_unresponsive(&config.mail.root)?;
     sockets::prepare_directories(&config, run_as)?;
+    crate::server::backup_options::prepare_directory(&config, run_as);
     let sockets = Sockets::bind(&config, run_as)?;
     let pam_services = config.auth.pam_services();
     if !pam_services.is_empty() {

@@ -18,6 +18,7 @@ use crate::api::admin::{
     Conversion, ConversionProgress, ExplainTarget, Explanation, ExpungedMail, HiddenMail, MissingBodyCounts,
     Restore, Restored, RetainedMailbox,
 };
+use crate::api::capture::{Capture, DirectoryTimes};
 use crate::api::import::{Import, ImportChanges, ImportNote, ImportOutcome, ImportedMessage, SourceUids};
 use crate::api::replication::{
     BlockedRemoval, BodyRef, PeerBacklog, ReceivedRecord, SentPositions, SyncReply, SyncRequest, SyncStatus,
@@ -257,6 +258,13 @@ pub trait AccountHandle: Send + Sync {
         let response = self.request(Request::Sync(SyncRequest::State)).await?;
         let Reply::Synced(SyncReply::State(state)) = response.reply else { return Err(wrong_reply()) };
         Ok(state)
+    }
+
+    /// Sends [`SyncRequest::Capture`].
+    async fn capture(&self, times: DirectoryTimes) -> Result<AccountResponse<Box<Capture>>, Refused> {
+        let response = self.request(Request::Sync(SyncRequest::Capture(times))).await?;
+        let Reply::Synced(SyncReply::Captured(capture)) = response.reply else { return Err(wrong_reply()) };
+        Ok(AccountResponse { reply: capture, snapshot: response.snapshot })
     }
 
     /// Sends [`SyncRequest::Locate`].

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::{Account, BATCH_MAX, ReplySender, accept_loss, now};
 use crate::accounts::error::AccountError;
+use crate::accounts::registry::backup_only::is_capture;
 use crate::pool::Job;
 use crate::time;
 
@@ -27,6 +28,16 @@ struct AccountBatch {
     reopen: bool,
     close: Option<oneshot::Sender<()>>,
     hold: Option<oneshot::Sender<()>>,
+}
+
+impl AccountBatch {
+    fn has_use_besides_backup(&self) -> bool {
+        self.reopen
+            || !self.opening.is_empty()
+            || !self.verifying.is_empty()
+            || !self.loss_requests.is_empty()
+            || !self.waiting.iter().all(|(request, _)| is_capture(request))
+    }
 }
 
 impl Job for Account {
@@ -63,6 +74,11 @@ impl Account {
     fn run_batch(&self, owner: Option<Box<Owner>>, batch: AccountBatch) -> Option<Box<Owner>> {
         let asked = !batch.waiting.is_empty() || !batch.opening.is_empty() || !batch.verifying.is_empty();
         let needed = asked || batch.reopen;
+        if batch.has_use_besides_backup() {
+            self.end_backup_only();
+        } else if needed && owner.is_none() {
+            self.begin_backup_only();
+        }
 
         let owner = self.drop_if_home_changed(owner);
         let mut owner = if batch.opening.is_empty() { owner } else { self.drop_if_fenced(owner) };
@@ -96,7 +112,7 @@ impl Account {
                 // The caller may have stopped waiting.
                 let _ = sender.send(open.verify(now()));
             }
-            if batch.tick && open.is_healthy() {
+            if batch.tick && open.is_healthy() && (!self.is_backup_only() || self.has_read_failures()) {
                 self.tick(open);
             }
             self.finish_batch(open);
@@ -219,7 +235,9 @@ impl Account {
     }
 
     fn is_idle(&self, now_us: u64) -> bool {
-        self.activity.sessions() == 0 && (self.times.is_idle(now_us) || self.is_surplus(now_us))
+        self.activity.sessions() == 0
+            && self.backups.load(Ordering::Acquire) == 0
+            && (self.is_backup_only() || self.times.is_idle(now_us) || self.is_surplus(now_us))
     }
 
     /// Whether the account's data may be sent to clients (L-LE1, L-LE2). On a shared volume, this node must

@@ -183,6 +183,9 @@ pub struct Account {
     /// The number of messages, which is also updated while the account is opening.
     pub messages: Arc<AtomicU64>,
     times: AccountTimers,
+    /// The number of backups that read the account.
+    backups: AtomicU64,
+    backup_only: Mutex<Option<registry::backup_only::BackupOnly>>,
     troubles: Mutex<attention::Troubles>,
     opening: AccountOpener,
     /// The state of the rollback check against the peer sites.
@@ -252,6 +255,8 @@ impl Account {
             is_held: Default::default(),
             announcements: Default::default(),
             times: AccountTimers::default(),
+            backups: AtomicU64::new(0),
+            backup_only: Mutex::default(),
             troubles: Mutex::default(),
             opening: AccountOpener::default(),
             rollback_check,
@@ -325,6 +330,7 @@ impl Account {
     /// do.
     pub async fn ensure_open(&self) -> Result<Arc<Snapshot>, AccountError> {
         if self.snapshot().is_some()
+            && !self.is_backup_only()
             && self.is_at_home().await
             && let Some(snapshot) = self.servable_snapshot()
         {
@@ -479,7 +485,7 @@ impl Account {
         });
 
         if is_new && let Some(this) = self.this.upgrade() {
-            self.shared.replicator.notify_changed(&this.replica());
+            this.offer_to_peers(owner.snapshot().lsn);
             self.report_usage();
             self.list_hold(owner);
         }

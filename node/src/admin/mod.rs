@@ -11,6 +11,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod acl;
+pub(crate) mod backup;
 pub(crate) mod cluster;
 mod context;
 pub(crate) mod deletion;

@@ -81,6 +81,25 @@ impl AdminContext {
         wire::decode(&output).map_err(|error| AskError::Failed(error.message))
     }
 
+    /// Runs an operation on another node, however long it takes.
+    pub(crate) async fn at_node<O>(&self, node: u8, operation: &O) -> Result<O::Reply, AdminError>
+    where
+        O: SiteOperation<Reply: DeserializeOwned>,
+    {
+        let call = forwarded_call(wire::for_site(operation));
+        let channel = self.running.services.router.channel(node);
+        let channel = channel.ok_or_else(|| AdminError::try_again(unknown_node(node)))?;
+
+        let output = match admin::begin(channel, &call, ADMIT_WAIT).await {
+            Ok(started) => wire::collect(started.run(None)).await,
+            Err(CommandForwardError::Declined(_)) => {
+                Err(AdminError::try_again("it is starting, or runs an earlier release"))
+            }
+            Err(error) => Err(AdminError::try_again(error)),
+        };
+        wire::decode(&output.map_err(|error| AdminError::new(error.kind, format!("node {node}: {error}")))?)
+    }
+
     /// Asks all other nodes of the site concurrently. A node that is itself being asked asks nobody.
     pub(crate) async fn ask_other_nodes<Part: DeserializeOwned>(
         &self,

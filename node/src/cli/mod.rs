@@ -154,6 +154,9 @@ pub(crate) enum Command {
     /// Reclaim the space of expunged messages
     Purge(commands::purge::PurgeArgs),
     Convert(commands::convert::ConvertArgs),
+    /// Create, list, check and prune backups
+    #[command(subcommand)]
+    Backup(commands::backup::BackupCommand),
     /// Set, release and list legal holds
     #[command(subcommand)]
     Hold(commands::hold::HoldCommand),
@@ -283,6 +286,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Altmove(_)
         | Command::Purge(_)
         | Command::Convert(_)
+        | Command::Backup(_)
         | Command::Hold(_)
         | Command::Export(_)
         | Command::Dump(_)
@@ -327,6 +331,7 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         Command::Altmove(args) => commands::altmove::run(context, &args).await,
         Command::Purge(args) => commands::purge::run(context, &args).await,
         Command::Convert(args) => commands::convert::run(context, &args).await,
+        Command::Backup(command) => commands::backup::run(context, command).await,
         Command::Hold(command) => commands::hold::run(context, command).await,
         Command::Export(args) => commands::export::run(context, &args).await,
         Command::Dump(args) => commands::dump::run(context, &args).await,

@@ -91,6 +91,7 @@ pub(super) fn examine(config: &Config) -> PreflightReport {
     }
     report.record_error("", encoding.map(drop));
     report.record_error("", storage_options::bucket(config, &keys).map(drop));
+    report.record_error("", crate::server::backup_options::destination(config, &keys).map(drop));
 
     for dict in config.dict.iter() {
         report.record_error("", options::dict(dict, &keys).map(drop));

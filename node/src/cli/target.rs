@@ -66,6 +66,7 @@ impl Command {
             Self::Altmove(args) => args.target(),
             Self::Purge(args) => args.target(),
             Self::Convert(args) => args.target(),
+            Self::Backup(command) => command.target(),
             Self::Hold(command) => command.target(),
             Self::Export(args) => CommandTarget::User(&args.user),
             Self::Dump(args) => args.target(),
@@ -113,6 +114,7 @@ impl Command {
                 use ReplicationCommand::{Conflicts, Home, Retry};
                 !matches!(command, Retry(_) | Conflicts(_) | Home(_))
             }
+            Self::Backup(command) => command.is_share(),
             Self::Cluster(command) => matches!(command, cluster::ClusterCommand::Status),
             Self::Demo(_)
             | Self::Serve(_)

@@ -1,6 +1,7 @@
 //! The state of a running node, and what the node knows about its own health. The server assembles it, and
 //! operations work on it.
 
+mod backup_report;
 mod bucket_probe;
 pub mod health;
 mod link_report;

@@ -229,13 +229,15 @@ impl NodeContext {
 
     pub async fn report(&self) -> NodeReport {
         let storage = self.services.registry.storage();
-        let (user_database, bucket, is_volume_probed, mut accounts, mut findings) = tokio::join!(
+        let (user_database, bucket, is_volume_probed, mut accounts, mut findings, backups) = tokio::join!(
             self.user_database_failure(),
             self.monitoring.bucket.state(storage.bucket.as_ref(), self.config.node.id, PROBE_WAIT),
             self.is_volume_probed(),
             self.troubled_accounts(),
             self.kept_accounts(),
+            self.backup_findings(PROBE_WAIT),
         );
+        findings.extend(backups);
 
         let mut failure = self.can_commit().err().map(|why| why.to_string()).or(user_database);
         if let BucketState::Failed(why) = &bucket {

@@ -1,6 +1,7 @@
 //! Derives the paths that a sandboxed node may use from its configuration.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use config::{Config, DictDriver, ScriptSource, UserPath};
@@ -8,6 +9,7 @@ use nfs_compat::{DiskFs, Fs};
 
 /// Name resolution, system users, time zones, CAs and mount tables.
 const SYSTEM: [&str; 8] = ["/etc", "/usr", "/lib", "/lib64", "/proc", "/sys", "/dev/urandom", "/dev/null"];
+const BACKUP_VOLUME_WAIT: Duration = Duration::from_secs(10);
 const SQLITE_MAGIC: &[u8; 15] = b"SQLite format 3";
 
 pub(super) struct AllowedPaths {
@@ -43,6 +45,7 @@ impl AllowedPaths {
             &peers.revoked,
             &config.search.ca,
             &config.mail.objects.ca,
+            &config.backup.ca,
             &config.sieve.global,
         ]
         .into_iter()
@@ -68,6 +71,7 @@ impl AllowedPaths {
 
         if !config.is_edge() {
             paths.add_mail(config);
+            paths.add_backups(config);
             paths.add_databases(config, read);
         }
         Ok(paths)
@@ -101,6 +105,22 @@ impl AllowedPaths {
             .flat_map(|own| [&own.directory, &own.active])
             .filter_map(UserPath::common_prefix);
         self.readable.extend(scripts.chain(personal).flat_map(|path| around(&path)));
+    }
+
+    /// A rule has to open its path, and a backup volume that hangs must not keep the node from starting.
+    fn add_backups(&mut self, config: &Config) {
+        let Some(directory) = config.backup.directory() else { return };
+        let (sender, answer) = std::sync::mpsc::channel();
+        let probed = directory.clone();
+        std::thread::spawn(move || sender.send(probed.is_dir()));
+
+        if answer.recv_timeout(BACKUP_VOLUME_WAIT) == Ok(true) {
+            self.writable.push(directory.clone());
+        } else {
+            tracing::warn!(
+                "backup.to is missing or does not answer; the sandbox excludes it until the next start"
+            );
+        }
     }
 
     /// Adds the files that URLs, `settings` and Dovecot's files name, such as CAs and SQLite databases.

@@ -8,6 +8,7 @@
 //!   commands finish. It makes everything durable, completes the write-back and exits with status 0.
 
 pub mod admin;
+pub mod backup_options;
 pub mod cluster_log;
 pub mod databases;
 pub mod edge_service;
@@ -351,6 +352,7 @@ fn assemble(
     filter.hooks = hooks;
     let services = Services {
         auth,
+        backups: backup_options::backups(&config, &keys, spool.encoding())?,
         standby: Arc::clone(&shared.standby),
         registry: Registry::new(shared, Arc::clone(pool)),
         spool,
@@ -475,6 +477,7 @@ fn listen(
         config.node.state_dir.clone(),
         ended.clone(),
     ));
+    tokio::spawn(crate::admin::backup::schedule::run(Arc::clone(running), stopping.clone()));
     tokio::spawn(report::sample(Arc::clone(running), ended.clone()));
 
     if running.balances {

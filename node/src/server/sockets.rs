@@ -166,26 +166,7 @@ pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()>
     let fs = DiskFs::new();
     let sockets = config.node.admin_socket.parent().filter(|parent| !parent.as_os_str().is_empty());
     for directory in [config.node.state_dir.as_path(), &config.mail.root].into_iter().chain(sockets) {
-        let missing = directory
-            .ancestors()
-            .take_while(|path| !path.as_os_str().is_empty() && !fs.exists(path).unwrap_or(true));
-        let missing: Vec<&Path> = missing.collect();
-        fs.create_dir_all(directory).with_context(|| {
-            format!(
-                "{} is missing and cannot be created: create it and make node.run_as its owner",
-                directory.display()
-            )
-        })?;
-
-        let Some((_, parents)) = missing.split_first() else { continue };
-        if let Some(run_as) = run_as {
-            run_as.chown_if_new(directory)?;
-            // The parents remain owned by root, but the node must be able to traverse them.
-            for parent in parents {
-                set_mode(parent, 0o755)?;
-            }
-        }
-        if Some(directory) == sockets {
+        if create_directory(directory, run_as)? && Some(directory) == sockets {
             open_to_listeners(config, directory)?;
         }
     }
@@ -211,4 +192,29 @@ fn open_to_listeners(config: &Config, directory: &Path) -> Result<()> {
             .with_context(|| format!("cannot set the group of {}", directory.display()))?;
     }
     Ok(())
+}
+
+/// Creates a directory for `run_as`. Returns false if it exists already.
+pub(super) fn create_directory(directory: &Path, run_as: Option<RunAs>) -> Result<bool> {
+    let fs = DiskFs::new();
+    let missing = directory
+        .ancestors()
+        .take_while(|path| !path.as_os_str().is_empty() && !fs.exists(path).unwrap_or(true));
+    let missing: Vec<&Path> = missing.collect();
+    fs.create_dir_all(directory).with_context(|| {
+        format!(
+            "{} is missing and cannot be created: create it and make node.run_as its owner",
+            directory.display()
+        )
+    })?;
+
+    let Some((_, parents)) = missing.split_first() else { return Ok(false) };
+    if let Some(run_as) = run_as {
+        run_as.chown_if_new(directory)?;
+        // The parents remain owned by root, but the node must be able to traverse them.
+        for parent in parents {
+            set_mode(parent, 0o755)?;
+        }
+    }
+    Ok(true)
 }

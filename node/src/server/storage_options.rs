@@ -55,32 +55,33 @@ pub fn encoding(config: &Config, keys: &KeyFiles) -> Result<Encoding> {
     })
 }
 
-pub fn bucket(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<SiteBucket>>> {
-    let config::Objects {
-        url: Some(url),
-        access_key: Some(access),
-        secret_key: Some(key),
-        endpoint,
-        region,
-        ca,
-        cache,
-    } = &config.mail.objects
+/// Reads the secrets of a connection. Errors name their keys in `section`.
+pub(super) fn access(
+    section: &str,
+    connection: &config::Objects,
+    keys: &KeyFiles,
+) -> Result<Option<objects::Access>> {
+    let config::Objects { url: Some(url), access_key: Some(access), secret_key: Some(key), .. } = connection
     else {
         return Ok(None);
     };
-    let access = objects::Access {
+    Ok(Some(objects::Access {
         url: url.clone(),
-        endpoint: endpoint.clone(),
-        region: region.clone(),
-        access_key: secret("mail.objects.access_key", access, keys)?,
-        secret_key: secret("mail.objects.secret_key", key, keys)?,
-        ca_pem: ca.as_ref().map(|path| keys.read(&DiskFs::new(), path)).transpose()?,
-    };
+        endpoint: connection.endpoint.clone(),
+        region: connection.region.clone(),
+        access_key: secret(&format!("{section}.access_key"), access, keys)?,
+        secret_key: secret(&format!("{section}.secret_key"), key, keys)?,
+        ca_pem: connection.ca.as_ref().map(|path| keys.read(&DiskFs::new(), path)).transpose()?,
+    }))
+}
+
+pub fn bucket(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<SiteBucket>>> {
+    let Some(access) = access("mail.objects", &config.mail.objects, keys)? else { return Ok(None) };
     let options = objects::Options {
         access,
         site: config.cluster.site.clone(),
         cache_directory: config.node.state_dir.join("objects"),
-        cache_bytes: cache.0,
+        cache_bytes: config.mail.objects.cache.0,
     };
     SiteBucket::new(options, Arc::new(DiskFs::new())).map(Some).context("mail.objects")
 }

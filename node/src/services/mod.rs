@@ -2,6 +2,7 @@
 //!
 //! The layers above add their own methods to [`Services`]. The layers below take only the handles they use.
 
+pub(crate) mod backup;
 pub(crate) mod lifecycle;
 
 use std::sync::atomic::Ordering;
@@ -46,6 +47,7 @@ pub struct Services {
     pub homes: Homes,
     pub directory: Arc<AccountDirectory>,
     pub(crate) lifecycle: lifecycle::LifecycleState,
+    pub(crate) backups: backup::Backups,
     pub sessions: Arc<SessionTable>,
     pub sessions_per_user_max: usize,
     pub shares: Arc<crate::budgets::shares::Shares>,

@@ -13,6 +13,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use replication::metrics::{MetricSink, ReplicationMetrics};
 
+use crate::telemetry::backup_metrics::BackupMetrics;
 use crate::telemetry::cluster_metrics::ClusterMetrics;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -106,6 +107,7 @@ pub struct Metrics {
     pub forwarded_sessions_total: Family<ByDirection, Counter>,
     pub router_retries: Family<ByKind, Counter>,
     pub peers_refused: Counter,
+    pub backup: BackupMetrics,
     pub sites: ReplicationMetrics,
     pub replication_conflicts: Family<ByRow, Counter>,
     pub replication_renumbered: Counter,
@@ -167,6 +169,7 @@ impl Default for Metrics {
             forwarded_sessions_total: Family::default(),
             router_retries: Family::default(),
             peers_refused: Counter::default(),
+            backup: BackupMetrics::default(),
             sites: ReplicationMetrics::default(),
             replication_conflicts: Family::default(),
             replication_renumbered: Counter::default(),
@@ -347,6 +350,7 @@ impl Metrics {
             self.catalog_bytes.clone(),
         );
 
+        self.backup.register(registry);
         self.sites.register(registry);
         registry.register("replication_site_up", "1 while the peer site answers", self.site_up.clone());
         let help = "Concurrent changes at this site and a peer site, by row of the conflict table";

@@ -1,6 +1,7 @@
 //! Logs and metrics. Every layer of the node reports through this module.
 
 pub mod audit;
+pub mod backup_metrics;
 pub mod cluster_metrics;
 pub mod logging;
 pub mod metrics;

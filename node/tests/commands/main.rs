@@ -9,6 +9,7 @@
 extern crate self as libfuzzer_sys;
 
 mod admin;
+mod backup;
 mod clients;
 mod cluster;
 mod conflicts;

@@ -5,6 +5,7 @@
 
 pub mod acl;
 pub mod admin;
+pub mod capture;
 pub mod fencing;
 pub(crate) mod high_water;
 pub mod import;

@@ -8,6 +8,7 @@ use model::{AccountState, Dot, EntryId, MailboxId, ModSeq, Record, ReplicaId, Si
 use serde::Serialize;
 use store::spool::Spooled;
 
+use crate::api::capture::{Capture, DirectoryTimes};
 use crate::snapshot::VisibleVersion;
 
 #[derive(Clone, Debug)]
@@ -43,6 +44,8 @@ pub enum SyncRequest {
     },
     /// Return the full state for comparison with a peer's. Read-only.
     State,
+    /// Take in the changes of other programs, and return the state for a backup.
+    Capture(DirectoryTimes),
     /// Return the locations of these bodies. Read-only.
     Locate(Vec<EntryId>),
     /// List the removals that block a merge from `site`. With `approve`, approve them for the next merge.
@@ -55,6 +58,7 @@ pub enum SyncReply {
     Status(SyncStatus),
     Backlog(PeerBacklog),
     State(Box<AccountState>),
+    Captured(Box<Capture>),
     /// The requested bodies that this site has.
     Located(Vec<BodyRef>),
     Declined(Vec<EntryId>),

@@ -9,6 +9,7 @@
 //!   than a small one.
 
 pub mod cache;
+mod captured;
 mod damage;
 pub mod failures;
 pub(crate) mod parallel;

@@ -2,7 +2,7 @@
 //! still use older snapshots.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use model::{EntryId, MailboxId};
 use nfs_compat::Result;
@@ -10,17 +10,19 @@ use parking_lot::RwLock;
 use store::body::Body;
 use store::format::Format;
 
+use crate::api::capture::BodyPin;
 use crate::snapshot::MessageView;
 
 pub(crate) struct BodySource {
     pub(crate) format: RwLock<Arc<dyn Format>>,
     /// The new bases of the entries that this owner has converted.
     pub(crate) converted: RwLock<HashMap<EntryId, Arc<str>>>,
+    pub(crate) pin: RwLock<Weak<BodyPin>>,
 }
 
 impl BodySource {
     pub(crate) fn new(format: Arc<dyn Format>) -> Arc<Self> {
-        Arc::new(Self { format: RwLock::new(format), converted: RwLock::default() })
+        Arc::new(Self { format: RwLock::new(format), converted: RwLock::default(), pin: RwLock::default() })
     }
 
     pub(crate) fn format(&self) -> Arc<dyn Format> {

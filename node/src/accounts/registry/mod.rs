@@ -1,5 +1,6 @@
 //! Decides which accounts are open on this node, and for how long.
 
+pub(crate) mod backup_only;
 mod descriptors;
 mod dormant;
 mod move_out;

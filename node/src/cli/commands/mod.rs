@@ -5,6 +5,7 @@ pub(crate) mod acl;
 pub(crate) mod adopt;
 pub(crate) mod altmove;
 pub(crate) mod auth;
+pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod config;

@@ -2,6 +2,7 @@
 
 pub mod access;
 mod api;
+mod backup_routes;
 mod dashboard;
 mod listener;
 mod openapi;

@@ -30,8 +30,9 @@ use crate::admin::sites::{
 use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation as _, AdminError, SiteOperation as _};
 
-pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> =
-    LazyLock::new(|| site_routes().into_iter().chain(account_routes()).collect());
+pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> = LazyLock::new(|| {
+    site_routes().into_iter().chain(account_routes()).chain(super::backup_routes::routes()).collect()
+});
 
 fn site_routes() -> Vec<ApiRoute> {
     vec![
@@ -112,7 +113,7 @@ fn account_routes() -> Vec<ApiRoute> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct NoParameters {}
+pub(super) struct NoParameters {}
 
 #[derive(Deserialize, JsonSchema)]
 struct OneNode {

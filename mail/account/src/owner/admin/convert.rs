@@ -83,6 +83,7 @@ impl Owner {
         if !progress.is_finished {
             self.conversion = Some(running);
         } else if progress.unreadable.is_empty() {
+            self.check_unpinned()?;
             // This commit proves that the owner is not stale, even if it had nothing to convert.
             let stamp = self.stamp(now);
             self.issue(stamp, Op::Filled { entries: Vec::new() });

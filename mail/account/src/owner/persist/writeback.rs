@@ -201,6 +201,22 @@ impl Owner {
         }
     }
 
+    /// Does the renames and the checkpoint that closing would do. If they followed a backup, the next one would take
+    /// them for a change.
+    pub(crate) fn settle_files(&mut self, now: Now) {
+        self.queue_moves_from_new();
+        self.rename_files(now, RENAMES_PER_TICK, u64::MAX);
+
+        let is_due = self.log.records_since_checkpoint() > 0 && self.is_worth_a_checkpoint();
+        if is_due
+            && self.is_healthy()
+            && self.has_free_space()
+            && let Err(what) = self.checkpoint(now)
+        {
+            self.log_failure("cannot write a checkpoint; changes are safe in the journal", &what);
+        }
+    }
+
     pub(crate) fn flush(&mut self, now: Now) -> Result<Reply, Refused> {
         self.write_back(now, true)
     }
@@ -308,6 +324,7 @@ impl Owner {
             }
 
             let Err(error) = self.place_one(now, entry, &placing) else {
+                self.note_body_moved(&placing.base, Some(placing.mailbox));
                 self.image.writeback.unsynced.extend(placing.from.iter().chain([&placing.mailbox]));
                 continue;
             };
@@ -378,6 +395,7 @@ impl Owner {
                     self.image.writeback.retire.push(departed);
                 }
                 Ok(()) | Err(_) => {
+                    self.note_body_moved(&departed.base, None);
                     self.image.writeback.unsynced.insert(departed.mailbox);
                     if self.is_shared() && entry_in(&departed.base).is_none() {
                         self.image.writeback.note_retired(departed, now.unix_us);
@@ -544,8 +562,10 @@ impl Owner {
     fn sweep(&mut self, now: Now) {
         self.timers.swept_unix_us = Some(now.unix_us);
         self.expire_retained(now);
-        self.sweep_store(now);
-        self.reclaim_space(now);
+        if !self.is_pinned() {
+            self.sweep_store(now);
+            self.reclaim_space(now);
+        }
         self.purge_cache(now, false);
     }
 

@@ -43,6 +43,7 @@ impl Owner {
                 SyncReply::Backlog(self.backlog_for(now, site, seen, had.as_ref(), &in_flight)?)
             }
             SyncRequest::State => SyncReply::State(Box::new(self.image.state.clone())),
+            SyncRequest::Capture(times) => SyncReply::Captured(Box::new(self.capture(now, times)?)),
             SyncRequest::Locate(entries) => SyncReply::Located(self.locate(&entries)),
             SyncRequest::BlockedRemovals { site, approve } => {
                 SyncReply::BlockedRemovals(self.blocked_removals(site, approve))

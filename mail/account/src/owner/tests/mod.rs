@@ -4,6 +4,7 @@ mod accept_loss;
 mod acl;
 mod adoption;
 mod cached;
+mod capture;
 mod changes;
 mod checkpoints;
 mod conflicts;

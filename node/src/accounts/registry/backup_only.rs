@@ -1,0 +1,83 @@
+//! Closes an account as soon as its backup ends, if it was opened for nothing else. Otherwise a backup of the site
+//! would have all accounts in memory at once.
+//!
+//! Invariants:
+//! - Any other use goes through the account's queue first, and makes it an ordinary open account.
+//! - Until then, replication hears of the account only if it changes, so that peer sites do not open theirs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use account::Request;
+use account::api::replication::SyncRequest;
+
+use crate::accounts::Account;
+
+/// The state of an account that only a backup has asked for.
+#[derive(Clone, Copy)]
+pub(in crate::accounts) enum BackupOnly {
+    Unreplicated,
+    Replicated { lsn_before_opening: u64 },
+}
+
+/// Keeps an account open during its backup.
+pub(crate) struct BackupUse {
+    account: Arc<Account>,
+}
+
+impl Drop for BackupUse {
+    fn drop(&mut self) {
+        self.account.backups.fetch_sub(1, Ordering::AcqRel);
+        if self.account.is_backup_only() {
+            self.account.schedule(|queue| queue.tick = true);
+        }
+    }
+}
+
+pub(in crate::accounts) fn is_capture(request: &Request) -> bool {
+    matches!(request, Request::Sync(SyncRequest::Capture(_)))
+}
+
+impl Account {
+    pub(crate) fn use_for_backup(self: &Arc<Self>) -> BackupUse {
+        self.backups.fetch_add(1, Ordering::AcqRel);
+        BackupUse { account: Arc::clone(self) }
+    }
+
+    pub(in crate::accounts) fn is_backup_only(&self) -> bool {
+        self.backup_only.lock().is_some()
+    }
+
+    /// Call this before the account is opened. Blocking.
+    pub(in crate::accounts) fn begin_backup_only(&self) {
+        let state = if self.shared.replicator.replicates(&self.user) {
+            let witness = self.shared.witness.read(self.id).ok().flatten();
+            BackupOnly::Replicated { lsn_before_opening: witness.map_or(0, |witness| witness.lsn) }
+        } else {
+            BackupOnly::Unreplicated
+        };
+        *self.backup_only.lock() = Some(state);
+    }
+
+    pub(in crate::accounts) fn end_backup_only(&self) {
+        let was_backup_only = self.backup_only.lock().take().is_some();
+        if was_backup_only
+            && self.snapshot().is_some()
+            && let Some(this) = self.this.upgrade()
+        {
+            self.shared.replicator.notify_changed(&this.replica());
+        }
+    }
+
+    /// Tells replication of a new snapshot, which ends at `lsn`.
+    pub(in crate::accounts) fn offer_to_peers(self: &Arc<Self>, lsn: u64) {
+        let state = *self.backup_only.lock();
+        match state {
+            None => self.shared.replicator.notify_changed(&self.replica()),
+            Some(BackupOnly::Replicated { lsn_before_opening }) if lsn != lsn_before_opening => {
+                self.end_backup_only()
+            }
+            Some(BackupOnly::Replicated { .. } | BackupOnly::Unreplicated) => {}
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Backs up and prunes the site every `backup.every`.
+//!
+//! The site's leader starts the runs. A run is recorded only when it ends, so one that a stop or a crash has cut short
+//! is due again at once. Two runs that overlap after a change of leader are harmless.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::Report;
+use super::create::BackUpSite;
+use super::prune::PruneBackups;
+use crate::admin::{AdminContext, AdminError, SiteOperation as _};
+use crate::context::NodeContext;
+use crate::services::backup::status::ScheduledRun;
+use crate::time;
+
+const POLL: Duration = Duration::from_secs(1);
+/// The longest time for which the leader does not read the status.
+const SLEEP_MAX_S: i64 = 30;
+/// The wait after a failure. It doubles with each further one, up to `backup.every`.
+const RETRY_S: i64 = 10;
+
+pub(crate) async fn run(running: Arc<NodeContext>, mut stopping: watch::Receiver<bool>) {
+    let Some(every) = running.config.backup.every else { return };
+    let follow = async {
+        loop {
+            tokio::time::sleep(POLL).await;
+            if let Err(error) = run_if_due(&running, every.as_secs().cast_signed()).await {
+                tracing::debug!(%error, "cannot read the status of the backups; will retry");
+            }
+        }
+    };
+
+    tokio::select! {
+        () = follow => {}
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+    }
+}
+
+async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<(), AdminError> {
+    if !running.locking.voter().is_leader() || running.replicator.check_first_catalogs().is_err() {
+        return Ok(());
+    }
+
+    let status = running.services.backup_status().await?;
+    // A new destination does not wait for the interval.
+    let last =
+        status.last_scheduled.filter(|last| last.failures_in_a_row > 0 || status.has_used(&running.config));
+    let started_at = time::unix_s();
+    let wait_s = last.map_or(0, |last| seconds_until_due(last, every_s, started_at));
+    if wait_s > 0 {
+        tokio::time::sleep(Duration::from_secs(wait_s.min(SLEEP_MAX_S).cast_unsigned()) - POLL).await;
+        return Ok(());
+    }
+
+    let context = &AdminContext::in_process(Arc::clone(running));
+    let saved = BackUpSite { force: false }.run(context).await.and_then(Report::into_result);
+    // A failed backup may need the space.
+    let pruned = PruneBackups.run(context).await.and_then(Report::into_result);
+    match &pruned {
+        Ok(removed) => tracing::info!(removed.removed_backups, removed.removed_bytes, "pruned the backups"),
+        Err(error) => tracing::error!(%error, "cannot prune the backups; will retry"),
+    }
+
+    let failures_before = last.map_or(0, |last| last.failures_in_a_row);
+    let failures_in_a_row =
+        if saved.is_ok() && pruned.is_ok() { 0 } else { failures_before.saturating_add(1) };
+    let run = ScheduledRun { started_at, ended_at: time::unix_s(), failures_in_a_row };
+    running.services.update_backup_status(move |status| status.last_scheduled = Some(run)).await?;
+    Ok(())
+}
+
+fn seconds_until_due(last: ScheduledRun, every_s: i64, now: i64) -> i64 {
+    // The clock has been set back.
+    if now < last.started_at {
+        return 0;
+    }
+
+    let mut due = last.started_at.saturating_add(every_s);
+    if let Some(doublings) = last.failures_in_a_row.checked_sub(1) {
+        due = due.min(last.ended_at.saturating_add(RETRY_S << doublings.min(32)));
+    }
+    due.saturating_sub(now)
+}

@@ -1,0 +1,61 @@
+//! Builds the access to `backup.to` from the configuration.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use backup::{Directory, FileTree, Repository};
+use config::{BackupDestination, Config};
+use nfs_compat::DiskFs;
+use objects::ObjectTree;
+use store::transform::Encoding;
+
+use super::privileges::RunAs;
+use super::{Misconfigured, sockets, storage_options};
+use crate::frontend::key_files::KeyFiles;
+use crate::services::backup::Backups;
+use crate::services::backup::status::StatusFile;
+
+/// Does not touch the destination, so a node starts while that is down.
+pub fn destination(config: &Config, keys: &KeyFiles) -> Result<Option<Arc<dyn FileTree>>> {
+    Ok(match &config.backup.to {
+        None => None,
+        Some(BackupDestination::Directory(path)) => {
+            Some(Arc::new(Directory::new(Arc::new(DiskFs::new()), std::path::absolute(path)?)))
+        }
+        Some(BackupDestination::Bucket(url)) => {
+            let connection = config.backup.connection(url, &config.mail.objects);
+            let access = storage_options::access("backup", &connection, keys)?;
+            let access = access.context("backup.to needs access_key and secret_key")?;
+            Some(Arc::new(ObjectTree::new(&access).context("backup.to")?))
+        }
+    })
+}
+
+/// Creates a new destination's directory before root is dropped. One that the site has used is left alone, because
+/// its volume may hang or be unmounted.
+pub fn prepare_directory(config: &Config, run_as: Option<RunAs>) {
+    let Some(directory) = config.backup.directory() else { return };
+    if StatusFile::new(config).update(|_| ()).has_used(config) {
+        return;
+    }
+
+    let mut prepared = sockets::create_directory(directory, run_as).map(drop);
+    if let Some(run_as) = run_as {
+        prepared = prepared.and_then(|()| run_as.chown_if_new(directory));
+    }
+    if let Err(error) = prepared {
+        tracing::warn!("cannot prepare backup.to; backups may fail: {error:#}");
+    }
+}
+
+pub(super) fn backups(config: &Config, keys: &KeyFiles, encoding: &Encoding) -> Result<Backups> {
+    Ok(Backups::new(config, destination(config, keys).map_err(Misconfigured::of)?, encoding.clone())?)
+}
+
+/// Opens the backups for reading, without a running node. An error is a [`backup::Error`], or else one of the
+/// configuration. Blocking.
+pub fn open_repository(config: &Config) -> Result<Repository> {
+    let keys = KeyFiles::default();
+    let tree = destination(config, &keys)?.context("backup.to is not set")?;
+    Ok(Repository::open(tree, storage_options::encoding(config, &keys)?)?)
+}

@@ -1,0 +1,3 @@
+//! Backups of running sites, and restores from them.
+
+pub(crate) mod fixture;

@@ -28,7 +28,7 @@ impl AccountKey {
         Self { id: entry.record.id(), generation: entry.record.generation() }
     }
 
-    pub(crate) fn parse(name: &str) -> Option<Self> {
+    pub fn parse(name: &str) -> Option<Self> {
         let (id, generation) = name.split_once('-')?;
         Some(Self { id: AccountId::parse_hex(id)?, generation: generation.parse().ok()? })
     }

@@ -160,6 +160,24 @@ impl AccountRecord {
         }
     }
 
+    /// Records that the current generation is stored, and is the deleted generation `of` brought back from a backup.
+    ///
+    /// The time of creation says so, because the format has no other place: it is the generation's own microsecond,
+    /// plus one for each later deletion. No other account is created that soon.
+    pub fn revive(&mut self, of: Generation) {
+        if let Some(later) = self.deletions.iter().rev().position(|deletion| deletion.of == of) {
+            self.create(self.generation() + later as u64);
+        }
+    }
+
+    /// The argument of [`Self::revive`], if that has created the last generation that was stored.
+    pub fn revived_from(&self) -> Option<Generation> {
+        let created = self.created?;
+        let later = usize::try_from(created.at_us.checked_sub(created.generation)?).ok()?;
+        let mut earlier = self.deletions.iter().rev().filter(|deletion| deletion.at_us <= created.generation);
+        Some(earlier.nth(later)?.of)
+    }
+
     /// Ends the current generation. The name stays with the next one.
     pub fn delete(
         &mut self,

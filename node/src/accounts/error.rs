@@ -24,6 +24,8 @@ pub enum AccountError {
     OwnedBy { node: NodeId },
     #[error("the account is still arriving from another site: try again later")]
     Arriving,
+    #[error("the account is being restored from a backup; if that was interrupted, repeat `roost restore`")]
+    Restoring,
     #[error("the account cannot be deleted: {0}")]
     Protected(&'static str),
     #[error(

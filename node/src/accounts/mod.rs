@@ -170,6 +170,8 @@ pub struct Account {
     pub importing: tokio::sync::Mutex<()>,
     /// Held while the peer sites are asked for what the home has lost.
     pub(crate) refilling: tokio::sync::Mutex<()>,
+    /// True once the account is known not to await a restore ([`admission::restore_mark`]).
+    is_unmarked: tokio::sync::Mutex<bool>,
     /// Serializes deliveries that depend on the Sieve history.
     pub sieve_locks: SieveLocks,
     pub activity: Arc<AccountActivity>,
@@ -246,6 +248,7 @@ impl Account {
             maildrop: Arc::default(),
             importing: tokio::sync::Mutex::default(),
             refilling: tokio::sync::Mutex::default(),
+            is_unmarked: tokio::sync::Mutex::default(),
             sieve_locks: SieveLocks::default(),
             activity: Arc::default(),
             quota: AccountQuota::default(),

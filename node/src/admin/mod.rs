@@ -28,6 +28,7 @@ pub(crate) mod passwords;
 pub(crate) mod query;
 pub(crate) mod quota;
 pub(crate) mod rename;
+pub(crate) mod restore;
 pub(crate) mod routing;
 pub(crate) mod scripts;
 pub(crate) mod search;

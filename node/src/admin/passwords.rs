@@ -137,7 +137,10 @@ impl AccountOperation for PasswordsForLogin {
     const COMMAND: &str = "password list --for-login";
 
     async fn run(&self, context: &AdminContext, user: &TargetUser) -> Result<Self::Reply, AdminError> {
-        let mut all = stored(&context.open(&user.record).await?)?;
+        let one = context.open(&user.record).await?;
+        one.account.check_not_restoring().await.map_err(AdminError::try_again)?;
+
+        let mut all = stored(&one)?;
         let now = time::unix_s();
         all.retain(|password| !password.is_expired(now));
         Ok(all)

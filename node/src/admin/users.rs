@@ -83,7 +83,11 @@ impl AdminContext {
     pub(crate) async fn find_user(&self, name: &str) -> Result<UserRecord, AdminError> {
         self.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
         let services = &self.running.services;
-        if let Some(entry) = AccountId::parse_hex(name).and_then(|id| self.existing(id)) {
+        let id = AccountId::parse_hex(name);
+        if id.is_some_and(|id| self.existing(id).is_none()) {
+            services.refresh_catalog().await.map_err(AdminError::try_again)?;
+        }
+        if let Some(entry) = id.and_then(|id| self.existing(id)) {
             let found = self.user_of(&entry).await;
             found.has_user.map_err(AdminError::try_again)?;
             return Ok(found.record);

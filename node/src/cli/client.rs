@@ -90,6 +90,9 @@ fn arguments(command: &Command, globals: &Globals, words: Vec<OsString>) -> Resu
     if let Command::Export(args) = command {
         return args.to_arguments().map(with_json);
     }
+    if let Command::Restore(args) = command {
+        return args.to_arguments().map(with_json);
+    }
     if let Command::Release(args) = command {
         return args.to_arguments().map(with_json);
     }

@@ -2,7 +2,7 @@
 //!
 //! Most commands run inside a node. The client sends the arguments over the admin socket, and the node parses
 //! them with the same definitions. `demo`, `serve`, `doctor`, `config check|show`, `cluster pki|rebuild`,
-//! `pw`, `completions` and `man` need no running node.
+//! `backup extract`, `pw`, `completions` and `man` need no running node.
 //!
 //! Invariants:
 //! - Every command exits with one of the codes in [`exit`]. Errors go to standard error.
@@ -157,6 +157,7 @@ pub(crate) enum Command {
     /// Create, list, check and prune backups
     #[command(subcommand)]
     Backup(commands::backup::BackupCommand),
+    Restore(commands::restore::RestoreArgs),
     /// Set, release and list legal holds
     #[command(subcommand)]
     Hold(commands::hold::HoldCommand),
@@ -246,6 +247,9 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         Command::Config(commands::config::ConfigCommand::Import(args)) => {
             commands::config::import(&args, cli.globals.json)
         }
+        Command::Backup(commands::backup::BackupCommand::Extract(args)) => {
+            commands::backup::extract::run(&args, &cli.globals)
+        }
         Command::Doveadm(args) => doveadm::run(args, &cli.globals),
         Command::Doctor(args) => commands::doctor::run(&args, &cli.globals),
         Command::Pw(args) => commands::pw::run(&args, cli.globals.json),
@@ -287,6 +291,7 @@ fn run(cli: Cli, words: Vec<OsString>) -> ExitCode {
         | Command::Purge(_)
         | Command::Convert(_)
         | Command::Backup(_)
+        | Command::Restore(_)
         | Command::Hold(_)
         | Command::Export(_)
         | Command::Dump(_)
@@ -332,6 +337,7 @@ pub(crate) async fn dispatch(context: &Context, command: Command) -> Result<Exit
         Command::Purge(args) => commands::purge::run(context, &args).await,
         Command::Convert(args) => commands::convert::run(context, &args).await,
         Command::Backup(command) => commands::backup::run(context, command).await,
+        Command::Restore(args) => commands::restore::run(context, &args).await,
         Command::Hold(command) => commands::hold::run(context, command).await,
         Command::Export(args) => commands::export::run(context, &args).await,
         Command::Dump(args) => commands::dump::run(context, &args).await,

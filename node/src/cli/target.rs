@@ -67,6 +67,7 @@ impl Command {
             Self::Purge(args) => args.target(),
             Self::Convert(args) => args.target(),
             Self::Backup(command) => command.target(),
+            Self::Restore(args) => args.target(),
             Self::Hold(command) => command.target(),
             Self::Export(args) => CommandTarget::User(&args.user),
             Self::Dump(args) => args.target(),
@@ -142,6 +143,7 @@ impl Command {
             | Self::Altmove(_)
             | Self::Purge(_)
             | Self::Convert(_)
+            | Self::Restore(_)
             | Self::Hold(_)
             | Self::Export(_)
             | Self::Dump(_)

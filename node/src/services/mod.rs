@@ -104,7 +104,14 @@ impl Services {
 
     /// Opens a user's account for replication. Unlike [`Self::open`], this gives a new account no mailboxes.
     pub async fn open_replica(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
-        let mut account = self.unopened(record).await?;
+        self.open_registered(record, self.unopened(record).await?).await
+    }
+
+    async fn open_registered(
+        &self,
+        record: &UserRecord,
+        mut account: Arc<Account>,
+    ) -> Result<Arc<Account>, AccountError> {
         if let Err(error) = account.ensure_open().await {
             // Boxed, because every session has a place for this future.
             let is_refilled = error.is_loss() && Box::pin(self.refill_older_home(&account)).await;
@@ -128,8 +135,13 @@ impl Services {
     /// Opens a user's account for a session or a delivery.
     pub async fn open(&self, record: &UserRecord) -> Result<Arc<Account>, AccountError> {
         self.registry.replicator().await_catalogs().await?;
-        let account = self.open_replica(record).await?;
+        let account = self.unopened(record).await?;
+        account.check_not_restoring().await?;
+
+        let account = self.open_registered(record, account).await?;
         account.agree_on_mailboxes(IfArriving::Refuse).await?;
+        // A restore may have begun during those waits.
+        account.check_not_restoring().await?;
         Ok(account)
     }
 

@@ -4,6 +4,7 @@ mod grantees;
 mod peer_wait;
 mod quorum_wait;
 pub(super) mod rescans;
+pub(crate) mod restore_mark;
 pub mod rollback_check;
 mod spool_sync;
 pub mod suspended;

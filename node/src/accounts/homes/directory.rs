@@ -32,6 +32,8 @@ pub struct AccountDirectory {
     pub catalog: Catalog,
     /// `mail.alternative`.
     pub alternative: Option<PathBuf>,
+    /// Whether `backup.to` is set. Otherwise no account waits for a restore.
+    pub(crate) has_backups: bool,
     pub(super) homes: Homes,
     pub(super) location: Option<MailLocation>,
     pub(super) monitor: Arc<VolumeMonitor>,
@@ -47,6 +49,7 @@ impl AccountDirectory {
         let directory = Self {
             catalog: Catalog::open(Arc::clone(&fs), store::paths::catalog(root))?,
             alternative: config.mail.alternative_volume().cloned(),
+            has_backups: config.backup.to.is_some(),
             homes: Homes::new(root.clone(), config.mail.account_dir.clone()),
             location: config.mail.location.clone(),
             monitor,

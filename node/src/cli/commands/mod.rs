@@ -35,6 +35,7 @@ pub(crate) mod pw;
 pub(crate) mod quota;
 pub(crate) mod release;
 pub(crate) mod replication;
+pub(crate) mod restore;
 pub(crate) mod save;
 pub(crate) mod search;
 pub(crate) mod serve;

@@ -10,17 +10,18 @@ use account::{MailboxView, MessageView, ReadError, Snapshot};
 use auth::UserRecord;
 use clap::{Args, ValueEnum};
 use model::{MailboxId, MailboxName};
-use nfs_compat::Fs;
 use serde_json::json;
 use store::body::Body;
 use store::dovecot::release::{MBOX_FILE, Mailbox, Message, Release, ReleaseError, ReleaseFormat, SCRIPTS};
 use store::dovecot::{Guids, MaildirQuota};
 
+use crate::accounts::Account;
 use crate::admin::search::unreadable;
 use crate::admin::{AdminError, ErrorKind};
 use crate::cli::exit::Exit;
 use crate::cli::output::{BlockingOutput, Context};
 use crate::cli::paths::{absolute_argument, normalize};
+use crate::cli::per_user::UserOutput;
 use crate::time;
 
 /// Maximum number of missing messages listed in the error text.
@@ -46,7 +47,7 @@ pub(crate) struct ReleaseArgs {
 
 /// Store formats, named as in Dovecot's `mail_location`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Format {
+pub(super) enum Format {
     Maildir,
     Mdbox,
     Sdbox,
@@ -68,13 +69,15 @@ impl ReleaseArgs {
     /// The arguments to send to the node. The path is made absolute, because the node has a different working
     /// directory.
     pub(crate) fn to_arguments(&self) -> Result<Vec<String>, AdminError> {
-        let format = self.format();
+        let format = self.to.name();
         let dir = absolute_argument(&self.dir)?;
         Ok(["release", "--to", &format, "--", &self.user, &dir].map(str::to_owned).into())
     }
+}
 
-    fn format(&self) -> String {
-        self.to.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+impl Format {
+    fn name(self) -> String {
+        self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 }
 
@@ -102,67 +105,30 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
     let to = args.to.into();
     let account = Arc::clone(&one.account);
     let guids = legacy_guids(context, &record).await?;
-    let all = ReleaseSource {
-        snapshot: Arc::clone(&snapshot),
-        reader,
-        guids,
-        encoding: services.spool.encoding().clone(),
-        latest: Box::new(move || account.snapshot()),
-    };
-    let out = context.blocking();
-    let (left_out, ReleaseDetails { needs_fs_layout, active_script }) =
-        services.threads.run_command(move || release(fs, (&root, to), &all, &out)).await??;
-
-    let mailboxes = views(&snapshot).count();
-    let messages = snapshot.messages.saturating_sub(left_out.expunged + left_out.lost.len() as u64);
-    let format = args.format();
-    let dir = args.dir.display();
-    let uses: Vec<_> = snapshot
-        .mailboxes
-        .iter()
-        .filter_map(|(name, entry)| {
-            Some((name.as_str(), entry.view.as_ref().and(entry.special_use)?.as_str()))
+    let encoding = services.spool.encoding().clone();
+    let mut bodies = LiveBodies { reader, account, out: context.blocking() };
+    let released = Arc::clone(&snapshot);
+    let release = move || {
+        let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
+        let names = views(&released).map(|(name, _)| name);
+        let begun = Release::begin(fs, &root, to, names, now)?.with_encoding(encoding);
+        write_contents(begun, &released, &guids, &mut bodies).map_err(|failure| {
+            let root = root.display();
+            let message =
+                format!("{failure}; {root} is incomplete: remove it before you release the account again");
+            AdminError::new(failure.kind, message)
         })
-        .collect();
-
-    let mbox_options = [":DIRNAME=", ", mailbox_directory_name = "].map(|key| format!("{key}{MBOX_FILE}"));
-    let (option, setting, why) = if needs_fs_layout && args.to == Format::Mbox {
-        (
-            &*mbox_options[0],
-            &*mbox_options[1],
-            "Folders are directories, because some have both messages and subfolders.\n",
-        )
-    } else if needs_fs_layout {
-        (
-            ":LAYOUT=fs",
-            ", mailbox_list_layout = fs",
-            "Folders are directories in each other: Maildir++ cannot hold all their names.\n",
-        )
-    } else {
-        ("", "", "")
     };
+    let written = services.threads.run_command(release).await??;
 
-    let scripts = (!snapshot.scripts.all.is_empty()).then(|| args.dir.join(SCRIPTS));
-    let text = format!(
-        "{messages} messages in {mailboxes} mailboxes are in {dir} now.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
-         Dovecot 2.4 with mail_driver = {format}, mail_path = {dir}{setting} and no mail_inbox_path\n{}{}",
-        special_uses(&uses),
-        scripts
-            .as_ref()
-            .map_or_else(String::new, |scripts| sieve_instructions(scripts, active_script.as_deref()))
-    );
-    let value = json!({
-        "format": format, "dir": dir.to_string(), "mailboxes": mailboxes, "messages": messages, "lost": left_out.lost,
-        "special_use": uses.into_iter().collect::<BTreeMap<_, _>>(),
-        "mail_location": format!("{format}:{dir}{option}"), "scripts": scripts, "active_script": active_script,
-    });
+    let UserOutput { text, value } = describe(&snapshot, &written, args.to, &args.dir);
     let said = context.respond(text, value).await?;
-    if left_out.lost.is_empty() {
+    if written.lost.is_empty() {
         return Ok(said);
     }
 
-    let count = left_out.lost.len();
-    let mut lost = left_out.lost;
+    let count = written.lost.len();
+    let mut lost = written.lost;
     if count > LISTED_MAX {
         lost.truncate(LISTED_MAX);
         lost.push("and more: --json lists them all".to_owned());
@@ -172,6 +138,55 @@ pub(crate) async fn run(context: &Context, args: &ReleaseArgs) -> Result<Exit, A
         ErrorKind::Data,
         format!("the files of {count} messages are gone, so these were not exported:\n{lost}"),
     ))
+}
+
+/// Says what was written, and how Dovecot opens it.
+pub(super) fn describe(snapshot: &Snapshot, written: &Written, to: Format, root: &Path) -> UserOutput {
+    let mailboxes = views(snapshot).count();
+    let messages = snapshot.messages.saturating_sub(written.expunged + written.lost.len() as u64);
+    let format = to.name();
+    let dir = root.display();
+    let uses: Vec<_> = snapshot
+        .mailboxes
+        .iter()
+        .filter_map(|(name, entry)| {
+            Some((name.as_str(), entry.view.as_ref().and(entry.special_use)?.as_str()))
+        })
+        .collect();
+
+    let mbox_options = [":DIRNAME=", ", mailbox_directory_name = "].map(|key| format!("{key}{MBOX_FILE}"));
+    let (option, setting, why) = if written.needs_fs_layout && to == Format::Mbox {
+        (
+            &*mbox_options[0],
+            &*mbox_options[1],
+            "Folders are directories, because some have both messages and subfolders.\n",
+        )
+    } else if written.needs_fs_layout {
+        (
+            ":LAYOUT=fs",
+            ", mailbox_list_layout = fs",
+            "Folders are directories in each other: Maildir++ cannot hold all their names.\n",
+        )
+    } else {
+        ("", "", "")
+    };
+
+    let scripts = (!snapshot.scripts.all.is_empty()).then(|| root.join(SCRIPTS));
+    let text = format!(
+        "{messages} messages in {mailboxes} mailboxes are in {dir} now.\n{why}Dovecot 2.3 opens them with mail_location = {format}:{dir}{option}\n\
+         Dovecot 2.4 with mail_driver = {format}, mail_path = {dir}{setting} and no mail_inbox_path\n{}{}",
+        special_uses(&uses),
+        scripts.as_ref().map_or_else(String::new, |scripts| sieve_instructions(
+            scripts,
+            written.active_script.as_deref()
+        ))
+    );
+    let value = json!({
+        "format": format, "dir": dir.to_string(), "mailboxes": mailboxes, "messages": messages, "lost": written.lost,
+        "special_use": uses.into_iter().collect::<BTreeMap<_, _>>(),
+        "mail_location": format!("{format}:{dir}{option}"), "scripts": scripts, "active_script": written.active_script,
+    });
+    UserOutput { text, value }
 }
 
 /// Reads the GUIDs that the legacy server gave to the user's messages. The account must be open.
@@ -214,79 +229,65 @@ fn sieve_instructions(scripts: &Path, active: Option<&str>) -> String {
     format!("Sieve scripts are in {}: move that into the user's home as sieve{link}\n", scripts.display())
 }
 
-/// Details of the export that the operator needs to configure Dovecot.
-struct ReleaseDetails {
+/// What an export has left out, and what the operator needs to configure Dovecot.
+#[derive(Default)]
+pub(super) struct Written {
+    /// Number of messages expunged during the export.
+    expunged: u64,
+    /// Messages that were not expunged but whose bodies are missing.
+    pub(super) lost: Vec<String>,
     needs_fs_layout: bool,
     /// The name of the active script in the export.
     active_script: Option<String>,
 }
 
-/// The account data to export.
-struct ReleaseSource {
-    snapshot: Arc<Snapshot>,
-    reader: Reader,
-    guids: Guids,
-    encoding: store::transform::Encoding,
-    /// Returns the account's current snapshot.
-    latest: Box<dyn Fn() -> Option<Arc<Snapshot>> + Send>,
+pub(super) enum ReleasedBody {
+    Found(Box<Body>),
+    Expunged,
+    Lost,
 }
 
-/// Messages that were not exported.
-#[derive(Default)]
-struct SkippedMessages {
-    /// Number of messages expunged during the export.
-    expunged: u64,
-    /// Messages that were not expunged but whose files are missing.
-    lost: Vec<String>,
+/// Where an export gets its bodies, and shows its progress. Blocking.
+pub(super) trait ReleaseBodies {
+    fn open(
+        &mut self,
+        name: &MailboxName,
+        mailbox: MailboxId,
+        message: &MessageView,
+    ) -> Result<ReleasedBody, AdminError>;
+
+    fn progress(&mut self, done: u64, total: u64) -> Result<(), AdminError>;
 }
 
 /// Writes the whole account. Blocking.
-fn release(
-    fs: Arc<dyn Fs>,
-    (root, to): (&Path, ReleaseFormat),
-    all: &ReleaseSource,
-    out: &BlockingOutput,
-) -> Result<(SkippedMessages, ReleaseDetails), AdminError> {
-    let now = u32::try_from(time::unix_s()).unwrap_or(u32::MAX);
-    let names = views(&all.snapshot).map(|(name, _)| name);
-    let begun = Release::begin(fs, root, to, names, now)?.with_encoding(all.encoding.clone());
-    write_contents(begun, all, out).map_err(|failure| {
-        let root = root.display();
-        let message =
-            format!("{failure}; {root} is incomplete: remove it before you release the account again");
-        AdminError::new(failure.kind, message)
-    })
-}
-
-fn write_contents(
+pub(super) fn write_contents(
     mut release: Release,
-    all: &ReleaseSource,
-    out: &BlockingOutput,
-) -> Result<(SkippedMessages, ReleaseDetails), AdminError> {
-    let mut left_out = SkippedMessages::default();
+    snapshot: &Snapshot,
+    guids: &Guids,
+    bodies: &mut dyn ReleaseBodies,
+) -> Result<Written, AdminError> {
+    let mut written = Written { needs_fs_layout: release.needs_fs_layout(), ..Written::default() };
     let mut done = 0;
     let mut used = (0, 0);
-    let snapshot = &all.snapshot;
 
     for (name, view) in views(snapshot) {
         let orders = snapshot.metadata.legacy.pop3_orders(view);
         let mut mailbox = release.mailbox(&export_mailbox(snapshot, name, view, !orders.is_empty()))?;
         for message in view.iter() {
-            match all.open(view.id, &message) {
-                Ok(Some(body)) => {
-                    let guid = all.guids.of(message.message);
+            match bodies.open(name, view.id, &message)? {
+                ReleasedBody::Found(body) => {
+                    let guid = guids.of(message.message);
                     let order = orders.get(&message.uid).copied();
                     mailbox.push(&export_message(&message, &guid, order), &body)?;
                     used = (used.0 + message.size, used.1 + 1);
                 }
-                Ok(None) => left_out.expunged += 1,
-                Err(ReadError::Gone) => left_out.lost.push(format!("{name}, UID {}", message.uid)),
-                Err(error) => return Err(unreadable(name, &message, error)),
+                ReleasedBody::Expunged => written.expunged += 1,
+                ReleasedBody::Lost => written.lost.push(format!("{name}, UID {}", message.uid)),
             }
 
             done += 1;
             if done % PROGRESS_EVERY == 0 {
-                out.progress(done, snapshot.messages, "messages", "release")?;
+                bodies.progress(done, snapshot.messages)?;
             }
         }
         mailbox.finish()?;
@@ -300,7 +301,6 @@ fn write_contents(
         )?;
     }
 
-    let mut written = ReleaseDetails { needs_fs_layout: release.needs_fs_layout(), active_script: None };
     for script in &snapshot.scripts.all {
         let called = release.script(&script.name, &script.text)?;
         if script.active {
@@ -310,18 +310,44 @@ fn write_contents(
 
     let subscriptions: Vec<MailboxName> = snapshot.subscriptions.iter().cloned().collect();
     release.finish(&subscriptions)?;
-    Ok((left_out, written))
+    Ok(written)
 }
 
-impl ReleaseSource {
+struct LiveBodies {
+    reader: Reader,
+    account: Arc<Account>,
+    out: BlockingOutput,
+}
+
+impl ReleaseBodies for LiveBodies {
+    fn open(
+        &mut self,
+        name: &MailboxName,
+        mailbox: MailboxId,
+        message: &MessageView,
+    ) -> Result<ReleasedBody, AdminError> {
+        match self.find(mailbox, message) {
+            Ok(Some(body)) => Ok(ReleasedBody::Found(Box::new(body))),
+            Ok(None) => Ok(ReleasedBody::Expunged),
+            Err(ReadError::Gone) => Ok(ReleasedBody::Lost),
+            Err(error) => Err(unreadable(name, message, error)),
+        }
+    }
+
+    fn progress(&mut self, done: u64, total: u64) -> Result<(), AdminError> {
+        self.out.progress(done, total, "messages", "release")
+    }
+}
+
+impl LiveBodies {
     /// Opens a message's body, even if the message has moved since the snapshot. Returns `None` if it was
     /// expunged and its file, which is kept for only a few minutes, is gone.
-    fn open(&self, mailbox: MailboxId, message: &MessageView) -> Result<Option<Body>, ReadError> {
+    fn find(&self, mailbox: MailboxId, message: &MessageView) -> Result<Option<Body>, ReadError> {
         match self.reader.open(mailbox, message) {
             Err(ReadError::Gone) => {}
             opened => return opened.map(Some),
         }
-        let latest = (self.latest)().ok_or(ReadError::Gone)?;
+        let latest = self.account.snapshot().ok_or(ReadError::Gone)?;
         let place = views(&latest).find_map(|(_, view)| {
             let known = view.iter().find(|known| known.entry == message.entry)?;
             Some((view.id, known.clone()))

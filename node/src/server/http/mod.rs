@@ -7,6 +7,7 @@ mod dashboard;
 mod listener;
 mod openapi;
 mod parameters;
+mod restore_routes;
 mod route;
 mod routes;
 

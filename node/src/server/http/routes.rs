@@ -31,7 +31,12 @@ use crate::admin::undo::UndoRemovals;
 use crate::admin::{AccountOperation as _, AdminError, SiteOperation as _};
 
 pub(super) static ROUTES: LazyLock<Vec<ApiRoute>> = LazyLock::new(|| {
-    site_routes().into_iter().chain(account_routes()).chain(super::backup_routes::routes()).collect()
+    site_routes()
+        .into_iter()
+        .chain(account_routes())
+        .chain(super::backup_routes::routes())
+        .chain(super::restore_routes::routes())
+        .collect()
 });
 
 fn site_routes() -> Vec<ApiRoute> {

@@ -20,6 +20,7 @@ use replication::agreement::{Agreement, PeerCopy};
 use super::{AccountAdminError, on_volume};
 use crate::accounts::Account;
 use crate::accounts::accept_loss::LossAction;
+use crate::accounts::admission::restore_mark::RestoreMark;
 use crate::accounts::error::AccountError;
 use crate::accounts::homes::directory::{AccountDirectory, REFRESH};
 use crate::accounts::homes::files::names;
@@ -168,7 +169,7 @@ impl Services {
         on_volume(&self.threads, move || is_outage(&directory, &missing)).await
     }
 
-    pub(super) async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+    pub(crate) async fn has_lost_home(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let missing = Arc::clone(account);
         Ok(on_volume(&self.threads, move || missing.is_home_removed()).await?
             && self.registry.has_witness(account.id).await?)
@@ -197,6 +198,22 @@ impl Services {
             Some(recorded) => Err(AccountError::StoredElsewhere { recorded, wanted }.into()),
             None => Ok(()),
         }
+    }
+
+    /// Starts an account whose home was removed again, empty and marked for its restore. It needs a new handle.
+    pub(crate) async fn restart_lost_home(&self, account: &Arc<Account>) -> Result<(), AccountAdminError> {
+        self.check_not_moved(account).await?;
+        account.set_restore_mark(RestoreMark::Queued).await?;
+        if account.retry_time_left().is_some() && self.is_in_outage(account).await? {
+            self.begin_all_retries().await;
+        }
+        while let Some(left) = account.losses(LossAction::Accept).await?.and_then(|loss| loss.retry_time_left)
+        {
+            tokio::time::sleep(left.max(REFRESH)).await;
+        }
+
+        // The next opening enters the new home into the catalog.
+        Ok(self.registry.retire(account, std::future::ready(())).await?)
     }
 
     /// If the user's home was removed, starts it again with what the peer sites have.

@@ -11,7 +11,7 @@ mod rebuild;
 mod rename;
 mod retention_names;
 mod reused_name;
-mod transfer;
+pub(crate) mod transfer;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

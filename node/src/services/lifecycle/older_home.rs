@@ -95,7 +95,7 @@ impl Services {
     }
 
     /// Makes this node's accounts wait at the same time, and not one after the other.
-    async fn begin_all_retries(&self) {
+    pub(super) async fn begin_all_retries(&self) {
         let entries: Vec<_> = self.directory.catalog.read().accounts_after("").collect();
         for entry in entries {
             if entry.stored().is_some()

@@ -242,7 +242,7 @@ async fn ensure_mailbox(account: &Account, name: MailboxName) -> Result<MailboxI
     Ok(mailbox)
 }
 
-async fn import_batch(
+pub(crate) async fn import_batch(
     account: &Account,
     mailbox: MailboxId,
     mut messages: Vec<ImportedMessage>,

@@ -57,6 +57,8 @@ const COMMANDS: &[&[&str]] = &[
     &["hold", "set"],
     &["hold", "release"],
     &["hold", "list"],
+    &["backup", "extract"],
+    &["restore"],
     &["export"],
     &["dump"],
     &["dsync", "plan"],

@@ -1,5 +1,7 @@
 //! `roost backup` creates, lists, checks and prunes backups.
 
+pub(crate) mod extract;
+
 use clap::Subcommand;
 use indicatif::HumanBytes;
 use serde::Serialize;
@@ -43,6 +45,7 @@ pub(crate) enum BackupCommand {
     },
     /// Read and verify all backups; exits with 65 if any is damaged
     Check,
+    Extract(extract::ExtractArgs),
     /// Remove the backups that neither backup.keep, a legal hold nor a retention period keeps
     Prune {
         /// The share that another node asks for
@@ -85,6 +88,7 @@ async fn dispatch(context: &Context, command: BackupCommand) -> Result<Exit, Adm
         BackupCommand::List { user } => {
             report(context, ListBackups { user, ..ListBackups::default() }, list_text).await
         }
+        BackupCommand::Extract(_) => Err(AdminError::usage("this command does not run inside a node")),
         BackupCommand::Check => report(context, CheckBackups, verified_text).await,
         BackupCommand::Prune { buckets: Some(buckets) } => {
             context.on_site(PruneShare { buckets }, |_| String::new()).await

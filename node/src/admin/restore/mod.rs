@@ -1,0 +1,224 @@
+//! Restores accounts from backups. `docs/internals/restore.md` explains the steps.
+//!
+//! The node that gets the command reads the backup's catalog, decides which backup belongs to which account
+//! ([`selection`]), and has each account's owner do the rest ([`at_owner`]).
+//!
+//! Invariants:
+//! - A restore can be interrupted anywhere, and repeated.
+//! - An account that this site lacks is marked before the catalog lists it, and serves nobody until it is complete.
+
+mod additions;
+pub(crate) mod at_owner;
+mod home_copy;
+mod missing;
+mod refill;
+pub(crate) mod report;
+pub(crate) mod selection;
+pub(crate) mod source;
+mod whole;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use backup::{AccountKey, Repository};
+use catalog::Entry;
+use futures::{FutureExt as _, StreamExt as _};
+use model::MailboxName;
+use serde::Serialize;
+
+use super::moment::Moment;
+use super::users::UserLookup;
+use super::{AdminContext, AdminError, ErrorKind, SiteOperation};
+use at_owner::RestoreAccount;
+use report::{AccountRestored, RestoreReport};
+use selection::{Relation, Selection, Selector};
+use source::Source;
+
+/// The accounts that are restored at once, for each node of the site.
+const ACCOUNTS_PER_NODE: usize = 3;
+
+#[derive(Clone, Default, Serialize)]
+pub(crate) struct RestoreOptions {
+    pub(crate) at: Option<Moment>,
+    /// Patterns for the names in the backup.
+    pub(crate) mailbox: Vec<String>,
+    pub(crate) into: Option<String>,
+    /// The path of a copy of a home, which is read instead of the backups.
+    pub(crate) from: Option<String>,
+    pub(crate) deleted: bool,
+    pub(crate) dry_run: bool,
+}
+
+impl RestoreOptions {
+    pub(crate) fn at_us(&self) -> Option<u64> {
+        self.at.map(|at| at.end_ms() * 1000 + 999)
+    }
+
+    fn parent(&self) -> Result<Option<MailboxName>, AdminError> {
+        let parent = self.into.as_deref().map(MailboxName::new).transpose();
+        parent.map_err(|error| AdminError::usage(format!("--into: {error}")))
+    }
+
+    fn is_partial(&self) -> bool {
+        !self.mailbox.is_empty() || self.into.is_some()
+    }
+
+    /// Mail that was added to an empty account would keep the rest from returning under its UIDs.
+    fn require_whole(&self) -> Result<(), AdminError> {
+        if self.is_partial() {
+            let message = "this site does not have the account: restore it without --mailbox and --into";
+            return Err(AdminError::new(ErrorKind::Data, message));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct Restore {
+    /// `None` stands for all accounts.
+    pub(crate) user: Option<String>,
+    #[serde(flatten)]
+    pub(crate) options: RestoreOptions,
+}
+
+impl SiteOperation for Restore {
+    type Reply = RestoreReport;
+    const COMMAND: &str = "restore";
+    const OPERANDS: &[&str] = &["user"];
+
+    async fn run(&self, context: &AdminContext) -> Result<Self::Reply, AdminError> {
+        self.options.parent()?;
+        context.running.replicator.await_catalogs().await.map_err(AdminError::try_again)?;
+        context.running.services.refresh_catalog().await.map_err(AdminError::try_again)?;
+
+        let mut report = RestoreReport { dry_run: self.options.dry_run, ..RestoreReport::default() };
+        if self.options.from.is_some() {
+            self.restore_home_copies(context, &mut report).await?;
+        } else {
+            self.restore_backups(context, &mut report).await?;
+        }
+        report.accounts.sort_by(|one, other| one.user.cmp(&other.user));
+        Ok(report)
+    }
+}
+
+impl Restore {
+    async fn restore_backups(
+        &self,
+        context: &AdminContext,
+        report: &mut RestoreReport,
+    ) -> Result<(), AdminError> {
+        let repository = source::repository(context).await?;
+        let selected = self.select(context, &repository, report).await?;
+
+        let reading = repository.clone();
+        let runs = source::blocking(context, move || Ok(reading.last_runs()?)).await?;
+        let rows = runs.into_iter().rev().flat_map(|run| run.accounts);
+        let last_saved_us: BTreeMap<_, _> = rows.map(|row| (row.account, row.backup.time_us)).collect();
+
+        let total = selected.len() as u64;
+        let repository = &repository;
+        let restore = move |one: Selection| {
+            async move { (self.restore_one(context, repository, &one).await, one) }.boxed()
+        };
+        let at_once = ACCOUNTS_PER_NODE * context.running.locking.nodes().len().max(1);
+        let mut results = futures::stream::iter(selected).map(restore).buffer_unordered(at_once);
+
+        let mut done = 0;
+        while let Some((mut result, one)) = results.next().await {
+            if let Ok(restored) = &mut result
+                && let Some(&last_us) = last_saved_us.get(&one.backup)
+                && self.options.at_us().is_none_or(|at_us| last_us <= at_us)
+            {
+                restored.expect_backup_of(last_us);
+            }
+            self.record(report, one.entry.user().as_str(), result)?;
+
+            done += 1;
+            context.progress(done, total, "accounts", "restore").await?;
+        }
+        Ok(())
+    }
+
+    /// Chooses the accounts, and gives this site the catalog that they need.
+    async fn select(
+        &self,
+        context: &AdminContext,
+        repository: &Repository,
+        report: &mut RestoreReport,
+    ) -> Result<Vec<Selection>, AdminError> {
+        let services = &context.running.services;
+        let directory = Arc::clone(&services.directory);
+        let repository = repository.clone();
+        let options = self.options.clone();
+        let read = move || {
+            let local = directory.catalog.read().entries().collect();
+            Selector::read(repository, local, &options)
+        };
+        let selector = source::blocking(context, read).await?;
+
+        let mut wanted = None;
+        if let Some(user) = &self.user {
+            let name = services.auth.name(user).ok_or_else(|| AdminError::no_user(user))?;
+            let found = services.auth.lookup(user).await.map_err(AdminError::try_again)?;
+            wanted = Some(selector.entry_of(&name, found.as_ref())?);
+        }
+        let plan = source::blocking(context, move || selector.plan(wanted)).await?;
+        report.problems = plan.problems;
+        report.notes = plan.notes;
+
+        if !self.options.dry_run && !self.options.is_partial() {
+            let absent = plan.selected.iter().filter(|one| one.is_absent && one.relation == Relation::Own);
+            let absent: Vec<_> = absent.map(|one| AccountKey::of(&one.entry)).collect();
+            let directory = Arc::clone(&services.directory);
+            let commit = move || {
+                directory.queue_restores(&absent)?;
+                directory.commit(plan.records.into_iter().map(Entry::from).collect())
+            };
+            services.threads.run_command(commit).await??;
+        }
+        Ok(plan.selected)
+    }
+
+    async fn restore_one(
+        &self,
+        context: &AdminContext,
+        repository: &Repository,
+        one: &Selection,
+    ) -> Result<AccountRestored, AdminError> {
+        if one.is_absent {
+            self.options.require_whole()?;
+            if self.options.dry_run {
+                let source = Source::read(context, repository, one.backup, self.options.at_us()).await?;
+                return Ok(source.describe_whole(one.entry.user().as_str()));
+            }
+        }
+
+        let operation = RestoreAccount {
+            options: RestoreOptions { deleted: one.relation == Relation::FormerUser, ..self.options.clone() },
+            backup: Some(one.backup.to_string()),
+            generation: Some(one.entry.record.generation()),
+        };
+        let user = context.target(&one.entry.record.id().to_string(), UserLookup::Current).await?;
+        context.at_owner(&user, &operation).await
+    }
+
+    /// With `-A`, one account's failure does not stop the others, and one that has nothing to restore is passed over.
+    fn record(
+        &self,
+        report: &mut RestoreReport,
+        user: &str,
+        result: Result<AccountRestored, AdminError>,
+    ) -> Result<(), AdminError> {
+        match result.map_err(|error| error.for_user(user)) {
+            Ok(restored) => report.accounts.push(restored),
+            Err(error) if self.user.is_some() => return Err(error),
+            Err(error) if error.kind == ErrorKind::NotFound => report.notes.push(error.message),
+            Err(error) => {
+                report.failure.get_or_insert(error.kind);
+                report.problems.push(error.message);
+            }
+        }
+        Ok(())
+    }
+}

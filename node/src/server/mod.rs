@@ -300,7 +300,6 @@ fn assemble(
     pool: &Arc<Pool>,
 ) -> Result<NodeContext> {
     let watch = Arc::<VolumeMonitor>::default();
-
     let directory = Arc::new(AccountDirectory::open(&config, Arc::clone(&fs), Arc::clone(&watch))?);
     let (auth, mut dicts, hooks) = databases::open(&config, &fs, &keys, &directory)?;
     let witness = Arc::new(RaftWitness::new(locking.clone(), tokio::runtime::Handle::current()));

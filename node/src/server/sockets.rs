@@ -163,7 +163,6 @@ fn give_to_group(path: &Path) -> Result<()> {
 
 /// Creates missing directories and makes `run_as` their owner.
 pub fn prepare_directories(config: &Config, run_as: Option<RunAs>) -> Result<()> {
-    let fs = DiskFs::new();
     let sockets = config.node.admin_socket.parent().filter(|parent| !parent.as_os_str().is_empty());
     for directory in [config.node.state_dir.as_path(), &config.mail.root].into_iter().chain(sockets) {
         if create_directory(directory, run_as)? && Some(directory) == sockets {

@@ -22,7 +22,6 @@ fn history() -> Site {
 
 #[test]
 fn format_1_is_read_and_continued() {
-    println!("FROZEN {:?}", block::encode(&history().contents()).unwrap());
     let mut site = Site { sim: Site::new().sim, ..history() };
     site.use_keys(&[&key()]);
     let files: BTreeMap<String, Vec<u8>> =

@@ -31,7 +31,7 @@ fn mutated_store_files_cause_no_panic() {
 fn mutated_roost_state_files_cause_no_panic() {
     let frees = |seed: &Vec<u8>| store::fuzz::notes::expunged(seed).unwrap() > 0;
     assert!(seeds("notes").iter().any(frees), "one is a list by which something is purged");
-    ["journal", "state", "pages", "cache", "notes", "volume", "voter"].into_iter().for_each(run);
+    ["journal", "state", "pages", "cache", "notes", "volume", "voter", "backup"].into_iter().for_each(run);
 }
 
 #[test]

@@ -12,6 +12,7 @@ macro_rules! targets {
 }
 
 targets! {
+    backup "../../../../fuzz/fuzz_targets/backup.rs"
     cache "../../../../fuzz/fuzz_targets/cache.rs"
     config "../../../../fuzz/fuzz_targets/config.rs"
     imap "../../../../fuzz/fuzz_targets/imap.rs"

@@ -142,13 +142,13 @@ impl Account {
         }
     }
 
-    pub(super) fn open_in_restored_tree(&self) -> Result<Box<Owner>, AccountError> {
+    pub(super) fn open_restored(&self) -> Result<Box<Owner>, AccountError> {
         // A home that the restored catalog lists may be on a volume that is not mounted.
         let is_listed = self.shared.directory.catalog.read().entry(&self.key).stored().is_some();
-        if is_listed && self.is_home_removed()? { self.open_unused() } else { self.open_restored() }
-    }
+        if is_listed && self.is_home_removed()? {
+            return self.open_unused();
+        }
 
-    fn open_restored(&self) -> Result<Box<Owner>, AccountError> {
         match self.assess_loss()? {
             Some(LossStatus { retry_time_left: Some(_), .. }) => Err(AccountError::StaleView),
             Some(LossStatus { missing, .. }) => self.accept_loss(missing),

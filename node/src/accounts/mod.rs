@@ -382,7 +382,7 @@ impl Account {
 
     fn open_owner(&self) -> Result<Option<Box<Owner>>, AccountError> {
         match self.pending_restore()? {
-            Some(_) => self.open_in_restored_tree().map(Some),
+            Some(_) => self.open_restored().map(Some),
             None => self.open_intact().map(Some),
         }
     }

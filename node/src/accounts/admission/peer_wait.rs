@@ -43,9 +43,7 @@ impl Account {
 
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            if this.receive_from_peers().await == Agreement::Reached {
-                this.rollback_check.known.confirm();
-            }
+            this.receive_from_peers().await;
             this.end_rollback_wait();
 
             if this.snapshot().is_some() {
@@ -57,7 +55,7 @@ impl Account {
         });
     }
 
-    async fn receive_from_peers(self: &Arc<Self>) -> Agreement {
+    async fn receive_from_peers(self: &Arc<Self>) {
         let replica = self.replica();
         loop {
             let until = time::now() + ANSWER_WAIT;
@@ -66,7 +64,7 @@ impl Account {
                 || self.is_retired()
                 || !*self.rollback_check.awaits_peers.borrow()
             {
-                return agreement;
+                return;
             }
         }
     }

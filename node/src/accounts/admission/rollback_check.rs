@@ -91,10 +91,9 @@ impl RollbackCheck {
         }
     }
 
-    /// Starts the check again, because the account has lost changes that a peer will send back.
+    /// Makes requests wait again, because the account has lost changes that a peer will send back.
     pub(in crate::accounts) fn restart(&self) {
         self.wait.send_replace(RollbackWait::Returning);
-        self.confirmed_by.store(0, Ordering::Release);
         self.has_arrived.store(false, Ordering::Release);
         self.awaits_first_copy.store(true, Ordering::Release);
     }

@@ -234,8 +234,7 @@ impl Services {
 
         let replica = account.replica();
         let replicator = self.registry.replicator();
-        let copy = self.peer_copy(&account).await?;
-        if copy == PeerCopy::Absent {
+        if self.peer_copy(&account).await? == PeerCopy::Absent {
             return Err(offline.into());
         }
         self.check_not_moved(&account).await?;
@@ -246,10 +245,6 @@ impl Services {
             let agreement = replicator.agree(&replica, &VersionVector::default(), until).await;
             let has_bodies = account.snapshot().is_some_and(|snapshot| snapshot.shown.is_some());
             if agreement == Agreement::Reached && has_bodies {
-                // Clients may know UIDs that the peer never saw.
-                if copy != PeerCopy::Complete {
-                    account.losses(LossAction::Restored).await?;
-                }
                 return Ok(());
             }
             tokio::time::sleep(REFILL_POLL).await;

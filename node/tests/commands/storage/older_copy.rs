@@ -6,6 +6,7 @@ use testkit::storage::bucket_keys;
 use super::deletion::deliver;
 use super::*;
 use crate::fixtures::node::{GRACE, eventually, run};
+use crate::fixtures::nodes::{Nodes, user};
 use crate::fixtures::old_server::number_after;
 use crate::fixtures::pair::{Pair, pair};
 
@@ -106,6 +107,7 @@ fn one_command_serves_a_tree_that_is_older_than_its_state() {
 
     while_stopped(&mut node, "mv mail/example.org away");
     assert!(node.roost(&["account", "restored", "--all"]).fails(75).contains("outage"));
+    assert!(node.roost(&["account", "restored", ADA]).fails(75).contains("accept-loss"));
     assert!(!node.path("mail/example.org").exists());
 }
 
@@ -205,4 +207,34 @@ fn a_recovered_site_takes_only_unreplicated_mail_from_its_bucket() {
     eventually("the unsent message is found", || {
         (b.inbox_subjects(ADA) == ["one", "one", "unsent"]).then_some(())
     });
+}
+
+#[test]
+#[ignore = "soak: each node waits a minute to rule out a stale view"]
+fn one_command_serves_the_older_homes_of_a_cluster() {
+    const USERS: usize = 6;
+    let mut nodes = Nodes::start(USERS);
+    for script in ["cp -a mail/example.org older", "rm -r mail/example.org && mv older mail/example.org"] {
+        for number in 0..USERS {
+            nodes.save(1, &user(number), "Subject: any\r\n\r\n");
+        }
+        for id in 1..=3 {
+            nodes.kill(id);
+        }
+
+        assert!(
+            Command::new("sh").args(["-c", script]).current_dir(nodes.path("")).status().unwrap().success()
+        );
+        for id in 1..=3 {
+            nodes.launch(id);
+        }
+        for id in 1..=3 {
+            nodes.wait_ready(id);
+        }
+    }
+
+    nodes.roost(1, &["account", "restored", "--all"]).ok();
+    for number in 0..USERS {
+        assert_eq!(nodes.roost(2, &["fetch", &user(number), "uid", "all"]).ok().matches("uid: ").count(), 1);
+    }
 }

@@ -120,7 +120,7 @@ impl Owner {
         let given = self
             .greatest_uid(mailbox, uid_validity)
             .max(self.recovery.uncommitted.greatest_uid(mailbox, uid_validity));
-        let last = given.max(below);
+        let last = given.max(below).max(self.spent_uid(uid_validity));
         let mut last = self.rollback_uid_floor((mailbox, uid_validity), numbering, last);
 
         let mut uids = Vec::with_capacity(count);

@@ -129,8 +129,7 @@ impl LossReport {
         open_with_loss(setup, self.witness.as_ref(), LostChanges::Gone, now)
     }
 
-    /// Opens the account with the remaining data, for a peer site to send the rest. Until the caller confirms their
-    /// arrival, new UIDs are assigned as after the restore of a site ([`crate::owner::replica::rollback`]).
+    /// Opens the account with the remaining data, for a peer site to send the rest.
     pub fn refill(self, setup: Setup, now: Now) -> Result<Owner, OpenError> {
         setup.rollback.await_refill();
         open_with_loss(setup, self.witness.as_ref(), LostChanges::AtPeer, now)

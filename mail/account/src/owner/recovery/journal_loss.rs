@@ -108,6 +108,7 @@ impl Owner {
         self.image.view_builder = self.image.view_builder.with_history_reset(&self.image.state, modseq);
         if loss.is_refilled {
             self.replication.recovers_own_operations = true;
+            self.record_spent_uids(now);
         } else {
             let mailboxes: Vec<_> = self.image.state.mailboxes().map(|(id, _)| id).collect();
             for id in mailboxes {

@@ -10,4 +10,5 @@ pub(crate) mod missing_bodies;
 pub mod outside_stores;
 pub(crate) mod read_failures;
 mod reinstate;
+mod spent_uids;
 pub(crate) mod uncommitted;

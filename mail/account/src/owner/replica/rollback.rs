@@ -109,9 +109,8 @@ impl RollbackState {
         self.floors().take().is_some()
     }
 
-    /// Withdraws the confirmation, because the account has lost changes that a peer will send back.
+    /// Records that the account has lost changes that a peer will send back.
     pub(crate) fn await_refill(&self) {
-        *self.floors() = Some(UidFloors::new());
         self.require_agreement();
         self.postpone(Postponed::Everything);
     }

@@ -353,7 +353,7 @@ impl Owner {
         match task {
             Maintenance::Flush => self.flush(now),
             Maintenance::RebuildIndex => self.rebuild_index(now),
-            Maintenance::Purge => self.check_unpinned().and_then(|()| self.purge(now)),
+            Maintenance::Purge => self.purge(now),
             Maintenance::Convert(wanted) => self.convert(now, wanted),
             Maintenance::Restore(wanted) => self.restore(now, wanted),
         }

@@ -4,6 +4,7 @@
 //! - Like an automatic purge, it keeps bodies that a reader may still use (L-UN) and those that can be
 //!   restored.
 //! - On a full volume it waits for no reader, and keeps only deleted mailboxes, kept mail and last copies.
+//! - It destroys nothing while a backup reads the account, even on a full volume.
 
 use std::sync::Arc;
 
@@ -27,6 +28,10 @@ impl Owner {
         while self.is_autoexpunge_due(self.expiry_time(now).0) {
             self.autoexpunge(now);
             self.commit_now(now)?;
+        }
+
+        if self.bodies.pin.read().strong_count() > 0 {
+            return Err(Refused::Unavailable("a backup is reading it; purge again afterwards".to_owned()));
         }
 
         let is_urgent = !self.has_free_space();

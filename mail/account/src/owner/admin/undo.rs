@@ -13,6 +13,7 @@ use model::{
     ContentId, DeliveryKey, EntryId, Flag, MailboxId, MailboxName, MessageId, SpecialUse, Stamp, SystemFlag,
     Uid,
 };
+use store::format::maildir::HOLD;
 
 use crate::api::Refused;
 use crate::api::undo::{UndoCounts, UndoMailbox, UndoPlan};
@@ -260,7 +261,7 @@ impl Owner {
         let mut counts = UndoCounts::default();
         let mut messages = Vec::new();
         for entry in step.messages.iter().copied().filter(|entry| !self.is_back(*entry)) {
-            match self.restorable(now, id, entry).map_err(|error| refused_by_disk(&error))? {
+            match self.restorable(now, entry).map_err(|error| refused_by_disk(&error))? {
                 Some(message) => messages.push(message),
                 None => counts.lost += 1,
             }
@@ -290,12 +291,7 @@ impl Owner {
             || self.image.expunged.get(&entry).is_some_and(|gone| !gone.can_be_undone())
     }
 
-    fn restorable(
-        &self,
-        now: Now,
-        into: MailboxId,
-        entry: EntryId,
-    ) -> nfs_compat::Result<Option<RetainedMessage>> {
+    fn restorable(&self, now: Now, entry: EntryId) -> nfs_compat::Result<Option<RetainedMessage>> {
         let state = &self.image.state;
         let Some(mut header) = state.entry(entry).map(|known| known.header().clone()) else {
             return Ok(None);
@@ -303,7 +299,7 @@ impl Owner {
 
         // During the grace period the store has already released the body, so a stale owner may still purge it.
         let is_released = state.is_removed(entry) && !self.is_retained(entry, now);
-        if is_released && !self.setup.format.restore_body(into, &header.base)? {
+        if is_released && !self.setup.format.restore_body(HOLD, &header.base)? {
             return Ok(None);
         }
 

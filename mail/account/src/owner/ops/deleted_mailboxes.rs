@@ -16,6 +16,7 @@ use std::sync::Arc;
 use model::op::{Append, EntryHeader, QualifiedUid};
 use model::{DeliveryKey, EntryId, Flag, MailboxId, MailboxName, Op, Stamp};
 use store::format::Source;
+use store::format::maildir::HOLD;
 
 use crate::api::Refused;
 use crate::api::admin::RetainedMailbox;
@@ -271,7 +272,8 @@ impl Owner {
             let entry = self.new_entry(ahead)?;
             let new = self.new_body(now, entry, header.size, header.wire_size);
             let format = &self.setup.format;
-            match format.stage_new(id, new, Source::Message { mailbox: id, base: &header.base }) {
+            let stage = |mailbox| format.stage_new(id, new, Source::Message { mailbox, base: &header.base });
+            match stage(HOLD).or_else(|error| if error.is_not_found() { stage(id) } else { Err(error) }) {
                 Ok(base) => copies.push(Some((entry, base))),
                 Err(error) if error.is_not_found() => copies.push(None),
                 Err(error) => {

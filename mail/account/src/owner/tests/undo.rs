@@ -2,9 +2,13 @@
 
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use model::SpecialUse;
+use nfs_compat::ErrorKind;
+use nfs_compat::sim::Operation;
 
 use super::deleted_mailboxes::{DAY_S, days_pass, files};
 use super::external::rescan;
@@ -251,6 +255,21 @@ fn only_a_copy_that_took_its_place_keeps_a_message_away() {
     assert_eq!(account.undo(since), Undone::All(3));
     assert_eq!(account.undo(since), Undone::All(0));
     assert_eq!(account.counts(), "Beside=1 INBOX=4 Moved=1 Trash=0");
+}
+
+#[test]
+fn an_undo_does_not_list_a_directory_for_each_message() {
+    let mut account = Account::with_inbox(StoreKind::Maildir, 120);
+    account.expunge("INBOX", 1..=120);
+
+    let listings = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&listings);
+    account.world.sim.fail_when(ErrorKind::Failed, move |call| {
+        counter.fetch_add(usize::from(call.operation == Operation::ReadDir), Ordering::Relaxed);
+        false
+    });
+    assert_eq!(account.undo(0), Undone::All(120));
+    assert!(listings.load(Ordering::Relaxed) < 20, "{listings:?}");
 }
 
 fn pair_with_inbox() -> Pair {

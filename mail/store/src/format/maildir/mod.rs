@@ -54,6 +54,8 @@ pub use name_lookup::DirectoryTimes;
 /// Attempts to find a file that is being renamed concurrently before it is considered missing. Dovecot uses
 /// the same limit.
 const TRIES: u32 = 10;
+/// Stands for the mailbox of a removed message. A real mailbox would be listed before each look into the hold.
+pub const HOLD: MailboxId = MailboxId::from_bytes([0; MailboxId::BYTES]);
 /// Other programs' files in `tmp` are kept for this long.
 const FOREIGN_STAGE: Duration = Duration::from_secs(36 * 60 * 60);
 
@@ -657,6 +659,10 @@ impl Maildir {
 
     /// Finds a body's current path for a reader.
     fn find(&self, id: MailboxId, base: &str) -> Result<PathBuf> {
+        if id == HOLD {
+            return self.find_misplaced(base).map(|(path, _)| path);
+        }
+
         let in_mailbox = self.mailbox(id).and_then(|mailbox| {
             let mut mailbox = mailbox.lock();
             if mailbox.count() == 0 && mailbox.scanned.is_none() {

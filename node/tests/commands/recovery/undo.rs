@@ -114,6 +114,21 @@ fn both_undelete_commands_recreate_a_mailbox_that_was_emptied_first() {
     assert_eq!(node.count_in("Projects"), 0);
 }
 
+#[test]
+fn the_first_purge_after_the_hold_frees_a_mass_removal() {
+    if clock::library().is_none() {
+        return;
+    }
+    let mut node = Node::start();
+    node.restart_with("[mail]", "[mail]\nformat = \"mdbox\"\nhold = \"1h\"");
+    remove_everything(fill(&node));
+
+    node.stop();
+    clock::start_ahead(&mut node, 2);
+    assert_ne!(node.roost(&["purge", ADA, "--json"]).json()["bytes"], 0);
+    assert_eq!(node.roost(&["undo", ADA, "--since", "3h"]).code, 65);
+}
+
 fn purge_frees_a_full_volume(format: &str) {
     if !has_root() {
         return;

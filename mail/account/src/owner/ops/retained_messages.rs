@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use model::op::EntryHeader;
 use model::removals::is_burst;
@@ -137,7 +138,13 @@ impl Owner {
             if gone.is_kept_back
                 && let Some(known) = self.image.state.entry(entry)
             {
-                self.release_body(gone.mailbox, &known.header().base, now);
+                // The wait for readers counts from the end of the period. Otherwise it would start again each
+                // time that an idle account is opened for a purge.
+                let limits = &self.setup.limits;
+                let period = limits.hold.max(limits.hold_expunged).max(limits.retention);
+                let end = Duration::from_millis(gone.stamp.unix_ms()).saturating_add(period);
+                let end = Now { unix_us: u64::try_from(end.as_micros()).unwrap_or(u64::MAX) };
+                self.release_body(gone.mailbox, &known.header().base, now.min(end));
             }
         }
         self.prune_removal_notes(expiry);

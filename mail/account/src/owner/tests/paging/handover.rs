@@ -187,6 +187,7 @@ fn the_first_owner_to_read_the_checkpoint_writes_packs_even_without_changes() {
 fn an_account_that_is_emptied_leaves_no_packs() {
     let (mut world, _) = shared(StoreKind::Mdbox);
     world.limits.whole_checkpoint_bytes = 1 << 20;
+    world.limits.hold = std::time::Duration::ZERO;
     let mut owner = world.open();
     let which = Expunge::Exactly(uids(&(2..=MESSAGES).collect::<Vec<_>>()));
     let mailbox = id_of(&owner, "INBOX").into();

@@ -72,6 +72,17 @@ impl Replicator {
         }
     }
 
+    /// Whether [`Agreement::Reached`] means that no peer has more of this user's account.
+    pub fn gets_all_from_peers(&self, user: &str) -> bool {
+        self.peers.iter().map(|peer| &peer.policy).all(|policy| {
+            match (policy.sends(user), policy.accepts(user)) {
+                (true, true) => policy.allows_any_origin() && policy.may(SiteRole::Bodies),
+                (false, false) => true,
+                (true, false) | (false, true) => false,
+            }
+        })
+    }
+
     /// The best copy at a reachable peer that may send all of it. `had` is this site's version before its loss.
     pub async fn best_copy(
         self: &Arc<Self>,

@@ -24,7 +24,10 @@ pub enum AccountError {
     OwnedBy { node: NodeId },
     #[error("the account is still arriving from another site: try again later")]
     Arriving,
-    #[error("the account is being restored from a backup; if that was interrupted, repeat `roost restore`")]
+    #[error(
+        "the account is being restored from a backup; if that was interrupted, repeat `roost restore`, \
+         or give up by emptying .roost/restoring in mail.root"
+    )]
     Restoring,
     #[error("the account cannot be deleted: {0}")]
     Protected(&'static str),

@@ -14,7 +14,7 @@ pub const KEY_BYTES_MAX: usize = 256;
 const RESERVED: &str = "/vendor/roost/";
 
 /// Prefix of the account entries that hold app passwords. The label follows.
-const APP_PASSWORD: &str = "/private/vendor/roost/app-password/";
+pub(crate) const APP_PASSWORD: &str = "/private/vendor/roost/app-password/";
 
 /// A metadata entry name, such as `/private/comment`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -204,15 +204,13 @@ impl AccountRestore<'_> {
         Ok(saved.all.iter().filter(|script| !is_here(script)).cloned().collect())
     }
 
+    /// It stays inactive, because it may forward or discard new mail.
     async fn add_script(&mut self, script: &ShownScript) -> Result<(), AdminError> {
         let account = &self.one.account;
         let name = ScriptName::new(&script.name).map_err(|error| AdminError::usage(error.to_string()))?;
-        let put = EditScript::Put { name: name.clone(), text: script.text[..].into() };
-        let snapshot = account.change(Change::EditScript(put)).await?;
+        let put = EditScript::Put { name, text: script.text[..].into() };
+        account.change(Change::EditScript(put)).await?;
 
-        if script.active && snapshot.scripts.active().is_none() {
-            account.change(Change::EditScript(EditScript::Activate { name: Some(name) })).await?;
-        }
         self.report.scripts.push(script.name.clone());
         Ok(())
     }

@@ -98,6 +98,13 @@ impl RestoreAccount {
                 return Err(AdminError::try_again(offline));
             }
             self.options.require_whole()?;
+            if !self.options.accept_loss
+                && services.is_in_outage(&account).await.map_err(AdminError::try_again)?
+            {
+                return Err(AdminError::try_again(
+                    "many homes are missing: mount their volume, or add --accept-loss if they are lost",
+                ));
+            }
             if self.options.dry_run {
                 return Ok(source.describe_whole(&account.user));
             }
@@ -161,14 +168,17 @@ impl AccountRestore<'_> {
         }
 
         if let Some(pending) = self.find_loss(mark).await? {
-            self.report = self.source.describe_whole(self.one.name());
+            if !self.began_with_other_backup().await? {
+                self.report = self.source.describe_whole(self.one.name());
+            }
             if !self.options.dry_run {
                 self.put_back(pending).await?;
             }
-        } else {
-            if self.options.into.is_none() {
-                self.refill().await?;
-            }
+        } else if self.options.into.is_none() {
+            self.refill().await?;
+        }
+
+        if !self.report.whole {
             self.catch_up(mark).await?;
             self.add_missing().await?;
         }

@@ -89,5 +89,10 @@ pub(super) async fn restore(
             report.added.insert(mailbox.name, mailbox.messages.into());
         }
     }
+
+    // The copy may stand in for a backup that has become unreadable.
+    if !options.is_partial() && !options.dry_run {
+        one.account.remove_restore_mark().await.map_err(AdminError::try_again)?;
+    }
     Ok(report)
 }

@@ -46,6 +46,8 @@ pub(crate) struct RestoreOptions {
     /// The path of a copy of a home, which is read instead of the backups.
     pub(crate) from: Option<String>,
     pub(crate) deleted: bool,
+    /// Takes missing homes for lost even if they are many.
+    pub(crate) accept_loss: bool,
     pub(crate) dry_run: bool,
 }
 
@@ -195,7 +197,11 @@ impl Restore {
         }
 
         let operation = RestoreAccount {
-            options: RestoreOptions { deleted: one.relation == Relation::FormerUser, ..self.options.clone() },
+            options: RestoreOptions {
+                deleted: one.relation == Relation::FormerUser,
+                accept_loss: self.options.accept_loss || self.user.is_some(),
+                ..self.options.clone()
+            },
             backup: Some(one.backup.to_string()),
             generation: Some(one.entry.record.generation()),
         };

@@ -50,17 +50,39 @@ impl AccountRestore<'_> {
         Ok(self.version().await?.shares_history(self.source.state.version()))
     }
 
+    /// Whether an interrupted restore has put back a state that lacks part of this backup.
+    pub(super) async fn began_with_other_backup(&self) -> Result<bool, AdminError> {
+        if !self.has_history().await? {
+            return Ok(false);
+        }
+
+        let local = self.one.account.state().await?;
+        let saved = Arc::clone(&self.source.state);
+        blocking(self.context, move || {
+            let is_removed = |entry| saved.place_of(entry).is_some() && local.place_of(entry).is_none();
+            Ok(!local.version().covers_all(saved.version())
+                || saved.entries().any(|(entry, _)| is_removed(entry)))
+        })
+        .await
+    }
+
     /// Returns `None` if a peer site has sent the account.
     async fn ask_peers(&self) -> Result<Option<PendingBodies>, AdminError> {
-        if !self.context.running.replicator.replicates(self.one.name()) {
-            return Ok(Some(PendingBodies::Expunge));
+        let replicator = &self.context.running.replicator;
+        let if_absent = if replicator.gets_all_from_peers(self.one.name()) {
+            PendingBodies::Expunge
+        } else {
+            PendingBodies::Await
+        };
+        if !replicator.replicates(self.one.name()) {
+            return Ok(Some(if_absent));
         }
 
         for _ in 0..PEER_ROUNDS {
             let agreement = self.agree().await;
             match agreement {
                 _ if self.has_history().await? => return Ok(None),
-                Agreement::Reached => return Ok(Some(PendingBodies::Expunge)),
+                Agreement::Reached => return Ok(Some(if_absent)),
                 Agreement::Skipped => return Ok(Some(PendingBodies::Await)),
                 Agreement::Unanswered | Agreement::Incomplete => {}
             }
@@ -73,7 +95,7 @@ impl AccountRestore<'_> {
     /// Waits for the peers' changes, so that nothing is added that is on its way.
     pub(super) async fn catch_up(&self, mark: Option<RestoreMark>) -> Result<(), AdminError> {
         let mut rounds = 1;
-        while self.agree().await == Agreement::Incomplete && mark.is_some() {
+        while self.is_arriving(mark).await? {
             rounds += 1;
             if rounds > PEER_ROUNDS {
                 return Err(AdminError::try_again(AccountError::Arriving));
@@ -84,6 +106,17 @@ impl AccountRestore<'_> {
             self.one.account.remove_restore_mark().await.map_err(AdminError::try_again)?;
         }
         Ok(())
+    }
+
+    async fn is_arriving(&self, mark: Option<RestoreMark>) -> Result<bool, AdminError> {
+        let agreement = self.agree().await;
+        let is_behind =
+            !self.options.deleted && !self.version().await?.covers_all(self.source.state.version());
+        Ok(match agreement {
+            Agreement::Reached | Agreement::Skipped => false,
+            Agreement::Unanswered => is_behind,
+            Agreement::Incomplete => is_behind || mark.is_some(),
+        })
     }
 
     async fn agree(&self) -> Agreement {
@@ -106,6 +139,16 @@ impl AccountRestore<'_> {
         self.refill().await?;
         account.request(Reinstate::Finish { saved, pending }.into()).await?;
         account.on_copy_received();
+
+        let local = account.state().await?;
+        for (name, saved) in self.source.snapshot.mailboxes.views() {
+            let uid_validity = local.mailbox(saved.id).and_then(|known| known.uid_validity());
+            if uid_validity.is_some_and(|now| now != saved.uid_validity) {
+                self.report.problems.push(format!(
+                    "{name} was created again before the restore: it has its mail, but a new UIDVALIDITY"
+                ));
+            }
+        }
         Ok(())
     }
 }

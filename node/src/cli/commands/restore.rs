@@ -44,6 +44,9 @@ pub(crate) struct RestoreArgs {
     /// names are unused
     #[arg(long)]
     deleted: bool,
+    /// With -A, go on although many homes are missing, which looks like a volume that is not mounted
+    #[arg(long, conflicts_with = "from")]
+    accept_loss: bool,
     /// Only show what would be restored
     #[arg(long)]
     dry_run: bool,
@@ -86,6 +89,7 @@ impl RestoreArgs {
             into: self.into.clone(),
             from: self.from.clone(),
             deleted: self.deleted,
+            accept_loss: self.accept_loss,
             dry_run: self.dry_run,
         };
         Restore { user: self.user.clone(), options }
@@ -131,7 +135,7 @@ fn account_text(account: &AccountRestored) -> String {
     };
 
     text.extend(account.added.iter().map(|(name, count)| format!("  {name}: {count} messages\n")));
-    text.extend(account.scripts.iter().map(|name| format!("  Sieve script {name}\n")));
+    text.extend(account.scripts.iter().map(|name| format!("  Sieve script {name}, not active\n")));
     if *refilled > 0 {
         text += &format!("  {refilled} lost or damaged messages replaced under their UIDs\n");
     }

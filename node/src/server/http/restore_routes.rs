@@ -28,6 +28,8 @@ struct RestoreParameters {
     into: Option<String>,
     /// With true, restore the mail of the deleted account that had the name
     deleted: Option<String>,
+    /// With true, restore all accounts although many homes are missing
+    accept_loss: Option<String>,
     /// With true, only report what would be restored
     dry_run: Option<String>,
 }
@@ -40,6 +42,7 @@ async fn restore(call: ApiCall, given: RestoreParameters) -> Result<RestoreRepor
         into: given.into,
         from: None,
         deleted: is_true("deleted", given.deleted)?,
+        accept_loss: is_true("accept_loss", given.accept_loss)?,
         dry_run: is_true("dry_run", given.dry_run)?,
     };
 

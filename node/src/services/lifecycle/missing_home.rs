@@ -163,7 +163,7 @@ impl Services {
         Ok(())
     }
 
-    pub(super) async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
+    pub(crate) async fn is_in_outage(&self, account: &Arc<Account>) -> Result<bool, AccountAdminError> {
         let directory = Arc::clone(&self.directory);
         let missing = Arc::clone(account);
         on_volume(&self.threads, move || is_outage(&directory, &missing)).await

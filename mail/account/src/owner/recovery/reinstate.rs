@@ -9,7 +9,7 @@
 //!   backup therefore skips what the first one has led to.
 //! - Each message gets a new tag, which no removal at an absent peer site has observed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::ids::SITES_MAX;
@@ -24,10 +24,12 @@ use crate::api::Refused;
 use crate::api::high_water::HighWaterMarks;
 use crate::api::reinstate::{PendingBodies, Reinstate};
 use crate::api::replication::SyncReply;
+use crate::owner::ops::retention::LEGAL_HOLD;
 use crate::owner::persist::commit::CommitFailure;
 use crate::owner::recovery::journal_loss::UID_HIGH;
 use crate::owner::replica::outbound::OutboundBuffer;
 use crate::owner::{Now, Owner};
+use crate::snapshot::metadata::APP_PASSWORD;
 
 /// The incarnations that the lost site is assumed to have begun after its backup.
 const INCARNATIONS_SKIPPED: u32 = 1024;
@@ -108,7 +110,9 @@ impl Owner {
 
         let age_ms = now.unix_ms().saturating_sub(newest.newest_stamp().unix_ms());
         self.keep_uidls(now, saved)?;
+        self.keep_later_restrictions(now, saved, newest);
         for (id, _) in saved.mailboxes() {
+            self.keep_later_acl_limits(now, id, saved, newest);
             self.renew_tags(now, id, saved, &own)?;
             self.skip_lost_uids(now, id, newest, age_ms);
         }
@@ -117,6 +121,51 @@ impl Owner {
         drop(self.take_records()?);
         self.image.links.clear();
         Ok(())
+    }
+
+    /// An older backup must neither revive an app password nor end a hold.
+    fn keep_later_restrictions(&mut self, now: Now, saved: &AccountState, newest: &AccountState) {
+        let stamp = self.stamp(now);
+        for (key, value) in saved.metadata().filter(|(key, _)| key.starts_with(APP_PASSWORD)) {
+            if newest.metadata_value(key) != Some(value)
+                && self.image.state.metadata_value(key) == Some(value)
+            {
+                self.issue(stamp, Op::Metadata { mailbox: None, key: key.to_owned(), value: None });
+            }
+        }
+
+        let value = newest.metadata_value(LEGAL_HOLD).map(Vec::from);
+        if value.is_some() && self.legal_hold().is_none() {
+            self.issue(stamp, Op::Metadata { mailbox: None, key: LEGAL_HOLD.to_owned(), value });
+        }
+    }
+
+    /// Leaves the rights that both backups grant, and the negative rights of the newest.
+    fn keep_later_acl_limits(
+        &mut self,
+        now: Now,
+        mailbox: MailboxId,
+        saved: &AccountState,
+        newest: &AccountState,
+    ) {
+        let [before, after] = [saved, newest].map(|state| {
+            state.mailbox(mailbox).into_iter().flat_map(|known| known.acl()).collect::<BTreeMap<_, _>>()
+        });
+
+        let stamp = self.stamp(now);
+        for identifier in before.keys().chain(after.keys()).copied().collect::<BTreeSet<_>>() {
+            let old = before.get(identifier).map_or("", String::as_str);
+            let mut rights = after.get(identifier).cloned().unwrap_or_default();
+            rights.retain(|right| identifier.starts_with('-') || old.contains(right));
+
+            if rights != old
+                && let Some(known) = self.image.state.mailbox(mailbox)
+            {
+                let observed = known.acl_observed(identifier);
+                let rights = (!rights.is_empty()).then_some(rights);
+                self.issue(stamp, Op::Acl { mailbox, identifier: identifier.to_owned(), rights, observed });
+            }
+        }
     }
 
     /// Stores the POP3 ids that were made from the names of the lost files. The header of an earlier append wins.

@@ -23,6 +23,15 @@ fn use_numbers(node: &Node) -> [u64; 3] {
     [uid, number("(HIGHESTMODSEQ "), number("(UIDVALIDITY ")]
 }
 
+/// The state is put back, and then the first body fails.
+fn interrupt(node: &mut Node, restore: &str) {
+    shell(node, "chmod -R a-w mail/.roost/spool");
+    assert_ne!(command(node, restore).code, 0);
+    node.kill();
+    shell(node, "chmod -R u+w mail/.roost/spool");
+    node.start_again();
+}
+
 #[test]
 fn everything_returns_in_any_format_and_no_number_is_used_again() {
     let mut node = start("", TO_DIRECTORY);
@@ -81,12 +90,7 @@ fn an_interrupted_restore_defers_its_accounts_until_it_is_repeated() {
     node.set_users(format!("{ADA}:{{PLAIN}}secret::::::\n"));
     lose_site(&mut node);
 
-    // The state is put back, and then the first body fails.
-    shell(&node, "chmod -R a-w mail/.roost/spool");
-    assert_ne!(command(&node, "restore -A").code, 0);
-    node.kill();
-    shell(&node, "chmod -R u+w mail/.roost/spool");
-    node.start_again();
+    interrupt(&mut node, "restore -A");
     assert!(
         Session::try_login(&imap(&node), ADA, "secret").is_err_and(|reply| reply.contains("UNAVAILABLE"))
     );
@@ -95,6 +99,35 @@ fn an_interrupted_restore_defers_its_accounts_until_it_is_repeated() {
     restore(&node, "-A");
     assert_eq!(view(&node), before);
     assert_eq!(node.inbox_subjects(GRACE), ["departed"]);
+}
+
+#[test]
+fn an_older_backup_revives_no_access_and_can_be_resumed_with_a_newer_one() {
+    let mut node = start("", TO_DIRECTORY);
+    fill(&node);
+    for line in ["password add ADA phone", "acl set ADA Work user=grace@example.org lr"] {
+        command(&node, line).ok();
+    }
+    back_up(&node);
+    let saved_at = now();
+
+    for line in
+        ["password revoke ADA phone", "acl set ADA Work user=grace@example.org l", "hold set ADA --reason=x"]
+    {
+        command(&node, line).ok();
+    }
+    save(&node, ADA, "later");
+    back_up(&node);
+    let access = |node: &Node| {
+        ["password list ADA", "hold list", "acl get ADA Work"].map(|line| command(node, line).ok())
+    };
+    let before = access(&node);
+
+    lose_site(&mut node);
+    interrupt(&mut node, &format!("restore -A --at {saved_at}"));
+    restore(&node, "-A");
+    assert_eq!(access(&node), before);
+    assert_eq!(node.inbox_subjects(ADA), ["two", "three", "later"]);
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn a_live_account_gets_what_it_lacks_and_nothing_that_was_revoked() {
         ],
     );
     assert!(work.contains("\\Archive") && work.contains("blue") && !work.contains("grace"), "{work}");
-    assert_eq!(command(&node, "sieve list ADA").ok(), "new ACTIVE\nold\n");
+    assert_eq!(command(&node, "sieve list ADA").ok(), "new (active)\nold\n");
     for line in ["password list ADA --json", "hold list --json"] {
         assert_eq!(command(&node, line).json(), serde_json::json!([]));
     }
@@ -102,6 +102,21 @@ fn a_removed_home_returns_with_its_uids() {
     assert_eq!(view(&node), before);
     assert!(save(&node, ADA, "new") > lost);
     command(&node, "verify ADA").ok();
+}
+
+#[test]
+fn homes_on_a_volume_that_is_not_mounted_are_not_taken_for_lost() {
+    let node = start("", TO_DIRECTORY);
+    for user in [ADA, GRACE] {
+        save(&node, user, user);
+    }
+    back_up(&node);
+
+    shell(&node, "mv mail/example.org unmounted");
+    assert!(command(&node, "restore -A").fails(75).contains("--accept-loss"));
+    assert_eq!(shell(&node, "ls mail"), "");
+    restore(&node, "-A --accept-loss");
+    assert_eq!([ADA, GRACE].map(|user| node.inbox_subjects(user)), [[ADA], [GRACE]]);
 }
 
 #[test]

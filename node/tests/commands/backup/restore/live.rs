@@ -90,6 +90,17 @@ fn a_deleted_account_returns_only_by_name_and_not_to_the_next_user() {
 }
 
 #[test]
+fn a_deleted_script_returns_inactive() {
+    let node = start("", TO_DIRECTORY);
+    node.roost_with(&["sieve", "put", ADA, "old", "--activate"], b"discard;").ok();
+    back_up(&node);
+    for line in ["sieve deactivate ADA", "sieve delete ADA old", "restore ADA"] {
+        command(&node, line).ok();
+    }
+    assert_eq!(command(&node, "sieve list ADA").ok(), "old\n");
+}
+
+#[test]
 fn a_removed_home_returns_with_its_uids() {
     let node = start("missing_home = \"delete\"", TO_DIRECTORY);
     fill(&node);

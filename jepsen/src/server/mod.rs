@@ -301,7 +301,7 @@ impl Server {
         // Dovecot's login processes can outlive their master, and would make the next start look complete.
         if self.setup.kind == Kind::Dovecot {
             for port in [self.ports.imap, self.ports.pop3, self.ports.lmtp] {
-                testkit::wait::promptly(CLIENT_TIMEOUT, || std::net::TcpStream::connect(port).err())
+                testkit::wait::promptly(CLIENT_TIMEOUT, || TcpStream::connect(port).err())
                     .with_context(|| format!("Dovecot has stopped, but {port} still accepts connections"))?;
             }
         }

@@ -13,7 +13,7 @@ const GRACE_S: u64 = 60;
 impl NodeContext {
     /// Also updates the metrics.
     pub(super) async fn backup_findings(&self, wait: Duration) -> Vec<HealthFinding> {
-        let every = self.config.backup.every;
+        let every = self.config.backup.every.filter(|_| self.services.has_had_accounts());
         if self.config.backup.to.is_none() {
             return Vec::new();
         }

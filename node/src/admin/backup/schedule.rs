@@ -1,4 +1,4 @@
-//! Backs up and prunes the site every `backup.every`.
+//! Backs up the site every `backup.every`, and prunes the backups daily.
 //!
 //! The site's leader starts the runs. A run is recorded only when it ends, so one that a stop or a crash has cut short
 //! is due again at once. Two runs that overlap after a change of leader are harmless.
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::Report;
 use super::create::BackUpSite;
 use super::prune::PruneBackups;
-use crate::admin::{AdminContext, AdminError, SiteOperation as _};
+use crate::admin::{AdminContext, AdminError, ErrorKind, SiteOperation as _};
 use crate::context::NodeContext;
 use crate::services::backup::status::ScheduledRun;
 use crate::time;
@@ -21,6 +21,8 @@ const POLL: Duration = Duration::from_secs(1);
 const SLEEP_MAX_S: i64 = 30;
 /// The wait after a failure. It doubles with each further one, up to `backup.every`.
 const RETRY_S: i64 = 10;
+/// A prune reads the files of every account, and backups expire by the day.
+const PRUNE_EVERY_S: u64 = 23 * 3600;
 
 pub(crate) async fn run(running: Arc<NodeContext>, mut stopping: watch::Receiver<bool>) {
     let Some(every) = running.config.backup.every else { return };
@@ -44,6 +46,11 @@ async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<(), Admi
         return Ok(());
     }
 
+    // A replacement site may still lack its keys or its backup volume.
+    if !running.services.has_had_accounts() {
+        return Ok(());
+    }
+
     let status = running.services.backup_status().await?;
     // A new destination does not wait for the interval.
     let last =
@@ -57,18 +64,30 @@ async fn run_if_due(running: &Arc<NodeContext>, every_s: i64) -> Result<(), Admi
 
     let context = &AdminContext::in_process(Arc::clone(running));
     let saved = BackUpSite { force: false }.run(context).await.and_then(Report::into_result);
-    // A failed backup may need the space.
-    let pruned = PruneBackups.run(context).await.and_then(Report::into_result);
-    match &pruned {
-        Ok(removed) => tracing::info!(removed.removed_backups, removed.removed_bytes, "pruned the backups"),
-        Err(error) => tracing::error!(%error, "cannot prune the backups; will retry"),
+    let is_full = saved.as_ref().is_err_and(|error| error.kind == ErrorKind::CannotCreate);
+    if is_full || status.last_pruned_at.is_none_or(|at| started_at.abs_diff(at) >= PRUNE_EVERY_S) {
+        prune(context, started_at).await?;
     }
 
     let failures_before = last.map_or(0, |last| last.failures_in_a_row);
-    let failures_in_a_row =
-        if saved.is_ok() && pruned.is_ok() { 0 } else { failures_before.saturating_add(1) };
+    let failures_in_a_row = if saved.is_ok() { 0 } else { failures_before.saturating_add(1) };
     let run = ScheduledRun { started_at, ended_at: time::unix_s(), failures_in_a_row };
     running.services.update_backup_status(move |status| status.last_scheduled = Some(run)).await?;
+    Ok(())
+}
+
+async fn prune(context: &AdminContext, now: i64) -> Result<(), AdminError> {
+    match PruneBackups.run(context).await.and_then(Report::into_result) {
+        Ok(removed) => {
+            tracing::info!(removed.removed_backups, removed.removed_bytes, "pruned the backups");
+            context
+                .running
+                .services
+                .update_backup_status(move |status| status.last_pruned_at = Some(now))
+                .await?;
+        }
+        Err(error) => tracing::error!(%error, "cannot prune the backups; will retry after the next backup"),
+    }
     Ok(())
 }
 

@@ -34,6 +34,8 @@ pub(crate) struct BackupStatus {
     pub(crate) failed_run: Option<String>,
     /// By account id.
     pub(crate) failed_accounts: BTreeMap<String, String>,
+    /// The start of the last scheduled run whose prune succeeded.
+    pub(crate) last_pruned_at: Option<i64>,
     pub(crate) failed_prune: Option<String>,
     /// It stays until a check finds none.
     pub(crate) damage: Option<String>,
@@ -95,6 +97,11 @@ impl StatusFile {
 }
 
 impl Services {
+    /// The schedule begins with the site's first account.
+    pub(crate) fn has_had_accounts(&self) -> bool {
+        self.directory.catalog.read().entries().next().is_some()
+    }
+
     pub(crate) async fn backup_status(&self) -> Result<BackupStatus, NotRun> {
         self.update_backup_status(|_| ()).await
     }

@@ -1,4 +1,7 @@
 //! Backups of running sites, and restores from them.
 
+mod create;
+mod failures;
 pub(crate) mod fixture;
+mod manual;
 mod restore;

@@ -5,6 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::{curl, installed, output};
+use crate::backup::fixture::{TO_DIRECTORY, back_up};
 use crate::fixtures::node::{ADA, GRACE, Node};
 use crate::user_databases::{deliver, login};
 
@@ -23,7 +24,7 @@ impl Api {
         node.edit_config("[listen]", &format!("[listen]\nadmin_http = \"{address}\""));
         node.edit_config("[node]", "[node]\nsandbox = true");
         node.restart_adding(&format!(
-            "[api]\ntls = true\ntokens = [{{ name = 'panel', token = 'file:token', scope = 'admin' }}, \
+            "{TO_DIRECTORY}[api]\ntls = true\ntokens = [{{ name = 'panel', token = 'file:token', scope = 'admin' }}, \
              {{ name = 'watch', token = '{READER}', scope = 'read' }}]"
         ));
         Self { node, url: format!("https://{address}/api/v1") }
@@ -142,6 +143,27 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
 }
 
 #[test]
+fn a_panel_backs_up_and_restores_inside_the_sandbox() {
+    let api = Api::start();
+    let send = |request: &str| api.send(ADMIN, request, 200);
+    assert_eq!(deliver(&api.node, ADA, "x"), 250);
+    assert_eq!(send("POST ~/backups")["saved"], 1);
+    assert_eq!(send("POST /backups")["written_bodies"], 0);
+    assert_eq!(send("POST /backups/check")["accounts"], 1);
+    assert_eq!(send("POST /backups/prune")["removed_backups"], 0);
+    for request in ["GET /backups", "GET ~/backups"] {
+        assert_eq!(api.send(READER, request, 200)["items"][0]["messages"], 1);
+    }
+
+    for request in ["POST ~/restore", "POST /restore"] {
+        api.node.roost(&["expunge", ADA, "mailbox", "INBOX", "all"]).ok();
+        api.send(READER, request, 403);
+        assert_eq!(send(request)["accounts"][0]["messages"], 1);
+        assert_eq!(api.node.count_in("INBOX"), 1);
+    }
+}
+
+#[test]
 #[ignore = "soak: it needs Schemathesis"]
 fn schemathesis_finds_nothing() {
     // The availability check expects a renamed mailbox to keep its old name, so the two run separately.
@@ -156,6 +178,9 @@ fn schemathesis_finds_nothing() {
 fn run_schemathesis(exclusions: &[&str]) {
     let Some(packages) = installed("schemathesis") else { return };
     let api = Api::start();
+    assert_eq!(deliver(&api.node, ADA, "x"), 250);
+    back_up(&api.node);
+
     let mut run = Command::new(packages.join("bin/schemathesis"));
     run.args([
         "run",

@@ -126,18 +126,22 @@ async fn read_arguments(route: &ApiRoute, mut request: Request) -> Result<Argume
     let Path(mut arguments) = request.extract_parts::<Path<Arguments>>().await.map_err(invalid)?;
     let Query(mut given) = request.extract_parts::<Query<Vec<(String, String)>>>().await.map_err(invalid)?;
     let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(invalid)?;
+    let refuse = |name: &str| invalid(format!("the parameter {name:?} is unknown or repeated"));
+    let parameter =
+        |name: &str| route.parameters.iter().find(|known| known.name == name).ok_or_else(|| refuse(name));
+
     if !body.is_empty() {
-        given.extend(
-            serde_json::from_slice::<Arguments>(&body)
-                .map_err(|error| invalid(format!("the body must be a JSON object of strings: {error}")))?,
-        );
+        let fields: serde_json::Map<String, Value> = serde_json::from_slice(&body)
+            .map_err(|error| invalid(format!("the body must be a JSON object: {error}")))?;
+        for (name, value) in fields {
+            let text = parameter(&name)?.text_of(&value).map_err(invalid)?;
+            given.push((name, text));
+        }
     }
 
     for (name, value) in given {
-        if !route.parameters.iter().any(|known| known.name == name)
-            || arguments.insert(name.clone(), value).is_some()
-        {
-            return Err(invalid(format!("the parameter {name:?} is unknown or repeated")));
+        if arguments.insert(parameter(&name)?.name.clone(), value).is_some() {
+            return Err(refuse(&name));
         }
     }
     Ok(arguments)

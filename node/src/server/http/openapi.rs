@@ -5,7 +5,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use super::api::{ErrorReply, PREFIX};
-use super::parameters::{Parameter, TEXT_CHARACTERS_MAX};
+use super::parameters::{Parameter, ParameterKind, TEXT_CHARACTERS_MAX};
 use super::route::ApiRoute;
 use super::routes::ROUTES;
 
@@ -85,11 +85,12 @@ fn content(description: &str, schema: Value) -> Value {
 
 fn schema(parameter: &Parameter) -> Value {
     let description = &parameter.description;
-    match parameter.maximum {
-        Some(maximum) => {
+    match parameter.kind {
+        ParameterKind::Boolean => json!({ "type": "boolean", "description": description }),
+        ParameterKind::Number { maximum } => {
             json!({ "type": "integer", "minimum": 1, "maximum": maximum, "description": description })
         }
-        None => {
+        ParameterKind::Text => {
             json!({ "type": "string", "minLength": 1, "maxLength": TEXT_CHARACTERS_MAX, "description": description })
         }
     }

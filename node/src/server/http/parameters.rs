@@ -15,19 +15,32 @@ pub(super) struct Parameter {
     pub(super) name: String,
     pub(super) description: String,
     pub(super) is_required: bool,
-    /// The greatest value, if the parameter is a number.
-    pub(super) maximum: Option<u64>,
+    pub(super) kind: ParameterKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ParameterKind {
+    Text,
+    Number {
+        maximum: u64,
+    },
+    /// It is false if it is missing.
+    Boolean,
 }
 
 impl Parameter {
-    /// One for each field of a struct. A field must be a string, or a number with a maximum.
+    /// One for each field of a struct. A field must be a string, a boolean, or a number with a maximum.
     pub(super) fn of_struct(schema: &Value) -> Vec<Self> {
         let required = schema["required"].as_array();
         let parameter = |(name, field): (&String, &Value)| Self {
             name: name.clone(),
             description: field["description"].as_str().unwrap_or_default().to_owned(),
             is_required: required.is_some_and(|names| names.iter().any(|one| one == name)),
-            maximum: field["maximum"].as_u64(),
+            kind: match field["maximum"].as_u64() {
+                Some(maximum) => ParameterKind::Number { maximum },
+                None if field["type"] == "boolean" => ParameterKind::Boolean,
+                None => ParameterKind::Text,
+            },
         };
         schema["properties"].as_object().into_iter().flatten().map(parameter).collect()
     }
@@ -37,24 +50,43 @@ impl Parameter {
             name: "user".to_owned(),
             description: "A user name, without wildcards".to_owned(),
             is_required: true,
-            maximum: None,
+            kind: ParameterKind::Text,
         }
     }
 
-    /// Checks this parameter's value. It is null if an optional parameter is missing.
+    /// The text of this parameter's value in a JSON body.
+    pub(super) fn text_of(&self, value: &Value) -> Result<String, String> {
+        let name = &self.name;
+        if self.kind == ParameterKind::Boolean {
+            let text = value.as_bool().map(|is_set| is_set.to_string());
+            return text.ok_or_else(|| format!("the parameter {name} must be true or false"));
+        }
+        value.as_str().map(str::to_owned).ok_or_else(|| format!("the parameter {name} must be a string"))
+    }
+
+    /// Checks this parameter's value. A missing optional text or number is null.
     pub(super) fn read(&self, arguments: &Arguments) -> Result<Value, String> {
         let refuse = |problem: &str| Err(format!("the parameter {} {problem}", self.name));
         let Some(text) = arguments.get(&self.name) else {
-            return if self.is_required { refuse("is missing") } else { Ok(Value::Null) };
+            return match self.kind {
+                _ if self.is_required => refuse("is missing"),
+                ParameterKind::Boolean => Ok(false.into()),
+                ParameterKind::Text | ParameterKind::Number { .. } => Ok(Value::Null),
+            };
         };
 
-        match self.maximum {
-            Some(most) => match text.parse::<u64>() {
+        match self.kind {
+            ParameterKind::Boolean => {
+                text.parse().map(Value::Bool).or_else(|_| refuse("must be true or false"))
+            }
+            ParameterKind::Number { maximum: most } => match text.parse::<u64>() {
                 Ok(number) if (1..=most).contains(&number) => Ok(number.into()),
                 Ok(_) | Err(_) => refuse(&format!("must be a number from 1 to {most}")),
             },
-            None if (1..=TEXT_CHARACTERS_MAX).contains(&text.chars().count()) => Ok(text.as_str().into()),
-            None => refuse(&format!("must have 1 to {TEXT_CHARACTERS_MAX} characters")),
+            ParameterKind::Text if (1..=TEXT_CHARACTERS_MAX).contains(&text.chars().count()) => {
+                Ok(text.as_str().into())
+            }
+            ParameterKind::Text => refuse(&format!("must have 1 to {TEXT_CHARACTERS_MAX} characters")),
         }
     }
 }

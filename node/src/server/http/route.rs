@@ -91,7 +91,8 @@ impl Endpoint {
     {
         let handler = move |call, parameters| {
             let reply = serde_json::from_value(parameters).map(|parameters| handler(call, parameters));
-            async move { Ok(json!(reply.map_err(AdminError::internal)?.await?)) }.boxed()
+            async move { Ok(json!(reply.map_err(|error| AdminError::usage(error.to_string()))?.await?)) }
+                .boxed()
         };
         ApiRoute {
             command: command.split_once(" -").map_or(command, |(name, _)| name),

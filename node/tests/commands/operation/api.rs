@@ -105,6 +105,7 @@ fn a_panel_manages_an_account_and_its_changes_are_audited() {
     for request in [
         "GET /accounts?limit=0",
         "POST ~/passwords {",
+        r#"POST ~/undo {"since": "1h", "dry_run": "no"}"#,
         r#"POST ~/passwords {"label": "a", "service": "imap"}"#,
     ] {
         send(request, 400);

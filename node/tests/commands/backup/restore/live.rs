@@ -94,7 +94,7 @@ fn a_deleted_script_returns_inactive() {
     let node = start("", TO_DIRECTORY);
     node.roost_with(&["sieve", "put", ADA, "old", "--activate"], b"discard;").ok();
     back_up(&node);
-    for line in ["sieve deactivate ADA", "sieve delete ADA old", "restore ADA"] {
+    for line in ["sieve activate ADA", "sieve delete ADA old", "restore ADA"] {
         command(&node, line).ok();
     }
     assert_eq!(command(&node, "sieve list ADA").ok(), "old\n");

@@ -39,7 +39,8 @@ impl AccountOperation for MarkRestored {
             losses(&account, LossAction::Restored).await?;
         }
 
-        context.open(&user.record).await?;
+        // The scan adds the message files that have no record.
+        context.open(&user.record).await?.account.rescan().await?;
         Ok(RestoredReply { put_back: true })
     }
 }

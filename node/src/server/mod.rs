@@ -74,6 +74,8 @@ use crate::frontend::key_files::KeyFiles;
 use crate::frontend::listener::{self, ListenerContext};
 use crate::frontend::proxy_server::ProxyServer;
 use crate::frontend::{protocols, sasl_service, tls};
+use crate::integrations::dicts::Dicts;
+use crate::integrations::hooks::Hooks;
 use crate::integrations::programs::Programs;
 use crate::pool::Pool;
 use crate::rebalance::{self, drain_idle, evacuate, handover};
@@ -290,6 +292,22 @@ fn start_spool(config: &Config, fs: &Arc<dyn Fs>, storage: &SiteStorage, run: u6
     Ok(spool)
 }
 
+fn delivery_filter(
+    config: &Config,
+    volume: (Arc<dyn Fs>, Arc<Spool>, Arc<IoPool>),
+    dicts: &Dicts,
+    programs: Programs,
+    hooks: Option<Arc<Hooks>>,
+) -> Result<Filter> {
+    let name = options::node_name(config);
+    let names = protocols::names(config);
+    let sharing = protocols::sharing(&config.acl).map(|sharing| sharing.prefix.clone());
+
+    let mut filter = Filter::new(config, &name, names, sharing, volume, dicts.clone(), programs)?;
+    filter.hooks = hooks;
+    Ok(filter)
+}
+
 fn assemble(
     config: Config,
     config_file: PathBuf,
@@ -343,12 +361,9 @@ fn assemble(
         storage,
         sharing: sharing.clone(),
     };
-    let name = options::node_name(&config);
-    let names = protocols::names(&config);
+
     let volume = (fs.clone(), spool.clone(), threads.clone());
-    let programs = programs(config.sieve.program_timeout);
-    let mut filter = Filter::new(&config, &name, names, sharing.clone(), volume, dicts.clone(), programs)?;
-    filter.hooks = hooks;
+    let filter = delivery_filter(&config, volume, &dicts, programs(config.sieve.program_timeout), hooks)?;
     let services = Services {
         auth,
         backups: backup_options::backups(&config, &keys, spool.encoding())?,
@@ -373,10 +388,11 @@ fn assemble(
         departures: Departures::default(),
         local_shared: LocalSharedQueue::default(),
         sharing,
-        names,
+        names: protocols::names(&config),
     };
+
     Ok(NodeContext {
-        name,
+        name: options::node_name(&config),
         config,
         config_file,
         metrics,

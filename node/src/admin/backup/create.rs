@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use account::Refused;
 use auth::UserRecord;
-use backup::{IfDiverged, IfMissing, Repository};
+use backup::{AccountKey, IfDiverged, IfMissing, Repository};
 use catalog::Entry;
 use model::user::account_id;
 use schemars::JsonSchema;
@@ -240,7 +240,7 @@ pub(super) async fn attempt(
     }
 
     if entry.record.exists() && !has_begun_here(context, &entry).await? {
-        if entry.stored().is_none() && !context.running.replicator.replicates(user.user.as_str()) {
+        if !is_expected(context, saver, &entry).await? {
             return Ok(Attempt::NoAccount);
         }
         let why = "this site does not have the account yet: let it arrive from a peer site, or restore it";
@@ -260,6 +260,26 @@ pub(super) async fn attempt(
             Err(error.into())
         }
     }
+}
+
+/// Whether an account that this site lacks has mail elsewhere. A login that is interrupted can leave one that never will.
+async fn is_expected(
+    context: &AdminContext,
+    saver: &AccountSaver,
+    entry: &Entry,
+) -> Result<bool, AdminError> {
+    let running = &context.running;
+    if running.replicator.is_refilling() && running.replicator.replicates(entry.user().as_str()) {
+        return Ok(true);
+    }
+
+    let account = AccountKey::of(entry);
+    let backups = running
+        .services
+        .backups
+        .with(&saver.repository, move |repository| repository.backups(account))
+        .await?;
+    Ok(!backups.is_empty())
 }
 
 /// Whether this site has ever committed anything to the account.

@@ -7,7 +7,7 @@ use testkit::databases::DatabaseProcess;
 use super::create::{restored_subjects, save};
 use super::fixture::{TO_DIRECTORY, back_up, lose_site, shell, start, to_bucket};
 use crate::fixtures::clock::FakeWallClock;
-use crate::fixtures::node::{ADA, Node, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually};
 
 const CREATE: &[&str] = &["backup", "create", "-A"];
 
@@ -94,4 +94,16 @@ fn a_backup_is_late_after_two_intervals() {
     shell(&node, "mv away backup");
     back_up(&node);
     wait_until_well(&node);
+}
+
+#[test]
+fn an_account_that_never_got_a_journal_is_no_failure() {
+    let mut node = saved_node(TO_DIRECTORY);
+    save(&node, GRACE, "never committed");
+    node.stop();
+    // An interrupted first login leaves the catalog's entry, but neither a journal nor a witness.
+    shell(&node, "rm -r state mail/example.org/grace");
+    node.start_again();
+
+    back_up(&node);
 }

@@ -20,7 +20,7 @@ section! {
     Backup requires [] {
         /// A directory that all nodes of the site share, or "s3://BUCKET/PREFIX". Each site needs its own.
         to: Option<BackupDestination> = None,
-        /// The interval between backups of all accounts. Each is followed by a prune. If it is not set, only
+        /// The interval between backups of all accounts. One a day is followed by a prune. If it is not set, only
         /// `roost backup create` makes backups.
         every: Option<Duration> = None,
         /// The https:// or http:// address of the S3 server. The default is mail.objects.endpoint.

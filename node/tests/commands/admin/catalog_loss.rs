@@ -46,6 +46,10 @@ fn a_damaged_catalog_is_rebuilt_from_the_homes() {
         fs::write(file.unwrap().path(), "garbage").unwrap();
     }
     node.start_again();
+    // A name that was looked up during the rebuild is deferred.
+    eventually("the catalog is rebuilt", || {
+        (node.roost(&["mailbox", "list", &at("lovelace")]).code != 75).then_some(())
+    });
     assert_whole(&node);
 }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::op::{Append, EntryHeader, QualifiedUid};
-use model::{DeliveryKey, EntryId, Flag, MailboxId, MailboxName, Op, Stamp};
+use model::{EntryId, Flag, MailboxId, MailboxName, Op, Stamp};
 use store::format::Source;
 use store::format::maildir::HOLD;
 
@@ -211,9 +211,7 @@ impl Owner {
             let keywords = state.keywords(message.entry).into_iter().map(Flag::Keyword);
             let flags = state.system_flags(message.entry).iter().map(Flag::System).chain(keywords);
             let flags = flags.filter(|flag| !without.contains(flag)).collect();
-            // If two sites restore the message, their copies count as one delivery, and only one is shown (V7).
-            let delivery = Some(DeliveryKey::derive(message.entry.as_bytes(), ""));
-            let header = EntryHeader { base, delivery, ..message.header };
+            let header = EntryHeader { base, delivery: None, ..message.header };
             let append = Append { entry, mailbox: id, header, flags, uid };
             self.issue(stamp, Op::Copy { source: message.entry, append });
         }

@@ -74,8 +74,13 @@ impl Account {
         self.world.run(&mut self.owner, request)
     }
 
+    /// Adds mail that is received now.
     fn fill(&mut self, mailbox: &str, messages: u32) {
-        let request = letters(&mut self.world, mailbox, messages);
+        let mut request = letters(&mut self.world, mailbox, messages);
+        let Request::Change(Change::Append(append)) = &mut request else { panic!("not an append") };
+        for message in &mut append.messages {
+            message.internal_date = None;
+        }
         self.run(request);
     }
 
@@ -310,28 +315,26 @@ fn a_site_that_learns_of_a_mass_removal_late_keeps_all_of_it() {
     }
 }
 
+/// Neither site knows of the other's copies, and merging keeps all copies.
 #[test]
-fn an_undo_at_both_sides_of_a_cut_shows_each_message_once() {
+fn an_undo_at_both_sides_of_a_cut_converges_with_the_copies_of_both() {
     let mut pair = pair_with_inbox();
     pair.a.run(Change::Create { name: name("Box"), special_use: None });
     let request = letters(&mut pair.a.world, "Box", 2);
     pair.a.run(request);
     pair.agree();
 
-    for _ in 0..2 {
-        let mailbox = id_of(pair.a.owner(), "INBOX").into();
-        let all = pair.agree().texts("INBOX").iter().map(|(number, _)| uid(*number)).collect();
-        pair.a.run(Change::Expunge { mailbox, which: Expunge::Exactly(all) });
-        pair.a.run(Change::Delete { name: name("Box") });
-        pair.agree();
+    let request = expunge(pair.a.owner(), "INBOX", 1..=120);
+    pair.a.run(request);
+    pair.a.run(Change::Delete { name: name("Box") });
+    pair.agree();
 
-        pair.link(false);
-        assert_eq!([&mut pair.a, &mut pair.b].map(undo_at), [Undone::All(122), Undone::All(122)]);
-        pair.link(true);
-        let shown = pair.agree();
-        assert_eq!(["INBOX", "Box"].map(|mailbox| shown.texts(mailbox).len()), [120, 2]);
-        assert_eq!(undo_at(&mut pair.b), Undone::All(0));
-    }
+    pair.link(false);
+    assert_eq!([&mut pair.a, &mut pair.b].map(undo_at), [Undone::All(122), Undone::All(122)]);
+    pair.link(true);
+    let shown = pair.agree();
+    assert_eq!(["INBOX", "Box"].map(|mailbox| shown.texts(mailbox).len()), [240, 4]);
+    assert_eq!(undo_at(&mut pair.b), Undone::All(0));
 }
 
 #[test]

@@ -161,7 +161,7 @@ impl AccountDirectory {
         UserRecord {
             user: entry.user().clone(),
             account: entry.record.key.clone(),
-            home: entry.stored().map(|placement| self.absolute(&placement.home)),
+            home: entry.stored().map(|placement| self.homes.field_for(&self.absolute(&placement.home))),
             mail: entry.stored().and_then(|placement| placement.mail.clone()),
             extra: Default::default(),
         }

@@ -101,6 +101,15 @@ impl Homes {
         }
     }
 
+    /// The value of a user's `home` field for which [`Self::home_of`] returns `home`. A relative field counts from the
+    /// root, so it must not repeat a root that is itself relative.
+    fn field_for(&self, home: &Path) -> PathBuf {
+        match home.strip_prefix(&self.root) {
+            Ok(below) if home.is_relative() => below.to_owned(),
+            Ok(_) | Err(_) => home.to_owned(),
+        }
+    }
+
     /// Maps the home to another root. A home outside the mail root keeps its full path below that root.
     pub fn home_below(&self, other: &Path, home: &Path, user: &str) -> Result<PathBuf, HomePathError> {
         let parts = home.strip_prefix(&self.root).unwrap_or(home).components();

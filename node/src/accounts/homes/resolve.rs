@@ -54,7 +54,7 @@ impl Resolver<'_> {
         if let Some(inner) = inner
             && self.recorded_occupant(&inner.root).is_some()
         {
-            return self.resolve(at_home_in(inner, user));
+            return self.resolve(self.at_home_in(inner, user));
         }
         if let Some(occupant) = &recorded
             && let Some(holder) = self.holder(occupant, &user, &place)?
@@ -68,13 +68,13 @@ impl Resolver<'_> {
         if let Some(inner) = inner
             && self.occupant(&inner.root).is_some()
         {
-            return self.resolve(at_home_in(inner, user));
+            return self.resolve(self.at_home_in(inner, user));
         }
 
         match self.occupant(&place.home) {
             Some(occupant) if occupant.record.key == user.account => Ok(user),
             Some(occupant) if !self.has_store(&occupant, &place) => match inner {
-                Some(inner) => self.resolve(at_home_in(inner, user)),
+                Some(inner) => self.resolve(self.at_home_in(inner, user)),
                 None => self.find_own(user, &place),
             },
             Some(occupant) => match self.join(&occupant, &user, &place)? {
@@ -178,7 +178,7 @@ impl Resolver<'_> {
         {
             return true;
         }
-        let user = PassdbEntry { home: Some(place.home.clone()), ..self.recorded_user(occupant) };
+        let user = self.with_home(&place.home, self.recorded_user(occupant));
         self.place(&user).is_some_and(|theirs| theirs.store == place.store)
     }
 
@@ -201,8 +201,8 @@ impl Resolver<'_> {
 
             let holder = PassdbEntry { account: key.clone(), ..holder };
             return Ok(Some(match theirs.inner_store() {
-                Some(inner) if inner.root == place.home => at_home_in(inner, holder),
-                Some(_) | None => PassdbEntry { home: Some(theirs.home), ..holder },
+                Some(inner) if inner.root == place.home => self.at_home_in(inner, holder),
+                Some(_) | None => self.with_home(&theirs.home, holder),
             }));
         }
         Ok(None)
@@ -231,7 +231,7 @@ impl Resolver<'_> {
             if std::fs::canonicalize(&recorded).ok() != std::fs::canonicalize(&place.home).ok() {
                 return Ok(None);
             }
-            let user = PassdbEntry { home: Some(recorded), ..user.clone() };
+            let user = self.with_home(&recorded, user.clone());
             return self.place(&user).map_or(Ok(None), |place| self.join(occupant, &user, &place));
         }
 
@@ -244,8 +244,7 @@ impl Resolver<'_> {
         }
         Ok(Some(PassdbEntry {
             account: occupant.record.key.clone(),
-            home: Some(place.home.clone()),
-            ..user.clone()
+            ..self.with_home(&place.home, user.clone())
         }))
     }
 
@@ -271,7 +270,7 @@ impl Resolver<'_> {
 
         for home in [recorded].into_iter().chain(directory.default_home(&user.user)) {
             if self.is_in(&own, &home)? {
-                return Ok(PassdbEntry { home: Some(home), ..user });
+                return Ok(self.with_home(&home, user));
             }
         }
         Ok(user)
@@ -304,6 +303,30 @@ impl Resolver<'_> {
         );
         Ok(Some(successor))
     }
+
+    fn with_home(&self, home: &Path, user: PassdbEntry) -> PassdbEntry {
+        PassdbEntry { home: Some(self.directory.homes.field_for(home)), ..user }
+    }
+
+    /// A home has room for one journal, so each further store below it is its own home.
+    fn at_home_in(&self, store: &ConfiguredLocation, user: PassdbEntry) -> PassdbEntry {
+        let driver = match store.kind {
+            StoreKind::Maildir => "maildir",
+            StoreKind::Mdbox => "mdbox",
+            StoreKind::Sdbox => "sdbox",
+        };
+        let layout = match store.layout {
+            Some(Layout::Directories) => ":LAYOUT=fs",
+            Some(Layout::Guids) => ":LAYOUT=index",
+            Some(Layout::MaildirPlusPlus) | None => "",
+        };
+
+        let mut mail = format!("{driver}:~{layout}");
+        if let Some(alternative) = &store.alternative {
+            mail += &format!(":ALT={}", alternative.to_string_lossy().replace('%', "%%"));
+        }
+        self.with_home(&store.root, PassdbEntry { mail: Some(mail), ..user })
+    }
 }
 
 impl Place {
@@ -312,24 +335,4 @@ impl Place {
         let is_inner = |root: &Path| root.starts_with(&self.home) && root != self.home;
         self.configured.as_ref().filter(|store| is_inner(&store.root))
     }
-}
-
-/// A home has room for one journal, so each further store below it is its own home.
-fn at_home_in(store: &ConfiguredLocation, user: PassdbEntry) -> PassdbEntry {
-    let driver = match store.kind {
-        StoreKind::Maildir => "maildir",
-        StoreKind::Mdbox => "mdbox",
-        StoreKind::Sdbox => "sdbox",
-    };
-    let layout = match store.layout {
-        Some(Layout::Directories) => ":LAYOUT=fs",
-        Some(Layout::Guids) => ":LAYOUT=index",
-        Some(Layout::MaildirPlusPlus) | None => "",
-    };
-
-    let mut mail = format!("{driver}:~{layout}");
-    if let Some(alternative) = &store.alternative {
-        mail += &format!(":ALT={}", alternative.to_string_lossy().replace('%', "%%"));
-    }
-    PassdbEntry { home: Some(store.root.clone()), mail: Some(mail), ..user }
 }

@@ -188,3 +188,22 @@ fn accounts_that_a_cut_made_for_one_person_become_one() {
         wait_for_mail(site, "info", &["to-grace", "to-info"]);
     }
 }
+
+#[test]
+fn a_relative_mail_root_leads_to_the_homes_of_aliases_and_of_renamed_and_departed_users() {
+    let mut node = Node::start();
+    node.stop();
+    set_users(&node, "ada=named alias=named");
+    node.start_again_from_within();
+    deliver(&node, "ada", "one");
+    deliver(&node, "alias", "two");
+
+    set_users(&node, "grace");
+    assert_eq!(node.inbox_subjects(&at("ada")), ["one", "two"]);
+
+    deliver(&node, "grace", "three");
+    rename(&node, "grace", "hopper");
+    set_users(&node, "hopper=moved");
+    wait_for_mail(&node, "hopper", &["three"]);
+    assert!(!node.path("mail/mail").exists());
+}

@@ -61,7 +61,7 @@ fn exercise(file: usize, block: usize, noise: &[u8]) -> Result<(), Box<dyn std::
             bytes: 32,
         },
         state: &AccountState::new(account.id, SiteId::try_from(0)?),
-        extra: b"",
+        guids: b"",
         bodies: &TEXTS.map(|text| ListedBody { id: body_id(text), save_date: 0 }),
         if_diverged: IfDiverged::Save,
     };

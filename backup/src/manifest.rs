@@ -1,6 +1,6 @@
 //! Manifests. Each is one backup of one account, and names bodies but no packs.
 //!
-//! Its values are the history, the summary, the bodies, the caller's extra bytes and the state. They are stored with
+//! Its values are the history, the summary, the bodies, the adopted GUIDs and the state. They are stored with
 //! bincode, so their fields must keep their order.
 
 use std::time::Duration;
@@ -112,8 +112,8 @@ impl BodyList {
 pub struct Backup {
     pub summary: Summary,
     pub state: AccountState,
-    /// [`SaveRequest::extra`].
-    pub extra: Vec<u8>,
+    /// [`SaveRequest::guids`].
+    pub guids: Vec<u8>,
     /// The bodies that were saved, sorted by id.
     pub saved: Vec<ListedBody>,
     /// The bodies that the site could not supply, sorted by id. Another backup may have saved them.
@@ -150,21 +150,21 @@ impl Manifest {
         self.reader.key
     }
 
-    /// Returns the extra bytes.
+    /// Returns the GUIDs.
     pub(crate) fn verify_rest(&mut self) -> Result<Vec<u8>> {
-        let extra = self.reader.value()?;
+        let guids = self.reader.value()?;
         self.reader.skip_value()?;
         self.reader.skip_rest()?;
-        Ok(extra)
+        Ok(guids)
     }
 
     fn into_backup(mut self) -> Result<Backup> {
-        let extra = self.reader.value()?;
+        let guids = self.reader.value()?;
         let state = self.reader.value()?;
         Ok(Backup {
             summary: self.summary,
             state,
-            extra,
+            guids,
             saved: self.bodies.saved,
             unsaved: self.bodies.unsaved,
         })
@@ -184,7 +184,7 @@ impl Manifest {
         file.value(&bodies)?;
         drop(bodies);
 
-        file.value(&request.extra)?;
+        file.value(&request.guids)?;
         file.value(request.state)?;
         file.finish()
     }

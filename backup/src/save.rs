@@ -26,8 +26,8 @@ pub struct SaveRequest<'a> {
     pub time_us: u64,
     pub description: Description,
     pub state: &'a AccountState,
-    /// Whatever else a restore needs.
-    pub extra: &'a [u8],
+    /// The GUIDs that a previous server gave the messages, as [`store::dovecot::Guids::read_lines`] returns them.
+    pub guids: &'a [u8],
     /// The bodies of all messages, in the order in which to read them. Include those that the site has lost, so that
     /// their earlier copies stay. If an id repeats, the later ones are opened only if the first is unreadable.
     pub bodies: &'a [ListedBody],
@@ -132,7 +132,7 @@ impl Repository {
             && last.history == History::of(request.state)
             && last.summary.description == request.description
             && last.bodies == bodies
-            && if_readable(last.verify_rest())?.as_deref() == Some(request.extra)
+            && if_readable(last.verify_rest())?.as_deref() == Some(request.guids)
         {
             saved.summary = last.summary;
             saved.is_new = false;

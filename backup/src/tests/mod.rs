@@ -161,7 +161,7 @@ impl Site {
             time_us: self.now_us,
             description,
             state: &self.state,
-            extra: b"extra",
+            guids: b"extra",
             bodies: &bodies,
             if_diverged: self.if_diverged,
         };
@@ -257,7 +257,7 @@ impl Site {
     fn assert_restores(&self) {
         let backup = self.repository.choose(self.account(), None).unwrap().backup.unwrap();
         assert!(backup.state == self.state);
-        assert_eq!(backup.extra, b"extra");
+        assert_eq!(backup.guids, b"extra");
 
         let mut bodies = self.repository.bodies(self.account()).unwrap();
         for text in self.mail.iter().rev() {

@@ -13,6 +13,8 @@ pub enum Reinstate {
     /// Merges `saved` into an account that began anew since, and skips the numbers that may have been used after
     /// `newest`, which is the account's last backup. Does nothing if the account has the history of `saved` already.
     State { saved: Arc<AccountState>, newest: Arc<AccountState> },
+    /// Stores the GUIDs that a previous server gave the messages, as [`store::dovecot::Guids::read_lines`] returns them.
+    Guids(Arc<[u8]>),
     /// Stores these bodies. Where the account has one, it is taken for damaged and is replaced.
     Bodies(Vec<(EntryId, Arc<Spooled>)>),
     /// Ends the wait for the bodies of `saved` that are still pending, so that the other messages are shown.

@@ -37,37 +37,54 @@ impl Guids {
             let id = id.to_string();
             (id != guid && !guid.is_empty() && !guid.contains('\n')).then(|| format!("{id} {guid}\n"))
         });
-        let text: String = lines.collect();
-        if text.is_empty() {
+        Self::save_lines(fs, home, lines.collect::<String>().as_bytes())
+    }
+
+    /// Durably stores the result of [`Self::read_lines`].
+    pub fn save_lines(fs: &dyn Fs, home: &Home, lines: &[u8]) -> Result<()> {
+        if lines.is_empty() {
             return Ok(());
         }
 
         fs.create_dir_all(&home.guids())?;
-        publish::publish(fs, &home.guids(), &ContentId::of(text.as_bytes()).to_string(), text.as_bytes())
+        publish::publish(fs, &home.guids(), &ContentId::of(lines).to_string(), lines)
     }
 
     /// Loads all stored GUIDs of the account at `home`.
     pub fn read(fs: &dyn Fs, home: &Path) -> Result<Self> {
+        Ok(Self::parse(&Self::read_lines(fs, home)?))
+    }
+
+    /// The contents of all sound files, in the order of their names.
+    pub fn read_lines(fs: &dyn Fs, home: &Path) -> Result<Vec<u8>> {
         let directory = Home::recognise(fs, home)?.guids();
-        let mut guids = HashMap::new();
-        for name in names(fs, &directory)?.into_iter().filter(|name| ContentId::parse_hex(name).is_some()) {
+        let mut names = names(fs, &directory)?;
+        names.retain(|name| ContentId::parse_hex(name).is_some());
+        names.sort();
+
+        let mut lines = Vec::new();
+        for name in names {
             let path = directory.join(&name);
             let bytes = fs.read(&path, FILE_BYTES_MAX)?;
-            if ContentId::of(&bytes).to_string() != name {
+            if ContentId::of(&bytes).to_string() == name {
+                lines.extend(bytes);
+            } else {
                 tracing::warn!(
                     "{} is corrupt; its messages lose their GUIDs from the previous server",
                     path.display()
                 );
-                continue;
             }
-
-            let line = |line: &str| {
-                let (id, guid) = line.split_once(' ')?;
-                Some((MessageId::parse_hex(id)?, Box::from(guid)))
-            };
-            guids.extend(String::from_utf8_lossy(&bytes).split('\n').filter_map(line));
         }
-        Ok(Self(guids))
+        Ok(lines)
+    }
+
+    /// Reads the result of [`Self::read_lines`].
+    pub fn parse(lines: &[u8]) -> Self {
+        let line = |line: &str| {
+            let (id, guid) = line.split_once(' ')?;
+            Some((MessageId::parse_hex(id)?, Box::from(guid)))
+        };
+        Self(String::from_utf8_lossy(lines).split('\n').filter_map(line).collect())
     }
 
     /// Returns the GUID of a message and its copies: the legacy GUID if there is one, otherwise the id.

@@ -22,6 +22,8 @@ pub(super) struct Source {
     /// The state in the account's last backup, which tells what clients may have seen.
     pub(super) newest: Arc<AccountState>,
     pub(super) snapshot: Arc<Snapshot>,
+    /// [`Backup::guids`].
+    pub(super) guids: Arc<[u8]>,
     /// The bodies of its messages and its kept mail, sorted by id.
     listed: Vec<ListedBody>,
     problems: Vec<String>,
@@ -75,7 +77,7 @@ impl Source {
         let repository = repository.clone();
         blocking(context, move || {
             let mut problems = Vec::new();
-            let Backup { summary, state, mut saved, unsaved, .. } =
+            let Backup { summary, state, guids, mut saved, unsaved } =
                 choose(&repository, account, at_us, &mut problems)?;
             saved.extend(unsaved);
             saved.sort_unstable_by_key(|body| body.id);
@@ -89,7 +91,8 @@ impl Source {
 
             let snapshot = account::inspect::saved::snapshot(&state);
             let bodies = Mutex::new(repository.bodies(account)?);
-            Ok(Arc::new(Self { summary, state, newest, snapshot, listed: saved, problems, bodies }))
+            let guids = guids.into();
+            Ok(Arc::new(Self { summary, state, newest, snapshot, guids, listed: saved, problems, bodies }))
         })
         .await
     }

@@ -136,6 +136,7 @@ impl AccountRestore<'_> {
         let saved = Arc::clone(&self.source.state);
         let newest = Arc::clone(&self.source.newest);
         account.request(Reinstate::State { saved: Arc::clone(&saved), newest }.into()).await?;
+        account.request(Reinstate::Guids(Arc::clone(&self.source.guids)).into()).await?;
         self.refill().await?;
         account.request(Reinstate::Finish { saved, pending }.into()).await?;
         account.on_copy_received();

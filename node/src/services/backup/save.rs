@@ -14,6 +14,7 @@ use backup::{
 };
 use catalog::{Entry, Generation};
 use model::{ContentId, EntryId};
+use store::dovecot::Guids;
 
 use super::BackupError;
 use super::mark::{ChangeMark, MarkReader};
@@ -74,13 +75,14 @@ impl AccountSaver {
 
         let in_use = account.use_for_backup();
         let captured = self.capture(account, generation).await?;
+        let guids = self.read_guids(&captured.account).await?;
 
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);
         let if_diverged = self.if_diverged;
         let write = move |repository: &Repository| {
             let _guards = (in_use, lock);
-            captured.write(repository, if_diverged, &caller)
+            captured.write(repository, &guids, if_diverged, &caller)
         };
         services.backups.with(&self.repository, write).await
     }
@@ -119,6 +121,14 @@ impl AccountSaver {
             }
             mark = after;
         }
+    }
+
+    /// An adoption stores GUIDs before it commits their messages, so call this after the capture.
+    async fn read_guids(&self, account: &Account) -> Result<Vec<u8>, AccountError> {
+        let services = &self.marks.services;
+        let home = account.home().to_owned();
+        let fs = Arc::clone(&services.directory.fs);
+        Ok(services.threads.run_background(move || Guids::read_lines(&*fs, &home)).await??)
     }
 
     fn entry(&self, account: &Account, generation: Generation) -> Result<Entry, AccountError> {
@@ -163,6 +173,7 @@ impl CapturedAccount {
     fn write(
         self,
         repository: &Repository,
+        guids: &[u8],
         if_diverged: IfDiverged,
         caller: &Weak<()>,
     ) -> backup::Result<SavedAccount> {
@@ -180,7 +191,7 @@ impl CapturedAccount {
             time_us: self.time_us,
             description: self.description.clone(),
             state,
-            extra: &[],
+            guids,
             bodies: &bodies,
             if_diverged,
         };

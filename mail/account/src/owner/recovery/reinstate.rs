@@ -17,6 +17,7 @@ use model::op::{Append, EntryHeader, MailboxPath};
 use model::version::INCARNATION_MAX;
 use model::{AccountState, EntryId, MailboxId, MailboxName, Op, ReplicaId, Stamp, uid_allocation};
 use rand::RngExt;
+use store::dovecot::Guids;
 use store::format::NewBody;
 use store::spool::Spooled;
 
@@ -24,6 +25,7 @@ use crate::api::Refused;
 use crate::api::high_water::HighWaterMarks;
 use crate::api::reinstate::{PendingBodies, Reinstate};
 use crate::api::replication::SyncReply;
+use crate::owner::ops::append::refused_by_disk;
 use crate::owner::ops::retention::LEGAL_HOLD;
 use crate::owner::persist::commit::CommitFailure;
 use crate::owner::recovery::journal_loss::UID_HIGH;
@@ -42,6 +44,8 @@ impl Owner {
     pub(crate) fn reinstate(&mut self, now: Now, step: Reinstate) -> Result<SyncReply, Refused> {
         match step {
             Reinstate::State { saved, newest } => self.reinstate_state(now, &saved, &newest)?,
+            Reinstate::Guids(lines) => Guids::save_lines(&*self.setup.fs, &self.setup.home, &lines)
+                .map_err(|error| refused_by_disk(&error))?,
             Reinstate::Bodies(bodies) => return self.replace_bodies(now, bodies),
             Reinstate::Finish { saved, pending } => self.end_body_wait(now, &saved, pending)?,
         }

@@ -70,8 +70,8 @@ pub(crate) fn run(args: &ExtractArgs, globals: &Globals) -> Result<Exit, AdminEr
     let incomplete = |error: AdminError| {
         AdminError::new(error.kind, format!("{error}; {} is incomplete: remove it", root.display()))
     };
-    let written =
-        release::write_contents(begun, &snapshot, &Guids::default(), &mut bodies).map_err(incomplete)?;
+    let guids = Guids::parse(&backup.guids);
+    let written = release::write_contents(begun, &snapshot, &guids, &mut bodies).map_err(incomplete)?;
     bodies.display.clear();
     problems.extend(written.lost.iter().map(|which| format!("{which}: the backup has no sound copy")));
 

@@ -36,3 +36,26 @@ fn dovecot_serves_the_extract_of_a_deleted_and_encrypted_account() {
     let Some(dovecot) = Dovecot::start_with(&settings) else { return };
     assert_eq!(account(&dovecot.imap()), before);
 }
+
+#[test]
+fn the_guids_of_an_adopted_store_are_restored_and_extracted() {
+    let mut node = start("", TO_DIRECTORY);
+    let guid = "1500000000.M1P1.former-host";
+    let maildir = "mail/example.org/ada/Maildir";
+    node.write(&format!("{maildir}/cur/1700000000.1.mx:2,S"), "Subject: adopted\n\nx\n");
+    node.write(
+        &format!("{maildir}/dovecot-uidlist"),
+        &format!("3 V1700000000 N2\n1 G{guid} :1700000000.1.mx\n"),
+    );
+    shell(&node, &format!("mkdir {maildir}/new {maildir}/tmp; chown -R --reference=mail mail/example.org"));
+    let shown = |node: &Node| command(node, "dump ADA").ok();
+    assert!(shown(&node).contains(guid));
+    back_up(&node);
+
+    lose_site(&mut node);
+    restore(&node, "-A");
+    assert!(shown(&node).contains(guid), "{}", shown(&node));
+
+    extract(&node, "extracted", &[]).ok();
+    assert!(shell(&node, "find extracted -name dovecot-uidlist -exec cat {} +").contains(guid));
+}

@@ -24,7 +24,7 @@ pub(super) fn restored_subjects(node: &mut Node) -> Vec<String> {
 }
 
 /// The number of messages in each of a user's backups.
-fn backups_of(node: &Node, user: &str) -> Vec<u64> {
+pub(super) fn backups_of(node: &Node, user: &str) -> Vec<u64> {
     let listed = node.roost(&["backup", "list", user, "--json"]).json();
     listed["backups"].as_array().unwrap().iter().map(|backup| backup["messages"].as_u64().unwrap()).collect()
 }

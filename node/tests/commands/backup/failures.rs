@@ -1,13 +1,16 @@
 //! A backup that fails says so, degrades the verdict, and harms no earlier one.
 
+use std::process::Command;
 use std::time::Duration;
 
 use testkit::databases::DatabaseProcess;
 
-use super::create::{restored_subjects, save};
+use super::create::{backups_of, restored_subjects, save};
 use super::fixture::{TO_DIRECTORY, back_up, lose_site, shell, start, to_bucket};
 use crate::fixtures::clock::FakeWallClock;
-use crate::fixtures::node::{ADA, GRACE, Node, eventually};
+use crate::fixtures::node::{ADA, GRACE, Node, eventually, has_root};
+use crate::fixtures::nodes::{Nodes, user};
+use crate::fixtures::traced::{Traced, is_possible};
 
 const CREATE: &[&str] = &["backup", "create", "-A"];
 
@@ -106,4 +109,95 @@ fn an_account_that_never_got_a_journal_is_no_failure() {
     node.start_again();
 
     back_up(&node);
+}
+
+/// A message that compression leaves larger than 64 KiB.
+fn random_message(subject: &str) -> String {
+    let lines: String = (0..10_000).map(|_| format!("{:016x}\r\n", rand::random::<u64>())).collect();
+    format!("Subject: {subject}\r\n\r\n{lines}")
+}
+
+#[test]
+fn a_full_destination_harms_no_earlier_backup() {
+    if !has_root() {
+        return;
+    }
+    let mut node = start("", TO_DIRECTORY);
+    node.stop();
+    let mount = "mount -t tmpfs -o size=1m,mode=777 tmpfs \"$DESTINATION\" && exec \"$0\" \"$@\"";
+    node.start_again_under(
+        Command::new("unshare").args(["--mount", "sh", "-c", mount]).env("DESTINATION", node.path("backup")),
+    );
+    let destination = format!("/proc/{}/root{}", node.pid(), node.path("backup").display());
+    save(&node, ADA, "one");
+    back_up(&node);
+
+    node.save(ADA, "INBOX", &random_message("two"));
+    shell(&node, &format!("cat /dev/zero > {destination}/ballast; truncate -s -32K {destination}/ballast"));
+    node.roost(CREATE).fails(73);
+    wait_for_problem(&node, "the last backup failed");
+    node.roost(&["backup", "check"]).ok();
+    assert_eq!(backups_of(&node, ADA), [1]);
+
+    shell(&node, &format!("rm {destination}/ballast"));
+    back_up(&node);
+    wait_until_well(&node);
+
+    // The mount ends with the process.
+    shell(&node, &format!("cp -a {destination}/. backup"));
+    assert_eq!(restored_subjects(&mut node), ["one", "two"]);
+}
+
+#[test]
+fn a_kill_after_any_file_of_a_backup_harms_no_earlier_one() {
+    if !is_possible() {
+        return;
+    }
+    let mut node = saved_node(TO_DIRECTORY);
+    let account = node.path(shell(&node, "ls -d backup/accounts/*/*").trim());
+    let runs = node.path("backup/runs");
+
+    // Each file is followed by a sync of its directory.
+    let mut subjects = vec!["one"];
+    for (file, directory, sync, backups) in
+        [("pack", &account, 1, &[1][..]), ("manifest", &account, 2, &[1, 3]), ("run", &runs, 1, &[1, 3, 4])]
+    {
+        save(&node, ADA, file);
+        subjects.push(file);
+        let traced = Traced::kill_at_sync(&node, directory, sync);
+        assert_ne!(node.roost(CREATE).code, 0, "{file}");
+        traced.finish(true);
+        shell(&node, "rm -r trace");
+
+        node.kill();
+        node.start_again();
+        node.roost(&["backup", "check"]).ok();
+        assert_eq!(backups_of(&node, ADA), backups, "{file}");
+    }
+
+    back_up(&node);
+    node.roost(&["backup", "prune"]).ok();
+    node.roost(&["backup", "check"]).ok();
+    assert_eq!(restored_subjects(&mut node), subjects);
+}
+
+#[test]
+fn nodes_with_different_directories_are_told_so() {
+    let mut nodes = Nodes::prepare(3, 3, 1);
+    for id in 1..=3 {
+        nodes.configure(id, 3, "[backup]\nto = \"backup\"\n");
+        nodes.launch(id);
+    }
+    (1..=3).for_each(|id| nodes.wait_ready(id));
+    nodes.save(1, &user(0), "Subject: one\r\n\r\nx\r\n");
+    let owner = nodes.owner(1, &user(0));
+    let other = owner % 3 + 1;
+
+    let unmarked = nodes.roost(other, CREATE).fails(74);
+    assert!(unmarked.contains(&format!("a{owner}/backup")), "{unmarked}");
+
+    // Each directory now has a marker, so only the missing run of the owner tells them apart.
+    nodes.roost(owner, &["backup", "create", "-A", "--force"]).ok();
+    assert!(nodes.roost(other, CREATE).fails(78).contains("all nodes need the same directory"));
+    assert!(nodes.roost(other, &["check"]).stdout.contains("the last backup failed"));
 }

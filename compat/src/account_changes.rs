@@ -170,7 +170,7 @@ fn address(user: &str) -> String {
     format!("{user}@example.org")
 }
 
-fn layout(sites: &'static [u8]) -> Layout {
+pub(crate) fn layout(sites: &'static [u8]) -> Layout {
     Layout { sites, format: "maildir", standby: false }
 }
 
@@ -183,7 +183,7 @@ fn prepare(binary: &Path, sites: &'static [u8]) -> Result<Deployment> {
 }
 
 /// Starts the nodes, and adds their logs to a failure.
-fn run(deployment: Deployment, steps: impl FnOnce(&mut Deployment) -> Result<()>) -> Result<()> {
+pub(crate) fn run(deployment: Deployment, steps: impl FnOnce(&mut Deployment) -> Result<()>) -> Result<()> {
     let mut deployment = deployment.launch()?;
     steps(&mut deployment).with_context(|| {
         let logs: Vec<_> = deployment.nodes.iter().map(Node::log).collect();
@@ -191,7 +191,7 @@ fn run(deployment: Deployment, steps: impl FnOnce(&mut Deployment) -> Result<()>
     })
 }
 
-fn restart(nodes: &mut [Node], binary: &Path) -> Result<()> {
+pub(crate) fn restart(nodes: &mut [Node], binary: &Path) -> Result<()> {
     for node in nodes {
         node.stop()?;
         node.binary = binary.to_owned();
@@ -202,6 +202,6 @@ fn restart(nodes: &mut [Node], binary: &Path) -> Result<()> {
 }
 
 /// Waits until every node shows these subjects in the user's INBOX.
-fn expect(deployment: &Deployment, user: &str, subjects: &[&str]) -> Result<()> {
+pub(crate) fn expect(deployment: &Deployment, user: &str, subjects: &[&str]) -> Result<()> {
     deployment.nodes.iter().try_for_each(|node| node.wait_for_inbox(&address(user), subjects))
 }

@@ -28,6 +28,8 @@ pub(crate) const LARGE: &str = "large@example.org";
 /// The new name in a rename. It has no account before that.
 pub(crate) const LOVELACE: &str = "lovelace@example.org";
 pub(crate) const PASSWORD: &str = "secret";
+/// The exit code for a temporary failure, such as a leader election.
+pub(crate) const TRY_AGAIN: i32 = 75;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
@@ -182,6 +184,12 @@ impl Node {
             ));
         }
         text
+    }
+
+    /// Gives the node its site's directory for backups, from its next start on.
+    pub(crate) fn enable_backups(&self) -> Result<()> {
+        let text = fs::read_to_string(self.file("toml"))?;
+        Ok(fs::write(self.file("toml"), format!("{text}[backup]\nto = \"data/backup-{}\"\n", self.site))?)
     }
 
     pub(crate) fn start(&mut self) -> Result<()> {

@@ -7,6 +7,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test harness uses real files, processes and clocks")]
 
 pub mod account_changes;
+pub mod backups;
 pub mod data;
 mod deployment;
 pub mod facts;

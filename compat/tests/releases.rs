@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use compat::account_changes::{self, Builds};
-use compat::{data, interface, releases};
+use compat::{backups, data, interface, releases};
 use jepsen::server::roost_binary;
 
 fn opens(name: &str) -> Result<()> {
@@ -99,4 +99,16 @@ fn the_last_release_keeps_deletions_and_renames_after_a_rollback() -> Result<()>
 #[ignore = "soak: needs a build of the last release"]
 fn the_last_release_is_not_sent_a_rename_twice() -> Result<()> {
     with_last_release(account_changes::after_replay)
+}
+
+#[test]
+#[ignore = "soak: needs a build of the last release"]
+fn the_last_release_gets_restored_mail_as_a_site() -> Result<()> {
+    with_last_release(backups::beside_a_site)
+}
+
+#[test]
+#[ignore = "soak: needs a build of the last release"]
+fn the_last_release_is_not_passed_over_by_a_backup_as_a_node() -> Result<()> {
+    with_last_release(backups::beside_a_node)
 }

@@ -37,6 +37,15 @@ DELETE ~/passwords/phone
 POST ~/hold {"reason": "audit"}
 GET /holds
 POST ~/hold/release
+POST /backups
+POST ~/backups
+GET /backups
+GET ~/backups
+POST /backups/check
+POST /backups/prune
+POST ~/undo {"since": "1h", "dry_run": true}
+POST ~/restore {"dry_run": true}
+POST /restore {"dry_run": true}
 POST ~/replicate
 POST ~/kick
 POST ~/rename {"new_name": "lovelace@example.org"}
@@ -55,7 +64,9 @@ struct ApiReply {
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {
     let layout = Layout { sites: &[1, 1], format: "maildir", standby: false };
-    let deployment = Deployment::prepare(binary, layout, None, TOKENS)?.launch()?;
+    let deployment = Deployment::prepare(binary, layout, None, TOKENS)?;
+    deployment.nodes.iter().try_for_each(Node::enable_backups)?;
+    let deployment = deployment.launch()?;
     let node = &deployment.nodes[0];
     for user in [ADA, GRACE] {
         node.deliver(user, "one")?;

@@ -10,11 +10,8 @@ use serde_json::Value;
 use testkit::client::Wire;
 
 use super::{http, json};
-use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, eventually, message};
+use crate::deployment::{ADA, Deployment, GRACE, Layout, Node, TIMEOUT, TRY_AGAIN, eventually, message};
 use crate::facts::Facts;
-
-/// The exit code for a temporary failure, such as a leader election.
-const TRY_AGAIN: i32 = 75;
 
 /// Commands about mail, typed at site `a`. In all scripts, `ADA` and `GRACE` stand for users.
 const MAIL: &str = r"
@@ -96,6 +93,22 @@ convert GRACE --to sdbox
 stats
 ";
 
+const BACKUPS: &str = "
+backup create -A
+backup create ADA
+backup list
+backup list ADA
+backup check
+backup prune
+backup extract ADA --to DIRECTORY/extracted
+expunge ADA mailbox Projects all
+undo ADA --since 1h --dry-run
+undo ADA --since 1h
+restore ADA --dry-run
+restore ADA --mailbox Projects --into Restored
+restore -A
+";
+
 /// Commands that fail, each with a different exit code.
 const FAILURES: &str = "
 no-such-command
@@ -124,8 +137,10 @@ cluster undrain 3
 ";
 
 pub(super) fn observe(binary: &Path) -> Result<Facts> {
-    let mut deployment =
-        Deployment::start(binary, Layout { sites: &[3, 1], format: "mdbox", standby: true }, None)?;
+    let layout = Layout { sites: &[3, 1], format: "mdbox", standby: true };
+    let deployment = Deployment::prepare(binary, layout, None, "")?;
+    deployment.nodes.iter().try_for_each(Node::enable_backups)?;
+    let mut deployment = deployment.launch()?;
     let mut scenario =
         Scenario { directory: deployment.path("").display().to_string(), facts: Facts::default() };
     let (a, b) = (&deployment.nodes[0], &deployment.nodes[3]);
@@ -142,6 +157,7 @@ pub(super) fn observe(binary: &Path) -> Result<Facts> {
     scenario.play(b, "replication promote b --dry-run\nreplication promote b")?;
     scenario.diverge(a, b)?;
     scenario.play(a, REPLICATION)?;
+    scenario.play(a, BACKUPS)?;
     scenario.play(b, "replication demote b --dry-run\nreplication demote b")?;
     http::routes(a.http, &mut scenario.facts)?;
     for node in &deployment.nodes {

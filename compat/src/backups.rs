@@ -1,0 +1,71 @@
+//! Backup, restore and undo beside the last release, which has none of them.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+
+use crate::account_changes::{Builds, expect, layout, restart, run};
+use crate::deployment::{ADA, Deployment, GRACE, Node, TRY_AGAIN, eventually};
+
+/// Site `a` runs the last release and removes mail. Site `b` brings it back, and in the end restores both sites.
+pub fn beside_a_site(builds: &Builds) -> Result<()> {
+    run(Deployment::prepare(builds.previous, layout(&[1, 1]), None, "")?, |deployment| {
+        upgrade(&mut deployment.nodes[1..], builds)?;
+        let [old, new] = deployment.pair()?;
+        for subject in ["one", "two"] {
+            old.deliver(ADA, subject)?;
+        }
+        expect(deployment, "ada", &["one", "two"])?;
+        eventually("the site is saved", || new.json("backup create -A"))?;
+
+        for (subject, command, left) in
+            [("one", format!("undo {ADA} --since 1h"), "two"), ("two", format!("restore {ADA}"), "one")]
+        {
+            old.json(&format!("expunge {ADA} mailbox INBOX subject {subject}"))?;
+            expect(deployment, "ada", &[left])?;
+            eventually("the message returns", || new.json(&command))?;
+            expect(deployment, "ada", &[left, subject])?;
+        }
+
+        for node in &mut deployment.nodes {
+            node.kill();
+        }
+        for name in ["mail-a", "mail-b", "state-a1", "state-b1"] {
+            fs::remove_dir_all(deployment.path("data").join(name))?;
+        }
+        deployment.nodes.iter_mut().try_for_each(Node::start)?;
+        deployment.nodes.iter_mut().try_for_each(Node::wait_until_ready)?;
+
+        eventually("the site is restored", || deployment.nodes[1].json("restore -A"))?;
+        expect(deployment, "ada", &["one", "two"])
+    })
+}
+
+/// One of three nodes runs the last release. A backup says that it lacks that node's accounts until it is upgraded.
+pub fn beside_a_node(builds: &Builds) -> Result<()> {
+    run(Deployment::prepare(builds.previous, layout(&[3]), None, "")?, |deployment| {
+        upgrade(&mut deployment.nodes[1..], builds)?;
+        let new = &deployment.nodes[1];
+        for (user, node) in [(ADA, "a1"), (GRACE, "a2")] {
+            new.deliver(user, "one")?;
+            eventually("the account moves", || new.json(&format!("cluster move {user} {node}")))?;
+        }
+
+        let refused = new.run("backup create -A", "")?;
+        ensure!(refused.status.code() == Some(TRY_AGAIN), "{}", refused.combined_output());
+
+        upgrade(&mut deployment.nodes[..1], builds)?;
+        let new = &deployment.nodes[1];
+        eventually("the site is saved", || new.json("backup create -A"))?;
+        let listed = new.json("backup list")?;
+        ensure!(listed["backups"].as_array().is_some_and(|backups| backups.len() == 2), "{listed}");
+        Ok(())
+    })
+}
+
+fn upgrade(nodes: &mut [Node], builds: &Builds) -> Result<()> {
+    for node in nodes.iter() {
+        node.enable_backups()?;
+    }
+    restart(nodes, builds.current)
+}

@@ -68,7 +68,7 @@ fn an_mbox_that_was_never_opened_is_saved() {
     };
 
     append("one");
-    shell(&node, "chown -R --reference=mail mail/example.org");
+    node.take_ownership("mail/example.org");
     assert_eq!(back_up(&node)["saved"], 1);
     append("two");
     assert_eq!(back_up(&node)["saved"], 1);

@@ -2,8 +2,6 @@
 //! lacks, or a third site.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::{MetadataExt, chown};
-use std::path::Path;
 
 use testkit::socket::Endpoint;
 
@@ -48,8 +46,7 @@ fn catch_up(clients: &mut [Client], sites: &[&Node], shown: &Account, sightings:
 
 /// Writes a Maildir for Ada as a previous server would have left it.
 fn write_legacy_maildir(site: &Node, uid_validity: u32, subjects: &[&str]) {
-    let mail = site.path("mail");
-    let maildir = mail.join("example.org/ada/Maildir");
+    let maildir = site.path("mail/example.org/ada/Maildir");
     ["cur", "new", "tmp"].iter().for_each(|name| std::fs::create_dir_all(maildir.join(name)).unwrap());
     let mut list = format!("3 V{uid_validity} N{} G00112233445566778899aabbccddeeff\n", subjects.len() + 1);
     for (number, subject) in subjects.iter().enumerate() {
@@ -59,15 +56,7 @@ fn write_legacy_maildir(site: &Node, uid_validity: u32, subjects: &[&str]) {
         list.push_str(&format!("{} :{name}\n", number + 1));
     }
     std::fs::write(maildir.join("dovecot-uidlist"), list).unwrap();
-    let owner = std::fs::metadata(&mail).unwrap();
-    chown_tree(&mail.join("example.org"), owner.uid(), owner.gid());
-}
-
-fn chown_tree(path: &Path, uid: u32, gid: u32) {
-    chown(path, Some(uid), Some(gid)).unwrap();
-    if path.is_dir() {
-        std::fs::read_dir(path).unwrap().for_each(|entry| chown_tree(&entry.unwrap().path(), uid, gid));
-    }
+    site.take_ownership("mail/example.org");
 }
 
 #[test]

@@ -31,14 +31,8 @@ pub(crate) fn unpack_sample(sample: &str, node: &Node, local: &str) -> Value {
     let mut tar = Command::new("tar");
     let tar = tar.args(unpack).arg(&archive).arg("--directory").arg(&home).arg("home");
     assert!(tar.status().unwrap().success());
-    let mail = std::fs::metadata(node.path("mail")).unwrap();
-    let owner = format!(
-        "{}:{}",
-        std::os::unix::fs::MetadataExt::uid(&mail),
-        std::os::unix::fs::MetadataExt::gid(&mail)
-    );
+    node.take_ownership("mail/example.org");
     let home = node.path("mail/example.org");
-    assert!(Command::new("chown").args(["-R", &owner]).arg(&home).status().unwrap().success());
     std::fs::set_permissions(&home, std::fs::Permissions::from_mode(0o700)).unwrap();
     let told = ["--extract", "--to-stdout", "--file"];
     let told = Command::new("tar").args(told).arg(&archive).arg("expected.json").output().unwrap();

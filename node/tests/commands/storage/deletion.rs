@@ -117,7 +117,8 @@ fn a_deletion_finds_a_named_home_after_its_user_has_left() {
     // Site b has never opened this store.
     shell(&b, "mkdir -p mail/two/Maildir/cur mail/two/Maildir/new mail/two/Maildir/tmp");
     b.write("mail/two/Maildir/cur/1.old:2,", "Subject: old\n\n");
-    shell(&b, "touch -d 2020-01-01 mail/two/Maildir/cur/* && chown -R --reference mail/one mail/two");
+    shell(&b, "touch -d 2020-01-01 mail/two/Maildir/cur/*");
+    b.take_ownership("mail/two");
 
     for site in [&a, &b] {
         site.set_users(with_home(site, GRACE, "two"));
@@ -247,7 +248,8 @@ fn mail_that_a_merge_leaves_behind_is_reported() {
     let node = start_with_mail_keys("format = \"sdbox\"\n");
     deliver(&node, ADA, "old");
     shell(&node, "grep -rl hello mail/example.org/ada/sdbox | xargs sed -i s/hello/jello/");
-    shell(&node, "cd mail/.roost && mkdir -p transfers/1-stuck && chown -R --reference . transfers");
+    shell(&node, "mkdir -p mail/.roost/transfers/1-stuck");
+    node.take_ownership("mail/.roost/transfers");
     node.roost(&["account", "merge", ADA, GRACE]).fails(65);
 
     eventually("the verdict names both", || {

@@ -8,7 +8,7 @@ fn entry(subject: &str) -> String {
 
 fn write(node: &Node, name: &str, text: &str) {
     node.write(&format!("{HOME}/{name}"), text);
-    shell(node, &format!("chown -R {} mail/example.org", mail_user().name));
+    node.take_ownership("mail/example.org");
 }
 
 fn mbox_node() -> Node {

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -29,9 +29,7 @@ fn put(node: &Node, below: &str, bytes: impl AsRef<[u8]>) {
 
 /// Makes the node's user the owner of the mail tree, and logs in as Ada.
 fn log_in(node: &Node) -> SocketClient {
-    let (mail, owner) = (node.path("mail"), fs::metadata(node.path("mail")).unwrap());
-    let owner = format!("{}:{}", owner.uid(), owner.gid());
-    assert!(Command::new("chown").args(["-hR", &owner]).arg(mail).status().unwrap().success());
+    node.take_ownership("mail");
     let mut client = node.connect("imap");
     client.read_until("\r\n");
     ask(&mut client, &format!("LOGIN {ADA} secret"));

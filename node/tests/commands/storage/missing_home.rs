@@ -12,7 +12,8 @@ const DELETE: &str = "missing_home = \"delete\"\n";
 /// What a panel does to give the name to a new user.
 fn replace_home(node: &Node, name: &str) {
     let create = format!("for part in cur new tmp; do mkdir -p {name}/Maildir/$part; done");
-    shell(node, &format!("cd mail/example.org && rm -r {name} && {create} && chown -R --reference . {name}"));
+    shell(node, &format!("cd mail/example.org && rm -r {name} && {create}"));
+    node.take_ownership(&format!("mail/example.org/{name}"));
 }
 
 fn can_log_in(node: &Node, password: &str) -> bool {

@@ -20,7 +20,6 @@ mod wrong_clock;
 
 use std::process::Command;
 
-use testkit::process::mail_user;
 use testkit::socket::Endpoint;
 
 use crate::fixtures::node::{ADA, CliOutput, Node};
@@ -42,14 +41,8 @@ fn shell(node: &Node, script: &str) -> String {
 }
 
 fn copy_home(node: &Node, dovecot: &Dovecot) {
-    shell(
-        node,
-        &format!(
-            "mkdir -p {HOME} && cp -a {}/* {HOME} && chown -R {} mail",
-            dovecot.path("mail/ada").display(),
-            mail_user().name
-        ),
-    );
+    shell(node, &format!("mkdir -p {HOME} && cp -a {}/* {HOME}", dovecot.path("mail/ada").display()));
+    node.take_ownership("mail");
 }
 
 /// Adds small and large messages with the word "marmalade", a copy, and a gap in the UIDs.

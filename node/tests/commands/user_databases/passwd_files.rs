@@ -1,8 +1,5 @@
 //! Passwd-files as found in practice: aliases, extra fields, encodings and password hashes.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-
 use crate::fixtures::node::{ADA, GRACE, Node, eventually, run};
 
 fn node() -> Node {
@@ -22,19 +19,12 @@ fn admits(node: &Node, user: &str, password: &str) -> bool {
 
 /// Writes a Maildir with one message, as a previous server would have left it.
 fn maildir(node: &Node, path: &str, subject: &str) {
-    let (mail, root) = (node.path("mail"), node.path("mail").join(path));
+    let root = node.path("mail").join(path);
     ["cur", "new", "tmp"].iter().for_each(|name| std::fs::create_dir_all(root.join(name)).unwrap());
     std::fs::write(root.join("cur/1600000000.M7P7.old:2,S"), format!("Subject: {subject}\n\nkept\n"))
         .unwrap();
     std::fs::write(root.join("dovecot-uidlist"), "3 V1600000001 N8\n7 :1600000000.M7P7.old\n").unwrap();
-    chown_like(&mail, &mail);
-}
-
-/// Recursively gives `path` the same owner as `like`.
-fn chown_like(path: &Path, like: &Path) {
-    let owner = std::fs::metadata(like).unwrap();
-    let _ = std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()));
-    std::fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| chown_like(&entry.path(), like));
+    node.take_ownership("mail");
 }
 
 #[test]

@@ -47,7 +47,8 @@ fn the_guids_of_an_adopted_store_are_restored_and_extracted() {
         &format!("{maildir}/dovecot-uidlist"),
         &format!("3 V1700000000 N2\n1 G{guid} :1700000000.1.mx\n"),
     );
-    shell(&node, &format!("mkdir {maildir}/new {maildir}/tmp; chown -R --reference=mail mail/example.org"));
+    shell(&node, &format!("mkdir {maildir}/new {maildir}/tmp"));
+    node.take_ownership("mail/example.org");
     let shown = |node: &Node| command(node, "dump ADA").ok();
     assert!(shown(&node).contains(guid));
     back_up(&node);

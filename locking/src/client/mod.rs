@@ -14,6 +14,7 @@ mod leader_balance;
 mod lease_monitor;
 pub(crate) mod local_witness;
 mod map;
+mod own_witnesses;
 mod quorum;
 mod weight;
 
@@ -170,6 +171,7 @@ struct Inner {
     lease_states: watch::Sender<LeaseState>,
     holdings: Arc<Holdings>,
     local_witnesses: LocalWitnesses,
+    own_witnesses: own_witnesses::OwnWitnesses,
     /// Sends session commands one at a time, so that the service's answer cache always covers the request in
     /// flight.
     requests: tokio::sync::Mutex<RequestSequence>,
@@ -298,6 +300,7 @@ impl Locking {
             session_lease,
             holdings,
             local_witnesses,
+            own_witnesses: Default::default(),
             requests: tokio::sync::Mutex::new(requests),
             map,
             counters,
@@ -404,7 +407,7 @@ impl Locking {
         let voter = &self.0.shard(bucket).voter;
         // The only member of a site on a private volume applies every entry before anyone learns its result.
         let is_alone = self.has_local_witnesses() && voter.reader().membership().nodes().count() == 1;
-        if !is_alone || voter.is_stopped() {
+        if !(is_alone || self.has_applied_witness(bucket, subkey)) || voter.is_stopped() {
             voter.read_barrier().await?;
         }
         Ok(self.known_witness(bucket, subkey))
@@ -436,6 +439,7 @@ impl Locking {
 
     /// Removes the witness of a permanently deleted account.
     pub async fn forget(&self, bucket: Bucket, epoch: Epoch, subkey: Subkey) -> Result<(), WitnessError> {
+        self.0.own_witnesses.note_forgotten(bucket, epoch, subkey);
         self.erase_local_witnesses(
             self.0.local_witnesses.all().into_iter().filter(|noted| noted.subkey == subkey).collect(),
         )
@@ -456,6 +460,7 @@ impl Locking {
     /// Queues a witness without waiting. May be called from any thread, but the witnesses of one account must
     /// be submitted in order.
     pub fn submit(&self, record: Record) -> WitnessTicket {
+        self.0.own_witnesses.note_submitted(&record);
         self.0.shard(record.bucket).batcher.submit(record)
     }
 

@@ -458,3 +458,26 @@ async fn shut_down_leader(groups: u16) {
     assert!(started.elapsed() < cluster.lease, "nobody waited for the lease");
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_owner_reads_its_witness_without_the_leader() {
+    let mut cluster = Cluster::new(77, 1..=3);
+    cluster.lease = Duration::from_secs(60);
+    cluster.start_all().await;
+    let owner = cluster.leader(&[]).await % 3 + 1;
+    let epoch = granted(cluster.node(owner), 7).await;
+
+    // A follower applies an entry later than it learns the result.
+    for counter in 1..=20 {
+        cluster.node(owner).submit(record(7, epoch, counter)).answer().await.unwrap();
+        assert_eq!(read(cluster.node(owner), 7).await, counter);
+    }
+
+    for other in (1..=3).filter(|node| *node != owner) {
+        cluster.kill(other).await;
+    }
+    let witness = cluster.node(owner).read_witness(7, &SUBKEY).await.unwrap();
+    assert_eq!(witness.unwrap().counter, 20);
+    assert!(cluster.node(owner).read_witness(8, &SUBKEY).await.is_err(), "it does not hold that bucket");
+    cluster.shutdown().await;
+}

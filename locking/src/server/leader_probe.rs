@@ -44,7 +44,13 @@ impl VoterCore {
         let acknowledged = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
+            // A leader without followers is its own quorum, and sends no heartbeats.
+            let is_alone = metrics.membership_config.nodes().count() == 1;
+            if is_alone {
+                Some(Duration::ZERO)
+            } else {
+                metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
+            }
         };
         if self.leader_term().is_some() {
             return acknowledged.filter(|ago| *ago < CONTACT_AGE_MAX).map(|_| self.node);

@@ -360,7 +360,8 @@ impl Voter {
             0 => tokio::spawn(leader::expire_sessions(weak)),
             _ => tokio::spawn(mirror::keep_mirrored(weak)),
         };
-        let mut tasks = vec![tokio::spawn(housekeep(raft, log, snapshots)), keeping];
+        let ticking = tokio::spawn(tick_unless_alone(raft.clone()));
+        let mut tasks = vec![tokio::spawn(housekeep(raft, log, snapshots)), keeping, ticking];
         if group == 0 {
             tasks.push(tokio::spawn(disk::watch(Arc::downgrade(&core), options.disk())));
         }
@@ -561,17 +562,20 @@ impl Voter {
     /// Waits until the voter stops permanently, after a disk failure or a shutdown, and returns the reason
     /// (L-RS1).
     pub async fn stopped(&self) -> String {
-        let mut metrics = self.core.raft.metrics();
-        loop {
-            if let Some(why) = &*self.core.ended.borrow() {
-                return why.clone();
-            }
-            if let Err(error) = &metrics.borrow_watched().running_state {
-                return error.to_string();
-            }
-            if metrics.changed().await.is_err() {
-                return "the coordination service has ended".to_owned();
-            }
+        // Unlike the full metrics, these do not change at each tick. They end with Raft's task.
+        let mut server = self.core.raft.server_metrics();
+        let mut ended = self.core.ended.subscribe();
+        tokio::select! {
+            _ = ended.wait_for(Option::is_some) => {}
+            () = async { while server.changed().await.is_ok() {} } => {}
+        }
+
+        if let Some(why) = &*self.core.ended.borrow() {
+            return why.clone();
+        }
+        match &self.core.raft.metrics().borrow_watched().running_state {
+            Err(error) => error.to_string(),
+            Ok(()) => "the coordination service has ended".to_owned(),
         }
     }
 
@@ -776,6 +780,21 @@ fn open_at(
 
     let threads = Threads { log, copy };
     Ok(GroupStorage { store, machine, threads, blank, identity: None, mark_file, snapshot, rebuilt_at })
+}
+
+/// Switches Raft's timer off while this node leads a group of one, in which it has no heartbeat to send.
+async fn tick_unless_alone(raft: Raft) {
+    let mut server = raft.server_metrics();
+    loop {
+        let is_alone = {
+            let server = server.borrow_watched();
+            server.state.is_leader() && server.membership_config.nodes().count() == 1
+        };
+        raft.runtime_config().tick(!is_alone);
+        if server.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Takes a snapshot when the log has grown large. OpenRaft's own policy ignores the size of entries.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bincode::Options;
 use model::op::{Append, EntryHeader, QualifiedUid};
-use model::{ContentId, Flag, MailboxId, Op, UidValidity};
+use model::{ContentId, Flag, MailboxId, MailboxName, Op, UidValidity};
 use store::dovecot::{LegacyMessage, MboxCursor, MboxFile, MboxScan, MboxStore};
 use store::format::{Examined, FoundMailbox, Source, examine};
 
@@ -83,6 +83,10 @@ impl Owner {
         }
 
         let only = only.and_then(|id| self.image.view_builder.name_of(&self.image.state, id));
+        if only.as_ref().is_some_and(|name| self.is_mbox_unchanged(name)) {
+            return Ok(());
+        }
+
         let files = match store.files(&*self.setup.fs) {
             Ok(files) => files,
             Err(error) => {
@@ -97,7 +101,19 @@ impl Owner {
             }
             self.commit_now(now)?;
         }
+        self.scan.mbox_files = files.into_iter().map(|file| (file.name.clone(), file)).collect();
         Ok(())
+    }
+
+    /// Whether the file that the last listing had for this mailbox has nothing new. It is not read, because it may
+    /// have become a link.
+    fn is_mbox_unchanged(&self, name: &MailboxName) -> bool {
+        let Some(file) = self.scan.mbox_files.get(name) else { return false };
+        let Some(cursor) = self.mbox_cursor(file) else { return false };
+
+        let fs = &*self.setup.fs;
+        let found = fs.revalidate(&file.path).and_then(|()| fs.metadata(&file.path));
+        found.is_ok_and(|found| cursor.is_end_of(&found))
     }
 
     /// False if an mbox file may have mail that has not been taken in.

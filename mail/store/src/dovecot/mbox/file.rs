@@ -14,6 +14,8 @@ use nfs_compat::{File, Result};
 use crate::dovecot::dbox::read_at;
 
 const READ_BYTES: usize = 256 << 10;
+/// The size of the reads for one header. A longer line enlarges them.
+const HEADER_READ_BYTES: usize = 2 << 10;
 /// Header data beyond this size is treated as body text.
 const HEADER_BYTES_MAX: usize = 1 << 20;
 /// Appears in the subject of the pseudo-message that holds mailbox metadata.
@@ -80,7 +82,7 @@ pub(super) struct ImapBase {
 
 /// Returns all messages from an offset on, or `None` if none starts there.
 pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<MboxEntry>>> {
-    let mut lines = Lines::new(file, from);
+    let mut lines = Lines::new(file, from, READ_BYTES);
     let mut letters = Vec::new();
     let mut open: Option<PartialEntry> = None;
     let mut follows_blank = true;
@@ -121,7 +123,7 @@ pub(super) fn scan_messages(file: &dyn File, from: u64) -> Result<Option<Vec<Mbo
 /// Returns the header of the message at `at` and the offset of its body, or `None` if no message starts
 /// there. The header includes the final empty line and excludes internal fields.
 pub(super) fn header(file: &dyn File, at: u64) -> Result<Option<(Vec<u8>, u64)>> {
-    let mut lines = Lines::new(file, at);
+    let mut lines = Lines::new(file, at, HEADER_READ_BYTES);
     if lines.next()?.and_then(|line| parse_from_line(without_bom(line.octets))).is_none() {
         return Ok(None);
     }
@@ -388,8 +390,8 @@ struct Line<'a> {
 }
 
 impl<'a> Lines<'a> {
-    fn new(file: &'a dyn File, offset: u64) -> Self {
-        Self { file, buffer: vec![0; READ_BYTES], consumed: 0, filled: 0, offset, is_start: true }
+    fn new(file: &'a dyn File, offset: u64, read_bytes: usize) -> Self {
+        Self { file, buffer: vec![0; read_bytes], consumed: 0, filled: 0, offset, is_start: true }
     }
 
     fn next(&mut self) -> Result<Option<Line<'_>>> {
@@ -398,11 +400,14 @@ impl<'a> Lines<'a> {
             if let Some(end) = memchr::memchr(b'\n', waiting) {
                 break end + 1;
             }
-            if waiting.len() == self.buffer.len() {
-                break waiting.len();
-            }
 
             let waits = waiting.len();
+            if waits == READ_BYTES {
+                break waits;
+            }
+            if waits == self.buffer.len() {
+                self.buffer.resize(READ_BYTES.min(2 * waits), 0);
+            }
             self.buffer.copy_within(self.consumed..self.filled, 0);
             self.consumed = 0;
             self.filled = waits;

@@ -56,6 +56,13 @@ pub struct MboxCursor {
     pub last: Option<ContentId>,
 }
 
+impl MboxCursor {
+    /// Whether the file has the length and the time that it had when it was read up to here.
+    pub fn is_end_of(&self, file: &Metadata) -> bool {
+        (self.offset, self.modified) == (file.length, file.modified)
+    }
+}
+
 /// The complete messages after a cursor. The file stays locked until this is dropped.
 pub struct MboxScan {
     file: Arc<dyn File>,
@@ -139,7 +146,7 @@ impl MboxStore {
             file => file?.into(),
         };
         let before = file.metadata()?;
-        if cursor.is_some_and(|cursor| (cursor.offset, cursor.modified) == (before.length, before.modified)) {
+        if cursor.is_some_and(|cursor| cursor.is_end_of(&before)) {
             return Ok(None);
         }
 

@@ -136,3 +136,27 @@ fn a_dovecot_mbox_matches_doveadm_output() {
     assert_eq!(told, expected.map(|(uid, size, flags)| (uid, size, flags.to_owned())));
     assert!(octets[1].ends_with("third\n\n\nFrom x Tue Nov 24 08:00:00 2026\n"));
 }
+
+#[test]
+fn reading_a_header_reads_little_more_than_the_header() {
+    for subject in ["short".to_owned(), "long ".repeat(4000)] {
+        let header = format!("Subject: {subject}\n\n");
+        let text = format!("From a Mon Jan  1 00:00:00 2024\n{header}{}", "body\n".repeat(100_000));
+        let read_bytes = Arc::new(parking_lot::Mutex::new(0));
+        let counted = Arc::clone(&read_bytes);
+        let mbox = crate::read_only::ReadOnlyFile::new(
+            Path::new("mbox"),
+            text.len() as u64,
+            move |buffer, offset| {
+                let rest = &text.as_bytes()[offset as usize..];
+                let count = rest.len().min(buffer.len());
+                buffer[..count].copy_from_slice(&rest[..count]);
+                *counted.lock() += count;
+                Ok(count)
+            },
+        );
+
+        assert_eq!(file::header(&mbox, 0).unwrap().unwrap().0, header.as_bytes());
+        assert!(*read_bytes.lock() <= 2 * header.len() + 2048);
+    }
+}

@@ -70,6 +70,23 @@ impl Query {
         if let Self::And(parts) = self { parts.iter().all(Self::is_all) } else { *self == Self::All }
     }
 
+    /// By how many seconds the limits on the internal date can advance before this one passes any of them.
+    pub(crate) fn seconds_to_next_limit(&self, internal_date: i64) -> i64 {
+        if let Self::And(parts) | Self::Or(parts) = self {
+            let each = parts.iter().map(|part| part.seconds_to_next_limit(internal_date));
+            return each.min().unwrap_or(i64::MAX);
+        }
+        if let Self::Not(part) = self {
+            return part.seconds_to_next_limit(internal_date);
+        }
+        if let Self::ReceivedFrom(limit) | Self::ReceivedBefore(limit) = self
+            && internal_date >= *limit
+        {
+            return internal_date.saturating_sub(*limit);
+        }
+        i64::MAX
+    }
+
     /// Whether this key looks for a text, so that a text index can help.
     pub fn is_text_key(&self) -> bool {
         matches!(self, Self::Body(_) | Self::Text(_) | Self::Header { .. })

@@ -4,6 +4,7 @@
 //! The first view copies only flags. It reads the other attributes from the source views when a client asks for them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
 use model::{Clock, Epoch, ModSeq, Stamp, SystemFlag, Uid};
@@ -34,6 +35,8 @@ pub(super) struct LoadedMailbox {
     /// The rows that stay although their messages no longer match.
     unmatched: BTreeSet<usize>,
     has_assigned: bool,
+    /// The times, in UNIX seconds, at which no message has aged into or out of the search since all were examined.
+    unaged: Option<RangeInclusive<i64>>,
 }
 
 #[derive(Default)]
@@ -118,6 +121,7 @@ impl LoadedMailbox {
             sources,
             unmatched: BTreeSet::new(),
             has_assigned: false,
+            unaged: None,
         }))
     }
 
@@ -132,13 +136,18 @@ impl LoadedMailbox {
         context: &RefreshContext<'_>,
     ) -> Result<(), VirtualError> {
         let query = (definition.query)(context.now.unix_s());
-        let has_aged = context.drops_unmatched && query != (definition.query)(0);
+        let now_s = context.now.unix_s();
+        let is_unaged = self.unaged.as_ref().is_some_and(|unaged| unaged.contains(&now_s));
+        let has_aged = context.drops_unmatched && !is_unaged && query != (definition.query)(0);
         let mut plan = RefreshPlan::default();
         let is_first = self.snapshot.ptr_eq(&Weak::new());
 
         // A concurrent refresh may have used a later snapshot.
         if context.snapshot.lsn >= self.lsn {
             self.lsn = context.snapshot.lsn;
+            if has_aged {
+                self.unaged = Some(now_s..=i64::MAX);
+            }
             self.snapshot = Arc::downgrade(&context.snapshot);
             for (source, view) in self.current_sources(definition, context).into_iter().enumerate() {
                 match &view {
@@ -238,7 +247,13 @@ impl LoadedMailbox {
             }
         };
 
+        let now_s = context.now.unix_s();
         for message in messages {
+            if let Some(unaged) = &mut self.unaged {
+                let until = now_s.saturating_add(query.seconds_to_next_limit(message.internal_date));
+                *unaged = now_s.max(*unaged.start())..=until.min(*unaged.end());
+            }
+
             let row = rows.get(&message.uid).copied();
             let has_changed = Some(message.modseq) > seen;
             let matches = match query.decide(&message) {

@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use testkit::socket::Endpoint;
 
+use crate::fixtures::clock::FakeWallClock;
 use crate::fixtures::node::{ADA, Node, eventually};
 use crate::fixtures::old_server::{Session, between, number_after};
 use crate::fixtures::pair::{Pair, pair};
@@ -172,4 +173,25 @@ fn the_first_use_succeeds_while_mail_arrives() {
         append(&mut writer, "INBOX", 1);
     }
     reading.join().unwrap();
+}
+
+#[test]
+fn messages_age_into_and_out_of_a_search_without_changing() {
+    let mut node = Node::start();
+    node.restart_adding(
+        "[[mail.virtual]]\nname = \"Aging\"\nmailboxes = [\"INBOX\"]\nsearch = \"OLDER 3600 YOUNGER 10800\"",
+    );
+    let Some(clock) = FakeWallClock::attach(&mut node) else { return };
+    let count_after = |minutes: u64| {
+        clock.set_ahead(std::time::Duration::from_mins(minutes));
+        number_after(&session(&node).request("STATUS Aging (MESSAGES)"), "MESSAGES ")
+    };
+
+    // The session keeps the virtual mailbox loaded.
+    let _client = session(&node);
+    assert_eq!(count_after(0), 0);
+    node.save(ADA, "INBOX", "Subject: 1\r\n\r\n");
+    assert_eq!([0, 30, 90].map(count_after), [0, 0, 1]);
+    node.save(ADA, "INBOX", "Subject: 2\r\n\r\n");
+    assert_eq!([120, 160, 200, 280, 160].map(count_after), [1, 2, 1, 0, 2]);
 }
